@@ -154,7 +154,7 @@ impl Violation {
             Self::UnexpectedDelivery => "received but not fired",
             Self::Early => "early",
             Self::SameAttemptTwice => "one attempt received twice",
-            Self::WrongRun => "received from another run than fired",
+            Self::WrongRun => "received from a different run than the one fired",
             Self::StaleAttempt => "attempt or token out of order",
             Self::RepeatAfterSuccess => "sent again after a committed success",
             Self::OutcomeLost => "accepted but not recorded as succeeded",

@@ -39,12 +39,15 @@ pub async fn read(client: &Client, tasks: &[TaskId], runs: &RunDetail) -> Result
 }
 
 async fn read_task(client: &Client, task: TaskId, runs: &RunDetail) -> Result<Committed> {
-    let (entries, tally, folded) = read_ledger(client, task).await.with_context(|| format!("the ledger of {task}"))?;
+    let (entries, tally, folded) =
+        read_ledger(client, task).await.with_context(|| format!("reading the ledger of {task}"))?;
     let mut committed = from_ledger(task, &entries);
     let counted: u64 = entries.iter().map(|entry| entry.count).sum();
     if counted + folded.total() != tally.total() {
         let (total, folded) = (tally.total(), folded.total());
-        committed.unbalanced.push(format!("{task}: {counted} on lines and {folded} folded are not {total}"));
+        committed
+            .unbalanced
+            .push(format!("{task}: {counted} in ledger entries plus {folded} compacted is not the total of {total}"));
     }
     let detailed = match runs {
         RunDetail::All => read_runs(client, task).await?,
@@ -81,7 +84,8 @@ async fn read_runs(client: &Client, task: TaskId) -> Result<BTreeMap<RunId, RunV
     let mut query = RunQuery { limit: Some(PAGE_ITEMS), ..RunQuery::default() };
     let mut runs = BTreeMap::new();
     loop {
-        let page = client.list_runs(&task.to_string(), &query).await.with_context(|| format!("the runs of {task}"))?;
+        let page =
+            client.list_runs(&task.to_string(), &query).await.with_context(|| format!("reading the runs of {task}"))?;
         runs.extend(page.items.into_iter().map(|run| (run.id, run)));
         if page.next_page_token.is_none() {
             return Ok(runs);
@@ -98,9 +102,10 @@ fn from_ledger(task: TaskId, entries: &[LedgerLineView]) -> Committed {
                 committed.fires.push(Fire { occurrence, run, state, fired_at: None, attempts: Vec::new() });
             }
             (Kind::Fired, ..) => {
-                committed
-                    .unbalanced
-                    .push(format!("{task}: the line of {} says fired and names no run", entry.scheduled_at));
+                committed.unbalanced.push(format!(
+                    "{task}: the ledger entry for {} is marked as fired but has no run",
+                    entry.scheduled_at
+                ));
             }
             _ => committed.skips.push(Skip { task, first: entry.scheduled_at, last: entry.last, count: entry.count }),
         }

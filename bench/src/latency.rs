@@ -15,7 +15,7 @@ pub struct Latencies(Histogram<u64>);
 impl Default for Latencies {
     fn default() -> Self {
         const DIGITS: u8 = 3;
-        Self(Histogram::new_with_max(MAX_US, DIGITS).expect("bounds that a histogram can have"))
+        Self(Histogram::new_with_max(MAX_US, DIGITS).expect("the histogram bounds are valid"))
     }
 }
 

@@ -37,7 +37,7 @@ impl Credentials {
     pub fn new(ca: &str, token: &str) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         for cert in CertificateDer::pem_slice_iter(ca.as_bytes()) {
-            roots.add(cert.context("the CA")?)?;
+            roots.add(cert.context("parsing the CA certificate")?)?;
         }
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let config = config.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
@@ -100,7 +100,7 @@ impl Connection {
 
     /// Opens a connection, with TLS and a token if credentials are given.
     pub async fn open_with(api: &str, endpoint: Endpoint, credentials: Option<&Credentials>) -> Result<Self> {
-        let address: SocketAddr = api.parse().with_context(|| format!("the address {api}"))?;
+        let address: SocketAddr = api.parse().with_context(|| format!("parsing the address {api}"))?;
         let stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {api}"))?;
         stream.set_nodelay(true)?;
         let sender = match credentials {
@@ -210,7 +210,7 @@ impl Load {
     where
         F: Fn(u64) -> Bytes + Send + Sync + 'static,
     {
-        ensure!(!nodes.is_empty() && self.connections > 0, "no node to send to");
+        ensure!(!nodes.is_empty() && self.connections > 0, "the load needs at least one node and one connection");
         let mut connections = Vec::new();
         for n in 0..self.connections {
             connections
@@ -224,7 +224,7 @@ impl Load {
         }
         let mut total = Submitted::default();
         while let Some(part) = tasks.join_next().await {
-            let part = part.context("a connection's task")??;
+            let part = part.context("a connection task failed")??;
             total.requests += part.requests;
             total.tasks += part.tasks;
             total.latencies.add(&part.latencies);
@@ -232,7 +232,7 @@ impl Load {
             total.responses.extend(part.responses);
         }
         total.took = started.elapsed();
-        ensure!(total.requests > 0, "nothing was accepted");
+        ensure!(total.requests > 0, "no request was accepted");
         Ok(total)
     }
 
@@ -268,11 +268,11 @@ impl Load {
                 continue;
             }
             if !status.is_success() {
-                bail!("a submit was answered {status}: {}", String::from_utf8_lossy(&response));
+                bail!("a submit failed with {status}: {}", String::from_utf8_lossy(&response));
             }
             let tasks = self.endpoint.count_tasks(&response);
             if self.flood.is_none() {
-                ensure!(tasks.rejected == 0, "{} tasks of a batch were refused", tasks.rejected);
+                ensure!(tasks.rejected == 0, "{} tasks of a batch were rejected", tasks.rejected);
             }
             part.tasks += tasks.created;
             part.requests += 1;

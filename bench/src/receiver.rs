@@ -290,19 +290,19 @@ fn parse_delivery(headers: &HeaderMap, received_at: Micros) -> Result<Delivery> 
     let id: String = parse_header(headers, "webhook-id")?;
     anyhow::ensure!(
         id.split('_').next() == Some(&occurrence.to_string()),
-        "webhook-id {id} is not the occurrence {occurrence}"
+        "webhook-id {id} does not match the occurrence {occurrence}"
     );
     let scheduled_at = delivery.scheduled_at;
     anyhow::ensure!(
         scheduled_at == occurrence.scheduled_at,
-        "campanile-scheduled-at {scheduled_at} is not the instant of {occurrence}"
+        "campanile-scheduled-at {scheduled_at} does not match the time of {occurrence}"
     );
     anyhow::ensure!(delivery.attempt > 0, "campanile-attempt is 0");
     Ok(delivery)
 }
 
 fn parse_header<T: FromStr<Err: std::fmt::Display>>(headers: &HeaderMap, name: &'static str) -> Result<T> {
-    let value = headers.get(name).with_context(|| format!("no header {name}"))?;
+    let value = headers.get(name).with_context(|| format!("missing header {name}"))?;
     let text = value.to_str().map_err(|_| anyhow!("header {name} is not text"))?;
     text.parse().map_err(|error| anyhow!("header {name}: {text:?}: {error}"))
 }

@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Ok(());
     }
     let (is_small, is_fast) = (footprint().await?, handlers().await?);
-    if is_small && is_fast { Ok(()) } else { Err("not all figures are what they are to be".into()) }
+    if is_small && is_fast { Ok(()) } else { Err("a result missed its target (shown in parentheses)".into()) }
 }
 
 /// Measures an idle node. Returns whether its memory and CPU use meet their targets.
@@ -63,7 +63,7 @@ async fn handlers() -> Result<bool, Box<dyn Error>> {
         client.create_batch(&tasks, None).await?;
     }
     if Instant::now() > due_at {
-        return Err("putting the tasks in place took too long".into());
+        return Err("creating the tasks took too long: they were due before the setup finished".into());
     }
     while done.load(Ordering::Relaxed) < RUNS || live_runs(&client).await? > 0 {
         sleep(Duration::from_millis(20)).await;
@@ -109,7 +109,7 @@ async fn live_runs(client: &Client) -> Result<u64, Box<dyn Error>> {
 /// Returns this process's CPU time. The kernel counts it in ticks of 10 ms (proc(5)).
 fn cpu_time() -> Result<Duration, Box<dyn Error>> {
     let stat = fs::read_to_string("/proc/self/stat")?;
-    let (_, fields) = stat.rsplit_once(") ").ok_or("no times")?;
+    let (_, fields) = stat.rsplit_once(") ").ok_or("cannot parse /proc/self/stat")?;
     let ticks = fields.split(' ').skip(11).take(2).map(str::parse::<u32>).sum::<Result<u32, _>>()?;
     Ok(Duration::from_millis(10) * ticks)
 }

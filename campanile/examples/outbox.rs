@@ -106,7 +106,7 @@ async fn main() -> Result<(), Error> {
     let (sender, mut reminders) = tokio::sync::mpsc::unbounded_channel();
     let remind = move |_: HandlerContext, customer: String| {
         let sender = sender.clone();
-        async move { sender.send(customer).map_err(|_| "nobody listens any more".into()) }
+        async move { sender.send(customer).map_err(|_| "the receiver was dropped".into()) }
     };
     let node = Node::builder().data("outbox-example").handler("remind", remind).start().await?;
     node.ready().await?;
@@ -116,13 +116,13 @@ async fn main() -> Result<(), Error> {
     tokio::spawn(async move {
         loop {
             if let Err(error) = relay(&mut relay_database, &client).await {
-                eprintln!("the relay goes on: {error}");
+                eprintln!("the relay failed and will retry: {error}");
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     });
-    println!("order {} is committed", place_order(&mut database, "Ann", Millis::from_secs(1))?);
-    println!("{} is reminded", reminders.recv().await.ok_or("the node is gone")?);
+    println!("committed order {}", place_order(&mut database, "Ann", Millis::from_secs(1))?);
+    println!("reminded {}", reminders.recv().await.ok_or("the node has stopped")?);
     node.shutdown(Duration::from_secs(5)).await?;
     Ok(())
 }

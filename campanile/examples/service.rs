@@ -30,7 +30,7 @@ pub async fn start_node(data: &std::path::Path) -> Result<Node, Box<dyn Error>> 
 /// The handler that the node calls when a reminder is due. If it returns an error, the run is retried later.
 async fn remind(context: HandlerContext, who: String) -> Result<String, HandlerError> {
     println!("{who}, it is {}", context.scheduled_at);
-    Ok(format!("{who} was told"))
+    Ok(format!("reminded {who}"))
 }
 
 pub fn routes(node: &Node) -> Router {

@@ -29,17 +29,18 @@ pub enum Listen {
 /// Why [`NodeBuilder::start`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("a node needs a directory for its data: NodeBuilder::data")]
+    #[error("no data directory: set one with NodeBuilder::data")]
     NoData,
     #[error("data directory {}: {source}", path.display())]
     Data { path: PathBuf, source: std::io::Error },
-    #[error("node {0} is not among the peers: NodeBuilder::id says which of them this one is")]
+    #[error("node {0} is not among the peers: add it to NodeBuilder::peers, or set its id with NodeBuilder::id")]
     NotAmongPeers(NodeId),
-    #[error("`replica.max_clock_skew` must be at most {most}: workers would lose runs that they still have",
+    #[error("`replica.max_clock_skew` must be at most {most}: with more, workers could lose runs before their \
+         leases expire",
             most = LEASE_CLOCK_MARGIN)]
     ClockSkew,
-    #[error("{0}: give {needed} with NodeBuilder::configure; `campanile init` makes them. NodeBuilder::insecure says that it \
-             is meant so", needed = needed(.0))]
+    #[error("{0}: set {needed} with NodeBuilder::configure (`campanile init` creates them), or accept the risk with \
+         NodeBuilder::insecure", needed = needed(.0))]
     Exposed(Exposed),
     #[error(transparent)]
     Node(#[from] NodeError),

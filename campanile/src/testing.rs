@@ -103,7 +103,7 @@ pub async fn cluster(nodes: usize) -> Cluster {
             Ok(nodes) => break nodes,
             // Another process took a port after it was found free: try again.
             Err(StartError::Node(NodeError::Start(ReplicaError::Listen { .. }))) => {}
-            Err(error) => panic!("a node does not start: {error}"),
+            Err(error) => panic!("cannot start a node: {error}"),
         }
     };
     for node in &nodes {
@@ -178,7 +178,7 @@ impl Cluster {
     ///
     /// Returns the new runs, each in the state that it had when the clock moved on.
     pub async fn set(&mut self, to: Timestamp) -> Vec<RunView> {
-        assert!(to >= self.now, "the clock stands at {} already", self.now);
+        assert!(to >= self.now, "cannot move the clock back: it is already at {}", self.now);
         let mut runs = self.settle().await;
         while let Some(next) = self.next_due(to) {
             self.set_clock(next);
@@ -226,7 +226,7 @@ impl Cluster {
         let timers = view.timers(None, until, usize::MAX).expect("the time index");
         let is_pending = |row: &TimerRow| {
             let task = if let Timer::Task(task) = row.key.timer { view.task(task).expect("the task") } else { None };
-            view.is_pending(row, task.as_ref()).expect("what waits for a timer")
+            view.is_pending(row, task.as_ref()).expect("the timer's state")
         };
         self.nodes_are_registered(&view)
             && !timers.iter().any(is_pending)

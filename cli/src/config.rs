@@ -507,7 +507,7 @@ mod tests {
         let with = |secret: &str| Settings { webhook_secret: Some(secret.into()), ..flags(&BASE_FLAGS) }.resolve();
         assert!(with("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").is_ok());
         let error = with("hush").unwrap_err().to_string();
-        assert_eq!(error, "webhook_secret cannot sign: a signing secret starts with whsec_");
+        assert_eq!(error, "webhook_secret cannot sign: a signing secret must start with whsec_");
     }
 
     #[test]

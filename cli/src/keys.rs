@@ -108,7 +108,7 @@ impl Keys {
             report_unusable(paths().chain(failed_program.clone()).collect());
             let failure = errors().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             if failure != last_failure && !failure.is_empty() {
-                tracing::error!(failure, "a file cannot be used; what was read before holds");
+                tracing::error!(failure, "a file cannot be used; keeping its previous content");
             }
             last_failure = failure;
             if results.iter().any(|result| matches!(result, Ok(true))) {
@@ -172,7 +172,7 @@ fn read_receivers(path: &Path, egress: &Egress) -> Result<bool, KeyError> {
         let identity = match (files.cert, files.key) {
             (Some(cert), Some(key)) => Some((read(cert)?, read(key)?)),
             (None, None) => None,
-            _ => return Err(unusable(path, &format!("{name:?} has one of cert and key, and needs both"))),
+            _ => return Err(unusable(path, &format!("{name:?} needs both cert and key, or neither"))),
         };
         Ok((name, ReceiverTls { ca: files.ca.map(read).transpose()?, identity }))
     };
@@ -191,8 +191,7 @@ fn read_secret_keys(source: &Path) -> Result<VaultKeys, KeyError> {
         read_text(source).map_err(|error| unusable(source, &error))?
     };
     // Drop the parser's error, because it quotes the line, which may hold a key.
-    toml::from_str(&content)
-        .map_err(|_| unusable(source, &"there are no keys in it, as a file for --secret-keys has them"))
+    toml::from_str(&content).map_err(|_| unusable(source, &"the content is not in the format of a --secret-keys file"))
 }
 
 /// Runs a program and returns its output. Kills it after [`PROGRAM_TIMEOUT`], so that it cannot block other reloads.
@@ -201,7 +200,7 @@ fn run_key_program(program: &str) -> io::Result<String> {
     let Some(status) = child.wait_timeout(PROGRAM_TIMEOUT)? else {
         child.kill()?;
         child.wait()?;
-        return Err(io::Error::other(format!("it has not ended within {} s", PROGRAM_TIMEOUT.as_secs())));
+        return Err(io::Error::other(format!("the program did not exit within {} s", PROGRAM_TIMEOUT.as_secs())));
     };
     if !status.success() {
         return Err(io::Error::other(status.to_string()));
@@ -256,7 +255,7 @@ mod tests {
         let keys = print("printf 'active = \"a\"\n[keys]\na = \"x\"\n'").unwrap();
         assert_eq!((keys.active.as_str(), keys.keys.len()), ("a", 1));
         assert!(print("exit 3").unwrap_err().to_string().contains('3'));
-        assert!(print("exec sleep 60").unwrap_err().to_string().contains("has not ended"));
+        assert!(print("exec sleep 60").unwrap_err().to_string().contains("did not exit"));
         let message = print("echo hush").unwrap_err().to_string();
         assert!(!message.contains("hush"), "{message}");
         std::fs::write(&program, "active = hush").unwrap();

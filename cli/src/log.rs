@@ -59,7 +59,7 @@ impl LogLimiter {
             seam::clock::sleep(WINDOW).await;
             for (callsite, lines) in self.take_suppressed() {
                 let (file, line) = (callsite.file().unwrap_or_default(), callsite.line().unwrap_or_default());
-                tracing::warn!(lines, of = callsite.target(), at = %format_args!("{file}:{line}"), "more lines like it were left out");
+                tracing::warn!(lines, of = callsite.target(), at = %format_args!("{file}:{line}"), "similar log lines were suppressed");
             }
         }
     }

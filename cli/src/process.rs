@@ -18,9 +18,9 @@ use crate::keys::{KeyError, Keys};
 pub enum ServeError {
     #[error("data directory {path}: {source}")]
     Data { path: String, source: std::io::Error },
-    #[error("signals cannot be handled: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(std::io::Error),
-    #[error("the path of this program, which runs commands: {0}")]
+    #[error("cannot find this executable, which is needed to run commands: {0}")]
     Program(std::io::Error),
     #[error("{0}")]
     Proxy(String),
@@ -81,7 +81,7 @@ fn raise_file_limit() {
     if limit.current.is_some_and(|files| files < max)
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(max), ..limit })
     {
-        tracing::warn!(%error, "this process cannot have more files open than it was started with");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
 }
 

@@ -61,7 +61,7 @@ async fn send_all(job: Job) -> Result<usize, JobError> {
     let sent: usize = job.checkpoint()?.unwrap_or(0);
     for (index, address) in addresses.iter().enumerate().skip(sent) {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        println!("{}: a mail to {address}, under token {}", job.occurrence(), job.token());
+        println!("{}: sent an email to {address} (fencing token {})", job.occurrence(), job.token());
         job.save_checkpoint(&(index + 1))?;
         job.set_progress((index + 1) as f64 / addresses.len() as f64);
     }

@@ -52,8 +52,9 @@ impl Call {
     }
 
     pub fn json(self, body: &impl Serialize) -> Result<Self> {
-        let body = serde_json::to_vec(body)
-            .map_err(|error| Error::new(ErrorKind::InvalidRequest, "the body is not JSON").with_source(error))?;
+        let body = serde_json::to_vec(body).map_err(|error| {
+            Error::new(ErrorKind::InvalidRequest, "cannot serialize the request body as JSON").with_source(error)
+        })?;
         Ok(self.raw("application/json", body.into()))
     }
 
@@ -65,7 +66,7 @@ impl Call {
 
     pub fn header(mut self, name: HeaderName, value: &str) -> Result<Self> {
         let value = HeaderValue::from_str(value).map_err(|error| {
-            Error::new(ErrorKind::InvalidRequest, format!("{value:?} cannot be the value of header {name}"))
+            Error::new(ErrorKind::InvalidRequest, format!("{value:?} is not a valid value for the header {name}"))
                 .with_source(error)
         })?;
         self.headers.insert(name, value);
@@ -105,14 +106,13 @@ pub(crate) struct Reply {
 impl Reply {
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.body).map_err(|error| {
-            Error::new(ErrorKind::InvalidAnswer, format!("the answer is not what this client knows: {error}"))
-                .with_source(error)
+            Error::new(ErrorKind::InvalidAnswer, format!("cannot parse the response: {error}")).with_source(error)
         })
     }
 
     pub fn text(&self) -> Result<String> {
         String::from_utf8(self.body.to_vec())
-            .map_err(|error| Error::new(ErrorKind::InvalidAnswer, "the answer is not text").with_source(error))
+            .map_err(|error| Error::new(ErrorKind::InvalidAnswer, "the response is not UTF-8 text").with_source(error))
     }
 }
 
@@ -163,7 +163,10 @@ pub(crate) fn classify_response(
         // The response came from a proxy or from another program on that port. After a 5xx from either, the request may
         // have taken effect.
         let kind = if status.is_server_error() { FailureKind::Indeterminate } else { FailureKind::Permanent };
-        let error = Error::new(ErrorKind::InvalidAnswer, format!("{endpoint} answered {status} without a problem"));
+        let error = Error::new(
+            ErrorKind::InvalidAnswer,
+            format!("{endpoint} returned {status} without a Campanile error body"),
+        );
         return Err(Failure { error, kind, retry_after });
     };
     let kind = match problem.code.as_str() {

@@ -59,7 +59,8 @@ impl Client {
     /// tasks that it creates or triggers pass the trace on to their webhook receivers and workers.
     pub fn with_trace(&self, traceparent: &str) -> Result<Self> {
         let trace = HeaderValue::from_str(traceparent).map_err(|error| {
-            Error::new(ErrorKind::InvalidRequest, format!("{traceparent:?} is no traceparent")).with_source(error)
+            Error::new(ErrorKind::InvalidRequest, format!("{traceparent:?} is not a valid traceparent"))
+                .with_source(error)
         })?;
         Ok(Self { trace: Some(trace), ..self.clone() })
     }

@@ -77,7 +77,7 @@ impl Error {
 
     /// Adds to the message that every endpoint was tried.
     pub(crate) fn all_endpoints_failed(mut self, endpoints: usize) -> Self {
-        self.message = format!("none of {endpoints} endpoints answers; the last: {}", self.message);
+        self.message = format!("none of the {endpoints} endpoints responded; last error: {}", self.message);
         self
     }
 
@@ -124,7 +124,7 @@ impl fmt::Display for Error {
             ErrorKind::Unreachable => "unreachable: ",
             ErrorKind::Refused => "",
             ErrorKind::OutcomeUnknown => "outcome unknown: ",
-            ErrorKind::InvalidAnswer => "invalid answer: ",
+            ErrorKind::InvalidAnswer => "invalid response: ",
         };
         write!(f, "{prefix}{}", self.message)
     }

@@ -48,7 +48,7 @@ impl fmt::Debug for TokenSource {
 
 fn bearer(token: &str) -> Result<HeaderValue> {
     // The error must not quote the token, which may be a real secret with a typo.
-    let invalid = |_| Error::new(ErrorKind::InvalidRequest, "the token has characters that no token has");
+    let invalid = |_| Error::new(ErrorKind::InvalidRequest, "the token contains invalid characters");
     let mut value = HeaderValue::from_str(&format!("Bearer {}", without_bom(token).trim())).map_err(invalid)?;
     value.set_sensitive(true);
     Ok(value)
@@ -191,7 +191,8 @@ impl ClientBuilder {
 
     fn text_header(self, header: &'static str, text: &str) -> Result<Self> {
         let value = HeaderValue::from_str(text).map_err(|error| {
-            Error::new(ErrorKind::InvalidRequest, format!("{text:?} cannot go with a request")).with_source(error)
+            Error::new(ErrorKind::InvalidRequest, format!("{text:?} is not a valid HTTP header value"))
+                .with_source(error)
         })?;
         Ok(self.header(HeaderName::from_static(header), value))
     }

@@ -39,7 +39,7 @@ impl Sender {
     pub fn new(endpoints: &[String], options: Options) -> Result<Self> {
         let endpoints = endpoints.iter().map(|text| parse_endpoint(text)).collect::<Result<Vec<_>>>()?;
         if endpoints.is_empty() {
-            return Err(Error::new(ErrorKind::InvalidRequest, "no endpoint is given"));
+            return Err(Error::new(ErrorKind::InvalidRequest, "no endpoints were given"));
         }
         let transport = Transport::sockets(options.connect_timeout, options.idle_connections, options.ca.as_deref())?;
         Ok(Self { transport, endpoints, preferred: AtomicUsize::new(0), options })
@@ -97,8 +97,8 @@ impl Sender {
             let no_token = |error| Failure::new(FailureKind::NodeUnavailable, error);
             let authorization =
                 tokio::time::timeout(deadline.saturating_duration_since(Instant::now()), source.authorization()).await;
-            let authorization = authorization
-                .unwrap_or_else(|_| Err(Error::new(ErrorKind::Unreachable, "the token source did not answer in time")));
+            let authorization =
+                authorization.unwrap_or_else(|_| Err(Error::new(ErrorKind::Unreachable, "the token source timed out")));
             request.headers_mut().insert(AUTHORIZATION, authorization.map_err(no_token)?);
         }
         let endpoint = &self.endpoints[index].authority;
@@ -114,7 +114,7 @@ impl Sender {
                 let cause = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>());
                 let message =
                     if cause.is_some_and(hyper::Error::is_parse) && self.endpoints[index].scheme == Scheme::HTTP {
-                        format!("{endpoint} does not speak HTTP; if it has TLS, say https://{endpoint}")
+                        format!("{endpoint} does not speak plain HTTP; if it uses TLS, connect to https://{endpoint}")
                     } else {
                         format!("{endpoint}: {}", root_cause(&error))
                     };
@@ -122,7 +122,7 @@ impl Sender {
             })?;
             let (head, body) = response.into_parts();
             let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
-                let message = format!("{endpoint}: the answer broke off: {}", root_cause(error.as_ref()));
+                let message = format!("{endpoint}: cannot read the response body: {}", root_cause(error.as_ref()));
                 Failure::new(FailureKind::Indeterminate, Error::new(ErrorKind::Unreachable, message))
             })?;
             classify_response(head.status, &head.headers, body.to_bytes(), endpoint.as_str())
@@ -130,7 +130,7 @@ impl Sender {
         match tokio::time::timeout(limit, exchange).await {
             Ok(outcome) => outcome,
             Err(_) => {
-                let message = format!("{endpoint}: no answer within {} ms", limit.as_millis());
+                let message = format!("{endpoint}: no response within {} ms", limit.as_millis());
                 Err(Failure::new(FailureKind::Indeterminate, Error::new(ErrorKind::Unreachable, message)))
             }
         }
@@ -240,7 +240,7 @@ fn parse_endpoint(text: &str) -> Result<Endpoint> {
         None => (Scheme::HTTP, text),
         Some(("http", rest)) => (Scheme::HTTP, rest),
         Some(("https", rest)) => (Scheme::HTTPS, rest),
-        Some((scheme, _)) => return Err(invalid(&format!("has the scheme {scheme}; http and https are spoken"))),
+        Some((scheme, _)) => return Err(invalid(&format!("has the scheme {scheme}; use http or https"))),
     };
     let bare = rest.strip_suffix('/').unwrap_or(rest);
     let authority: Authority = bare.parse().map_err(|_| invalid("is not http://host:port"))?;
@@ -294,7 +294,7 @@ mod tests {
         };
         assert_eq!(pauses, [0, 0, 100, 0, 0, 200, 0, 0]);
         assert_eq!(error.kind(), ErrorKind::Unreachable);
-        assert_eq!(error.message(), "none of 3 endpoints answers; the last: gone");
+        assert_eq!(error.message(), "none of the 3 endpoints responded; last error: gone");
     }
 
     #[test]

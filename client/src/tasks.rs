@@ -152,7 +152,7 @@ impl Client {
         let mut body = Vec::new();
         for task in tasks {
             serde_json::to_writer(&mut body, task).map_err(|error| {
-                Error::new(ErrorKind::InvalidRequest, "a definition is not JSON").with_source(error)
+                Error::new(ErrorKind::InvalidRequest, "cannot serialize a task definition as JSON").with_source(error)
             })?;
             body.push(b'\n');
         }
@@ -167,7 +167,7 @@ impl Client {
         let reply = self.send(call.idempotency_key(idempotency_key)?).await?;
         serde_json::Deserializer::from_slice(&reply.body).into_iter().collect::<serde_json::Result<_>>().map_err(
             |error| {
-                Error::new(ErrorKind::InvalidAnswer, format!("a line of the batch's answer: {error}"))
+                Error::new(ErrorKind::InvalidAnswer, format!("cannot parse a line of the batch response: {error}"))
                     .with_source(error)
             },
         )

@@ -41,7 +41,7 @@ impl Tls {
 
         use crate::error::{Error, ErrorKind};
         let invalid =
-            |reason: String| Error::new(ErrorKind::InvalidRequest, format!("the certificates given: {reason}"));
+            |reason: String| Error::new(ErrorKind::InvalidRequest, format!("invalid CA certificates: {reason}"));
         let (mut roots, mut listed) = (RootCertStore::empty(), Vec::new());
         match ca {
             None => roots.roots = webpki_roots::TLS_SERVER_ROOTS.to_vec(),
@@ -54,7 +54,7 @@ impl Tls {
             }
         }
         if roots.is_empty() {
-            return Err(invalid("there are none".into()));
+            return Err(invalid("the PEM text contains no certificate".into()));
         }
         let verifier = server_verifier(roots, listed, "the client's CA file (--ca)").map_err(invalid)?;
         let config = ClientConfig::builder_with_provider(std::sync::Arc::new(ring::default_provider()))
@@ -75,9 +75,9 @@ impl Tls {
         let connector = tokio_rustls::TlsConnector::from(self.config.clone());
         let secure = connector.connect(name, socket).await.map_err(|error| {
             match error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) {
-                Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-                    io::Error::other("it does not speak TLS; if it speaks HTTP, say http:// in the place of https://")
-                }
+                Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => io::Error::other(
+                    "the node does not speak TLS; if it serves plain HTTP, use http:// instead of https://",
+                ),
                 _ => campanile_seam::tls::unwrap_explanation(error),
             }
         })?;

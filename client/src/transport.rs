@@ -117,7 +117,7 @@ impl tower::Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let (limit, tls) = (self.connect_timeout, self.tls.clone());
         Box::pin(async move {
-            let authority = uri.authority().ok_or_else(|| io::Error::other("the endpoint names no host"))?;
+            let authority = uri.authority().ok_or_else(|| io::Error::other("the endpoint has no host"))?;
             // An IPv6 host keeps its brackets, which the resolver expects in `host:port`.
             let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
             let port = authority.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
@@ -128,8 +128,8 @@ impl tower::Service<Uri> for Connector {
                 if is_secure { tls.connect(authority.host(), socket).await } else { Ok(Socket::Plain(socket)) }
             };
             let connected = tokio::time::timeout(limit, connecting).await;
-            let socket =
-                connected.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connecting took too long"))??;
+            let socket = connected
+                .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the connection attempt timed out"))??;
             Ok(TokioIo::new(Stream { socket, unflushed: false }))
         })
     }

@@ -71,7 +71,7 @@ fn entries(criterion: &mut Criterion) {
             bencher.iter(|| codec::encode(black_box(&entry), Level::NEWEST))
         });
         group.bench_function(format!("decode {name}"), |bencher| {
-            bencher.iter(|| codec::decode::<Entry>(black_box(&bytes)).expect("what was encoded"));
+            bencher.iter(|| codec::decode::<Entry>(black_box(&bytes)).expect("the encoded entry decodes"));
         });
     }
     group.finish();

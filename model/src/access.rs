@@ -141,7 +141,7 @@ pub struct Grant {
 fn non_empty_queues<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let queues = Vec::<String>::deserialize(deserializer)?;
     if queues.is_empty() {
-        return Err(D::Error::custom("there is no queue in it; leave it out for all of them"));
+        return Err(D::Error::custom("the list has no queues; omit it to allow all queues"));
     }
     Ok(queues)
 }
@@ -542,7 +542,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rights_are_what_the_grants_spell_out(
+        fn permission_checks_match_the_expanded_grants(
             mine in proptest::collection::vec(any_grant(), 0..4),
             others in proptest::collection::vec(any_grant(), 0..3),
         ) {
@@ -568,7 +568,7 @@ mod tests {
             if rights.cover(&Rights::Granted(others.clone())) {
                 for (right, namespace, queue) in expand(&others) {
                     let is_mine = expanded.contains(&(right, namespace, queue));
-                    prop_assert!(is_mine, "{right} in {namespace:?} from {queue:?} is not {mine:?}'s to give");
+                    prop_assert!(is_mine, "{mine:?} covers {right} in {namespace:?} for queue {queue:?} without having it");
                 }
             }
         }

@@ -36,7 +36,7 @@ pub trait Versioned: Encode + Decode<()> {
 
     /// Appends the previous version's encoding. Never called for a type with only one version.
     fn encode_previous(&self, _out: &mut Vec<u8>) {
-        unreachable!("{} has had one form", Self::NAME)
+        unreachable!("{} has only one version", Self::NAME)
     }
 
     /// Decodes the previous version.
@@ -51,9 +51,9 @@ pub enum CodecError {
     Version { name: &'static str, found: u8, known: u8 },
     #[error("{name} is empty")]
     Empty { name: &'static str },
-    #[error("{name} does not decode: {source}")]
+    #[error("cannot decode {name}: {source}")]
     Malformed { name: &'static str, source: bincode::error::DecodeError },
-    #[error("{name} has {excess} bytes after its end")]
+    #[error("{name} has {excess} trailing bytes")]
     Trailing { name: &'static str, excess: usize },
 }
 

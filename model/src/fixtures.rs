@@ -51,17 +51,22 @@ impl Fixtures {
     /// If any check fails.
     pub fn check(self, types: &BTreeSet<String>) {
         let added: BTreeSet<String> = self.types.keys().map(|name| (*name).to_owned()).collect();
-        assert_eq!(&added, types, "every type that is written has an example");
+        assert_eq!(&added, types, "every encoded type needs an example");
         let text = std::fs::read_to_string(&self.path).unwrap_or_default();
         let mut stored: BTreeSet<String> = text.lines().map(str::to_owned).collect();
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             stored.extend(self.written.iter().cloned());
             let text = stored.iter().fold(String::new(), |text, line| text + line + "\n");
-            std::fs::create_dir_all(self.path.parent().expect("it has a folder")).expect("the folder can be made");
+            std::fs::create_dir_all(self.path.parent().expect("the fixture file has a parent directory"))
+                .expect("the folder can be made");
             std::fs::write(&self.path, text).expect("the file can be written");
         }
         for line in &self.written {
-            assert!(stored.contains(line), "{}: not there, UPDATE_GOLDEN=1 adds it: {line}", self.path.display());
+            assert!(
+                stored.contains(line),
+                "{}: missing fixture; run with UPDATE_GOLDEN=1 to add it: {line}",
+                self.path.display()
+            );
         }
         for line in &stored {
             let [name, level, hex] = line.split(" | ").collect::<Vec<_>>()[..] else { panic!("not a fixture: {line}") };
@@ -71,7 +76,7 @@ impl Fixtures {
             let level = Level(level.parse().expect("a level"));
             let recode = self.types.get(name).unwrap_or_else(|| panic!("{name} is no longer known"));
             match recode(&bytes, level) {
-                Ok(encoded) => assert_eq!(encoded, bytes, "{name} of level {level} is written in another way"),
+                Ok(encoded) => assert_eq!(encoded, bytes, "{name} at level {level} now encodes differently"),
                 Err(CodecError::Version { .. }) => {}
                 Err(error) => panic!("{name} of level {level}: {error}"),
             }

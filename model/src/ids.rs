@@ -50,7 +50,7 @@ impl LogPosition {
     const LOCAL_MASK: u64 = (1 << 56) - 1;
 
     pub fn new(partition: Partition, index: u64, position: u32) -> Self {
-        assert!(position < Self::POSITIONS_PER_ENTRY, "log entry {index} gives out more than 65536 ids");
+        assert!(position < Self::POSITIONS_PER_ENTRY, "log entry {index} allocates more than 65536 ids");
         assert!(index < 1 << 40, "log index {index} does not fit an id");
         Self(u64::from(partition.0) << 56 | index << 16 | u64::from(position))
     }
@@ -69,7 +69,7 @@ impl LogPosition {
 }
 
 /// Defines an id that is a [`LogPosition`] with a one-letter prefix in its text form (`t81923`).
-macro_rules! log_place_id {
+macro_rules! log_position_id {
     ($(#[$doc:meta])* $name:ident, $prefix:literal) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -119,11 +119,11 @@ macro_rules! log_place_id {
     };
 }
 
-log_place_id!(
+log_position_id!(
     /// A task's id, the same for all its versions: the log position at which the task was created.
     TaskId, "t"
 );
-log_place_id!(
+log_position_id!(
     /// A run's id and the key of its row: the log position of the fire that created it.
     RunId, "r"
 );

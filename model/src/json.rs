@@ -133,7 +133,7 @@ impl<'de> Visitor<'de> for JsonVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Json, A::Error> {
         match map.next_entry::<String, String>()? {
             Some((name, text)) if name == RAW => Ok(Json(compact(&text))),
-            _ => Err(A::Error::custom("a JSON value is given as its text")),
+            _ => Err(A::Error::custom("expected the raw text of a JSON value")),
         }
     }
 

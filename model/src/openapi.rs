@@ -39,16 +39,16 @@ primitive!(
     "RFC 3339 instant with offset, to the millisecond",
     "2026-12-01T09:00:00Z"
 );
-primitive!(Millis, Type::String, None, "span of time: 500ms, 1.5s, 1h30m, 7d, or ISO 8601 (PT15M)", "60s");
+primitive!(Millis, Type::String, None, "duration: 500ms, 1.5s, 1h30m, 7d, or ISO 8601 (PT15M)", "60s");
 primitive!(TaskId, Type::String, None, "id of a task", "t81923");
 primitive!(RunId, Type::String, None, "id of a run", "r91234");
 primitive!(OccurrenceId, Type::String, None, "task, nominal instant and origin", "t81923-1763697600000");
 primitive!(Token, Type::Integer, Some(KnownFormat::Int64), "fencing token: compare per run", 91234);
-primitive!(EventId, Type::String, None, "place of an event in the log", "1234-0");
+primitive!(EventId, Type::String, None, "position of an event in the log", "1234-0");
 primitive!(NodeId, Type::Integer, Some(KnownFormat::Int64), "id of a node", 1);
-primitive!(Rate, Type::String, None, "so many in some time", "1000/s");
-primitive!(RetryAsked, Type::String, None, "`auto`, `never`, or the time until the next attempt", "5s");
-primitive!(Ratio, Type::Number, None, "factor, to the thousandth", 0.2);
+primitive!(Rate, Type::String, None, "rate: a count per period", "1000/s");
+primitive!(RetryAsked, Type::String, None, "`auto`, `never`, or the delay before the next attempt", "5s");
+primitive!(Ratio, Type::Number, None, "factor with up to three decimal places", 0.2);
 
 impl PartialSchema for Json {
     fn schema() -> RefOr<Schema> {

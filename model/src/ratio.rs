@@ -79,6 +79,6 @@ mod tests {
             assert!(error.contains("cannot be kept exactly"), "{error}");
         }
         let measured = Ratio::nearest(&mut serde_json::Deserializer::from_str("0.3333333333"));
-        assert_eq!(measured.expect("it is rounded"), Some(Ratio(333)));
+        assert_eq!(measured.expect("a measured value is rounded"), Some(Ratio(333)));
     }
 }

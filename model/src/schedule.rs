@@ -71,10 +71,10 @@ impl TryFrom<ScheduleJson> for Schedule {
         let ScheduleJson { at, delay, every, cron, repeat, time_zone, dst } = json;
         if cron.is_none() {
             if time_zone.is_some() {
-                return Err("time_zone belongs to a cron schedule only".into());
+                return Err("time_zone is only valid in a cron schedule".into());
             }
             if dst.is_some() {
-                return Err("dst belongs to a cron schedule only".into());
+                return Err("dst is only valid in a cron schedule".into());
             }
         }
         match (at, delay, every, cron, repeat) {
@@ -87,7 +87,7 @@ impl TryFrom<ScheduleJson> for Schedule {
                 dst: dst.unwrap_or_default(),
             }),
             (None, None, None, None, Some(repeat)) => Ok(Self::Repeat(repeat)),
-            _ => Err("a schedule has exactly one of at, delay, every, cron and repeat".into()),
+            _ => Err("a schedule needs exactly one of at, delay, every, cron and repeat".into()),
         }
     }
 }

@@ -138,7 +138,7 @@ impl<'de> Deserialize<'de> for SecretText {
                 let SecretRef { secret } = SecretRef::deserialize(MapAccessDeserializer::new(fields))?;
                 let text = format!("{{{{ secrets.{secret} }}}}");
                 if reference(&text) != Some(secret.as_str()) {
-                    return Err(Error::custom(format_args!("{secret:?} is not the name of a secret")));
+                    return Err(Error::custom(format_args!("{secret:?} is not a valid secret name")));
                 }
                 Ok(SecretText(text))
             }
@@ -248,8 +248,8 @@ mod tests {
         assert_eq!(serde_json::to_value(named).unwrap()["signing_secret"], "{{ secrets.hook }}");
         assert_eq!(read("null", r#""b""#).unwrap().signing_secret, None);
         for (invalid, expected) in [
-            (r#"{"secret": "a b"}"#, "is not the name of a secret"),
-            (r#"{"secret": ""}"#, "is not the name of a secret"),
+            (r#"{"secret": "a b"}"#, "is not a valid secret name"),
+            (r#"{"secret": ""}"#, "is not a valid secret name"),
             (r#"{"secret": 7}"#, "expected a string"),
             (r#"{"secrets": "a"}"#, "unknown field `secrets`"),
             (r#"{"secret": "a", "value": "b"}"#, "unknown field `value`"),

@@ -68,14 +68,17 @@ pub fn check_templates(spec: &TaskSpec) -> Result<(), Rejection> {
         let is_well_formed = |placeholder: &str| placeholder.split_once("}}").is_some_and(|(path, _)| is_path(path));
         let reject = |code, message: String| Err(Rejection::new(code, message).with_field(field));
         if text.is_empty() {
-            return reject(Code::InvalidField, "a key has at least one character".into());
+            return reject(Code::InvalidField, "the key must not be empty".into());
         }
         if text.len() > limits::KEY_BYTES {
-            let message = format!("the key's length in bytes is {}, the limit is {}", text.len(), limits::KEY_BYTES);
+            let message = format!("the key has {} bytes, but the limit is {}", text.len(), limits::KEY_BYTES);
             return reject(Code::LimitExceeded, message);
         }
         if text.contains(char::is_control) || !placeholders.all(is_well_formed) {
-            let message = format!("{text:?} is not a key: text, with places such as {{{{ payload.customer }}}}");
+            let message = format!(
+                "{text:?} is not a valid key; use text without control characters, with placeholders such as \
+                 {{{{ payload.customer }}}}"
+            );
             return reject(Code::InvalidField, message);
         }
         for path in paths(text) {
@@ -85,8 +88,8 @@ pub fn check_templates(spec: &TaskSpec) -> Result<(), Rejection> {
                 Target::Exec(_) | Target::Handler(_) => "task",
             };
             if !["payload", "labels", "task", "namespace", target_root].contains(&root(path)) {
-                let known = "payload, labels, task, namespace, a webhook's host, and a queue";
-                return reject(Code::InvalidField, format!("{path:?} is nothing here: there are {known}"));
+                let known = "payload, labels, task, namespace, host (for a webhook) or queue (for a queue target)";
+                return reject(Code::InvalidField, format!("unknown placeholder {path:?}; use {known}"));
             }
         }
     }
@@ -121,7 +124,7 @@ fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level
 fn render(template: &str, values: &Value, level: Level) -> Result<String, String> {
     let (mut text, mut rest) = (String::new(), template);
     while let Some((before, inside)) = rest.split_once("{{") {
-        let (path, after) = inside.split_once("}}").ok_or("a place is not closed")?;
+        let (path, after) = inside.split_once("}}").ok_or("a placeholder has no closing }}")?;
         text.push_str(before);
         text.push_str(&lookup(path.trim(), values, level)?);
         rest = after;
@@ -134,8 +137,8 @@ fn lookup(path: &str, values: &Value, level: Level) -> Result<String, String> {
     match values.pointer(&pointer(path, level)) {
         Some(Value::String(value)) => Ok(value.clone()),
         Some(value @ (Value::Number(_) | Value::Bool(_))) => Ok(value.to_string()),
-        Some(Value::Null) | None => Err(format!("there is no {path}: neither the task nor the run has it")),
-        Some(Value::Array(_) | Value::Object(_)) => Err(format!("{path} is no text, number or truth value")),
+        Some(Value::Null) | None => Err(format!("{path} is missing from both the task and the run")),
+        Some(Value::Array(_) | Value::Object(_)) => Err(format!("{path} must be a string, a number or a boolean")),
     }
 }
 
@@ -160,7 +163,7 @@ fn pointer(path: &str, level: Level) -> String {
 fn check_key(key: String) -> Result<String, String> {
     if key.is_empty() || key.len() > limits::KEY_BYTES || key.contains(char::is_control) {
         return Err(format!(
-            "it comes to {key:?}: a key has 1 to {} bytes, and no control characters",
+            "the template renders as {key:?}, but a key must have 1 to {} bytes and no control characters",
             limits::KEY_BYTES
         ));
     }
@@ -203,7 +206,7 @@ mod tests {
         for id in ["18446744073709551617", "18446744073709551616", "-0", "1E+2", "7"] {
             assert_eq!(key(&format!(r#"{{"id": {id}}}"#), Level::ROOM), id);
         }
-        assert_eq!(key(r#"{"id": 1E+2}"#, Level::TENANCY), "100.0", "as members read it that know no better");
+        assert_eq!(key(r#"{"id": 1E+2}"#, Level::TENANCY), "100.0", "lower levels parse the number");
     }
 
     #[test]
@@ -218,7 +221,7 @@ mod tests {
             assert_eq!(key(template, None), Ok(Some(expected.into())), "{template}");
             assert_eq!(check_templates(&limited_by(template)), Ok(()));
         }
-        assert_eq!(key("all", None), Ok(None), "nothing has to be filled in");
+        assert_eq!(key("all", None), Ok(None), "a key without placeholders is not rendered");
         assert_eq!(key("{{ payload }}", Some(json!("own"))), Ok(Some("own".into())));
     }
 

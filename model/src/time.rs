@@ -73,7 +73,7 @@ impl FromStr for Timestamp {
         let normalized = normalize_rfc3339(text).map_err(error)?;
         let too_late = format!("is after {}, the last instant that can be scheduled", Self::LAST);
         let instant: jiff::Timestamp = normalized.parse().map_err(|_| {
-            error(if text.starts_with("9999-12-3") { &too_late } else { "names a day or time that there is not" })
+            error(if text.starts_with("9999-12-3") { &too_late } else { "is not an existing date or time" })
         })?;
         let instant = Self::from_jiff(instant);
         if instant > Self::LAST { Err(error(&too_late)) } else { Ok(instant) }
@@ -109,7 +109,7 @@ fn normalize_rfc3339(text: &str) -> Result<String, &'static str> {
         return Err(BAD_FORMAT);
     }
     if &time[17..] == "60" {
-        return Err("is a leap second, which the clocks of computers do not have");
+        return Err("is a leap second, which is not supported");
     }
     if digits.len() > 3 && digits[3..].bytes().any(|digit| digit != b'0') {
         return Err("is finer than a millisecond");
@@ -199,7 +199,7 @@ impl FromStr for Millis {
 
     fn from_str(text: &str) -> Result<Self, ParseTimeError> {
         let error = |why: &str| ParseTimeError(format!("{text:?} {why}"));
-        let span: jiff::Span = text.parse().map_err(|_| error("is not a span of time such as 60s, 1h30m or PT15M"))?;
+        let span: jiff::Span = text.parse().map_err(|_| error("is not a duration such as 60s, 1h30m or PT15M"))?;
         if span.is_negative() {
             return Err(error("is negative"));
         }
@@ -212,7 +212,7 @@ impl FromStr for Millis {
             return Err(error("is finer than a millisecond"));
         }
         if !is_plain(text) {
-            return Err(error("is not written as a span of time: 60s, 1.5s, 1h30m or PT15M"));
+            return Err(error("is not in a supported duration format; use 60s, 1.5s, 1h30m or PT15M"));
         }
         u64::try_from(exact.as_millis()).map(Self).map_err(|_| error("is too long"))
     }
@@ -249,7 +249,7 @@ impl Serialize for Millis {
 
 impl<'de> Deserialize<'de> for Millis {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = deserializer.deserialize_str(StringVisitor("a span of time such as \"60s\""))?;
+        let text = deserializer.deserialize_str(StringVisitor("a duration such as \"60s\""))?;
         text.parse().map_err(serde::de::Error::custom)
     }
 }
@@ -327,7 +327,7 @@ mod tests {
             ("2026-12-01T09:00:00.0001Z", "finer than a millisecond"),
             ("2026-12-01T09:00:00+25:59", "offset"),
             ("2026-12-01T09:00:00+00:60", "beyond 23:59"),
-            ("2026-02-30T09:00:00Z", "there is not"),
+            ("2026-02-30T09:00:00Z", "not an existing date"),
             ("9999-12-31T00:00:00Z", "last instant"),
         ] {
             assert!(read(text).is_err_and(|error| error.contains(why)), "{text}: {:?}", read(text));

@@ -97,18 +97,18 @@ impl Bootstrap {
     pub async fn serve(&self, request: BootstrapRequest) -> BootstrapResponse {
         let inner = &self.inner;
         if inner.config.join {
-            return BootstrapResponse::Refused("it was started to join a cluster, not to found one".into());
+            return BootstrapResponse::Refused("it was started with --join, so it cannot bootstrap a cluster".into());
         }
         let ours: Vec<(NodeId, String)> = inner.config.cluster.clone().into_iter().collect();
         if request.nodes != ours {
-            return BootstrapResponse::Refused(format!("it was given another list of nodes: {ours:?}"));
+            return BootstrapResponse::Refused(format!("it was given a different list of nodes: {ours:?}"));
         }
         if !inner.log.is_empty() {
-            return BootstrapResponse::Refused("it has data".into());
+            return BootstrapResponse::Refused("it already has data".into());
         }
         match inner.set_cluster(ClusterId(request.cluster)).await {
             Ok(true) => BootstrapResponse::Accepted,
-            Ok(false) => BootstrapResponse::Refused("it is of another cluster".into()),
+            Ok(false) => BootstrapResponse::Refused("it belongs to another cluster".into()),
             Err(error) => {
                 inner.supervisor.raise(format!("identity file: {error}"));
                 BootstrapResponse::Refused(format!("its disk failed: {error}"))
@@ -209,7 +209,7 @@ impl Inner {
             return;
         }
         if rounds % LOG_EVERY == LOG_EVERY - 1 {
-            tracing::warn!("no node of the list is in a cluster yet; still trying to join");
+            tracing::warn!("no listed node is in a cluster yet; still trying to join");
         }
     }
 
@@ -221,15 +221,15 @@ impl Inner {
             BootstrapDecision::Wait if rounds % LOG_EVERY == LOG_EVERY - 1 => {
                 tracing::warn!(
                     ?missing,
-                    "the cluster is not formed yet; every node of the list must be there and empty"
+                    "the cluster is not formed yet; every listed node must be running, with an empty data directory"
                 );
             }
             BootstrapDecision::Excluded { by } if rounds % LOG_EVERY == 1 => {
                 tracing::error!(
                     peer = %by,
-                    "this disk is empty, but there is a cluster with data already; this node takes no part in it. If \
-                     its disk was lost, start it under a new id with --join, run `cluster add` for that id, and remove \
-                     the old one"
+                    "this data directory is empty, but the cluster already has data, so this node will not take \
+                     part. If its disk was lost, start it under a new id with --join, run `cluster add` for that \
+                     id, and remove the old id"
                 );
             }
             BootstrapDecision::Wait | BootstrapDecision::Excluded { .. } => {}
@@ -258,18 +258,18 @@ impl Inner {
             match channel.call(wire::BOOTSTRAP, &request, HELLO_TIMEOUT).await {
                 Ok(BootstrapResponse::Accepted) => {}
                 Ok(BootstrapResponse::Refused(reason)) => {
-                    tracing::error!(%node, %reason, "a node refuses to found the cluster");
+                    tracing::error!(%node, %reason, "a node refused to bootstrap the cluster");
                     return;
                 }
                 Err(error) => {
-                    tracing::warn!(%node, %error, "a node of the list did not answer; founding is tried again");
+                    tracing::warn!(%node, %error, "a listed node did not respond; retrying the bootstrap");
                     return;
                 }
             }
         }
         match self.raft.initialize(members).await {
-            Ok(()) => tracing::info!(%cluster, "cluster founded"),
-            Err(error) => tracing::warn!(%error, "founding is tried again"),
+            Ok(()) => tracing::info!(%cluster, "cluster bootstrapped"),
+            Err(error) => tracing::warn!(%error, "cannot initialize the cluster; retrying the bootstrap"),
         }
     }
 }

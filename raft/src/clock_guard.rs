@@ -57,7 +57,7 @@ impl ClockGuard {
         if u128::from(jumped_us) > inner.max_skew.as_micros() {
             tracing::error!(
                 jumped_ms = jumped_us / 1000,
-                "the wall clock jumped; it is distrusted until compared anew"
+                "the wall clock jumped; it is not trusted until it has been compared with other nodes again"
             );
             sometimes!(ClockDistrusted);
             state.anchor = (now, wall_us);
@@ -120,7 +120,10 @@ mod tests {
         assert!(!guard.is_trusted());
         guard.record_verdict(true);
         guard.inner.state().distrusted_until = Some(clock.instant());
-        assert!(guard.has_verdict() && !guard.is_trusted(), "by measurements of before the jump");
+        assert!(
+            guard.has_verdict() && !guard.is_trusted(),
+            "the verdict may rest on measurements from before the jump"
+        );
         guard.record_verdict(true);
         assert!(guard.is_trusted());
     }
@@ -130,14 +133,14 @@ mod tests {
         for jump_ms in [60_000, -60_000] {
             let clock = Clock::system();
             let guard = ClockGuard::new(clock.clone(), Duration::from_millis(500), Duration::ZERO);
-            assert!(!guard.is_trusted() && !guard.has_verdict(), "nobody knows this clock");
+            assert!(!guard.is_trusted() && !guard.has_verdict(), "the clock was never compared");
             guard.record_verdict(true);
             assert!(guard.is_trusted() && guard.has_verdict());
             guard.clear_verdict();
             assert!(!guard.is_trusted() && !guard.has_verdict());
             guard.record_verdict(true);
             clock.shift(jump_ms / 1000);
-            assert!(guard.is_trusted(), "inside the bound");
+            assert!(guard.is_trusted(), "the shift is within the allowed skew");
 
             let strict = ClockGuard::new(clock.clone(), Duration::from_millis(500), Duration::from_secs(3600));
             strict.record_verdict(true);

@@ -80,7 +80,7 @@ pub async fn run(
             if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
                 return Err(error);
             }
-            tracing::warn!(%error, "how far the log reaches was not written down");
+            tracing::warn!(%error, "cannot record the end of the log in the identity file; will retry");
         }
         if is_due && reached.is_some() {
             (recorded_at, record_interval) = (now, (record_interval * 2).min(RECORD_INTERVAL));

@@ -87,7 +87,10 @@ impl Subscriber {
             if self.missed.is_some() || self.sender.try_send(EffectEvent::Effects(effects.clone())).is_err() {
                 if self.missed.is_none() {
                     sometimes!(EffectsLagged);
-                    tracing::warn!(subscriber = self.name, "effects missed; it will read the tables");
+                    tracing::warn!(
+                        subscriber = self.name,
+                        "a subscriber fell behind and missed effects; it will reread the tables"
+                    );
                 }
                 self.missed = Some(effects.index);
                 metrics.effects_lagged.add(1);
@@ -191,7 +194,7 @@ mod tests {
         (1..=5).for_each(|index| publisher.publish(effects(index)));
         assert_eq!(drain(&mut slow), [1, 2]);
         (6..=7).for_each(|index| publisher.publish(effects(index)));
-        assert_eq!(drain(&mut slow), [0, 6], "told of the gap, then on; 7 did not fit");
+        assert_eq!(drain(&mut slow), [0, 6], "notified of the gap, then 6; 7 did not fit");
         publisher.publish(effects(8));
         assert_eq!(drain(&mut slow), [0, 8]);
         assert_eq!(drain(&mut fast), [1, 2, 3, 4, 5, 6, 7, 8]);
@@ -215,18 +218,18 @@ mod tests {
         assert_eq!((stream.cursor().current_index(0), drain(&mut stream)), (1, vec![]));
         publisher.publish(effects(2));
         publisher.publish(task_effects(3));
-        assert_eq!(stream.cursor().current_index(1), 1, "he has yet to take in what came second");
+        assert_eq!(stream.cursor().current_index(1), 1, "batch 2 is not processed yet");
         assert_eq!((drain(&mut stream), stream.cursor().current_index(2)), (vec![2], 3));
         (4..=5).for_each(|index| publisher.publish(effects(index)));
         publisher.publish(task_effects(6));
-        assert_eq!((drain(&mut stream), stream.cursor().current_index(4)), (vec![4], 4), "he has missed the fifth");
+        assert_eq!((drain(&mut stream), stream.cursor().current_index(4)), (vec![4], 4), "batch 5 was missed");
         publisher.publish(task_effects(7));
         assert!(matches!(stream.try_next(), Some(EffectEvent::Lagged { until: 5 })));
-        assert_eq!(stream.cursor().current_index(5), 7, "with the tables he knows that, too");
+        assert_eq!(stream.cursor().current_index(5), 7, "rereading the tables covers the gap");
         publisher.publish_gap(20);
         assert_eq!(stream.cursor().current_index(7), 7);
         publisher.publish(task_effects(21));
-        assert_eq!(stream.cursor().current_index(7), 7, "he has yet to read the new state");
+        assert_eq!(stream.cursor().current_index(7), 7, "the new state is not read yet");
         assert_eq!((drain(&mut stream), stream.cursor().current_index(20)), (vec![0], 21));
     }
 }

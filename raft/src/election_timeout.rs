@@ -78,10 +78,10 @@ mod tests {
             assert_eq!(observe(now), expected);
         }
         elections.record_vote(true, now);
-        assert_eq!(observe(now), (1600, true), "not all have heard the leader yet");
+        assert_eq!(observe(now), (1600, true), "other nodes may not know the leader yet");
         let later = now + Duration::from_millis(1600);
         assert_eq!(observe(later), (0, false));
         elections.record_vote(false, later);
-        assert_eq!(observe(later), (400, false), "it begins anew after a leader");
+        assert_eq!(observe(later), (400, false), "the timeout resets after a leader is elected");
     }
 }

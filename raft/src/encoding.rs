@@ -140,7 +140,7 @@ pub enum RecordError {
     Checksum,
     #[error("log record of unknown kind {0}")]
     Kind(u8),
-    #[error("membership makes no sense: {0}")]
+    #[error("invalid membership: {0}")]
     Membership(String),
     #[error(transparent)]
     Body(#[from] CodecError),

@@ -19,44 +19,46 @@ pub enum StartError {
     #[error("this data directory belongs to node {found}, but the node is configured as {configured}")]
     OtherNode { found: NodeId, configured: NodeId },
     #[error(
-        "the log in this data directory is that of node {found}, and the directory belongs to node {configured}, whose votes and \
-         writes others count on; restore the whole directory, or delete it, start under an id never used before with --join, \
-         and remove the old one"
+        "the log in this data directory was written by node {found}, but the directory belongs to node \
+         {configured}, whose votes and writes the cluster depends on; restore the whole directory, or delete it, \
+         start with --join under an unused node id, and remove the old id from the cluster"
     )]
     OtherLog { found: NodeId, configured: NodeId },
-    #[error("this data directory belongs to cluster {ours}, but node {peer} is of cluster {theirs}")]
+    #[error("this data directory belongs to cluster {ours}, but node {peer} belongs to cluster {theirs}")]
     OtherCluster { ours: String, peer: NodeId, theirs: String },
     #[error("this data directory has a log but no identity file; it is damaged and must not vote")]
     NoIdentity,
     #[error(
-        "this data directory had a log, and it is gone, with votes and writes that others count on; restore the whole \
-         directory, or delete it, start under an id never used before with --join, and remove the old one"
+        "this data directory had a log, and it is gone; the cluster depends on its votes and writes, so restore \
+         the whole directory, or delete it, start with --join under an unused node id, and remove the old id \
+         from the cluster"
     )]
     NoLog,
     #[error(
-        "this data directory's log ended at entry {until} or later, and now ends at {found}: what is missing are votes and \
-         writes that others count on; restore the whole directory, or delete it, start under an id never used before with \
-         --join, and remove the old one"
+        "this data directory's log ended at entry {until} or later, but now ends at {found}; the cluster \
+         depends on the missing votes and writes, so restore the whole directory, or delete it, start with \
+         --join under an unused node id, and remove the old id from the cluster"
     )]
     LogTruncated { until: u64, found: u64 },
     #[error(
-        "this node has acknowledged entries up to {until}, as node {by} knows, which leads; its log ends at {found}: the data \
-         directory is an older copy, or has lost writes that others count on, and must not vote; delete it, start under an id \
-         never used before with --join, and remove the old one"
+        "this node has acknowledged entries up to {until}, according to the leader (node {by}), but its log \
+         ends at {found}: the data directory is an older copy or has lost writes, and must not vote; delete it, \
+         start with --join under an unused node id, and remove the old id from the cluster"
     )]
     LogReverted { by: NodeId, until: u64, found: u64 },
     #[error(
-        "this data directory's state ends at entry {found}, and its log begins after entry {purged}: what lies between is gone; \
-         restore the whole directory, or delete it, start under an id never used before with --join, and remove the old one"
+        "this data directory's state ends at entry {found}, but its log begins after entry {purged}, so the \
+         entries between are lost; restore the whole directory, or delete it, start with --join under an unused \
+         node id, and remove the old id from the cluster"
     )]
     StateLost { found: u64, purged: u64 },
     #[error(transparent)]
     Level(#[from] crate::levels::TooNew),
-    #[error("the identity file does not read: {0}")]
+    #[error("cannot parse the identity file node.json: {0}")]
     BadIdentity(String),
     #[error(
-        "node id {0} is a member of the cluster already, with data this disk does not have; join under an id never used \
-         before, then remove the old one"
+        "node id {0} is already a member of the cluster, with data that this disk does not have; join under an \
+         unused node id, then remove the old id from the cluster"
     )]
     IdInUse(NodeId),
     #[error("raft: {0}")]
@@ -73,10 +75,10 @@ pub enum ProposeError {
     #[error("too many proposals are in flight; retry after {retry_after:?}")]
     Overloaded { retry_after: Duration },
     /// The proposal may or may not have been committed.
-    #[error("the outcome is unknown: the leader was lost after it may have taken the proposal")]
+    #[error("the outcome is unknown: the leader was lost, and may have accepted the proposal first")]
     OutcomeUnknown,
     /// Nothing was appended: the leader's clock is too far from the other nodes' clocks.
-    #[error("the leader's clock is further from the other nodes' than allowed")]
+    #[error("the leader's clock is too far from the other nodes' clocks")]
     ClockSkew,
     /// Nothing was appended.
     #[error("the node is shutting down")]
@@ -98,7 +100,7 @@ pub enum ReadError {
     CatchingUp,
     #[error("the node is shutting down")]
     ShuttingDown,
-    #[error("this node was removed from the cluster; ask another one")]
+    #[error("this node was removed from the cluster; use another node")]
     Removed,
 }
 
@@ -109,12 +111,12 @@ pub enum MembershipError {
     NoLeader,
     #[error("node {0} is not a member")]
     NotMember(NodeId),
-    #[error("node {0} is a member already")]
+    #[error("node {0} is already a member")]
     AlreadyMember(NodeId),
     #[error("node {0} is the last voter")]
     LastVoter(NodeId),
     #[error("{0}")]
     Refused(String),
-    #[error("the change was not finished in time; it may still take effect")]
+    #[error("the change did not finish in time; it may still take effect")]
     TimedOut,
 }

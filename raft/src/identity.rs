@@ -124,7 +124,7 @@ impl Identity {
         let file: File =
             serde_json::from_slice(&content).map_err(|error| StartError::BadIdentity(error.to_string()))?;
         if file.version != 1 {
-            return Err(StartError::BadIdentity(format!("version {} is not known to this build", file.version)));
+            return Err(StartError::BadIdentity(format!("this build does not support version {}", file.version)));
         }
         if file.node != node.0 {
             return Err(StartError::OtherNode { found: NodeId(file.node), configured: node });

@@ -59,7 +59,7 @@ mod tests {
     fn the_timer_expires_only_after_elections_had_their_time() {
         let leaderless_timer = |election_max| {
             let timer = LeaderlessTimer::new(Clock::system(), Duration::from_secs(election_max));
-            assert!(!timer.is_expired(), "it has just started");
+            assert!(!timer.is_expired(), "the node has just started");
             timer.update(false);
             assert!(!timer.is_expired(), "the others may be starting too");
             timer.update(true);
@@ -70,7 +70,7 @@ mod tests {
         let running = leaderless_timer(60);
         let first = *running.deadline();
         running.update(false);
-        assert_eq!(*running.deadline(), first, "it is counted from its beginning");
+        assert_eq!(*running.deadline(), first, "the timer runs from when the leader was lost");
         assert!(!running.is_expired());
         let expired = leaderless_timer(0);
         assert!(expired.is_expired());

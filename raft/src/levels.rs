@@ -16,7 +16,7 @@ pub struct Levels {
 
 /// The cluster's level is higher than this build supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the cluster is at feature level {cluster}, and this build knows levels up to {newest}: run a newer one")]
+#[error("the cluster is at feature level {cluster}, but this build supports levels up to {newest}: run a newer build")]
 pub struct TooNew {
     pub cluster: Level,
     pub newest: Level,

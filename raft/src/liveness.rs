@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_clock_near_the_median_is_trusted() {
-        assert!(verdict(&[]).trusted, "alone, it is its own median");
+        assert!(verdict(&[]).trusted, "a sole voter is its own median");
         assert!(verdict(&[(2, 400), (3, -300)]).trusted);
         assert!(verdict(&[(2, 0), (3, 90_000)]).trusted, "another node's clock is wrong, not the leader's");
     }
@@ -211,7 +211,7 @@ mod tests {
             max_level: Level::FIRST,
         };
         assert_eq!(peer.measured_within(span, responded + span), Some(7));
-        assert_eq!(peer.measured_within(span, reported), None, "it was on its way for longer than it counts");
+        assert_eq!(peer.measured_within(span, reported), None, "the measurement expired in transit");
         assert_eq!(PeerStatus { ahead_us: None, ..peer }.measured_within(span, responded), None);
     }
 

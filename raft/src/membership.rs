@@ -153,31 +153,34 @@ impl Inner {
             return Err(MembershipError::AlreadyMember(node));
         }
         if !is_member && self.has_node_row(node)? {
-            let reason = format!("node {node} was a member before; ids are not used again");
+            let reason = format!("node {node} was a member before; node ids cannot be reused");
             return Err(MembershipError::Refused(reason));
         }
         let hello = self.hello_new_node(node, &peer).await;
         let hello = hello.map_err(|error| {
             MembershipError::Refused(match error {
                 CallError::Refused { status: 404, .. } => {
-                    format!("{peer} is not a node's peer address (--peer); is it that of its API?")
+                    format!("{peer} is not a node's peer address (--peer); it may be the API address")
                 }
                 error => format!("node {node} at {peer}: {error}"),
             })
         })?;
         let ours = self.identity.cluster().map(|cluster| cluster.0);
         if hello.cluster != ours {
-            let reason = format!("node {node} is not of this cluster; start it with --join first");
+            let reason = format!("node {node} does not belong to this cluster; start it with --join first");
             return Err(MembershipError::Refused(reason));
         }
         if !is_member && !hello.empty {
-            let reason = format!("node {node} has data of an earlier membership; ids are not used again");
+            let reason = format!("node {node} has data from an earlier membership; node ids cannot be reused");
             return Err(MembershipError::Refused(reason));
         }
         let level = self.identity.levels().current();
         if hello.max_level < level {
-            let reason =
-                format!("node {node} knows feature levels up to {}, the cluster is at {level}", hello.max_level);
+            let reason = format!(
+                "node {node} supports feature levels up to {}, but the cluster is at {level}; upgrade the node \
+                 first",
+                hello.max_level
+            );
             return Err(MembershipError::Refused(reason));
         }
         let member = PeerNode { peer, api: hello.api };
@@ -242,9 +245,9 @@ impl Inner {
         match &result {
             Ok(()) => {
                 sometimes!(ChangeFinished);
-                tracing::info!("finished a change of members that was left half made");
+                tracing::info!("finished an interrupted membership change");
             }
-            Err(error) => tracing::debug!(%error, "a change of members is half made; trying again to finish it"),
+            Err(error) => tracing::debug!(%error, "cannot finish an interrupted membership change; retrying"),
         }
         result.is_ok()
     }
@@ -323,8 +326,8 @@ impl Inner {
             return Ok(());
         }
         Err(MembershipError::Refused(format!(
-            "without node {removed} the cluster would have no majority: of the {} remaining voters, these do not answer \
-                 or do not receive the log: {}. Repair or remove those first",
+            "without node {removed} the cluster would have no majority: of the {} remaining voters, these are \
+             unreachable or do not receive the log: {}. Repair or remove those first",
             remaining.len(),
             broken.join(", ")
         )))
@@ -341,7 +344,7 @@ impl Inner {
     async fn transfer(&self, to: NodeId) -> Result<(), MembershipError> {
         if !self.is_voter(to) {
             let is_member = self.membership().get_node(&to.0).is_some();
-            let not_a_voter = || MembershipError::Refused(format!("node {to} has no vote, and cannot lead"));
+            let not_a_voter = || MembershipError::Refused(format!("node {to} is not a voter, so it cannot lead"));
             return Err(if is_member { not_a_voter() } else { MembershipError::NotMember(to) });
         }
         if self.leadership.borrow().leader == Some(to) {
@@ -349,13 +352,13 @@ impl Inner {
         }
         if let Some(skew_ms) = self.heartbeats.excessive_skew_ms(to) {
             // The target would lead, but would not be allowed to append.
-            let reason = format!("the clock of node {to} is {skew_ms} ms off the leader's");
+            let reason = format!("the clock of node {to} differs from the leader's by {skew_ms} ms");
             return Err(MembershipError::Refused(reason));
         }
         let mut leadership = self.leadership.clone();
         let term = leadership.borrow().term;
         // An unreachable target cannot take over, and this node would have stepped down for nothing.
-        let unreachable = |error: CallError| MembershipError::Refused(format!("node {to} does not answer: {error}"));
+        let unreachable = |error: CallError| MembershipError::Refused(format!("node {to} does not respond: {error}"));
         self.hello_member(to).await.map_err(unreachable)?;
         self.heartbeats.transfer_leader(to).await.map_err(|_| MembershipError::NoLeader)?;
         let elected = async {
@@ -371,7 +374,7 @@ impl Inner {
             biased;
             elected = seam::timeout(TRANSFER_TIMEOUT, elected) => match elected {
                 Some(Ok(leader)) if leader == Some(to) => Ok(()),
-                Some(Ok(_)) => Err(MembershipError::Refused(format!("another node than {to} was elected"))),
+                Some(Ok(_)) => Err(MembershipError::Refused(format!("a node other than {to} was elected"))),
                 Some(Err(_)) => Err(MembershipError::NoLeader),
                 None => Err(MembershipError::TimedOut),
             },
@@ -382,7 +385,7 @@ impl Inner {
     /// Sends a hello call to a member.
     async fn hello_member(&self, node: NodeId) -> Result<HelloResponse, CallError> {
         let address = address_of(&self.raft, node);
-        let address = address.ok_or_else(|| CallError::Unreachable("it is no member any more".into()))?;
+        let address = address.ok_or_else(|| CallError::Unreachable("it is no longer a member".into()))?;
         let channel = self.peers.channel(node, &address, Traffic::Control);
         channel.call_empty(wire::HELLO, HELLO_TIMEOUT).await
     }

@@ -56,7 +56,7 @@ macro_rules! metrics {
             $($(#[doc = $doc])* pub $name: Counter,)*
             /// The round-trip times of this leader's Raft heartbeats. An abandoned heartbeat counts until the next one
             /// is sent.
-            pub heartbeats: Spans,
+            pub heartbeats: Histogram,
         }
 
         impl Metrics {

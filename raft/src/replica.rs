@@ -322,7 +322,7 @@ impl Replica {
     /// like a voter. Adding a learner again as a voter promotes it.
     pub async fn add_node(&self, node: NodeId, peer: String, as_voter: bool) -> Result<(), MembershipError> {
         if !as_voter && self.levels().current() < Level::COMMANDS {
-            let reason = "not all nodes run a build yet that knows of members without a vote";
+            let reason = "some nodes run a build that does not support non-voting members; upgrade them first";
             return Err(MembershipError::Refused(reason.into()));
         }
         self.change(if as_voter {
@@ -358,7 +358,7 @@ impl Replica {
     /// Queries another node about a run. The error says why it did not respond. Runs on the caller's threads, and is
     /// cancelled with the caller.
     pub async fn query_run(&self, node: NodeId, run: RunId, query: RunQuery) -> Result<RunQueryReply, String> {
-        let address = leadership::address_of(&self.node.raft, node).ok_or("it is no member")?;
+        let address = leadership::address_of(&self.node.raft, node).ok_or("it is not a member of the cluster")?;
         let channel = self.node.peers.channel(node, &address, Traffic::Output);
         let wait = match query {
             RunQuery::Output { wait, .. } | RunQuery::AttemptOutput { wait, .. } => wait.to_std(),
@@ -491,17 +491,17 @@ impl Replica {
         let (node, publisher, running) = (&self.node, &self.publisher, &mut self.running);
         let ended = async {
             if let Err(error) = node.raft.shutdown().await {
-                tracing::warn!(%error, "raft ended badly");
+                tracing::warn!(%error, "raft did not shut down cleanly");
             }
             if let Err(error) = compaction::record_log_end(&node.identity, &node.log, node.store.view().index()).await {
-                tracing::warn!(%error, "how far the log reaches was not written down");
+                tracing::warn!(%error, "cannot record the end of the log in the identity file");
             }
             publisher.close();
             // Nothing is ever sent: the loop ends when all senders are dropped.
             while running.changed().await.is_ok() {}
         };
         if seam::timeout(SHUTDOWN_TIMEOUT, ended).await.is_none() {
-            tracing::warn!(after = ?SHUTDOWN_TIMEOUT, "consensus has not ended; it is not waited for any longer");
+            tracing::warn!(after = ?SHUTDOWN_TIMEOUT, "raft did not shut down in time; no longer waiting for it");
             publisher.close();
         }
     }

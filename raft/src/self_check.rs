@@ -238,7 +238,7 @@ impl Inner {
             self.deps.raft.runtime_config().elect(false);
             tracing::error!(
                 node = %self.deps.node,
-                "this node was removed from the cluster, for good: stop it, and delete its data"
+                "this node was removed from the cluster permanently: stop it, and delete its data"
             );
         }
     }

@@ -60,7 +60,7 @@ fn blanks(from: u64, to: u64) -> Vec<Entry> {
 async fn append(log: &mut LogStore, entries: Vec<Entry>) -> std::io::Result<()> {
     let (done, flushed) = <Runtime as AsyncRuntime>::Oneshot::channel();
     log.append(entries, IOFlushed::signal(done)).await?;
-    flushed.await.expect("the writer answers")
+    flushed.await.expect("the writer responds")
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -56,7 +56,7 @@ async fn the_log_tail_is_cached_encoded_and_freed_when_idle() {
 
     let log_bytes = || replica.metrics().log_bytes.get() as usize;
     let (held, logged) = (ALLOCATED.load(Ordering::Relaxed), log_bytes());
-    assert!(held < 16 << 20, "a node holds {held} bytes before it has anything");
+    assert!(held < 16 << 20, "an empty node holds {held} bytes");
     for round in 0..ROUNDS {
         let commands = (0..COMMANDS).map(|n| put(&format!("task-{round}-{n}"))).collect();
         replica.propose(Lane::Api, commands).await.unwrap();
@@ -67,15 +67,12 @@ async fn the_log_tail_is_cached_encoded_and_freed_when_idle() {
 
     let log_memtables = || {
         let log = replica.databases().into_iter().find(|(database, _)| *database == "log").expect("a log").1;
-        log.iter().find(|statistic| statistic.name == "memtable_bytes").expect("what memtables hold").value as usize
+        log.iter().find(|statistic| statistic.name == "memtable_bytes").expect("a memtable statistic").value as usize
     };
     assert_eq!(replica.status().snapshot, 0, "a snapshot was taken under load");
-    assert!(log_memtables() > logged / 4, "the log went to files under load");
-    wait_until("nothing of the log is in memory", || {
-        ALLOCATED.load(Ordering::Relaxed).saturating_sub(held) < logged / 10
-    })
-    .await;
-    wait_until("a snapshot is taken of all there is", || replica.status().snapshot == replica.status().applied).await;
+    assert!(log_memtables() > logged / 4, "the log was flushed under load");
+    wait_until("the log cache is freed", || ALLOCATED.load(Ordering::Relaxed).saturating_sub(held) < logged / 10).await;
+    wait_until("a snapshot covers all applied entries", || replica.status().snapshot == replica.status().applied).await;
     wait_until("the log's rows are in files", || log_memtables() < logged / 10).await;
     replica.shutdown().await;
 }

@@ -75,7 +75,7 @@ impl Commands {
         let connected = commands.connect(&mut lock(&commands.0.connection));
         if let Err(error) = connected {
             // `start` retries for each program.
-            tracing::warn!(%error, "the runner of commands cannot be started");
+            tracing::warn!(%error, "cannot start the command runner");
         }
         commands
     }
@@ -90,13 +90,13 @@ impl Commands {
         let running = Running { id, commands: self.clone(), ended: end };
         let size = program.exec.argv.iter().chain(program.exec.env.values()).map(String::len).sum::<usize>();
         if size > MAX_ARGS_BYTES {
-            let reason = format!("its arguments and variables have {size} bytes, and {MAX_ARGS_BYTES} is the most");
+            let reason = format!("the arguments and environment have {size} bytes; the limit is {MAX_ARGS_BYTES}");
             let _ = ended.send(End::Failed(reason));
             return running;
         }
         let is_connected = lock(&connection.running).is_some();
         if !is_connected && let Err(error) = self.connect(&mut connection) {
-            let reason = format!("{} cannot be started as a runner: {error}", self.0.runner.display());
+            let reason = format!("cannot start the command runner {}: {error}", self.0.runner.display());
             let _ = ended.send(End::Failed(reason));
             return running;
         }
@@ -117,7 +117,7 @@ impl Commands {
     }
 
     #[cfg(not(target_os = "linux"))]
-    pub async fn refuses(&self, _exec: &ExecTarget) -> Option<String> {
+    pub async fn unrunnable_reason(&self, _exec: &ExecTarget) -> Option<String> {
         None
     }
 
@@ -128,7 +128,7 @@ impl Commands {
         runner.arg0(NAME).arg("runner").process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut runner = runner.spawn()?;
         let (Some(mut input), Some(output)) = (runner.stdin.take(), runner.stdout.take()) else {
-            return Err(io::Error::other("it has no pipes"));
+            return Err(io::Error::other("the runner has no pipes"));
         };
         let (sender, messages) = std::sync::mpsc::channel::<ToRunner>();
         let mut handshake = Vec::new();
@@ -209,7 +209,7 @@ fn read_from_runner(mut runner: Child, mut output: impl Read, running: &Waiters,
     let result = catch_unwind(AssertUnwindSafe(read_loop));
     let result = result.unwrap_or_else(|panic| Err(io::Error::other(panic_message(panic.as_ref()).to_owned())));
     if let Err(error) = result {
-        tracing::error!(%error, "the runner of commands cannot be understood");
+        tracing::error!(%error, "cannot process the command runner's messages");
     }
     // Makes the next program start a new runner.
     let lost = lock(running).take();
@@ -219,7 +219,7 @@ fn read_from_runner(mut runner: Child, mut output: impl Read, running: &Waiters,
     #[cfg(target_os = "linux")]
     crate::process::clean_up_after(runner.id(), cgroup.as_deref());
     for waiter in lost.into_iter().flat_map(BTreeMap::into_values) {
-        let _ = waiter.ended.send(End::Failed("the runner of commands is gone".into()));
+        let _ = waiter.ended.send(End::Failed("the command runner has exited".into()));
     }
 }
 
@@ -256,7 +256,7 @@ impl Running {
 
     /// Waits until the program and all its processes have ended, and returns the result.
     pub async fn ended(&mut self) -> End {
-        (&mut self.ended).await.unwrap_or_else(|_| End::Failed("the runner of commands is gone".into()))
+        (&mut self.ended).await.unwrap_or_else(|_| End::Failed("the command runner has exited".into()))
     }
 }
 

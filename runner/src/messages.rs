@@ -80,7 +80,7 @@ pub fn read<T: Versioned>(bytes: &mut Vec<u8>) -> io::Result<Option<T>> {
         return Ok(None);
     };
     if length > MAX_MESSAGE_BYTES {
-        return Err(io::Error::other(format!("a message of {length} bytes")));
+        return Err(io::Error::other(format!("a message of {length} bytes exceeds the size limit")));
     }
     let Some(message) = bytes.get(4..4 + length) else { return Ok(None) };
     let message = codec::decode(message).map_err(io::Error::other)?;
@@ -147,6 +147,6 @@ mod tests {
             }
         }
         assert_eq!((found, buffer.len()), (2, 0));
-        assert!(read::<FromRunner>(&mut vec![255; 9]).is_err(), "no message is so long");
+        assert!(read::<FromRunner>(&mut vec![255; 9]).is_err(), "an oversized message must be rejected");
     }
 }

@@ -46,7 +46,7 @@ impl Commands {
 
     pub async fn unrunnable_reason(&self, exec: &ExecTarget) -> Option<String> {
         let exists = exec.argv.first().is_some_and(|program| self.rules.programs.contains(program));
-        (!exists).then(|| "there is no such program here".to_owned())
+        (!exists).then(|| "there is no such program on this node".to_owned())
     }
 
     pub fn start(&self, program: Program, until: Instant, on_output: OutputCallback) -> Running {

@@ -65,7 +65,7 @@ impl Stream {
     pub(crate) fn into_plain(self) -> io::Result<TcpStream> {
         match self.inner {
             Transport::Plain(inner) => Ok(inner),
-            Transport::Tls(_) => Err(io::Error::other("TLS is spoken here already")),
+            Transport::Tls(_) => Err(io::Error::other("the stream already uses TLS")),
         }
     }
 }
@@ -74,9 +74,9 @@ impl Stream {
 macro_rules! on_wire {
     ($wire:expr, $inner:ident => $call:expr) => {
         match $wire {
-            Wire::Plain($inner) => $call,
+            Transport::Plain($inner) => $call,
             #[cfg(not(madsim))]
-            Wire::Secure($inner) => $call,
+            Transport::Tls($inner) => $call,
         }
     };
 }
@@ -97,7 +97,7 @@ pub async fn resolve(address: &str, deadline: Duration) -> io::Result<Vec<Socket
     let resolving = std::future::ready(address.parse().map(|address| vec![address]).map_err(io::Error::other));
     #[cfg(not(madsim))]
     let resolving = dns::lookup(address, &dns::USER_HOSTS);
-    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("no address for {address} in {deadline:?}"));
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("cannot resolve {address} within {deadline:?}"));
     timeout(deadline, resolving).await.ok_or_else(timed_out)?
 }
 
@@ -119,7 +119,9 @@ pub async fn connect(address: &str, deadline: Duration) -> io::Result<Stream> {
     };
     match timeout(deadline, connecting).await {
         Some(stream) => Stream::new(stream?),
-        None => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no connection to {address} in {deadline:?}"))),
+        None => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, format!("cannot connect to {address} within {deadline:?}")))
+        }
     }
 }
 
@@ -229,7 +231,7 @@ mod tests {
         let (address, mut waiting) = (listener.local_addr().unwrap().to_string(), Vec::new());
         while waiting.len() < 200 {
             // With a full backlog, connecting takes at least a second.
-            waiting.push(connect(&address, Duration::from_millis(900)).await.expect("there is room for it"));
+            waiting.push(connect(&address, Duration::from_millis(900)).await.expect("the backlog is not full"));
         }
     }
 }

@@ -88,7 +88,7 @@ impl Supervisor {
             let mut future = std::pin::pin!(AssertUnwindSafe(future).catch_unwind());
             let how = match future.as_mut().await {
                 Ok(()) if supervisor.shutting_down.load(Ordering::Acquire) => return,
-                Ok(()) => "ended, though the node goes on".to_owned(),
+                Ok(()) => "ended unexpectedly".to_owned(),
                 Err(panic) => format!("panicked: {}", panic_message(panic.as_ref())),
             };
             if planted!(ComponentsUnsupervised) {
@@ -191,9 +191,9 @@ mod tests {
         assert_eq!(panics.failed().await, Failure::Part { part: "conductor", how });
         ends.start("beats", async {});
         let failure = ends.failed().await;
-        assert_eq!(failure.to_string(), "beats ended, though the node goes on");
+        assert_eq!(failure.to_string(), "beats ended unexpectedly");
         ends.raise("the disk, too".into());
-        assert_eq!(ends.failed().await, failure, "the first one stands");
+        assert_eq!(ends.failed().await, failure, "the first failure is kept");
     }
 
     #[tokio::test]

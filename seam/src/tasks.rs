@@ -109,7 +109,7 @@ impl ThreadPool {
 fn lower_priority() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(10) {
-        tracing::debug!(%error, "a thread for long work has the same priority as all others");
+        tracing::debug!(%error, "cannot lower the priority of a background thread");
     }
 }
 
@@ -156,7 +156,7 @@ impl Drop for Dedicated {
         };
         let ended = self.ended.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
         if let Err(std::sync::mpsc::RecvTimeoutError::Timeout) = ended.recv_timeout(JOIN_TIMEOUT) {
-            tracing::warn!(thread = thread.thread().name(), "still busy; not waited for any longer");
+            tracing::warn!(thread = thread.thread().name(), "thread is still busy; no longer waiting for it to end");
             return;
         }
         // A panic on that thread has been printed already, and its callers have received errors.

@@ -98,7 +98,11 @@ mod simulated {
         /// Returns the name on the peer's certificate, if its issuer is trusted.
         fn check(&self, (name, issuer): (String, String)) -> io::Result<String> {
             let is_trusted = self.identity().trusted_cas.contains(&issuer);
-            if is_trusted { Ok(name) } else { Err(untrusted(format!("it shows {name}, made by {issuer}"))) }
+            if is_trusted {
+                Ok(name)
+            } else {
+                Err(untrusted(format!("the peer's certificate for {name} has the untrusted issuer {issuer}")))
+            }
         }
 
         pub async fn accept(&self, mut stream: Stream) -> io::Result<(Stream, PeerCertificate)> {
@@ -265,7 +269,7 @@ mod with_rustls {
             let is_refused = matches!(inner, Some(Error::AlertReceived(_)));
             match self.own_certificate().filter(|_| is_refused) {
                 Some(cert) => {
-                    let why = format!("{error}: the other side refuses this one, which shows {}", describe(&cert));
+                    let why = format!("{error}: the peer rejected this node, which presented {}", describe(&cert));
                     io::Error::new(error.kind(), why)
                 }
                 None => unwrap_explanation(error),
@@ -301,7 +305,7 @@ mod with_rustls {
 
         async fn handshake(&self, name: &str, stream: Stream) -> io::Result<client::TlsStream<TcpStream>> {
             let client = self.0.current.read().unwrap_or_else(PoisonError::into_inner).client.clone();
-            let client = client.ok_or_else(|| io::Error::other("there is nobody who vouches for the other side"))?;
+            let client = client.ok_or_else(|| io::Error::other("no CA is configured to verify the peer"))?;
             let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
             let connected = TlsConnector::from(client).connect(name, stream.into_plain()?).await;
             connected.map_err(|error| self.explain(error))
@@ -321,7 +325,7 @@ mod with_rustls {
         let file = |why: String| TlsError::File { path: path.to_owned(), why };
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
         match found.map_err(|error| file(error.to_string()))? {
-            none if none.is_empty() => Err(file("there is no certificate in it".into())),
+            none if none.is_empty() => Err(file("the file contains no certificate".into())),
             found => Ok(found),
         }
     }

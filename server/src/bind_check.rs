@@ -25,7 +25,7 @@ pub enum Port {
 
 /// The error for a port that other machines can reach without authentication or TLS.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{address} can be reached from other machines, and anyone who does {risk}")]
+#[error("{address} is reachable from other machines, and anyone who reaches it {risk}")]
 pub struct Exposed {
     pub port: Port,
     address: String,
@@ -37,26 +37,26 @@ impl Ports<'_> {
     pub fn check(self) -> Result<(), Exposed> {
         let exposed = |port, address: &str, risk| Err(Exposed { port, address: address.to_owned(), risk });
         match self.api.filter(|address| !is_loopback(address)) {
-            Some(address) if !self.has_tokens => return exposed(Port::Api, address, "may do everything"),
-            Some(address) if !self.has_tls => return exposed(Port::Api, address, "may read the tokens on their way"),
+            Some(address) if !self.has_tokens => return exposed(Port::Api, address, "has full access"),
+            Some(address) if !self.has_tls => return exposed(Port::Api, address, "can read tokens in transit"),
             _ => {}
         }
         if is_loopback(self.peer) || self.peers_have_tls {
             return Ok(());
         }
-        exposed(Port::Peer, self.peer, "is taken for a node")
+        exposed(Port::Peer, self.peer, "is trusted as a node")
     }
 
     /// Describes the authentication, TLS and webhook network settings.
     pub fn describe(self, networks: &Networks) -> String {
-        let auth = if self.has_tokens { "asks callers who they are" } else { "asks no caller who he is" };
+        let auth = if self.has_tokens { "authentication is on" } else { "authentication is off" };
         let tls = match (self.has_tls, self.peers_have_tls) {
-            (true, true) => "speaks TLS with callers and nodes",
-            (true, false) => "speaks TLS with callers alone",
-            (false, true) => "speaks TLS with nodes alone",
-            (false, false) => "speaks no TLS",
+            (true, true) => "TLS is on for the API and between nodes",
+            (true, false) => "TLS is on for the API only",
+            (false, true) => "TLS is on between nodes only",
+            (false, false) => "TLS is off",
         };
-        format!("{auth}, {tls}, and lets webhooks go to {networks}")
+        format!("{auth}; {tls}; webhooks may reach {networks}")
     }
 }
 
@@ -86,9 +86,6 @@ mod tests {
         let peer = Ports { peer: "node-1:7801", ..local };
         assert_eq!((port(peer), port(Ports { peers_have_tls: true, ..peer })), (Some(Port::Peer), None));
         let description = Ports { has_tokens: true, has_tls: true, ..local }.describe(&Networks::default());
-        assert!(
-            description.starts_with("asks callers who they are, speaks TLS with callers alone, and lets"),
-            "{description}"
-        );
+        assert!(description.starts_with("authentication is on; TLS is on for the API only; webhooks"), "{description}");
     }
 }

@@ -42,7 +42,7 @@ const MAX_DEFINITION_DEPTH: usize = MAX_DEPTH - 2;
 /// Parses and validates a definition. Does not check that it has a future occurrence.
 pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     let Some(mut fields) = check_json(body, MAX_DEFINITION_DEPTH).map_err(invalid_json)?.fields() else {
-        return Err(Rejection::new(Code::InvalidField, "a task's definition is a JSON object"));
+        return Err(Rejection::new(Code::InvalidField, "a task definition must be a JSON object"));
     };
     // An unnamed task is read back with its id as its name, so drop such a name. Ignore an `id` that is not a task id.
     let id = fields.get("id").and_then(|id| id.read::<TaskId>().ok());
@@ -52,7 +52,7 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
         None | Some("active") => TaskStatus::Active,
         Some("paused") => TaskStatus::Paused,
         Some("finished") => TaskStatus::Finished,
-        Some(_) => return Err(invalid("state", "a task begins active, paused or finished")),
+        Some(_) => return Err(invalid("state", "the state must be active, paused or finished")),
     };
     let decided_until = fields.get("decided_until").and_then(|until| until.read().ok());
     for field in READ_ONLY_FIELDS {
@@ -64,7 +64,7 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     if let Some((field, _)) = spec.secrets_mut(Level::NEWEST).into_iter().find(|(_, text)| is_sealed(text)) {
         // A node without keys would store the text unchanged, and other nodes would then decrypt a ciphertext copied
         // from a backup.
-        return Err(invalid(field, "this is how a secret looks that is sealed already: write it as it is"));
+        return Err(invalid(field, "this looks like a secret that is already sealed: send the plain value"));
     }
     // The leader checks whether an occurrence must remain: a finished task needs none.
     Plan::compile_existing(&spec, Anchors::new(now, 0))?;
@@ -80,10 +80,15 @@ pub fn parse(fields: Fields<'_>) -> Result<TaskSpec, Rejection> {
         Some(0) => {
             return Err(invalid("target", r#"a target is an object such as {"http": {"url": "https://a.example/"}}"#));
         }
-        Some(_) => return Err(invalid("target", "a target is one of http, queue, exec and handler, not several")),
+        Some(_) => {
+            return Err(invalid(
+                "target",
+                "a target must be exactly one of http, queue, exec and handler, not several",
+            ));
+        }
     }
     if fields.get("on_finish").is_some_and(|value| value.read::<OnFinish>().is_err()) {
-        let message = "a finished task is one to keep or delete; the task that follows each run stands in on_end";
+        let message = "on_finish must be keep or delete; to trigger a task after each run, use on_end";
         return Err(invalid("on_finish", message));
     }
     let mut spec: TaskSpec = serde_path_to_error::deserialize(object(fields)).map_err(invalid_body)?;
@@ -96,10 +101,10 @@ fn take_name(fields: &mut Fields<'_>) -> Result<Option<String>, Rejection> {
     match fields.remove("name").map(Text::read::<String>) {
         None => Ok(None),
         Some(Ok(name)) if name.is_empty() => {
-            Err(invalid("name", "a name has at least one character; without a name the cluster gives an id"))
+            Err(invalid("name", "the name must not be empty; omit it to let the cluster assign an id"))
         }
         Some(Ok(name)) => Ok(Some(name)),
-        Some(Err(_)) => Err(invalid("name", "a name is a string")),
+        Some(Err(_)) => Err(invalid("name", "the name must be a string")),
     }
 }
 
@@ -122,18 +127,18 @@ fn check_max(field: &str, value: &str, length: usize, max: usize) -> Result<(), 
 /// Validates a task name. It must be safe in a path, a header and a log line, and must not look like an id or a token.
 pub fn check_name(name: &str) -> Result<(), Rejection> {
     if name.is_empty() {
-        return Err(invalid("name", "a name has at least one character"));
+        return Err(invalid("name", "the name must not be empty"));
     }
     check_max("name", "the name's length in bytes", name.len(), limits::NAME_BYTES)?;
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-:/".contains(c);
     if !name.chars().all(allowed) || !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return Err(invalid(
             "name",
-            format!("{name:?} is not a name: letters, digits and . _ - : / are allowed, the first a letter or digit"),
+            format!("{name:?} is not a valid name: use letters, digits and . _ - : / and start with a letter or digit"),
         ));
     }
     if name.parse::<TaskId>().is_ok() {
-        return Err(invalid("name", format!("{name:?} has the form of a task's id, which the cluster gives")));
+        return Err(invalid("name", format!("{name:?} has the form of a task id, which only the cluster assigns")));
     }
     check_no_token(name).map_err(|rejection| rejection.with_field("name"))
 }
@@ -143,8 +148,8 @@ pub fn check_queue_name(field: &str, name: &str) -> Result<(), Rejection> {
     check_max(field, "the name's length in bytes", name.len(), limits::QUEUE_BYTES)?;
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-:/".contains(c);
     if !name.chars().all(allowed) || !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-        let allowed = "letters, digits and . _ - : / are allowed, the first a letter or digit";
-        let message = format!("{name:?} is no name of a queue or handler: {allowed}");
+        let allowed = "use letters, digits and . _ - : / and start with a letter or digit";
+        let message = format!("{name:?} is not a valid queue or handler name: {allowed}");
         return Err(invalid(field, message));
     }
     Ok(())
@@ -199,7 +204,7 @@ fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
 fn check_secret_placeholders(field: &str, text: &str) -> Result<(), Rejection> {
     if has_malformed_reference(text) {
         // Do not echo the text: it may contain a password.
-        return Err(invalid(field, "what is in braces names no secret: one is written as {{ secrets.NAME }}"));
+        return Err(invalid(field, "invalid secret placeholder: write it as {{ secrets.NAME }}"));
     }
     Ok(())
 }
@@ -210,9 +215,9 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
         return Err(invalid("target.exec.argv", "there is no program to run"));
     };
     let problem = if program.split('/').any(|part| part == "..") {
-        Some("leads back by `..`: name the program where it is")
+        Some("contains `..`: give the program's direct path")
     } else {
-        (!program.starts_with('/')).then_some("is not a program's whole path; to run a line of shell, set shell")
+        (!program.starts_with('/')).then_some("is not an absolute path; to run a shell command line, set shell")
     };
     if let Some(problem) = problem.filter(|_| !exec.shell) {
         return Err(invalid("target.exec.argv[0]", format!("{program:?} {problem}")));
@@ -221,27 +226,30 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
     let arguments = exec.argv.iter().map(|argument| argument.len() + 1).sum::<usize>();
     check_max(
         "target.exec",
-        "its arguments' and variables' length in bytes",
+        "the total length of arguments and variables in bytes",
         arguments + variables,
         limits::EXEC_BYTES,
     )?;
     let texts = exec.argv.iter().chain(exec.env.values()).chain(&exec.cwd).chain(&exec.user);
     if texts.into_iter().any(|text| text.contains('\0')) {
-        return Err(invalid("target.exec", "no argument or variable can have a zero byte in it"));
+        return Err(invalid("target.exec", "arguments and variables must not contain a zero byte"));
     }
     for (name, value) in &exec.env {
         let field = format!("target.exec.env.{name}");
         if name.is_empty() || name.contains(['=', '\0']) || name.starts_with("CAMPANILE_") {
-            let why = "a variable's name is not empty, has no =, and does not begin with CAMPANILE_";
+            let why = "a variable name must not be empty, contain =, or start with CAMPANILE_";
             return Err(invalid(field, why));
         }
         check_secret_placeholders(&field, value)?;
     }
     if exec.cwd.as_ref().is_some_and(|cwd| !cwd.starts_with('/')) {
-        return Err(invalid("target.exec.cwd", "a working directory is a whole path"));
+        return Err(invalid("target.exec.cwd", "the working directory must be an absolute path"));
     }
     if exec.user.as_ref().is_some_and(String::is_empty) {
-        return Err(invalid("target.exec.user", "a user has a name; without the field it is the node's own"));
+        return Err(invalid(
+            "target.exec.user",
+            "the user must not be empty; omit the field to run as the node's user",
+        ));
     }
     let is_octal =
         |mask: &String| (1..=4).contains(&mask.len()) && mask.bytes().all(|byte| matches!(byte, b'0'..=b'7'));
@@ -252,10 +260,10 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
     let resource_limits =
         [limits.memory_mib, limits.files, limits.processes, limits.cpu.map(|cpu| u32::from(cpu.0 > 0))];
     if resource_limits.contains(&Some(0)) {
-        return Err(invalid("target.exec.limits", "with nothing at all no program runs"));
+        return Err(invalid("target.exec.limits", "limits must be greater than zero"));
     }
     if exec.success.is_empty() {
-        return Err(invalid("target.exec.success", "a command that can never succeed would always fail"));
+        return Err(invalid("target.exec.success", "list at least one exit code, or the command can never succeed"));
     }
     for (field, codes) in [("success", Some(&exec.success)), ("retry", exec.retry.as_ref())] {
         if let Some(codes) = codes.filter(|codes| codes.len() > limits::EXIT_CODES) {
@@ -263,11 +271,11 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
             return Err(Rejection::new(Code::LimitExceeded, message).with_field(format!("target.exec.{field}")));
         }
         if let Some(code) = codes.into_iter().flatten().find(|code| !(0..=255).contains(*code)) {
-            return Err(invalid(format!("target.exec.{field}"), format!("{code} is no exit code: they are 0 to 255")));
+            return Err(invalid(format!("target.exec.{field}"), format!("exit code {code} is not between 0 and 255")));
         }
     }
     if let Some(code) = exec.retry.iter().flatten().find(|code| exec.success.contains(code)) {
-        return Err(invalid("target.exec.retry", format!("{code} means success here: `success` has it, too")));
+        return Err(invalid("target.exec.retry", format!("exit code {code} is also listed in `success`")));
     }
     Ok(())
 }
@@ -276,7 +284,7 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
 pub fn check_node_labels(labels: &Labels) -> Result<(), Rejection> {
     check_labels("labels", labels)?;
     if labels.contains_key(NODE_LABEL) {
-        let message = format!("{NODE_LABEL:?} is a node's id, and every node says it by itself");
+        let message = format!("the label {NODE_LABEL:?} is reserved: every node sets it to its own id");
         return Err(invalid(format!("labels.{NODE_LABEL}"), message));
     }
     Ok(())
@@ -289,7 +297,7 @@ pub fn check_labels(path: &str, labels: &Labels) -> Result<(), Rejection> {
         check_max(&field, "the length of the label's key in bytes", key.len(), limits::LABEL_BYTES)?;
         check_max(&field, "the length of the label's value in bytes", value.len(), limits::LABEL_BYTES)?;
         if key.is_empty() || key.contains('=') {
-            return Err(invalid(field, "a label's key is not empty and has no ="));
+            return Err(invalid(field, "a label key must not be empty or contain ="));
         }
     }
     Ok(())
@@ -363,16 +371,16 @@ mod tests {
             (r#""overlap": {}"#, "overlap", "expected one of its words"),
             (r#""on_finish": "clean""#, "on_finish", "on_end"),
             (r#""on_finish": {"task": "clean"}"#, "on_finish", "on_end"),
-            (r#""timeout": []"#, "timeout", "invalid type: list, expected a span of time"),
+            (r#""timeout": []"#, "timeout", "invalid type: list, expected a duration"),
             (r#""retry": {"factor": 1.23456789012345678}"#, "retry.factor", "cannot be kept exactly"),
             (r#""retry": {"factor": 1.00049}"#, "retry.factor", "cannot be kept exactly"),
             (r#""success_ratio": 0.99999"#, "success_ratio", "cannot be kept exactly"),
             (r#""payload": {"a": [1e400]}"#, "payload", "larger than any"),
-            (r#""retry": []"#, "retry", "an array stands"),
+            (r#""retry": []"#, "retry", "found an array"),
             (
                 r#""callback": {"url": "http://a/", "follow_redirects": true, "reach_denied": true}"#,
                 "callback.reach_denied",
-                "no redirections",
+                "cannot follow redirects",
             ),
             (r#""priority": 1000"#, "priority", "from -100 to 100"),
             (r#""remaining": -1"#, "remaining", "expected a whole number that is neither negative"),
@@ -420,7 +428,9 @@ mod tests {
             let body = format!(r#"{{"target": {{"exec": {{"argv": ["/bin/true"], {extra_fields}}}}}}}"#);
             assert_eq!(read(body.as_bytes(), NOW).unwrap_err().field.as_deref(), Some(field));
         }
-        for (program, expected) in [("/opt/jobs/../a", "by `..`"), ("../a", "by `..`"), ("a", "whole path")] {
+        for (program, expected) in
+            [("/opt/jobs/../a", "contains `..`"), ("../a", "contains `..`"), ("a", "absolute path")]
+        {
             let body = format!(r#"{{"target": {{"exec": {{"argv": [{program:?}]}}}}}}"#);
             let rejection = read(body.as_bytes(), NOW).unwrap_err();
             assert_eq!(rejection.field.as_deref(), Some("target.exec.argv[0]"));
@@ -437,7 +447,7 @@ mod tests {
         };
         assert_eq!(warning_count(""), 1);
         let soon = NOW.saturating_add(Millis::from_mins(10));
-        assert_eq!(warning_count(&format!(r#", "end_at": "{soon}""#)), 0, "it ends before");
+        assert_eq!(warning_count(&format!(r#", "end_at": "{soon}""#)), 0, "the task ends before the delay");
     }
 
     #[test]
@@ -448,9 +458,9 @@ mod tests {
         };
         assert_eq!(named(r#""id": "t7", "name": "t7""#), None);
         assert_eq!(named(r#""id": "t7", "name": "a""#).as_deref(), Some("a"));
-        assert_eq!(named(r#""id": "a", "name": "a""#).as_deref(), Some("a"), "it is no id of ours");
+        assert_eq!(named(r#""id": "a", "name": "a""#).as_deref(), Some("a"), "not a task id");
         assert!(check_name(&named(r#""name": "t7""#).unwrap()).is_err());
-        assert!(check_name(&crate::auth::new_token("a").0).is_err(), "nobody calls a task by a secret");
+        assert!(check_name(&crate::auth::new_token("a").0).is_err(), "a token is not a valid task name");
     }
 
     #[test]
@@ -469,7 +479,7 @@ mod tests {
         let expected = parse_schedule(r#"{"cron": "0 9 * * *", "time_zone": "Europe/Paris"}"#).unwrap();
         assert_eq!(parse_schedule(r#"{"cron": "CRON_TZ=Europe/Paris 0 9 * * *"}"#).unwrap(), expected);
         let both = r#"{"cron": "TZ=Europe/Paris 0 9 * * *", "time_zone": "Asia/Tokyo"}"#;
-        assert_eq!(parse_schedule(both).unwrap_err().code, Code::InvalidSchedule, "which of them?");
+        assert_eq!(parse_schedule(both).unwrap_err().code, Code::InvalidSchedule, "conflicting time zones");
     }
 
     #[test]

@@ -46,7 +46,8 @@ impl From<ProposeError> for ServiceError {
             ProposeError::ShuttingDown => Self::new(Code::ShuttingDown, error.to_string()),
             ProposeError::OutcomeUnknown => Self::new(
                 Code::OutcomeUnknown,
-                "no answer in time; the write may have been made: repeat it with the same Idempotency-Key or claim_id, or read first",
+                "timed out; the write may have been committed: repeat it with the same Idempotency-Key or \
+                 claim_id, or read first",
             ),
         }
     }
@@ -54,7 +55,7 @@ impl From<ProposeError> for ServiceError {
 
 impl From<ReadError> for ServiceError {
     fn from(error: ReadError) -> Self {
-        Self::new(Code::NoLeader, format!("{error}; consistency=stale reads what this node has"))
+        Self::new(Code::NoLeader, format!("{error}; use consistency=stale to read this node's local state"))
     }
 }
 

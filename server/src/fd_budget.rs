@@ -33,7 +33,7 @@ impl ConnectionLimits {
                 files,
                 api_connections = api,
                 webhooks,
-                "this process may have few files open (LimitNOFILE, ulimit -n), and so few connections"
+                "the open file limit is low, so connections are limited; raise it (LimitNOFILE, ulimit -n)"
             );
         }
         Self {

@@ -68,7 +68,10 @@ pub async fn watch(
                             "disk nearly full: new tasks and triggers are refused"
                         );
                     } else {
-                        tracing::info!(free_bytes = space.free_bytes, "disk has room again: writes are taken");
+                        tracing::info!(
+                            free_bytes = space.free_bytes,
+                            "the disk has free space again: writes are accepted"
+                        );
                     }
                 }
             }
@@ -92,7 +95,7 @@ mod tests {
         let scheduler_active = || {
             let (disk, clock) = (MemDisk::new().attach(), node.clock.clone());
             let watching = watch(NodeId(1), node.replica.clone(), disk, clock, metrics.clone(), Arc::default(), 0);
-            assert!(watching.now_or_never().is_none(), "it goes on");
+            assert!(watching.now_or_never().is_none(), "the loop keeps running");
             metrics.scheduler_active.get()
         };
         assert_eq!(scheduler_active(), 1);

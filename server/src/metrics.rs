@@ -134,31 +134,33 @@ impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("campanile");
         let mut registrar = Registrar { registry: &mut registry };
-        let scheduler_active = registrar.gauge("conducting", "1 while this node leads and fires");
-        let delivery_lease_held = registrar.gauge("serving", "1 while this node may deliver");
+        let scheduler_active =
+            registrar.gauge("conducting", "1 while this node is the leader and its scheduler fires tasks");
+        let delivery_lease_held = registrar.gauge("serving", "1 while this node holds a lease to deliver webhooks");
         let window_timers = registrar.gauge("window_timers", "Timers held in memory by the leader");
-        let timers_expired = registrar.counter("timers_rung", "Timers that came due on this leader");
-        let decisions = registrar.counter("decisions", "Fires and lapses committed by this leader");
+        let timers_expired = registrar.counter("timers_rung", "Timers that expired on this leader");
+        let decisions =
+            registrar.counter("decisions", "Scheduling decisions (fires and skips) committed by this leader");
         let stale_decisions = registrar.counter("stale_decisions", "Decisions that were no-ops when they were applied");
         let commit_lateness =
-            registrar.histogram("commit_lateness_seconds", "Commit of a fire minus due, on this leader");
-        let proposals_repeated = registrar.counter("proposals_repeated", "Decisions proposed again after no answer");
-        let retries = registrar.counter("retries", "Retry timers that rang");
+            registrar.histogram("commit_lateness_seconds", "Time from due to the commit of a fire, on this leader");
+        let proposals_repeated = registrar.counter("proposals_repeated", "Decisions proposed again after no response");
+        let retries = registrar.counter("retries", "Retry timers that expired");
         let attempts_repeated =
             registrar.counter("attempts_repeated", "Attempts repeated because their owner was lost");
         let attempts_queued = registrar.gauge("attempts_queued", "Attempts waiting for a connection");
         let attempts_in_flight = registrar.gauge("attempts_in_flight", "Attempts being sent");
         let attempts = Family::default();
         registrar.registry.register("attempts", "Attempts that ended, by result", attempts.clone());
-        let outcomes_refused = registrar.counter("outcomes_refused", "Outcomes the log refused for their token");
-        let delivery_lateness = registrar.histogram("delivery_lateness_seconds", "Start of a first attempt minus due");
+        let outcomes_refused = registrar.counter("outcomes_refused", "Outcomes rejected for a stale fencing token");
+        let delivery_lateness =
+            registrar.histogram("delivery_lateness_seconds", "Time from due to the start of a first attempt");
         let requests = Family::default();
         registrar.registry.register("http_requests", "API requests, by route and status", requests.clone());
         let request_seconds = registrar.histogram("http_request_seconds", "Time to answer an API request");
         let connections = registrar.gauge("http_connections", "Open API connections");
-        let connections_limit =
-            registrar.gauge("http_connections_limit", "API connections that this node takes at most");
-        let leader = registrar.gauge("leader", "The node this one believes to lead; 0 for none");
+        let connections_limit = registrar.gauge("http_connections_limit", "Maximum API connections of this node");
+        let leader = registrar.gauge("leader", "Id of the leader as known to this node; 0 for none");
         let term = registrar.gauge("term", "Raft term");
         let last_log = registrar.gauge("last_log_index", "Last log index in this node's log");
         let committed = registrar.gauge("committed_index", "Last log index this node knows to be committed");
@@ -180,14 +182,14 @@ impl Default for Metrics {
         let time_ahead_seconds = Gauge::default();
         registrar.registry.register(
             "time_ahead_seconds",
-            "How far the log's time is ahead of the leader's clock: nothing fires for as long",
+            "How far log time is ahead of the leader's clock; nothing fires until the clock catches up",
             time_ahead_seconds.clone(),
         );
         let tasks = registrar.gauge("tasks", "Tasks in the cluster");
         let live_runs = registrar.gauge("live_runs", "Runs that have not finished");
         let (queue_waiting, queue_claimed) = (Family::default(), Family::default());
-        registrar.registry.register("queue_waiting_runs", "Runs that wait for a worker", queue_waiting.clone());
-        registrar.registry.register("queue_claimed_runs", "Runs that workers have", queue_claimed.clone());
+        registrar.registry.register("queue_waiting_runs", "Runs waiting for a worker", queue_waiting.clone());
+        registrar.registry.register("queue_claimed_runs", "Runs claimed by workers", queue_claimed.clone());
         let (namespace_tasks, namespace_live_runs) = (Family::default(), Family::default());
         registrar.registry.register("namespace_tasks", "Tasks in a namespace", namespace_tasks.clone());
         registrar.registry.register(
@@ -195,51 +197,50 @@ impl Default for Metrics {
             "Runs of a namespace that have not finished",
             namespace_live_runs.clone(),
         );
-        let disk_free_bytes = registrar.gauge("disk_free_bytes", "Bytes free where this node keeps its data");
+        let disk_free_bytes = registrar.gauge("disk_free_bytes", "Free bytes on this node's data disk");
         let disk_full =
             registrar.gauge("disk_full", "1 while this node refuses new work because its disk is nearly full");
         let certificate_expiry = Family::default();
         registrar.registry.register(
             "certificate_expiry_timestamp_seconds",
-            "When the first certificate of a chain of this node expires",
+            "Earliest expiry time in a certificate chain of this node",
             certificate_expiry.clone(),
         );
         let certificate_renewal = Family::default();
         registrar.registry.register(
             "certificate_renewal_timestamp_seconds",
-            "When a certificate of a chain of this node is due for renewal",
+            "Earliest renewal time in a certificate chain of this node",
             certificate_renewal.clone(),
         );
         let secrets_sealed = registrar.text_gauges(
             "secrets_sealed",
             "key",
-            "1 on a leader that has found all secrets sealed with this key: others can go",
+            "1 on a leader that found all secrets encrypted with this key; other keys can be removed",
         );
-        let keys_missing = registrar.text_gauges("keys_missing", "key", "1 for a key of secrets that this node lacks");
+        let keys_missing = registrar.text_gauges("keys_missing", "key", "1 for an encryption key that this node lacks");
         let roles_missing = registrar.text_gauges(
             "roles_missing",
             "role",
-            "1 for a role that this node's files name, and that is not there",
+            "1 for a role that this node's files name but that does not exist",
         );
         let file_unusable = registrar.text_gauges(
             "file_unusable",
             "file",
-            "1 for a file of tokens, keys or certificates that cannot be used: the next start would fail",
+            "1 for an unusable token, key or certificate file; the next start would fail",
         );
         let issuer_keys_missing = registrar.text_gauges(
             "issuer_keys_missing",
             "issuer",
-            "1 for an issuer whose keys this node has never read",
+            "1 for an issuer whose keys this node has never fetched",
         );
         let commands_in_cgroups = registrar.text_gauges(
             "commands_in_cgroups",
             "limited",
-            "1 where cgroups limit the commands of this node, 0 where setrlimit(2) alone does",
+            "1 if cgroups limit this node's commands, 0 if only setrlimit(2) does",
         );
         let egress_protected =
-            registrar.text_gauges("guarded", "how", "0 where webhooks get at the credentials of machines");
-        let insecure =
-            registrar.gauge("insecure", "1 while anyone who reaches this node may do everything (--insecure)");
+            registrar.text_gauges("guarded", "how", "0 if webhooks can reach the cloud metadata service");
+        let insecure = registrar.gauge("insecure", "1 if this node runs with --insecure");
         Self {
             registry,
             certificate_expiry,
@@ -308,7 +309,7 @@ impl Metrics {
             let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} counter\n{name}_total {value}");
         }
         let (name, (below, count, sum)) = ("campanile_raft_heartbeat_seconds", raft.heartbeats.snapshot());
-        let help = "Time from a heartbeat of this leader to a follower's answer";
+        let help = "Time from this leader's Raft heartbeat to a follower's response";
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");
         for (bound, below) in below {
             let _ = writeln!(text, "{name}_bucket{{le=\"{bound}\"}} {below}");
@@ -536,7 +537,7 @@ mod tests {
         let ahead = |status: &Status| time_ahead(status, Timestamp::from_millis(9000), Timestamp::from_millis(7000));
         assert_eq!(ahead(&status), Millis(2000), "the clocks were set back");
         status.nodes[0].clock_skew_ms = Some(-2000.0);
-        assert_eq!(ahead(&status), Millis(0), "this node's alone is behind");
+        assert_eq!(ahead(&status), Millis(0), "only this node's clock is behind");
         status.nodes[0].clock_skew_ms = None;
 
         let metrics = Metrics::default();
@@ -556,6 +557,6 @@ mod tests {
         }
         status.nodes.iter_mut().for_each(|node| node.lag = None);
         metrics.set_status(NodeId(1), &status);
-        assert!(!text_of(&metrics).contains("lag_entries{"), "it leads no more");
+        assert!(!text_of(&metrics).contains("lag_entries{"), "the node is no longer the leader");
     }
 }

@@ -152,7 +152,7 @@ pub enum NodeError {
     /// The node must stop, because its disk or one of its components failed.
     #[error(transparent)]
     Failed(#[from] Failure),
-    #[error("this node was removed from the cluster, for good; start another one under a new id")]
+    #[error("this node was permanently removed from the cluster; start a new node with a new id")]
     Removed,
 }
 
@@ -238,7 +238,7 @@ impl Node {
                     biased;
                     // Fail instead of returning no output, or a client that follows the output would poll in a tight
                     // loop.
-                    () = logs.closed() => Err("it is shutting down".to_owned()),
+                    () = logs.closed() => Err("the node is shutting down".to_owned()),
                     log = read_local_output(node, &logs, run, attempt, from, wait) => Ok(RunQueryReply { log, blocked_by: None }),
                 }
             };
@@ -292,7 +292,9 @@ impl Node {
             let clock = clock.clone();
             start(&consensus, supervisor, "the warning", async move {
                 loop {
-                    tracing::warn!("anyone who reaches this node may do everything, or read everything (--insecure)");
+                    tracing::warn!(
+                        "running with --insecure: anyone who can reach this node can read or change everything"
+                    );
                     clock.sleep(INSECURE_WARNING_INTERVAL).await;
                 }
             });
@@ -484,7 +486,7 @@ impl Node {
                 // Leave a tenth of the grace period for committing the outcomes.
                 drain_executor.stop_within(grace / 10 * 9);
                 if seam::timeout(grace, ended).await.is_none() {
-                    tracing::warn!(after = ?within, "attempts were left behind; they will be repeated");
+                    tracing::warn!(after = ?within, "some attempts did not finish before shutdown; they will be repeated");
                 }
             }
             // Otherwise a client that follows a command's output would delay the shutdown for as long as it waits.

@@ -251,7 +251,7 @@ mod tests {
         }
         let last = log.bytes - limits::LOG_HEAD_BYTES;
         assert!((limits::LOG_BYTES..limits::LOG_BYTES + MAX_MERGED_BYTES).contains(&last), "the last {last} bytes");
-        assert!(log.chunks.len() < 100, "{} pieces", log.chunks.len());
+        assert!(log.chunks.len() < 100, "{} chunks", log.chunks.len());
         let read = log.next();
         log.add(Stream::Output, b"y", read);
         log.add(Stream::Output, b"z", read);
@@ -268,7 +268,7 @@ mod tests {
         let read = || seam::timeout(Duration::from_secs(20), logs.read(RunId(7), None, 0, Duration::from_secs(3600)));
         let (log, ()) = tokio::join!(read(), async { logs.close() });
         assert_eq!(log.flatten().map(|log| log.ended), Some(false));
-        assert!(read().await.is_some(), "nor does who comes later");
+        assert!(read().await.is_some(), "a later reader does not wait either");
     }
 
     #[cfg(not(madsim))]

@@ -317,7 +317,8 @@ fn resolve_task_keys(put: &mut PutTask, level: Level) -> Result<(), Rejection> {
 fn check_ledger_length(proposal: &Preparation<'_>, task: &TaskName) -> Result<(), Rejection> {
     let entries = proposal.view.find_task(task).map_err(storage_error)?.map_or(0, |task| task.lines);
     if entries > 2 * limits::LEDGER_LINES {
-        let message = format!("the runs of task {:?} are still being cancelled: it has {entries} of them", task.name);
+        let message =
+            format!("the runs of task {:?} are still being cancelled ({entries} left); try again shortly", task.name);
         return Err(Rejection::new(Code::Overloaded, message));
     }
     Ok(())
@@ -401,7 +402,7 @@ impl Preparation<'_> {
         if decisions.more || self.settled.len() + decisions.lines.len() > limit {
             return Err(Rejection::new(
                 Code::CatchingUp,
-                format!("task {} has more than {limit} occurrences still to decide", task.id),
+                format!("task {} is catching up on more than {limit} overdue occurrences; try again shortly", task.id),
             ));
         }
         self.settled.extend(decisions.lines);

@@ -50,29 +50,29 @@ fn idempotent_replay_skips_validation() {
     let now = Timestamp::from_millis(1_000_000_000_000);
     let later = now.saturating_add(Millis(200_000));
     let mut command = create("", Schedule::Every(Millis(90_000)));
-    let Command::PutTask(put) = &mut command else { unreachable!("it creates") };
+    let Command::PutTask(put) = &mut command else { unreachable!("expected a put") };
     put.idempotency = Some(Idempotency { key: "once".into(), fingerprint: 1 });
     put.spec.end_at = Some(now.saturating_add(Millis(100_000)));
     let prepare = |time| preparer.prepare(&store.view(), time, vec![command.clone()]);
     assert_eq!(prepare(later).err().map(|rejection| rejection.code), Some(Code::NeverOccurs));
-    let commands = prepare(now).expect("it is prepared").commands;
+    let commands = prepare(now).expect("prepare succeeds").commands;
     let mut applier = store.applier();
-    applier.apply(1, &campanile_model::Entry { time: now, commands }).expect("it applies");
-    applier.commit(1, b"").expect("it is written");
-    assert!(prepare(later).is_ok(), "`apply` knows the answer");
+    applier.apply(1, &campanile_model::Entry { time: now, commands }).expect("the entry applies");
+    applier.commit(1, b"").expect("the commit succeeds");
+    assert!(prepare(later).is_ok(), "`apply` replays the stored response");
 }
 
 #[test]
 fn definition_is_unchanged_after_key_rotation() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let now = Timestamp::from_millis(1_000_000_000_000);
-    let vault = Vault::new(vault_keys("a", &[("a", 1)])).expect("they are keys");
+    let vault = Vault::new(vault_keys("a", &[("a", 1)])).expect("the keys are valid");
     let preparer = Preparer::new(Arc::default(), Auth::default(), vault.clone(), SmallRng::seed_from_u64(1));
     let prepare = |secret: &str| {
         let Command::PutTask(mut put) = create("a", Schedule::Every(Millis(90_000))) else { panic!("a put") };
         put.mode = PutMode::Upsert;
         put.spec.receivers_mut().into_iter().flatten().for_each(|http| http.signing_secret = Some(secret.into()));
-        let mut output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("it is prepared");
+        let mut output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("prepare succeeds");
         let Some(Command::PutTask(put)) = output.commands.pop() else { panic!("a put") };
         put
     };
@@ -82,8 +82,8 @@ fn definition_is_unchanged_after_key_rotation() {
     };
     let mut applier = store.applier();
     let mut apply = |index, commands| {
-        applier.apply(index, &campanile_model::Entry { time: now, commands }).expect("it applies");
-        applier.commit(index, b"").expect("it is written");
+        applier.apply(index, &campanile_model::Entry { time: now, commands }).expect("the entry applies");
+        applier.commit(index, b"").expect("the commit succeeds");
     };
     apply(1, (2..=Level::NEWEST.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect());
     let old = vault.seal("hush");
@@ -91,11 +91,11 @@ fn definition_is_unchanged_after_key_rotation() {
     let task = put.task.clone();
     apply(2, vec![Command::PutTask(put)]);
     assert_eq!(summary(&prepare(&old)), (true, Some(old.clone())));
-    vault.replace(vault_keys("b", &[("a", 1), ("b", 2)])).expect("they are keys");
+    vault.replace(vault_keys("b", &[("a", 1), ("b", 2)])).expect("the keys are valid");
     let new = vault.seal("hush");
-    let task = store.view().find_task(&task).expect("a disk").expect("it is there").id;
+    let task = store.view().find_task(&task).expect("a disk").expect("the task exists").id;
     apply(3, vec![Command::SealTask { task, version: 1, sealed: vec![(old, new.clone())] }]);
-    vault.replace(vault_keys("b", &[("b", 2)])).expect("they are keys");
+    vault.replace(vault_keys("b", &[("b", 2)])).expect("the keys are valid");
     for secret in [new.as_str(), redact::REDACTED] {
         assert_eq!(summary(&prepare(secret)), (true, Some(new.clone())), "{secret}");
     }
@@ -111,12 +111,12 @@ fn normalizing_a_stored_url_is_not_a_change() {
         let Command::PutTask(mut put) = create("a", Schedule::Every(Millis(90_000))) else { panic!("a put") };
         put.mode = PutMode::Upsert;
         put.spec.receivers_mut().into_iter().flatten().for_each(|http| http.url = url.into());
-        let output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("it is prepared");
+        let output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("prepare succeeds");
         let Some(Command::PutTask(put)) = output.commands.last() else { panic!("a put") };
         let is_unchanged = put.prepared.as_ref().is_some_and(|prepared| prepared.unchanged);
         let entry = campanile_model::Entry { time: now, commands: output.commands };
-        applier.apply(index, &entry).expect("it applies");
-        applier.commit(index, b"").expect("it is written");
+        applier.apply(index, &entry).expect("the entry applies");
+        applier.commit(index, b"").expect("the commit succeeds");
         is_unchanged
     };
     let urls = ["http://A.example:80/", "http://a.example/", "http://b.example/"];
@@ -137,15 +137,15 @@ fn cancelling_delete_is_rejected_for_an_oversized_ledger() {
     let mut applier = store.applier();
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let mut prepare = |index, commands, cancel_runs| {
-        applier.apply(index, &campanile_model::Entry { time: now, commands }).expect("it applies");
-        applier.commit(index, b"").expect("it is written");
+        applier.apply(index, &campanile_model::Entry { time: now, commands }).expect("the entry applies");
+        applier.commit(index, b"").expect("the commit succeeds");
         let delete = campanile_model::DeleteTask { task: task.clone(), if_version: None, cancel_runs };
         preparer.prepare(&store.view(), now, vec![Command::DeleteTask(delete)]).err().map(|rejection| rejection.code)
     };
     assert_eq!(prepare(1, vec![Command::PutTask(put)], true), None);
     let many = vec![Command::TriggerTask(trigger); 2 * limits::LEDGER_LINES as usize + 1];
     assert_eq!(prepare(2, many, true), Some(Code::Overloaded));
-    assert_eq!(prepare(3, Vec::new(), false), None, "what is left alone is not looked for");
+    assert_eq!(prepare(3, Vec::new(), false), None, "a delete that keeps its runs scans nothing");
 }
 
 #[test]
@@ -154,19 +154,19 @@ fn secrets_are_resealed_under_the_active_key() {
         active: active.into(),
         keys: [("a".into(), "A".repeat(43) + "="), ("b".into(), "B".repeat(42) + "A=")].into(),
     };
-    let [old, new] = ["a", "b"].map(|active| Vault::new(keys(active)).expect("they are keys"));
+    let [old, new] = ["a", "b"].map(|active| Vault::new(keys(active)).expect("the keys are valid"));
     let mut command = create("new", Schedule::Every(Millis(90_000)));
-    let Command::PutTask(put) = &mut command else { unreachable!("it creates") };
-    let Target::Http(http) = &mut put.spec.target else { unreachable!("it is a webhook") };
+    let Command::PutTask(put) = &mut command else { unreachable!("expected a put") };
+    let Target::Http(http) = &mut put.spec.target else { unreachable!("expected a webhook") };
     http.signing_secret = Some("hush".into());
     // Seal like a node that does not know the new key yet.
     old.seal_command(&mut command, Level::NEWEST);
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), new.clone(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
-    let output = preparer.prepare(&store.view(), now, vec![command]).expect("it is prepared");
-    let Command::PutTask(put) = &output.commands[0] else { unreachable!("it creates") };
-    let http = put.spec.receivers()[0].expect("it is a webhook");
+    let output = preparer.prepare(&store.view(), now, vec![command]).expect("prepare succeeds");
+    let Command::PutTask(put) = &output.commands[0] else { unreachable!("expected a put") };
+    let http = put.spec.receivers()[0].expect("the target is a webhook");
     assert_eq!(http.signing_secret, Some(new.seal("hush")));
 }
 
@@ -177,9 +177,9 @@ fn next_occurrence_and_period_travel_in_the_entry() {
     let now = Timestamp::from_millis(1_000_000_000_000);
     let prepared = |schedule| {
         let put = create("a", schedule);
-        let output = preparer.prepare(&store.view(), now, vec![put]).expect("it is prepared");
+        let output = preparer.prepare(&store.view(), now, vec![put]).expect("prepare succeeds");
         match &output.commands[..] {
-            [Command::PutTask(put)] => put.prepared.clone().expect("what was prepared"),
+            [Command::PutTask(put)] => put.prepared.clone().expect("the put is prepared"),
             other => panic!("{other:?}"),
         }
     };
@@ -204,10 +204,10 @@ fn delay_restarts_only_when_the_schedules_change() {
         put.spec.schedules = delays.iter().map(|secs| Schedule::Delay(Millis::from_secs(*secs))).collect();
         (put.mode, put.spec.priority) = (PutMode::Upsert, priority);
         let (time, put) = (at(secs), vec![Command::PutTask(put)]);
-        let commands = preparer.prepare(&store.view(), time, put).expect("it is prepared").commands;
+        let commands = preparer.prepare(&store.view(), time, put).expect("prepare succeeds").commands;
         index += 1;
-        let replies = applier.apply(index, &campanile_model::Entry { time, commands }).expect("it applies");
-        applier.commit(index, b"").expect("it is written");
+        let replies = applier.apply(index, &campanile_model::Entry { time, commands }).expect("the entry applies");
+        applier.commit(index, b"").expect("the commit succeeds");
         match replies.last() {
             Some(campanile_model::Reply::Task(task)) => (task.status, task.next.map(|next| next.scheduled_at)),
             other => panic!("{other:?}"),
@@ -215,12 +215,12 @@ fn delay_restarts_only_when_the_schedules_change() {
     };
     let (active, finished) = (|secs| (TaskStatus::Active, Some(at(secs))), (TaskStatus::Finished, None));
     assert_eq!(put(0, &[60], 0), active(60));
-    assert_eq!(put(30, &[60], 1), active(60), "it goes on");
-    assert_eq!(put(40, &[60], 0), active(60), "however often");
-    assert_eq!(put(100, &[60], 2), finished, "it came before the update, in the same entry");
+    assert_eq!(put(30, &[60], 1), active(60), "the delay keeps running");
+    assert_eq!(put(40, &[60], 0), active(60), "also after a second update");
+    assert_eq!(put(100, &[60], 2), finished, "the task fired before the update, in the same entry");
     assert_eq!(put(101, &[60], 3), finished);
     assert_eq!(put(102, &[30, 40], 3), active(132));
-    assert_eq!(put(135, &[30, 40], 4), active(142), "one of them is still to come");
+    assert_eq!(put(135, &[30, 40], 4), active(142), "one delay has not fired yet");
     assert_eq!(put(200, &[30, 40], 5), finished);
     assert_eq!(put(201, &[30, 40], 6), finished);
 }
@@ -236,23 +236,23 @@ fn warnings_about_past_instants_match_the_fires() {
         let Command::PutTask(mut put) = create("a", Schedule::Delay(Millis(1))) else { panic!("a put") };
         (put.mode, put.spec.schedules, put.spec.remaining) = (PutMode::Upsert, schedules, remaining);
         let (time, past) = (at(secs), PastInstants::of(&put.spec, at(secs)));
-        let prepared = preparer.prepare(&store.view(), time, vec![Command::PutTask(put)]).expect("it is prepared");
+        let prepared = preparer.prepare(&store.view(), time, vec![Command::PutTask(put)]).expect("prepare succeeds");
         index += 1;
         let entry = campanile_model::Entry { time, commands: prepared.commands };
-        let replies = applier.apply(index, &entry).expect("it applies");
-        applier.commit(index, b"").expect("it is written");
+        let replies = applier.apply(index, &entry).expect("the entry applies");
+        applier.commit(index, b"").expect("the commit succeeds");
         let Some(campanile_model::Reply::Task(reply)) = replies.last() else { panic!("{replies:?}") };
         let warned = past.warnings(reply).iter().filter(|warned| warned.message.ends_with("fires at once")).count();
         let view = store.view();
-        let task = view.task(reply.id).expect("it reads").expect("it is there");
-        let compiled = preparer.plans.get(&view, &task).expect("it is a plan");
+        let task = view.task(reply.id).expect("the read succeeds").expect("the task exists");
+        let compiled = preparer.plans.get(&view, &task).expect("the schedules compile");
         let lines = decide(&task, &compiled.spec, &compiled.plan, time).lines;
         let fires = lines.iter().filter(|line| line.decision == campanile_model::Decision::Fire).count();
         (warned, fires.min(task.remaining.map_or(usize::MAX, |left| left as usize)))
     };
     let hourly = || vec![Schedule::Every(Millis::from_hours(1))];
     assert_eq!(put(0, hourly(), None), (0, 0));
-    assert_eq!(put(6, vec![Schedule::At(at(4))], None), (1, 1), "nothing has decided it");
+    assert_eq!(put(6, vec![Schedule::At(at(4))], None), (1, 1), "that instant was never decided");
     assert_eq!(put(12, vec![Schedule::At(at(4)), Schedule::Every(Millis::from_hours(1))], None), (0, 0));
     assert_eq!(put(20, vec![Schedule::At(at(14)), Schedule::At(at(16)), Schedule::At(at(8))], None), (2, 2));
     assert_eq!(put(30, hourly(), None), (0, 0));
@@ -270,15 +270,15 @@ fn restored_task_does_not_repeat_decided_occurrences() {
         let Command::PutTask(mut put) = create("a", Schedule::At(before(90))) else { panic!("a put") };
         put.spec.schedules.extend([Schedule::At(before(30)), Schedule::Every(Millis::from_secs(60))]);
         put.prepared = decided_until.map(PreparedPut::restored);
-        let output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("it is prepared");
+        let output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("prepare succeeds");
         let [Command::PutTask(put)] = &output.commands[..] else { panic!("a put") };
         put.prepared.as_ref().and_then(|prepared| prepared.next).map(|next| next.scheduled_at)
     };
     assert_eq!(first(None), Some(before(90)));
-    assert_eq!(first(Some(before(90))), Some(before(30)), "it has become due since");
+    assert_eq!(first(Some(before(90))), Some(before(30)), "this occurrence became due after the watermark");
     let next = Some(now.saturating_add(Millis::from_secs(60)));
     assert_eq!(first(Some(before(30))), next);
-    assert_eq!(first(Some(Timestamp::LAST)), next, "nothing that is to come is decided");
+    assert_eq!(first(Some(Timestamp::LAST)), next, "future occurrences never count as decided");
 }
 
 #[test]
@@ -297,23 +297,25 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
     put.prepared = Some(PreparedPut { expected, unchanged, since: now, next, period, spread });
     let time = now.saturating_sub(Millis(1000));
     let mut applier = store.applier();
-    applier.apply(1, &campanile_model::Entry { time, commands: vec![Command::PutTask(put)] }).expect("it applies");
-    applier.commit(1, b"").expect("it is written");
+    applier
+        .apply(1, &campanile_model::Entry { time, commands: vec![Command::PutTask(put)] })
+        .expect("the entry applies");
+    applier.commit(1, b"").expect("the commit succeeds");
 
     let plans = Arc::<PlanCache>::default();
     let preparer = Preparer::new(plans.clone(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let view = store.view();
     let task = TaskName { namespace: "default".into(), name: "a".into() };
-    let state = view.find_task(&task).expect("it reads").expect("it is there");
-    assert!(!plans.can_use(&view, &state).expect("it reads"));
+    let state = view.find_task(&task).expect("the read succeeds").expect("the task exists");
+    assert!(!plans.can_use(&view, &state).expect("the read succeeds"));
     let Command::PutTask(mut change) = create("a", cron("0 9 * * *")) else { panic!("a put") };
     change.mode = PutMode::Upsert;
     let delete = campanile_model::DeleteTask { task: task.clone(), if_version: None, cancel_runs: false };
     for command in [Command::PutTask(change), Command::DeleteTask(delete)] {
-        let output = preparer.prepare(&view, now, vec![command]).expect("it is prepared");
-        let Command::Fire { lines } = &output.commands[0] else { panic!("what is due is decided first") };
+        let output = preparer.prepare(&view, now, vec![command]).expect("prepare succeeds");
+        let Command::Fire { lines } = &output.commands[0] else { panic!("due occurrences should be settled first") };
         assert_eq!((lines.len(), lines[0].scheduled_at, lines[0].next), (1, now, None));
     }
     let pause = Command::PauseTask(campanile_model::PauseTask { task, if_version: None });
-    assert!(preparer.prepare(&view, now, vec![pause]).is_err(), "it would have no occurrence left");
+    assert!(preparer.prepare(&view, now, vec![pause]).is_err(), "pausing would leave the task without occurrences");
 }

@@ -37,7 +37,8 @@ pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Re
     let mut restored = Vec::new();
     for (field, text) in spec.secrets_mut(Level::NEWEST).into_iter().filter(|(_, text)| *text == REDACTED) {
         let Some(stored_text) = stored.get(&field) else {
-            let why = "whsec_*** stands for the secret that a task has already, and this one has none: write it whole";
+            let why =
+                "whsec_*** stands for a task's existing secret, but this task has none here: send the full secret";
             return reject(field, why);
         };
         text.clone_from(stored_text);
@@ -51,8 +52,7 @@ pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Re
     };
     match restored.into_iter().find(is_redirected) {
         Some(field) => {
-            let why = "whsec_*** is not given to another scheme, host or port, nor to a command that has changed: write \
-                       the secret whole";
+            let why = "whsec_*** cannot be reused when the scheme, host, port or command changes: send the full secret";
             reject(field, why)
         }
         _ => Ok(()),
@@ -89,12 +89,12 @@ pub fn host_and_port(url: &str) -> Option<(String, u16)> {
 
 /// Decodes a signing secret. Standard Webhooks requires `whsec_` followed by 24 to 64 bytes in base64.
 pub fn signing_key(secret: &str) -> Result<Vec<u8>, &'static str> {
-    let encoded = secret.strip_prefix(PREFIX).ok_or("a signing secret starts with whsec_")?;
+    let encoded = secret.strip_prefix(PREFIX).ok_or("a signing secret must start with whsec_")?;
     let key = base64::engine::general_purpose::STANDARD
         .decode(encoded)
-        .map_err(|_| "a signing secret is base64 after whsec_")?;
+        .map_err(|_| "a signing secret must be base64 after whsec_")?;
     if !(24..=64).contains(&key.len()) {
-        return Err("a signing secret has 24 to 64 bytes");
+        return Err("a signing secret must have 24 to 64 bytes");
     }
     Ok(key)
 }
@@ -183,6 +183,6 @@ mod tests {
             exec.env = env.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
         });
         let refused = restore(&mut sent_away, Some(&stored)).unwrap_err();
-        assert_eq!(refused.field.as_deref(), Some("target.exec.env.KEY"), "the program may send it there");
+        assert_eq!(refused.field.as_deref(), Some("target.exec.env.KEY"), "the new variable could redirect the secret");
     }
 }

@@ -65,7 +65,7 @@ mod tests {
         for task in 0..9 {
             assert_eq!(cache.put((TaskId(task), 1), task, &spec, 4), task >= 4);
         }
-        assert_eq!(cached(&mut cache, 9), [5, 6, 7, 8], "the oldest have made room");
+        assert_eq!(cached(&mut cache, 9), [5, 6, 7, 8], "the oldest entries are evicted");
     }
 
     #[test]
@@ -80,7 +80,7 @@ mod tests {
             cache.put((TaskId(task), 1), task, &third, 99);
         }
         assert_eq!(cached(&mut cache, 5), [3, 4]);
-        assert!(!cache.put((TaskId(5), 1), 5, &webhook(Vec::new()), 99), "there is room for a small one");
+        assert!(!cache.put((TaskId(5), 1), 5, &webhook(Vec::new()), 99), "a small definition fits");
         cache.clear();
         assert_eq!((cached(&mut cache, 6), cache.bytes), (vec![], 0));
     }

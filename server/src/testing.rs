@@ -102,9 +102,10 @@ impl OneNode {
         config.max_clock_skew = max_clock_skew;
         let preparer = Preparer::new(plans.clone(), Auth::default(), Vault::default(), seam::rng());
         let disk = MemDisk::new().attach();
-        let replica = Replica::start(config, disk, Arc::new(preparer), clock.clone()).await.expect("it starts");
+        let replica =
+            Replica::start(config, disk, Arc::new(preparer), clock.clone()).await.expect("the replica starts");
         let mut leadership = replica.leadership();
-        leadership.wait_for(|now| now.ready).await.expect("it leads");
+        leadership.wait_for(|now| now.ready).await.expect("the node becomes leader");
         let node = Self { replica, clock, plans };
         while node.replica.store().view().level() < level {
             let to = node.replica.store().view().level().next();
@@ -114,7 +115,7 @@ impl OneNode {
     }
 
     pub async fn write(&self, command: Command) -> Reply {
-        self.replica.propose(Lane::Api, vec![command]).await.expect("it is committed").remove(0)
+        self.replica.propose(Lane::Api, vec![command]).await.expect("the command is committed").remove(0)
     }
 
     pub async fn put(&self, name: &str, spec: TaskSpec) -> TaskId {
@@ -134,7 +135,7 @@ impl OneNode {
     }
 
     pub fn run(&self, id: RunId) -> Run {
-        self.replica.store().view().run(id).expect("a disk").expect("the run is there")
+        self.replica.store().view().run(id).expect("the store is readable").expect("the run exists")
     }
 
     /// Commits this outcome for the run's current attempt.

@@ -76,6 +76,6 @@ mod tests {
             ticker.reset();
             clock::sleep(Duration::from_millis(1)).await;
         }
-        assert!(ticker.due().now_or_never().is_some(), "it is due, however much happens");
+        assert!(ticker.due().now_or_never().is_some(), "the tick is due despite constant resets");
     }
 }

@@ -145,8 +145,9 @@ impl Vault {
         })?;
         let opened = STANDARD.decode(sealed).ok().and_then(|sealed| cipher.decrypt(&Nonce::default(), &*sealed).ok());
         let opened = opened.and_then(|opened| String::from_utf8(opened).ok());
-        opened
-            .ok_or_else(|| format!("a secret does not open with key {id:?}: it is damaged, or the key is another one"))
+        opened.ok_or_else(|| {
+            format!("a secret does not open with key {id:?}: the secret is damaged, or the key is wrong")
+        })
     }
 
     /// Adds the id of the key that sealed `text` to `missing`, if this vault lacks that key.
@@ -402,12 +403,12 @@ mod tests {
         let vault = Vault::new(keys("a", &[("a", 1)])).unwrap();
         let sealed = vault.seal("hush");
         assert!(sealed.starts_with("sealed:a:") && !sealed.contains("hush"));
-        assert_eq!(vault.seal("hush"), sealed, "a PUT again is the same");
+        assert_eq!(vault.seal("hush"), sealed, "sealing is deterministic");
         let copied = vault.seal(&sealed);
         assert_eq!(
             vault.open(&copied),
             Ok(sealed.clone()),
-            "nobody has a secret opened by giving its sealed text as his own"
+            "submitting a ciphertext as a secret does not get it opened"
         );
         assert_eq!(vault.open(&sealed).as_deref(), Ok("hush"));
         assert!(vault.replace(keys("b", &[("a", 1), ("b", 2)])).unwrap());
@@ -421,7 +422,7 @@ mod tests {
         assert_eq!((vault.missing(), found), (["a".to_owned()].into(), ["a".to_owned()].into()));
         vault.replace(keys("b", &[("a", 3), ("b", 2)])).unwrap();
         assert!(vault.open(&sealed).unwrap_err().contains("does not open"));
-        assert!(vault.missing().is_empty(), "one of that name is here");
+        assert!(vault.missing().is_empty(), "a key with that id exists");
     }
 
     #[test]
@@ -454,7 +455,7 @@ mod tests {
         let before = spec.receivers()[0].unwrap().signing_secret.clone().unwrap();
         let renewed = [(before, vault.seal("hush"))];
         assert_eq!(vault.renew(&mut spec, Level::ROOM), renewed);
-        assert!(vault.renew(&mut command, Level::TENANCY).is_empty(), "others could not open it then");
+        assert!(vault.renew(&mut command, Level::TENANCY).is_empty(), "nodes at that level could not open it");
         assert_eq!(vault.renew(&mut command, Level::ROOM), renewed);
         assert_eq!(spec.callback, Some(http("{{ secrets.hook }}")));
         assert_eq!(vault.lost(&mut spec, Level::ROOM), None);

@@ -492,12 +492,12 @@ mod tests {
         waiters.lock().on_effect(&ready("post"), None);
         assert_eq!(handles.each_ref().map(is_woken), [true, true, false]);
         waiters.lock().on_effect(&ready("other"), None);
-        assert!(!handles.iter().any(is_woken), "of another queue");
+        assert!(!handles.iter().any(is_woken), "the run is in another queue");
         check(&handles[0]);
         waiters.lock().on_effect(&ready("mail"), None);
-        assert_eq!(handles.each_ref().map(is_woken), [true, false, false], "it came before the third");
+        assert_eq!(handles.each_ref().map(is_woken), [true, false, false], "the first arrived before the third");
         waiters.lock().on_effect(&ready("mail"), None);
-        assert_eq!(handles.each_ref().map(is_woken), [false, false, true], "the second has yet to look");
+        assert_eq!(handles.each_ref().map(is_woken), [false, false, true], "the second has not checked yet");
     }
 
     #[test]
@@ -527,12 +527,16 @@ mod tests {
         waiters.lock().on_effect(&Effect::QueueReady { namespace, queue, selectors: vec![labels("new")] }, None);
         assert_eq!(handles.each_ref().map(is_woken), [false, false, true]);
         waiters.wake("default", "mail");
-        assert_eq!(handles.each_ref().map(is_woken), [true, false, false], "nobody knows for whom it is");
+        assert_eq!(
+            handles.each_ref().map(is_woken),
+            [true, false, false],
+            "without a selector the first waiter is woken"
+        );
         handles[0].begin_check();
         handles[0].pass_on("mail");
         assert_eq!(handles.each_ref().map(is_woken), [false, true, false]);
         handles[1].pass_on("mail");
-        assert!(!handles.iter().any(is_woken), "everybody has looked");
+        assert!(!handles.iter().any(is_woken), "every waiter has been woken once");
     }
 
     #[test]
@@ -544,9 +548,9 @@ mod tests {
         assert_eq!(handles.each_ref().map(is_woken), [false, true]);
         // As when the queue's rate limit allows more.
         waiters.wake("default", &own);
-        assert_eq!(handles.each_ref().map(is_woken), [false, true], "each time, though it has not looked yet");
+        assert_eq!(handles.each_ref().map(is_woken), [false, true], "woken again, although it has not checked yet");
         waiters.wake("other", &own);
-        assert!(!handles.iter().any(is_woken), "of another namespace");
+        assert!(!handles.iter().any(is_woken), "the queue is in another namespace");
     }
 
     #[test]
@@ -555,7 +559,7 @@ mod tests {
         let handles = ["a", "b", "c"].map(|name| add_waiter(&waiters, name));
         handles[2].begin_check();
         waiters.lock().wake_all();
-        assert_eq!(handles.each_ref().map(is_woken), [true; 3], "those who are just looking, too");
+        assert_eq!(handles.each_ref().map(is_woken), [true; 3], "including those that are checking");
         handles.iter().for_each(check);
         waiters.wake("default", "mail");
         assert_eq!(handles.each_ref().map(is_woken), [true, false, false], "then one at a time, as before");
@@ -572,17 +576,17 @@ mod tests {
         }
         waiters.wake("default", "mail");
         handles.iter().for_each(WaitHandle::end_check);
-        assert_eq!(handles.each_ref().map(is_woken), [true, false], "one of them looks again");
+        assert_eq!(handles.each_ref().map(is_woken), [true, false], "one waiter checks again");
         check(&handles[0]);
         assert!(!handles.iter().any(is_woken));
         for handle in &handles {
             waiters.wake("default", "mail");
-            assert!(is_woken(handle), "both can be called again");
+            assert!(is_woken(handle), "both can be woken again");
             handle.begin_check();
         }
         for handle in &handles {
             waiters.wake("default", "mail");
-            assert!(is_woken(handle), "each for one run, while they look");
+            assert!(is_woken(handle), "each is woken for one run while checking");
         }
         handles.iter().for_each(check);
         for handle in &handles {
@@ -597,11 +601,7 @@ mod tests {
         let handles = ["a", "b", "c"].map(|name| add_waiter(&waiters, name));
         let claimed = || waiters.in_flight("default", "mail");
         waiters.wake("default", "mail");
-        assert_eq!(
-            handles.each_ref().map(WaitHandle::begin_check),
-            [true, false, false],
-            "the others come by themselves"
-        );
+        assert_eq!(handles.each_ref().map(WaitHandle::begin_check), [true, false, false], "the others were not woken");
         handles.iter().for_each(|handle| handle.begin_claim(2));
         assert_eq!((claimed(), waiters.in_flight("default", "other")), (6, 0));
         handles[0].claim_succeeded();
@@ -609,7 +609,7 @@ mod tests {
         assert_eq!(claimed(), 2);
         let [first, second, third] = handles;
         drop(first);
-        assert!(!is_woken(&second), "it has got what it was called for");
+        assert!(!is_woken(&second), "a served waiter does not pass on its wake-up");
         drop(third);
         assert_eq!(claimed(), 0);
     }
@@ -626,19 +626,19 @@ mod tests {
             handle.begin_claim(1);
             was_woken
         };
-        assert!(is_woken_at_once(Some(delayed_until)), "it was never late");
+        assert!(is_woken_at_once(Some(delayed_until)), "no race has been lost yet");
         handle.end_check();
         assert!(!is_woken_at_once(Some(delayed_until)));
         assert_eq!(waiters.lock().wakeups.remove(&mail), Some(delayed_until));
         handle.end_check();
-        assert!(is_woken_at_once(None), "the leader's are the first");
+        assert!(is_woken_at_once(None), "the leader never delays");
         handle.claim_succeeded();
         handle.end_check();
-        assert!(is_woken_at_once(Some(delayed_until)), "it got something");
+        assert!(is_woken_at_once(Some(delayed_until)), "the last claim got runs");
         handle.end_check();
         for (is_leader, expected) in [(false, delayed_until + FOLLOWER_CLAIM_DELAY), (true, delayed_until)] {
             waiters.wake_when_rate_allows("default", "mail", delayed_until, is_leader);
-            assert_eq!(waiters.lock().wakeups.remove(&mail), Some(expected), "nor for what a rate allows");
+            assert_eq!(waiters.lock().wakeups.remove(&mail), Some(expected), "the delay also applies to rate wake-ups");
         }
     }
 
@@ -680,7 +680,7 @@ mod tests {
         };
         let _both = ["mail", "post"].map(by_itself);
         drop(by_itself("mail"));
-        assert_eq!(names(), ["a", "c", "c"], "each of its queues is heard");
+        assert_eq!(names(), ["a", "c", "c"], "one entry for each set of queues");
         assert_eq!(names(), ["a", "c", "c"]);
         waiters.close();
         assert!(is_woken(&stays) && waiters.is_closed());

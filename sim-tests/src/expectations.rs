@@ -21,13 +21,13 @@ pub fn check(scenario: &Scenario, history: &History) -> Finding {
         checker.expect("max_lateness", "no schedule fired", |checker| checker.max_lateness(max_ms));
     }
     if expect.no_missed {
-        checker.expect("no_missed", "nothing came due", Checker::no_missed);
+        checker.expect("no_missed", "no occurrence was due", Checker::no_missed);
     }
     if expect.no_repeats {
         checker.expect("no_repeats", "no attempt was made", Checker::no_repeats);
     }
     if expect.all_succeed {
-        checker.expect("all_succeed", "no run came to its end", Checker::all_succeed);
+        checker.expect("all_succeed", "no run finished", Checker::all_succeed);
     }
     checker.marks(&expect.marks);
     let Checker { checked, mut violations, .. } = checker;
@@ -51,7 +51,7 @@ pub fn missing_final_phase(scenario: &Scenario, history: &History) -> Option<Vio
     is_missing.then(|| Violation {
         invariant: "closing".into(),
         t: history.end(),
-        what: "the closing round that the scenario asks for did not take place".into(),
+        what: "the scenario sets `closing`, but the final phase did not run".into(),
     })
 }
 
@@ -123,7 +123,11 @@ impl Checker<'_> {
         let before = (self.checked, self.violations.len());
         check(self);
         if (self.checked, self.violations.len()) == before {
-            self.add_violation(name, self.history.end(), format!("{if_empty}, so there was nothing to look at"));
+            self.add_violation(
+                name,
+                self.history.end(),
+                format!("{if_empty}, so the expectation could not be checked"),
+            );
         }
     }
 
@@ -132,7 +136,7 @@ impl Checker<'_> {
             self.checked += 1;
             let late = lateness_ms(self.history, t, &row);
             if late > max_ms {
-                let what = format!("occurrence {} fired {late} ms late; {max_ms} ms are allowed", row.occurrence);
+                let what = format!("occurrence {} fired {late} ms late; the limit is {max_ms} ms", row.occurrence);
                 self.add_violation("max_lateness", t, what);
             }
         }
@@ -201,7 +205,7 @@ impl Checker<'_> {
             self.checked += 1;
             let hit = |event: &Event| matches!(event, Event::Sometimes { mark: hit, count: 1.. } if hit == mark);
             if !self.history.events.iter().any(|timed| hit(&timed.event)) {
-                self.add_violation("marks", self.history.end(), format!("{mark} never happened"));
+                self.add_violation("marks", self.history.end(), format!("coverage mark {mark} was never hit"));
             }
         }
     }
@@ -215,7 +219,7 @@ impl Checker<'_> {
             }
             self.checked += 1;
             if last.state != RunState::Succeeded {
-                let what = format!("run {} is {} in the end", last.run, last.state.as_str());
+                let what = format!("run {} is {} at the end, but should have succeeded", last.run, last.state.as_str());
                 self.add_violation("all_succeed", last.t, what);
             }
         }

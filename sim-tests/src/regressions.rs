@@ -72,7 +72,11 @@ mod tests {
             let parsed = scenario::read_str(regression.text, Path::new(regression.bug));
             let parsed = parsed.unwrap_or_else(|error| panic!("{}: {error}", regression.bug));
             assert_eq!(parsed.name, regression.bug);
-            assert!(parsed.swarm.is_none(), "{}: what it needs is written out", regression.bug);
+            assert!(
+                parsed.swarm.is_none(),
+                "{}: a regression scenario must list its faults, not use a swarm",
+                regression.bug
+            );
             #[cfg(madsim)]
             assert!(campanile_seam::sim::Bug::by_name(regression.bug).is_some(), "{}", regression.bug);
         }

@@ -17,7 +17,7 @@ pub enum StoreError {
     Corrupt(String),
     /// A peer's snapshot data or request does not match the manifest. The transfer has failed, but this node's state is
     /// unaffected.
-    #[error("snapshot refused: {0}")]
+    #[error("snapshot rejected: {0}")]
     SnapshotRejected(String),
 }
 

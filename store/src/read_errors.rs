@@ -74,7 +74,7 @@ mod tests {
     fn every_failed_read_is_reported() {
         let (reporter, reported) = (ReadErrorReporter::default(), Arc::new(AtomicU32::new(0)));
         let read = ReportingRead { read: Arc::new(Broken), reporter: reporter.clone() };
-        assert!(read.get(keys::TASKS, b"a").is_err(), "nobody listens yet");
+        assert!(read.get(keys::TASKS, b"a").is_err(), "a read fails even without a listener");
         let count = reported.clone();
         reporter.listen(move |error| {
             assert_eq!(error.to_string(), "broken");

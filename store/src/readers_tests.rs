@@ -29,10 +29,14 @@ struct ReaderProbe {
 impl ReaderProbe {
     fn check(&self) {
         if let Some(shared) = self.shared.get().and_then(Weak::upgrade) {
-            let mut current = shared.current.try_lock().expect("a reader would wait for the disk");
+            let mut current = shared.current.try_lock().expect("a reader would block on disk I/O");
             let view = current.view();
             let position = tables::applied_position(view.read(), Partition::FIRST).unwrap();
-            assert_eq!(position.map_or(0, |position| position.index), view.index(), "its rows are of another index");
+            assert_eq!(
+                position.map_or(0, |position| position.index),
+                view.index(),
+                "the view's rows do not match its index"
+            );
             self.count.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -183,7 +187,7 @@ fn commits_continue_during_a_snapshot_and_its_index_is_exact() {
     let resume_rx = Mutex::new(resume_rx);
     let hook = move || {
         paused_tx.send(()).unwrap();
-        resume_rx.lock().unwrap().recv_timeout(TIMEOUT).expect("a commit waits for the checkpoint");
+        resume_rx.lock().unwrap().recv_timeout(TIMEOUT).expect("a commit blocked on the checkpoint");
     };
     assert!(probe.checkpoint_hook.set(Box::new(hook)).is_ok());
     let snapshot = std::thread::scope(|scope| {
@@ -200,5 +204,9 @@ fn commits_continue_during_a_snapshot_and_its_index_is_exact() {
 
     let other = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
     other.applier().install_snapshot(transfer(&snapshot, &other)).unwrap();
-    assert_eq!(other.last_applied().unwrap(), (2, Some(b"copied".to_vec())), "its rows are of another index");
+    assert_eq!(
+        other.last_applied().unwrap(),
+        (2, Some(b"copied".to_vec())),
+        "the snapshot's rows do not match its index"
+    );
 }

@@ -49,7 +49,7 @@ impl Current {
             && let Some(row) = database.engine().scan(keys::META, Bound::Unbounded, Bound::Unbounded, false).next()
         {
             let stored = row?.0.first().copied().unwrap_or_default();
-            return Err(StoreError::Corrupt(format!("it is of partition {stored}, not {partition}")));
+            return Err(StoreError::Corrupt(format!("the database belongs to partition {stored}, not {partition}")));
         }
         let index = position.map_or(0, |position| position.index);
         let globals = tables::globals(database.engine(), partition)?;
@@ -65,7 +65,7 @@ impl Current {
 
 impl Shared {
     pub fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().expect("a panic while it writes ends the node")
+        self.current.lock().expect("a panic while writing the state stops the node")
     }
 
     pub fn database(&self) -> Arc<Database> {

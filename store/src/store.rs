@@ -111,7 +111,7 @@ impl Store {
         let partition = self.partition();
         if manifest.partition != partition {
             return Err(StoreError::SnapshotRejected(format!(
-                "a snapshot of partition {} for {partition}",
+                "the snapshot is of partition {}, but this store holds partition {partition}",
                 manifest.partition
             )));
         }
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(behind.store.last_applied().unwrap(), m.store.last_applied().unwrap());
         assert_eq!(behind.view().digest().unwrap(), m.view().digest().unwrap());
         assert_eq!(behind.view().index(), m.index);
-        assert_eq!(old.task(id).unwrap(), None, "an old view stays as it was");
+        assert_eq!(old.task(id).unwrap(), None, "an existing view keeps the old state");
 
         (behind.index, behind.now) = (m.index, m.now);
         for machine in [&mut m, &mut behind] {

@@ -199,5 +199,5 @@ fn put<T: Versioned>(overlay: &mut Overlay, family: Family, key: Vec<u8>, row: &
 
 /// Returns the corruption error for a key that does not match its family's format.
 pub(crate) fn bad_key(family: Family, key: &[u8]) -> StoreError {
-    StoreError::Corrupt(format!("key {key:02x?} in family {}", family.0))
+    StoreError::Corrupt(format!("malformed key {key:02x?} in family {}", family.0))
 }

@@ -470,14 +470,18 @@ mod tests {
         };
         assert_eq!(ids(&m, None, 2), runs[..2]);
         assert_eq!(ids(&m, Some(runs[1]), 9), runs[2..]);
-        assert_eq!(ids(&m, Some(runs[3]), 9), runs[4..], "which says nothing of those before");
+        assert_eq!(ids(&m, Some(runs[3]), 9), runs[4..], "a scan from the middle must not raise the floor");
         let before = m.view();
         for run in &runs[..3] {
             m.outcome(*run, Outcome::Succeeded);
         }
         assert_eq!(ids(&m, None, 9), runs[3..]);
-        assert_eq!(ids(&m, Some(runs[0]), 9), runs[3..], "from below the first live one");
-        assert_eq!(before.live_runs(None, 9).unwrap().len(), 5, "an older view finds what was live then");
+        assert_eq!(ids(&m, Some(runs[0]), 9), runs[3..], "a scan that starts below the floor");
+        assert_eq!(
+            before.live_runs(None, 9).unwrap().len(),
+            5,
+            "an older view still sees the runs that were live in it"
+        );
         for run in &runs[3..] {
             m.outcome(*run, Outcome::Succeeded);
         }

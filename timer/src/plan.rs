@@ -153,7 +153,7 @@ impl Plan {
 
 fn compile_all(schedules: &[Schedule], start_at: Option<Timestamp>, anchors: Anchors) -> Result<Vec<Rule>, Rejection> {
     if schedules.len() > limits::SCHEDULES {
-        let message = format!("{} schedules are more than the {} a task may have", schedules.len(), limits::SCHEDULES);
+        let message = format!("the task has {} schedules; the limit is {}", schedules.len(), limits::SCHEDULES);
         return Err(Rejection::new(Code::LimitExceeded, message).with_field("schedules"));
     }
     let rules = schedules.iter().enumerate().map(|(index, schedule)| {
@@ -238,8 +238,7 @@ fn check_length(field: &str, text: &str) -> Result<(), Rejection> {
     if text.len() <= limits::SCHEDULE_BYTES {
         return Ok(());
     }
-    let message =
-        format!("{} bytes are more than the {} a schedule's text may have", text.len(), limits::SCHEDULE_BYTES);
+    let message = format!("the text has {} bytes; the limit for a schedule is {}", text.len(), limits::SCHEDULE_BYTES);
     Err(Rejection::new(Code::LimitExceeded, message).with_field(field))
 }
 

@@ -81,16 +81,17 @@ impl Repeat {
 
 /// Parses `R` with an optional number of occurrences.
 fn parse_count(text: &str) -> Result<Option<u64>, Rejection> {
-    let count = text.strip_prefix('R').ok_or_else(|| invalid(format!("{text:?} is not R or R and a number")))?;
+    let count =
+        text.strip_prefix('R').ok_or_else(|| invalid(format!("{text:?} is not R followed by an optional number")))?;
     match count {
         "" => Ok(None),
         _ if !count.bytes().all(|b| b.is_ascii_digit()) => {
-            Err(invalid(format!("{count:?} is not a number of firings; leave it out to repeat without end")))
+            Err(invalid(format!("{count:?} is not a number of occurrences; leave it out to repeat forever")))
         }
         _ => match count.parse() {
-            Ok(0) => Err(Rejection::new(Code::NeverOccurs, "R0 asks for no firings")),
+            Ok(0) => Err(Rejection::new(Code::NeverOccurs, "R0 has no occurrences")),
             Ok(count) => Ok(Some(count)),
-            Err(_) => Err(invalid(format!("{count} firings are too many"))),
+            Err(_) => Err(invalid(format!("{count} occurrences are too many"))),
         },
     }
 }
@@ -117,7 +118,7 @@ fn parse_start(text: &str) -> Result<Zoned, Rejection> {
         Some(name) => {
             let zone = zone::find(name)?;
             if zone.to_offset(at) != offset {
-                return Err(invalid(format!("{name} has another offset than {offset} at {instant}")));
+                return Err(invalid(format!("the offset of {name} at {instant} is not {offset}")));
             }
             zone
         }
@@ -131,7 +132,7 @@ fn parse_period(text: &str) -> Result<(Span, i64), Rejection> {
     // jiff also accepts other notations, so require the `P`.
     let period: Span = text.starts_with('P').then(|| text.parse().ok()).flatten().ok_or_else(parse_error)?;
     if period.is_zero() || period.is_negative() {
-        return Err(invalid(format!("a period of {text} does not go forward")));
+        return Err(invalid(format!("a period of {text} is not positive")));
     }
     if period.get_microseconds() % 1000 != 0 || period.get_nanoseconds() % 1_000_000 != 0 {
         return Err(invalid(format!("a period of {text} is finer than a millisecond")));

@@ -48,7 +48,7 @@ pub async fn measure(scratch: &Path, jobs: u64, workers: usize, payload: &str) -
     while let Some(ended) = work.join_next().await {
         done += ended??;
     }
-    ensure!(done == jobs, "{done} jobs were done of {jobs}");
+    ensure!(done == jobs, "only {done} of {jobs} jobs were processed");
     let per_second = jobs as f64 / started.elapsed().as_secs_f64();
     let detail =
         format!("one process, a sync for every write, no replica; {jobs} jobs, {workers} workers, 1 at a time");
@@ -76,7 +76,7 @@ impl Connection {
     async fn put(&mut self, payload: &str) -> Result<()> {
         // No priority, no delay, and a time-to-run of ten minutes.
         let response = self.request(&format!("put 0 0 600 {}\r\n{payload}\r\n", payload.len())).await?;
-        ensure!(response.starts_with("INSERTED "), "beanstalkd refused a job: {response:?}");
+        ensure!(response.starts_with("INSERTED "), "beanstalkd rejected a job: {response:?}");
         Ok(())
     }
 
@@ -86,12 +86,12 @@ impl Connection {
         match response.split(' ').collect::<Vec<_>>()[..] {
             ["TIMED_OUT"] => Ok(None),
             ["RESERVED", job, bytes] => {
-                let length: usize = bytes.parse().context("the length of a job")?;
+                let length: usize = bytes.parse().context("parsing the length of a job")?;
                 // The body is followed by CRLF.
                 self.0.read_exact(&mut vec![0_u8; length + 2]).await?;
                 Ok(Some(job.to_owned()))
             }
-            _ => bail!("beanstalkd gave no job: {response:?}"),
+            _ => bail!("unexpected response from beanstalkd to reserve: {response:?}"),
         }
     }
 

@@ -35,7 +35,7 @@ pub async fn start(mut command: Command, address: SocketAddr) -> Result<Option<E
     };
     let deadline = Instant::now() + START_TIMEOUT;
     while TcpStream::connect(address).await.is_err() {
-        ensure!(Instant::now() < deadline, "{program} does not answer at {address}");
+        ensure!(Instant::now() < deadline, "{program} did not start listening at {address}");
         sleep(Duration::from_millis(20)).await;
     }
     Ok(Some(server))

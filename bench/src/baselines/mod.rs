@@ -24,7 +24,7 @@ pub use rocksdb::NAME as PUTS;
 
 /// Measures each baseline for `within`, on the disk that holds `scratch`.
 pub async fn measure(scratch: &Path, within: Duration, mut report_progress: impl FnMut(&str)) -> Result<Vec<Row>> {
-    report_progress("calibrating: the disk's synced appends");
+    report_progress("calibrating: synced disk appends");
     let mut rows = vec![disk::measure(scratch, within).await?];
     report_progress("calibrating: RocksDB without a cluster");
     rows.push(rocksdb::measure(scratch, within).await?);
@@ -32,7 +32,7 @@ pub async fn measure(scratch: &Path, within: Duration, mut report_progress: impl
     rows.push(echo::measure(within).await?);
     match redis::measure(scratch, within).await? {
         Some(row) => rows.push(row),
-        None => report_progress("redis-server is not installed: not compared with it"),
+        None => report_progress("redis-server is not installed; skipping that comparison"),
     }
     Ok(rows)
 }

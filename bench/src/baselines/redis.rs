@@ -57,7 +57,7 @@ async fn write(mut stream: TcpStream, client: usize, started: Instant, within: D
         stream.write_all(&request).await?;
         stream.read_exact(&mut response).await?;
         if &response != OK {
-            bail!("redis refused a write: {}", String::from_utf8_lossy(&response));
+            bail!("redis rejected a write: {}", String::from_utf8_lossy(&response));
         }
         latencies.record(sent.elapsed());
         number += 1;

@@ -45,7 +45,7 @@ impl Launcher {
             });
         }
         let (reply, outcome) = mpsc::channel();
-        let gone = || io::Error::other("the launcher's thread is gone");
+        let gone = || io::Error::other("the launcher thread has exited");
         self.requests.send((command, reply)).map_err(|_| gone())?;
         outcome.recv().map_err(|_| gone())?
     }

@@ -112,11 +112,12 @@ impl ProcessCluster {
             Some(data) => (data.clone(), None),
             None => {
                 let temporary = tempfile::Builder::new().prefix("campanile-").tempdir_in(&options.scratch);
-                let temporary = temporary.with_context(|| format!("in {}", options.scratch.display()))?;
+                let temporary = temporary
+                    .with_context(|| format!("creating a temporary directory in {}", options.scratch.display()))?;
                 (temporary.path().to_owned(), Some(temporary))
             }
         };
-        std::fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+        std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         let count = options.nodes;
         let mut cluster = Self {
             nodes: Vec::new(),
@@ -174,7 +175,7 @@ impl ProcessCluster {
 
     /// Returns a client with an invalid token for a secure cluster. It does not retry.
     pub fn unauthenticated_client(&self) -> Result<Client> {
-        let (ca, _) = self.ca_and_token()?.context("the cluster asks nobody who he is")?;
+        let (ca, _) = self.ca_and_token()?.context("the cluster has authentication off")?;
         let token = "cmp_admin_guessed-as-often-as-somebody-likes-to-guess";
         Ok(Client::builder(self.urls()).ca(ca).token(token)?.retries(0).build()?)
     }
@@ -208,7 +209,7 @@ impl ProcessCluster {
             for port in [api, peer] {
                 // Another program on that port would be mistaken for the node.
                 std::net::TcpListener::bind((address, port))
-                    .with_context(|| format!("port {port} for node {id} is taken"))?;
+                    .with_context(|| format!("port {port} for node {id} is in use"))?;
             }
         }
         let api = SocketAddr::new(address, api).to_string();
@@ -376,7 +377,7 @@ impl ProcessCluster {
             if let Some(status) = self.node_mut(id).try_wait()? {
                 return Ok(status);
             }
-            ensure!(Instant::now() < deadline, "node {id} still runs after {} ms", within.as_millis());
+            ensure!(Instant::now() < deadline, "node {id} is still running after {} ms", within.as_millis());
             sleep(POLL).await;
         }
     }
@@ -389,11 +390,14 @@ impl ProcessCluster {
             let Err(error) = client.ready().await else { return Ok(()) };
             if let Some(status) = self.node_mut(id).try_wait()? {
                 let how = process::describe_exit(status);
-                bail!("node {id} ended with {how}; its log ends:\n{}", self.node(id).log_tail());
+                bail!("node {id} exited with {how}; end of its log:\n{}", self.node(id).log_tail());
             }
             if Instant::now() >= deadline {
                 let waited = within.as_millis();
-                bail!("node {id} is not ready after {waited} ms: {error}; its log ends:\n{}", self.node(id).log_tail());
+                bail!(
+                    "node {id} is not ready after {waited} ms: {error}; end of its log:\n{}",
+                    self.node(id).log_tail()
+                );
             }
             sleep(POLL).await;
         }
@@ -427,7 +431,7 @@ impl ProcessCluster {
             if let Some(view) = leader {
                 return Ok(view);
             }
-            ensure!(Instant::now() < deadline, "no node leads after {} ms", within.as_millis());
+            ensure!(Instant::now() < deadline, "no leader after {} ms", within.as_millis());
             sleep(POLL).await;
         }
     }

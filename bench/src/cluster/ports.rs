@@ -34,13 +34,13 @@ impl Ports {
 
     fn reserve(&mut self) -> Result<()> {
         let directory = std::env::temp_dir().join(format!("campanile-ports-{}", rustix::process::getuid().as_raw()));
-        fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+        fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         // Processes that start at the same time begin their search at different blocks.
         let start = std::process::id() % u32::from(BLOCKS);
         for step in 0..u32::from(BLOCKS) {
             let block = ((start + step) % u32::from(BLOCKS)) as u16;
             let path = directory.join(block.to_string());
-            let lock = File::create(&path).with_context(|| format!("making {}", path.display()))?;
+            let lock = File::create(&path).with_context(|| format!("creating {}", path.display()))?;
             if lock.try_lock().is_ok() {
                 let first = FIRST_PORT + block * BLOCK_PORTS;
                 self.locks.push(lock);

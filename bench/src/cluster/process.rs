@@ -42,8 +42,8 @@ pub struct NodeProcess {
 impl NodeProcess {
     /// Starts the process, appending to its existing log.
     pub(super) fn spawn(&mut self, launcher: &Launcher, binary: &Path, cluster: &str, extra: &[String]) -> Result<()> {
-        ensure!(self.child.is_none(), "node {} is running already", self.id);
-        fs::create_dir_all(&self.data).with_context(|| format!("making {}", self.data.display()))?;
+        ensure!(self.child.is_none(), "node {} is already running", self.id);
+        fs::create_dir_all(&self.data).with_context(|| format!("creating {}", self.data.display()))?;
         let log = File::options().create(true).append(true).open(&self.log);
         let log = log.with_context(|| format!("opening {}", self.log.display()))?;
         let mut command = match self.exec_prefix.split_first() {
@@ -137,7 +137,7 @@ impl NodeProcess {
         // The name in parentheses may hold anything; `utime` and `stime` are the 12th and 13th fields after it.
         let fields = stat.rsplit_once(") ").map(|(_, fields)| fields.split(' ').skip(11).take(2));
         let ticks: Option<u64> = fields.and_then(|fields| fields.map(|field| field.parse::<u64>().ok()).sum());
-        Ok(TICK * u32::try_from(ticks.with_context(|| format!("no times in /proc/{pid}/stat"))?)?)
+        Ok(TICK * u32::try_from(ticks.with_context(|| format!("no CPU times in /proc/{pid}/stat"))?)?)
     }
 
     /// Returns the disk space that the node's data uses, in bytes.

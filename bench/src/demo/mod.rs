@@ -63,7 +63,7 @@ pub struct DemoOptions {
 /// verdict; it aborts a demo with a duration.
 pub async fn run(options: DemoOptions) -> Result<bool> {
     if let Some(duration) = options.duration {
-        ensure!(duration >= MIN_DURATION, "a demo takes at least {} s", MIN_DURATION.as_secs());
+        ensure!(duration >= MIN_DURATION, "the demo must run for at least {} s", MIN_DURATION.as_secs());
     }
     let screen = Screen::new();
     let interrupted = async { tokio::signal::ctrl_c().await.context("waiting for Ctrl-C") };
@@ -73,7 +73,7 @@ pub async fn run(options: DemoOptions) -> Result<bool> {
         signal = interrupted => {
             screen.finish();
             signal?;
-            print("interrupted; everything is stopped");
+            print("interrupted; all nodes have been stopped");
             Ok(false)
         }
     }
@@ -89,14 +89,14 @@ async fn run_until(options: DemoOptions, screen: &Screen, end: impl Future<Outpu
     let client = cluster.client()?;
     let submissions = SharedSubmissions::default();
     let imported = workload::import_crontab(&cluster, &options.crontab, &receiver.address().to_string()).await?;
-    screen.event(format!("imported {} tasks of the crontab", imported.len()));
+    screen.event(format!("imported {} tasks from the crontab", imported.len()));
     let now = clock::now();
     let (start, stop) = (
         now.saturating_add(HEAD_START),
         now.saturating_add(options.duration.map_or(OPEN_ENDED_DURATION, Millis::from)),
     );
     let repeating = workload::create_repeating(&client, &receiver.url(), start, stop, &submissions).await?;
-    screen.event(format!("created {repeating} repeating tasks; submitting one-shots"));
+    screen.event(format!("created {repeating} repeating tasks; submitting one-time tasks"));
     let (stop_submits, stopped) = tokio_watch::channel(false);
     let submits =
         tokio::spawn(workload::submit_one_shots(client.clone(), receiver.url(), submissions.clone(), stopped));
@@ -105,9 +105,9 @@ async fn run_until(options: DemoOptions, screen: &Screen, end: impl Future<Outpu
     let kill_after = options.duration.map_or(KILL_AFTER, |duration| duration / 2);
     monitor_and_kill_leader(&mut cluster, &mut monitor, screen, kill_after, end).await?;
 
-    screen.event("stopping the work");
+    screen.event("stopping the workload");
     stop_submits.send_replace(true);
-    submits.await.context("the submitter")?;
+    submits.await.context("the submit task failed")?;
     imported.stop(&client, &submissions).await?;
     if options.duration.is_none() {
         workload::stop_repeating(&client, &submissions).await?;
@@ -189,7 +189,7 @@ async fn monitor_and_kill_leader(
 fn restart_node(cluster: &mut ProcessCluster, monitor: &mut Monitor<'_>, screen: &Screen, id: NodeId) -> Result<()> {
     cluster.spawn(id)?;
     monitor.restarted(id);
-    screen.event(format!("started node {id} again"));
+    screen.event(format!("restarted node {id}"));
     Ok(())
 }
 
@@ -220,28 +220,28 @@ async fn settle_and_check(
 fn summarise(verdict: &Verdict, monitor: &Monitor<'_>, refused: &[String]) {
     let takeover = match (monitor.was_killed(), monitor.takeover_ms()) {
         (false, _) => "not killed".into(),
-        (true, Some(millis)) => format!("killed; the next fire on time {millis:.0} ms later"),
-        (true, None) => "killed; no fire after that".into(),
+        (true, Some(millis)) => format!("killed; next on-time fire {millis:.0} ms later"),
+        (true, None) => "killed; nothing fired afterwards".into(),
     };
     let lateness = |latencies: &Latencies| if latencies.is_empty() { "-".into() } else { latencies.to_string() };
     print("");
     print(&format!("expected      {:>8} occurrences", verdict.expected));
     print(&format!("fired         {:>8} (committed)", verdict.committed));
-    print(&format!("received      {:>8} different occurrences", verdict.received));
+    print(&format!("received      {:>8} distinct occurrences", verdict.received));
     print(&format!("early         {:>8}", verdict.count(crate::check::Violation::Early)));
     print(&format!(
-        "repeats       {:>8} (a higher attempt; the outcome of the one before was not committed)",
+        "repeats       {:>8} (redelivered because the previous attempt's outcome was not committed)",
         verdict.repeats
     ));
     print(&format!("lateness      {}", lateness(monitor.steady())));
     print(&format!("  in takeover {}", lateness(monitor.in_takeover())));
     print(&format!("leader        {takeover}"));
     for error in refused.iter().take(3) {
-        print(&format!("submit refused: {error}"));
+        print(&format!("submit failed: {error}"));
     }
     if verdict.passed() {
         print("every occurrence fired exactly once");
     } else {
-        print(&format!("NOT as promised:\n{verdict}"));
+        print(&format!("guarantees VIOLATED:\n{verdict}"));
     }
 }

@@ -83,7 +83,7 @@ impl<'a> Monitor<'a> {
         }
         let (leader, took) = (self.leader?, self.takeover_ms().filter(|_| !self.announced)?);
         self.announced = true;
-        Some(format!("node {leader} leads in term {}: next fire on time {took:.0} ms after the kill", self.term))
+        Some(format!("node {leader} is leader in term {}: next on-time fire {took:.0} ms after the kill", self.term))
     }
 
     fn read_deliveries(&mut self) {

@@ -30,15 +30,17 @@ impl ActiveWindow {
     /// Returns the occurrences of a cron schedule in this window. Those that were due while a write was in flight are
     /// optional.
     pub fn occurrences(&self, schedule: &Schedule) -> Result<Vec<(Timestamp, Expectation)>> {
-        let Schedule::Cron { expression, time_zone, .. } = schedule else { bail!("{schedule:?} is no cron schedule") };
+        let Schedule::Cron { expression, time_zone, .. } = schedule else {
+            bail!("{schedule:?} is not a cron schedule")
+        };
         let cron = Cron::parse(expression)?;
-        let zone = TimeZone::get(time_zone).with_context(|| format!("the time zone {time_zone}"))?;
+        let zone = TimeZone::get(time_zone).with_context(|| format!("loading the time zone {time_zone}"))?;
         const MINUTE: i64 = 60_000;
         let first = self.sent.as_millis().div_euclid(MINUTE) * MINUTE;
         let mut found = Vec::new();
         for millis in (first..=self.pause_acknowledged.as_millis()).step_by(MINUTE as usize) {
             let at = Timestamp::from_millis(millis);
-            let local = at.to_jiff().context("an instant out of range")?.to_zoned(zone.clone());
+            let local = at.to_jiff().context("timestamp out of range")?.to_zoned(zone.clone());
             if at < self.sent || !cron.matches(&local) {
                 continue;
             }
@@ -82,7 +84,7 @@ impl Cron {
         };
         let fields: Vec<&str> = expression.split_whitespace().collect();
         let [minute, hour, day, month, weekday] = fields[..] else {
-            bail!("the demo's own arithmetic knows only five fields, not {expression:?}")
+            bail!("the demo supports only five-field cron expressions, not {expression:?}")
         };
         let weekdays = match weekday.to_ascii_lowercase().strip_suffix("#l") {
             Some(name) => Weekdays::Last(number(name, &WEEKDAYS, 0)? % 7),
@@ -122,7 +124,7 @@ fn field(text: &str, low: i8, high: i8, names: &[&str], first_name: i8) -> Resul
     let mut values = BTreeSet::new();
     for part in text.split(',') {
         let (range, step) = match part.split_once('/') {
-            Some((range, step)) => (range, step.parse().with_context(|| format!("the step {step:?}"))?),
+            Some((range, step)) => (range, step.parse().with_context(|| format!("invalid step {step:?}"))?),
             None => (part, 1),
         };
         let (from, to) = match (range, range.split_once('-')) {
@@ -143,7 +145,7 @@ fn number(text: &str, names: &[&str], first_name: i8) -> Result<i8> {
     let named = names.iter().position(|name| text.eq_ignore_ascii_case(name));
     match named {
         Some(position) => Ok(i8::try_from(position)? + first_name),
-        None => text.parse().with_context(|| format!("the demo's own arithmetic does not know {text:?}")),
+        None => text.parse().with_context(|| format!("the demo does not support the cron value {text:?}")),
     }
 }
 

@@ -88,7 +88,7 @@ pub async fn import_crontab(cluster: &ProcessCluster, crontab: &str, receiver: &
     let client = cluster.client()?;
     let query = TaskQuery { limit: Some(PAGE_ITEMS), ..TaskQuery::default() };
     let page = client.list_tasks(&query).await.context("listing the imported tasks")?;
-    ensure!(page.next_page_token.is_none(), "the crontab made more than {PAGE_ITEMS} tasks");
+    ensure!(page.next_page_token.is_none(), "the crontab has more than {PAGE_ITEMS} tasks");
     let mut tasks = Vec::new();
     for task in page.items {
         for schedule in task.spec.schedules {
@@ -124,7 +124,8 @@ impl Imported {
             client.pause_task(name, None).await.with_context(|| format!("pausing {name}"))?;
             let (sent, acknowledged) = (self.sent, self.acknowledged);
             let active = ActiveWindow { sent, acknowledged, pause_sent, pause_acknowledged: clock::now() };
-            let occurrences = active.occurrences(schedule).with_context(|| format!("the schedule of {name}"))?;
+            let occurrences =
+                active.occurrences(schedule).with_context(|| format!("computing the occurrences of {name}"))?;
             with(submissions, |submissions| {
                 submissions.tasks.push(*task);
                 for (at, expectation) in occurrences {
@@ -171,7 +172,7 @@ pub async fn create_repeating(
             }
         });
     }
-    ensure!(clock::now() < start, "creating {count} tasks took until after they had to start");
+    ensure!(clock::now() < start, "creating {count} tasks took until after their start time");
     Ok(count)
 }
 
@@ -250,10 +251,10 @@ async fn due_time(client: &Client, spec: &TaskSpec, written: &TaskWritten) -> Re
         ([Schedule::At(at)], _) => Ok(*at),
         (_, Some(next)) if written.change == Change::Created => Ok(next.scheduled_at),
         ([Schedule::Delay(delay)], _) => {
-            let view = client.get_task(&written.id.to_string()).await.context("reading it back")?;
+            let view = client.get_task(&written.id.to_string()).await.context("reading the task back")?;
             Ok(view.updated_at.saturating_add(*delay))
         }
-        (other, _) => anyhow::bail!("{other:?} is no one-shot"),
+        (other, _) => anyhow::bail!("{other:?} is not a one-time schedule"),
     }
 }
 
@@ -261,7 +262,7 @@ async fn due_time(client: &Client, spec: &TaskSpec, written: &TaskWritten) -> Re
 pub async fn resolve_unanswered(client: &Client, submissions: &SharedSubmissions, within: Duration) -> Result<()> {
     let deadline = Instant::now() + within;
     for (name, spec) in with(submissions, |submissions| std::mem::take(&mut submissions.unanswered)) {
-        ensure!(Instant::now() < deadline, "looking up submits without an answer took too long");
+        ensure!(Instant::now() < deadline, "timed out looking up the submits that got no response");
         let view = match client.get_task(&name).await {
             Ok(view) => view,
             Err(error) if error.code() == Some("task_not_found") => continue,
@@ -270,7 +271,7 @@ pub async fn resolve_unanswered(client: &Client, submissions: &SharedSubmissions
         let due = match &spec.schedules[..] {
             [Schedule::Delay(delay)] => view.updated_at.saturating_add(*delay),
             [Schedule::At(at)] => *at,
-            other => anyhow::bail!("{other:?} is no one-shot"),
+            other => anyhow::bail!("{other:?} is not a one-time schedule"),
         };
         with(submissions, |submissions| {
             submissions.tasks.push(view.id);

@@ -44,9 +44,9 @@ async fn burst_of(options: &BenchOptions, name: &str, count: u64) -> Result<Vec<
     let seconds = outcome.last_us as f64 / 1e6;
     let row = Row::new(name, count as f64 / seconds, "deliveries/s").latencies(&outcome.lateness);
     let row = options.floor(row, Floor::AtLeast(8000.0));
-    Ok(vec![
-        row.detail(format!("{count} due in one second, the last delivered {seconds:.2} s after the first was due")),
-    ])
+    Ok(vec![row.detail(format!(
+        "{count} due within one second; the last was delivered {seconds:.2} s after the first was due"
+    ))])
 }
 
 /// The rate of the steady benchmarks.
@@ -67,7 +67,8 @@ pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
     let flood = start_invalid_token_flood(&cluster)?;
     let flood_lateness = fire_on(&cluster, count, even).await?.lateness;
     let rejected = flood.rejected.load(Ordering::Relaxed);
-    let detail = format!("beside {rejected} wrong tokens, at {} a second", GUESSERS * GUESSES_PER_SECOND);
+    let detail =
+        format!("during {rejected} requests with invalid tokens, at {} a second", GUESSERS * GUESSES_PER_SECOND);
     let flood_row = Row::new(GUESSED, flood_lateness.p99_ms(), "ms (p99)").latencies(&flood_lateness).detail(detail);
     Ok(vec![row, flood_row.floor(Floor::AtMost(100.0))])
 }
@@ -127,7 +128,7 @@ pub async fn fire_on(cluster: &ProcessCluster, count: u64, offset: impl Fn(u64) 
     let times: Vec<Timestamp> = (0..count).map(|n| start.saturating_add(offset(n))).collect();
     let last = times.iter().max().copied().unwrap_or(start);
     let placed = submit_due(cluster, &receiver.url(), times, setup_time).await?;
-    ensure!(clock::now() < start, "putting {count} tasks in place took longer than {} s", setup_time.as_secs());
+    ensure!(clock::now() < start, "submitting {count} tasks took longer than {} s", setup_time.as_secs());
 
     sleep(start.since(clock::now()).to_std()).await;
     let cpu_before = cluster.cpu()?;
@@ -151,7 +152,7 @@ async fn verify(cluster: &ProcessCluster, receiver: &Receiver, placed: &CreatedT
     let detail = RunDetail::Only(redelivered_runs(&received));
     let committed = committed::read(&cluster.client()?, &placed.tasks, &detail).await?;
     let verdict = check_history(&placed.expected, &committed, &received);
-    ensure!(verdict.passed(), "not as promised:\n{verdict}");
+    ensure!(verdict.passed(), "guarantees violated:\n{verdict}");
     ensure!(verdict.repeats == 0, "{} deliveries were repeated without a fault", verdict.repeats);
     Ok(())
 }

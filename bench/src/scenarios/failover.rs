@@ -39,7 +39,11 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         repeats += new_repeats;
     }
     let row = Row::new(NAME, takeovers.p99_ms() / 1000.0, "s (p99)").latencies(&takeovers).floor(Floor::AtMost(1.5));
-    Ok(vec![row.detail(format!("{kills} kills under {PER_SECOND}/s, none lost, none doubled, {repeats} repeats"))])
+    Ok(vec![
+        row.detail(format!(
+            "{kills} kills at {PER_SECOND} fires/s; none lost, none fired twice, {repeats} redelivered"
+        )),
+    ])
 }
 
 /// Runs one round with one kill. Returns the microseconds until the next on-time fire, and the number of redeliveries.
@@ -51,7 +55,7 @@ pub async fn kill_once(cluster: &mut ProcessCluster) -> Result<(i64, usize)> {
     let count = ROUND.as_secs() * PER_SECOND;
     let times: Vec<Timestamp> = (0..count).map(|n| start.saturating_add(Millis(n * 1000 / PER_SECOND))).collect();
     let placed = submit_due(cluster, &receiver.url(), times, AHEAD).await?;
-    ensure!(clock::now() < start, "putting {count} tasks in place took longer than {} s", AHEAD.as_secs());
+    ensure!(clock::now() < start, "submitting {count} tasks took longer than {} s", AHEAD.as_secs());
 
     sleep_until(kill_at).await;
     let leader = cluster.leader(READY).await?;
@@ -65,7 +69,7 @@ pub async fn kill_once(cluster: &mut ProcessCluster) -> Result<(i64, usize)> {
     let detail = RunDetail::Only(redelivered_runs(&received));
     let committed = committed::read(&cluster.client()?, &placed.tasks, &detail).await?;
     let verdict = check_history(&placed.expected, &committed, &received);
-    ensure!(verdict.passed(), "not as promised:\n{verdict}");
+    ensure!(verdict.passed(), "guarantees violated:\n{verdict}");
     // Only the next leader can have fired what came due after the kill.
     let after = received.deliveries.iter().filter(|delivery| killed.after(delivery.scheduled_at) < 0);
     let first = after.map(|delivery| delivery.received_at).min().context("nothing was due after the kill")?;

@@ -40,7 +40,7 @@ pub async fn burst(options: &BenchOptions) -> Result<Vec<Row>> {
     let fired = fire(options, load, move |url, start, first| {
         batch_json(url, (first..first + BATCH as u64).map(|n| start.saturating_add(Millis(n * within.0 / count))))
     });
-    Ok(vec![options.floor(fired.await?.row(BURST, load, "one-shot tasks in order"), Floor::AtLeast(60_000.0))])
+    Ok(vec![options.floor(fired.await?.row(BURST, load, "one-time tasks in order"), Floor::AtLeast(60_000.0))])
 }
 
 /// Fires recurring tasks whose due times are unrelated to their submission order.
@@ -78,8 +78,8 @@ impl FireResult {
         let row = Row { p50_ms, p99_ms, max_ms, ..Row::new(name, self.applied as f64 / took, "fires/s") };
         let within = load.within.to_std().as_secs();
         row.detail(format!(
-            "{} {what}, due over {within} s, {} applied on all nodes after {took:.2} s; lateness of the commit, from a \
-             histogram",
+            "{} {what}, due over {within} s, {} applied on all nodes after {took:.2} s; latencies are commit \
+             lateness, from a histogram",
             load.count, self.applied
         ))
     }
@@ -99,7 +99,7 @@ where
     let body = move |n: u64| batch(&url, start, n * BATCH as u64);
     let submitted = submit.run(&cluster.endpoints(), body).await?;
     let submitted_in_time = submitted.requests == requests && clock::now() < start;
-    ensure!(submitted_in_time, "putting {} tasks in place took longer than {} s", load.count, setup_time.as_secs());
+    ensure!(submitted_in_time, "submitting {} tasks took longer than {} s", load.count, setup_time.as_secs());
 
     let leader = cluster.leader(SETTLE).await?;
     let client_for =
@@ -128,9 +128,14 @@ async fn applied_everywhere(nodes: &[Client]) -> Result<u64> {
 async fn read_result(leader: &Client, applied: u64, count: u64, took: Duration) -> Result<FireResult> {
     let metrics = exposition(leader).await?;
     let decisions = metrics.value("campanile_decisions_total")? as u64;
-    ensure!(decisions <= count, "the leader committed {decisions} decisions of {count}: something fired twice");
+    ensure!(
+        decisions <= count,
+        "the leader committed {decisions} decisions for {count} occurrences: an occurrence fired twice"
+    );
     let lateness = metrics.histogram("campanile_commit_lateness_seconds")?;
-    let at = |quantile: f64| lateness.quantile(quantile).map(|seconds| seconds * 1000.0).context("an empty histogram");
+    let at = |quantile: f64| {
+        lateness.quantile(quantile).map(|seconds| seconds * 1000.0).context("the lateness histogram is empty")
+    };
     Ok(FireResult { applied, took, p50_ms: at(0.5)?, p99_ms: at(0.99)?, max_ms: at(1.0)? })
 }
 

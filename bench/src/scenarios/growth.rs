@@ -78,7 +78,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         let of = |size: u64| costs[&size][operation].value;
         let largest = sizes[sizes.len() - 1];
         let row = Row::new(name(operation), of(largest) / of(reference), "times");
-        let row = row.detail(format!("{largest} pending over {reference}, {unit}"));
+        let row = row.detail(format!("cost at {largest} pending tasks divided by cost at {reference}, in {unit}"));
         rows.push(options.floor(row, Floor::AtMost(MAX_GROWTH)));
     }
     Ok(rows)
@@ -151,7 +151,7 @@ fn cpu_us(cpu: Duration, count: u64) -> f64 {
 /// rewritten since the tasks were submitted.
 async fn snapshot(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> {
     let leader = cluster.leader(WITHIN).await?;
-    let follower = cluster.ids().into_iter().find(|id| *id != leader).context("a cluster of one")?;
+    let follower = cluster.ids().into_iter().find(|id| *id != leader).context("the cluster has no follower")?;
     let node = &cluster.node(follower).client;
     let mut took = Latencies::default();
     for _ in 0..options.size(5, 1) {
@@ -200,7 +200,7 @@ async fn read(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> 
     let leader = cluster.leader(WITHIN).await?;
     let mut followers = cluster.ids().into_iter().filter(|id| *id != leader);
     let mut client = || -> Result<Client> {
-        let follower = followers.next().context("a cluster without two followers")?;
+        let follower = followers.next().context("the cluster needs two followers")?;
         Ok(Client::new(vec![cluster.node(follower).api.clone()])?)
     };
     let (finder, reader) = (client()?, client()?);

@@ -271,12 +271,12 @@ pub fn row_name(pattern: &str) -> Result<String, String> {
     if all.iter().any(|name| matches_row(pattern, name)) {
         return Ok(pattern.to_owned());
     }
-    Err(format!("there is no such row; there are {}", all.join(", ")))
+    Err(format!("unknown benchmark; choose from {}", all.join(", ")))
 }
 
 /// Runs the selected benchmarks, and calls `report_progress` before each step.
 pub async fn run(options: &BenchOptions, mut report_progress: impl FnMut(&str)) -> Result<Report> {
-    std::fs::create_dir_all(&options.scratch).with_context(|| format!("making {}", options.scratch.display()))?;
+    std::fs::create_dir_all(&options.scratch).with_context(|| format!("creating {}", options.scratch.display()))?;
     let load = load_average();
     let within = options.size(Duration::from_secs(3), Duration::from_secs(1));
     let mut results = baselines::measure(&options.scratch, within, &mut report_progress).await?;

@@ -59,12 +59,12 @@ pub async fn dead_receiver(options: &BenchOptions) -> Result<Vec<Row>> {
     let rss = largest_rss_mib(&cluster)?;
     let times = loaded.p99_ms() / alone.p99_ms();
     let detail = format!(
-        "{dead} due at once to an address that never answers; alone {:.1} ms (p99); the latest were due \
-         {most_delayed} s after",
+        "{dead} due at once to a receiver that never responds; alone {:.1} ms (p99); the most delayed were due \
+         {most_delayed} s after the burst",
         alone.p99_ms()
     );
     let late = Row::new(DEAD_RECEIVER, times, "times alone (p99)").latencies(&loaded).detail(detail);
-    let rss = Row::new(DEAD_RECEIVER_RSS, rss, "MiB").detail("largest node meanwhile");
+    let rss = Row::new(DEAD_RECEIVER_RSS, rss, "MiB").detail("memory of the largest node");
     Ok(vec![options.floor(late, Floor::AtMost(2.0)), options.floor(rss, Floor::AtMost(300.0))])
 }
 
@@ -115,7 +115,8 @@ pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
     let elections = cluster.leader_view(READY).await?.term - before;
     let responses = responses.load(Ordering::Relaxed);
     let detail = format!(
-        "{CONNECTIONS} connections read {tasks} tasks, {responses} answers in {seconds} s; {} more were written meanwhile",
+        "{CONNECTIONS} connections reading {tasks} tasks got {responses} responses in {seconds} s; {} more \
+         tasks were written meanwhile",
         written.tasks
     );
     let election_row = Row::new(READS, elections as f64, "elections").floor(Floor::AtMost(0.0)).detail(detail);
@@ -126,8 +127,8 @@ pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
     let busy = heartbeats(&cluster).await?;
     let busy = if elections == 0 { busy.since(&idle) } else { busy };
     let heartbeat_ms = busy.quantile(0.99).context("the leader has sent no heartbeat")? * 1000.0;
-    let heartbeat_row =
-        Row::new(READS_HEARTBEATS, heartbeat_ms, "ms (p99)").detail("answers of followers, from a histogram");
+    let heartbeat_row = Row::new(READS_HEARTBEATS, heartbeat_ms, "ms (p99)")
+        .detail("heartbeat round trips to followers, from a histogram");
     Ok(vec![election_row, options.floor(late, Floor::AtMost(3.0)), options.floor(heartbeat_row, Floor::AtMost(20.0))])
 }
 
@@ -151,7 +152,7 @@ async fn steady_deliveries(cluster: &ProcessCluster, ahead: Duration, seconds: u
     let times: Vec<Timestamp> = (0..count).map(|n| start.saturating_add(Millis(n * 1000 / PER_SECOND))).collect();
     let placed = submit_due(cluster, &receiver.url(), times, ahead).await?;
     let within = ahead + Duration::from_secs(seconds) + SETTLE;
-    ensure!(receiver.wait_occurrences(placed.tasks.len(), within).await, "not all that came due was delivered");
+    ensure!(receiver.wait_occurrences(placed.tasks.len(), within).await, "some due occurrences were not delivered");
     Ok(receiver.received().deliveries)
 }
 

@@ -51,7 +51,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let start = clock::now().saturating_add(setup_time.into());
     let due = move |n: u64| start.saturating_add(Millis(n * within.0 / count));
     submit_tasks(&cluster, &receiver.url(), count, setup_time, due).await?;
-    ensure!(clock::now() < start, "putting {count} tasks in place took longer than {} s", setup_time.as_secs());
+    ensure!(clock::now() < start, "submitting {count} tasks took longer than {} s", setup_time.as_secs());
 
     for id in cluster.ids() {
         cluster.kill9(id)?;
@@ -66,20 +66,20 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let (caught_up, on_time) = tokio::join!(catch_up(&cluster, all, began), steady(&cluster, AHEAD, seconds));
     let ((took, rss_mib), on_time) = (caught_up?, on_time?);
     let fired = cluster.leader_view(READY).await?.live_runs;
-    ensure!(fired >= all, "{fired} of {all} tasks have fired");
+    ensure!(fired >= all, "only {fired} of {all} tasks have fired");
     check_order(&cluster).await?;
 
     let detail = format!(
-        "{count} one-shot tasks that came due within {} s while no node ran have fired, the oldest first, at most \
-         {CATCH_UP_RATE} a second",
+        "{count} one-time tasks came due within {} s while no node was running; all fired, oldest first, at \
+         most {CATCH_UP_RATE} a second",
         within.to_std().as_secs()
     );
-    let rss = Row::new(RSS, rss_mib, "MiB").detail("largest node meanwhile");
+    let rss = Row::new(RSS, rss_mib, "MiB").detail("peak memory of the largest node");
     let late = Row::new(LATENESS, on_time.p99_ms(), "ms (p99)").latencies(&on_time);
     Ok(vec![
         Row::new(OVERDUE, took.as_secs_f64(), "s").detail(detail),
         options.floor(rss, Floor::AtMost(if options.full { 512.0 } else { 300.0 })),
-        late.detail("of tasks that came due beside them"),
+        late.detail("lateness of on-time tasks during the catch-up"),
     ])
 }
 
@@ -94,13 +94,13 @@ async fn submit_tasks(
     let client = cluster.client()?;
     for marker in 0..MARKERS {
         let spec: TaskSpec = serde_json::from_str(&task_json(url, due(marker * count / MARKERS)))?;
-        client.put_task(&name(marker), &spec, Condition::None).await.context("putting a marker in place")?;
+        client.put_task(&name(marker), &spec, Condition::None).await.context("submitting a marker task")?;
     }
     let (url, requests) = (url.to_owned(), count / BATCH as u64);
     let load = Load::closed(Endpoint::Batch, CONNECTIONS, requests, within);
     let body = move |n: u64| batch_json(&url, (n * BATCH as u64..(n + 1) * BATCH as u64).map(due));
     let submitted = load.run(&cluster.endpoints(), body).await?;
-    ensure!(submitted.requests == requests, "{count} tasks were not in place after {} s", within.as_secs());
+    ensure!(submitted.requests == requests, "submitting {count} tasks took longer than {} s", within.as_secs());
     Ok(())
 }
 

@@ -56,7 +56,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let flooded = load.run(&nodes, body.clone()).await?;
     // Count from the end of the flood, including the wait for its last responses.
     let recovery = flooded.took.saturating_sub(AHEAD + within) + recovery(&nodes).await?;
-    ensure!(receiver.wait_occurrences(placed.tasks.len(), SETTLE).await, "not all that came due was delivered");
+    ensure!(receiver.wait_occurrences(placed.tasks.len(), SETTLE).await, "some due occurrences were not delivered");
 
     let after = closed_loop.run(&nodes, body).await?.per_second();
 
@@ -71,12 +71,13 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let recovery_row = Row::new(RECOVERY, recovery.as_secs_f64(), "s");
     let (accepted, rejections) = (flooded.requests, flooded.rejections.len());
     let detail = format!(
-        "{CONNECTIONS} connections offer {OVERLOAD_FACTOR:.0} times as many: {flooded_rate:.0} tasks/s accepted; a closed loop \
-         made {before:.0} before and {after:.0} after; {accepted} batches accepted, {rejections} refused"
+        "{CONNECTIONS} connections offer {OVERLOAD_FACTOR:.0} times the peak rate: {flooded_rate:.0} tasks/s \
+         accepted; a closed loop reached {before:.0} before and {after:.0} after; {accepted} batches accepted, \
+         {rejections} rejected"
     );
     Ok(vec![
         options.floor(share, Floor::AtLeast(0.8)).detail(detail),
-        options.floor(refused, Floor::AtMost(50.0)).detail("answers of 429 or 503"),
+        options.floor(refused, Floor::AtMost(50.0)).detail("latency of 429 and 503 responses"),
         late.detail(format!("{DUE_PER_SECOND}/s due during the flood, received minus due")),
         options
             .floor(recovery_row, Floor::AtMost(5.0))

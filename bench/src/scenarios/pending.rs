@@ -59,7 +59,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     }
     if let (true, [smallest, .., largest]) = (options.full, &rss[..]) {
         let row = Row::new(format!("{RSS}_growth"), largest / smallest, "times");
-        let row = row.detail(format!("{placed} tasks pending over {}", sizes[0]));
+        let row = row.detail(format!("memory at {placed} pending tasks divided by memory at {}", sizes[0]));
         rows.push(options.floor(row, Floor::AtMost(MAX_GROWTH)));
     }
     let seconds = restart(&mut cluster).await?;
@@ -90,7 +90,7 @@ fn largest_mib(cluster: &ProcessCluster, bytes: impl Fn(&NodeProcess) -> Result<
 /// Kills and restarts a follower. Returns the seconds from the kill until it is ready.
 pub async fn restart(cluster: &mut ProcessCluster) -> Result<f64> {
     let leader = cluster.leader(READY).await?;
-    let follower = cluster.ids().into_iter().find(|id| *id != leader).context("a cluster of one")?;
+    let follower = cluster.ids().into_iter().find(|id| *id != leader).context("the cluster has no follower")?;
     let killed = Instant::now();
     cluster.restart(follower, READY).await?;
     Ok(killed.elapsed().as_secs_f64())
@@ -108,7 +108,7 @@ pub async fn fill(cluster: &ProcessCluster, placed: u64, size: u64) -> Result<()
         batch_json(URL, (start..start + BATCH as u64).map(|task| far_future(now, task)))
     };
     let submitted = load.run(&cluster.endpoints(), body).await?;
-    ensure!(submitted.requests == requests, "{size} tasks were not in place after {} s", within.as_secs());
+    ensure!(submitted.requests == requests, "submitting {size} tasks took longer than {} s", within.as_secs());
     Ok(())
 }
 

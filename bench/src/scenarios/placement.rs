@@ -42,16 +42,17 @@ pub async fn commands(options: &BenchOptions) -> Result<Vec<Row>> {
     let before = Leftovers::of(&cluster)?;
     let took = run_commands(&cluster, count).await?;
     let after = Leftovers::of(&cluster)?;
-    ensure!(after.zombies == 0, "{} commands are dead and nobody has waited for them", after.zombies);
-    ensure!(after.files <= before.files + 8, "{} files were open before and {} are now", before.files, after.files);
+    ensure!(after.zombies == 0, "{} commands were left as zombie processes", after.zombies);
+    ensure!(after.files <= before.files + 8, "open files grew from {} to {}", before.files, after.files);
     let (flood, loaded) =
         tokio::join!(run_commands(&cluster, count), steady(&cluster, Duration::from_secs(1), seconds));
     flood?;
     let loaded = loaded?;
     let rate = Row::new(COMMANDS, count as f64 / took.as_secs_f64(), "commands/s");
-    let rate = rate.detail(format!("{count} runs of /bin/true on one node, from the first request to the last end"));
+    let rate =
+        rate.detail(format!("{count} runs of /bin/true on one node, from the first request until the last run ended"));
     let late = Row::new(COMMANDS_BESIDE, loaded.p99_ms() / idle.p99_ms(), "times alone (p99)").latencies(&loaded);
-    let late = late.detail(format!("webhooks beside it; alone {:.1} ms (p99)", idle.p99_ms()));
+    let late = late.detail(format!("webhook lateness while commands run; alone {:.1} ms (p99)", idle.p99_ms()));
     Ok(vec![options.floor(rate, Floor::AtLeast(200.0)), options.floor(late, Floor::AtMost(2.0))])
 }
 
@@ -61,7 +62,7 @@ async fn run_commands(cluster: &ProcessCluster, count: u64) -> Result<Duration> 
     let begun = Instant::now();
     let load = Load::closed(Endpoint::Batch, 2, count / batch, SETTLE);
     let submitted = load.run(&cluster.endpoints(), move |_| line.repeat(BATCH).into()).await?;
-    ensure!(submitted.tasks == count, "{} tasks were made of {count}", submitted.tasks);
+    ensure!(submitted.tasks == count, "only {} of {count} tasks were created", submitted.tasks);
     // Tasks that are due immediately may not have fired yet.
     sleep(Duration::from_millis(100)).await;
     settle::runs_ended(cluster, SETTLE).await?;
@@ -134,7 +135,7 @@ async fn slow_burst(cluster: &mut ProcessCluster, count: usize, kill: bool) -> R
     let detail = RunDetail::Only(redelivered_runs(&received));
     let committed = committed::read(&cluster.client()?, &placed.tasks, &detail).await?;
     let verdict = check_history(&placed.expected, &committed, &received);
-    ensure!(verdict.passed(), "not as promised:\n{verdict}");
+    ensure!(verdict.passed(), "guarantees violated:\n{verdict}");
     // Only the last attempt of each run has a committed outcome.
     let mut last = std::collections::BTreeMap::new();
     for delivery in &received.deliveries {
@@ -204,7 +205,7 @@ async fn slow_rate(cluster: &ProcessCluster, count: usize) -> Result<f64> {
     let ahead = Duration::from_secs(3);
     let due = clock::now().saturating_add(ahead.into());
     let placed = submit_due(cluster, &receiver.url(), vec![due; count], ahead).await?;
-    ensure!(receiver.wait_occurrences(placed.tasks.len(), SETTLE).await, "not all that came due was delivered");
+    ensure!(receiver.wait_occurrences(placed.tasks.len(), SETTLE).await, "some due occurrences were not delivered");
     settle::runs_ended(cluster, SETTLE).await?;
     let last_us = receiver.received().deliveries.iter().map(|delivery| delivery.lateness_us()).max();
     Ok(count as f64 * 1e6 / last_us.unwrap_or(1).max(1) as f64)
@@ -219,7 +220,7 @@ async fn wait_for_even_shards(cluster: &ProcessCluster, nodes: usize) -> Result<
         if counts.len() == nodes && counts.iter().all(|shards| shards.abs_diff(expected) <= 1) {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "the shares of {nodes} nodes are {counts:?}");
+        ensure!(Instant::now() < deadline, "shards are not spread evenly over {nodes} nodes: {counts:?}");
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -233,7 +234,7 @@ async fn wait_for_shards(cluster: &ProcessCluster, id: NodeId) -> Result<u32> {
         if shards == 64 {
             return Ok(shards);
         }
-        ensure!(Instant::now() < deadline, "node {id} has {shards} shards and not 64");
+        ensure!(Instant::now() < deadline, "node {id} has {shards} shards, expected 64");
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -251,7 +252,7 @@ async fn paced(cluster: &ProcessCluster, per_second: u64, seconds: u64) -> Resul
     let times: Vec<Timestamp> = (0..count).map(|n| start.saturating_add(Millis(n * 1000 / per_second))).collect();
     let placed = submit_due(cluster, &receiver.url(), times, ahead).await?;
     let within = ahead + Duration::from_secs(seconds) + SETTLE;
-    ensure!(receiver.wait_occurrences(placed.tasks.len(), within).await, "not all that came due was delivered");
+    ensure!(receiver.wait_occurrences(placed.tasks.len(), within).await, "some due occurrences were not delivered");
     let mut lateness = Latencies::default();
     receiver.received().deliveries.iter().for_each(|delivery| lateness.record_us(delivery.lateness_us()));
     Ok(lateness)

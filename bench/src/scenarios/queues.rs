@@ -56,8 +56,8 @@ impl BenchWorker {
         body: &impl serde::Serialize,
     ) -> Result<T> {
         let (status, response) = self.connection.post_to(path, Bytes::from(serde_json::to_vec(body)?)).await?;
-        ensure!(status == StatusCode::OK, "{path} was answered {status}: {}", String::from_utf8_lossy(&response));
-        serde_json::from_slice(&response).context("an answer to a worker")
+        ensure!(status == StatusCode::OK, "{path} returned {status}: {}", String::from_utf8_lossy(&response));
+        serde_json::from_slice(&response).context("parsing the response to a worker request")
     }
 
     async fn claim(&mut self, max: u32, wait: Millis) -> Result<Vec<ClaimedRun>> {
@@ -78,7 +78,7 @@ impl BenchWorker {
         let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().map(done).collect() };
         let completed: Completed = self.post("/v1/namespaces/default/completions", &request).await?;
         let refused = completed.runs.iter().find(|run| run.status != 200);
-        ensure!(refused.is_none(), "a completion was refused: {refused:?}");
+        ensure!(refused.is_none(), "a completion was rejected: {refused:?}");
         Ok(())
     }
 }
@@ -102,10 +102,10 @@ async fn fill(
         (n * batch..(n + 1) * batch).map(|n| line(n) + "\n").collect::<String>().into()
     };
     let submitted = Load::closed(Endpoint::Batch, 4, count / batch, SETTLE).run(&cluster.endpoints(), body).await?;
-    ensure!(submitted.tasks == count, "{} tasks were made of {count}", submitted.tasks);
+    ensure!(submitted.tasks == count, "only {} of {count} tasks were created", submitted.tasks);
     let deadline = Instant::now() + SETTLE;
     while client.get_queue(QUEUE).await?.waiting < before + count {
-        ensure!(Instant::now() < deadline, "not all runs were in their queue in time");
+        ensure!(Instant::now() < deadline, "timed out waiting for the runs to be queued");
         sleep(POLL).await;
     }
     Ok(())
@@ -150,8 +150,8 @@ async fn throughput(options: &BenchOptions, name: &str, count: u64, workers: usi
     let cluster = options.cluster().await?;
     fill(&cluster, count, |_| String::new()).await?;
     let (took, done) = drain_queue(&cluster, workers, max).await?;
-    ensure!(done == count, "{done} runs were done of {count}");
-    let detail = format!("{count} runs that waited, {workers} workers, {max} at a time, from claim to completion");
+    ensure!(done == count, "only {done} of {count} runs were completed");
+    let detail = format!("{count} queued runs, {workers} workers, {max} at a time, from claim to completion");
     Ok(Row::new(name, done as f64 / took.as_secs_f64(), "runs/s").detail(detail))
 }
 
@@ -166,7 +166,7 @@ pub async fn single(options: &BenchOptions) -> Result<Vec<Row>> {
     let row = throughput(options, SINGLE, options.size(30_000, 5000), WORKERS, 1).await?;
     let peer = beanstalkd::measure(&options.scratch, options.size(10_000, 1000), WORKERS, PAYLOAD).await?;
     let comparison = match &peer {
-        Some(peer) => format!("{:.2} times what beanstalkd does", row.value / peer.value),
+        Some(peer) => format!("{:.2} times the rate of beanstalkd", row.value / peer.value),
         None => "beanstalkd is not installed".into(),
     };
     let detail = format!("{}; {comparison}", row.detail);
@@ -191,7 +191,11 @@ pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
     };
     let placed =
         Load::closed(Endpoint::Batch, 2, seconds, Duration::from_secs(4)).run(&cluster.endpoints(), body).await?;
-    ensure!(placed.tasks == count && clock::now() < start, "{} tasks were in place in time", placed.tasks);
+    ensure!(
+        placed.tasks == count && clock::now() < start,
+        "tasks were not all submitted before the first was due ({} created)",
+        placed.tasks
+    );
     let (left, nodes) = (Arc::new(AtomicU64::new(count)), cluster.endpoints());
     let mut work = JoinSet::new();
     for number in 0..WORKERS {
@@ -214,8 +218,8 @@ pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
     while let Some(ended) = work.join_next().await {
         latencies.add(&ended??);
     }
-    ensure!(latencies.len() == count, "{} runs were done of {count}", latencies.len());
-    let detail = format!("{PER_SECOND} runs a second for {seconds} s, {WORKERS} workers that wait");
+    ensure!(latencies.len() == count, "only {} of {count} runs were completed", latencies.len());
+    let detail = format!("{PER_SECOND} runs a second for {seconds} s, {WORKERS} waiting workers");
     let row = Row::new(WAITING, latencies.p99_ms(), "ms (p99)").latencies(&latencies).detail(detail);
     Ok(vec![options.floor(row, Floor::AtMost(25.0))])
 }
@@ -245,11 +249,11 @@ pub async fn idle(options: &BenchOptions) -> Result<Vec<Row>> {
     sleep(watched).await;
     let loaded = cluster.cpu()? - cpu;
     let more_mib = largest_rss_mib(&cluster)? - before_mib;
-    ensure!(waiting.try_join_next().is_none(), "a worker that waits has given up");
+    ensure!(waiting.try_join_next().is_none(), "an idle worker stopped waiting");
     let per_cent = (loaded.as_secs_f64() - alone.as_secs_f64()) / watched.as_secs_f64() * 100.0;
-    let detail = format!("{workers} claims that wait, on three nodes together, beside what they take without");
+    let detail = format!("{workers} waiting claims; extra CPU of all three nodes, compared with no claims");
     let cpu = Row::new(IDLE, per_cent.max(0.0), "% of a core").detail(detail);
-    let rss = Row::new(IDLE_RSS, more_mib, "MiB").detail("more in the largest node");
+    let rss = Row::new(IDLE_RSS, more_mib, "MiB").detail("extra memory of the largest node");
     Ok(vec![options.floor(cpu, Floor::AtMost(3.0)), options.floor(rss, Floor::AtMost(100.0))])
 }
 
@@ -271,8 +275,8 @@ pub async fn rate(options: &BenchOptions) -> Result<Vec<Row>> {
     let (begun, cpu) = (Instant::now(), cluster.cpu()?);
     sleep(watched).await;
     let cpu = (cluster.cpu()? - cpu).as_secs_f64() / begun.elapsed().as_secs_f64() * 100.0;
-    ensure!(work.try_join_next().is_none(), "a worker has given up");
-    let claimed = claimed_per_second(&lock(&claims), begun).context("hardly anything was claimed")?;
+    ensure!(work.try_join_next().is_none(), "a worker failed");
+    let claimed = claimed_per_second(&lock(&claims), begun).context("too few claims to measure a rate")?;
     let off = (claimed / f64::from(PER_SECOND) - 1.0).abs() * 100.0;
     let detail = format!("{count} runs of 200 keys, {PER_SECOND} a second allowed, {claimed:.0} claimed");
     let off = Row::new(RATE, off, "% off the rate").detail(detail);
@@ -320,8 +324,10 @@ pub async fn fairness(options: &BenchOptions) -> Result<Vec<Row>> {
     fill(&cluster, SMALL, small).await?;
     let loaded = serve_small(&cluster).await?;
     let times = loaded.as_secs_f64() / alone.as_secs_f64();
-    let detail =
-        format!("until the last of {SMALL} runs of 50 keys was claimed, beside {flood} of one key; alone {alone:.2?}");
+    let detail = format!(
+        "until the last of {SMALL} runs of 50 keys was claimed, next to {flood} runs of one key; alone \
+             {alone:.2?}"
+    );
     Ok(vec![options.floor(Row::new(FAIRNESS, times, "times alone").detail(detail), Floor::AtMost(2.0))])
 }
 

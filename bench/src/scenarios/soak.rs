@@ -98,20 +98,20 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     soak.due.check_none_missing(clock::now(), MAX_LATENESS)?;
 
     let load = format!(
-        "{fires} fires in {:.0} s, {TURNOVER} tasks put in and {TURNOVER} deleted a second, nodes on {cores:.2} cores",
+        "{fires} fires in {:.0} s, {TURNOVER} tasks created and {TURNOVER} deleted a second, nodes using \
+         {cores:.2} cores",
         took.as_secs_f64()
     );
     let row = |name: &str, unit, what: &str, of: fn(&Sample) -> f64| {
         let steady = &samples[samples.len() / 4..];
         let (first, last) = (steady.first().map_or(0.0, of), steady.last().map_or(0.0, of));
         let points: Vec<(f64, f64)> = steady.iter().map(|sample| (sample.hours, of(sample))).collect();
-        Row::new(name, slope(&points), unit)
-            .detail(format!("{what}: {first:.1} after warming up, {last:.1} in the end"))
+        Row::new(name, slope(&points), unit).detail(format!("{what}: {first:.1} after warm-up, {last:.1} at the end"))
     };
     Ok(vec![
         row(RSS, "MiB/h", "largest node's memory", |sample| sample.rss_mib),
         row(DISK, "MiB/h", "largest node's disk", |sample| sample.disk_mib),
-        row(LOG, "MiB/h", "of it the Raft log, from one snapshot to the next", |sample| sample.log_mib),
+        row(LOG, "MiB/h", "the Raft log's part of the disk, which varies between snapshots", |sample| sample.log_mib),
         row(LATENESS, "ms/h (p99)", &load, |sample| sample.lateness_ms).latencies(&lateness),
         row(SUBMIT, "ms/h (p99)", "a batch of 50", |sample| sample.submit_ms).latencies(&submits),
     ])
@@ -146,7 +146,7 @@ impl NextDue {
     /// Checks that a delivery is its task's next occurrence. Ignores unknown tasks.
     fn on_delivery(&mut self, task: TaskId, at: Timestamp) -> Result<()> {
         let Some(next) = self.0.get_mut(&task) else { return Ok(()) };
-        ensure!(at == *next, "{task} fired for {at}, and not for {next}");
+        ensure!(at == *next, "{task} fired for {at}, expected {next}");
         *next = next.saturating_add(PERIOD);
         Ok(())
     }
@@ -182,7 +182,7 @@ impl Soak {
                     let next = task.next.with_context(|| format!("{} is never due", task.id))?;
                     self.due.0.insert(task.id, next.scheduled_at);
                 }
-                BatchLine::Refused { error, .. } => bail!("a task was refused: {}: {}", error.code, error.detail),
+                BatchLine::Refused { error, .. } => bail!("a task was rejected: {}: {}", error.code, error.detail),
             }
         }
         self.submits.record(sent.elapsed());
@@ -200,7 +200,7 @@ impl Soak {
     /// Checks the deliveries since the last call, and returns their lateness.
     fn check_deliveries(&mut self, receiver: &Receiver) -> Result<Latencies> {
         let received = receiver.drain();
-        ensure!(received.malformed.is_empty(), "no proper webhook: {}", received.malformed[0]);
+        ensure!(received.malformed.is_empty(), "malformed webhook: {}", received.malformed[0]);
         let mut lateness = Latencies::default();
         for delivery in received.deliveries {
             lateness.record_us(delivery.lateness_us());
@@ -216,7 +216,7 @@ async fn delete(client: &Client, task: TaskId, next: Option<Timestamp>) -> Resul
     match client.delete_task(&task.to_string(), DeleteTask::default()).await {
         Err(error) if error.code() == Some("task_not_found") => {
             let is_fresh = next.is_some_and(|next| next.saturating_add(MAX_LATENESS) >= clock::now());
-            ensure!(is_fresh, "{task} is not there, and has not fired for {next:?}");
+            ensure!(is_fresh, "{task} does not exist, and has not fired for {next:?}");
             Ok(())
         }
         result => Ok(result.map(drop)?),
@@ -254,13 +254,13 @@ mod tests {
     fn gaps_repeats_and_missing_deliveries_are_detected() {
         let at = |periods: u64| Timestamp::from_millis(0).saturating_add(Millis(periods * PERIOD.0));
         let mut due = NextDue(HashMap::from([(TaskId(1), at(1))]));
-        assert!(due.on_delivery(TaskId(1), at(2)).is_err(), "the first is missing");
+        assert!(due.on_delivery(TaskId(1), at(2)).is_err(), "the first occurrence is missing");
         due.on_delivery(TaskId(1), at(1)).unwrap();
         assert!(due.on_delivery(TaskId(1), at(1)).is_err(), "a repeat");
         assert!(due.on_delivery(TaskId(1), at(3)).is_err(), "a gap");
         due.on_delivery(TaskId(2), at(7)).unwrap();
         due.check_none_missing(at(3), PERIOD).unwrap();
-        assert!(due.check_none_missing(at(4), PERIOD).is_err(), "what was due at 2 never came");
+        assert!(due.check_none_missing(at(4), PERIOD).is_err(), "the occurrence at period 2 was never delivered");
     }
 
     #[test]

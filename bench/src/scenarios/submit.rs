@@ -61,7 +61,7 @@ pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
     }
     let [plain, secured] = rates;
     let row = Row::new(SECURED, secured / plain, "of plain").latencies(&latencies);
-    let detail = format!("{secured:.0} tasks/s with tokens and TLS, {plain:.0} without, in turns");
+    let detail = format!("{secured:.0} tasks/s with tokens and TLS, {plain:.0} without, measured alternately");
     Ok(vec![row.detail(detail).floor(Floor::AtLeast(0.85))])
 }
 
@@ -82,7 +82,7 @@ pub async fn batch(options: &BenchOptions, connections: usize) -> Result<Vec<Row
     let load = Load::closed(Endpoint::Batch, connections, requests, within);
     let cluster = options.cluster().await?;
     let submitted = load.run(&cluster.endpoints(), move |n| bodies[(n % BATCH_BODIES) as usize].clone()).await?;
-    let detail = format!("{BATCH} tasks a request over {connections} connections; latency is a request's");
+    let detail = format!("{BATCH} tasks per request over {connections} connections; latencies are per request");
     let row = Row::new(batch_name(connections), submitted.per_second(), "tasks/s");
     let row = row.latencies(&submitted.latencies).detail(detail);
     Ok(vec![if connections == 64 { row.floor(Floor::AtLeast(60_000.0)) } else { row }])

@@ -73,7 +73,7 @@ pub async fn submit_due(
     for response in &submitted.responses {
         created.add_response(response)?;
     }
-    ensure!(created.tasks.len() == times.len(), "{} tasks were made of {}", created.tasks.len(), times.len());
+    ensure!(created.tasks.len() == times.len(), "only {} of {} tasks were created", created.tasks.len(), times.len());
     Ok(created)
 }
 
@@ -87,13 +87,13 @@ pub struct CreatedTasks {
 impl CreatedTasks {
     fn add_response(&mut self, response: &Bytes) -> Result<()> {
         for line in serde_json::Deserializer::from_slice(response).into_iter::<BatchLine>() {
-            match line.context("a line of a batch's answer")? {
+            match line.context("parsing a line of the batch response")? {
                 BatchLine::Written { task, .. } => {
                     let next = task.next.with_context(|| format!("{} was due before it was acknowledged", task.id))?;
                     self.tasks.push(task.id);
                     self.expected.scheduled(task.id, next.scheduled_at, Expectation::Fire);
                 }
-                BatchLine::Refused { error, .. } => bail!("a task was refused: {}: {}", error.code, error.detail),
+                BatchLine::Refused { error, .. } => bail!("a task was rejected: {}: {}", error.code, error.detail),
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ use tower::ServiceExt;
 const DRAIN: Duration = Duration::from_secs(10);
 
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future).await.expect("it takes too long")
+    tokio::time::timeout(Duration::from_secs(60), future).await.expect("timed out")
 }
 
 async fn send(router: &Router, method: &str, path: &str) -> (StatusCode, String) {
@@ -43,7 +43,7 @@ async fn outbox_schedules_each_committed_row_once() {
     let (sender, mut reminders) = tokio::sync::mpsc::unbounded_channel();
     let remind = move |_, customer: String| {
         let sender = sender.clone();
-        async move { sender.send(customer).map_err(|_| "nobody listens".into()) }
+        async move { sender.send(customer).map_err(|_| "the receiver was dropped".into()) }
     };
     let node = Node::builder().data(data.path().join("schedule")).handler("remind", remind).start().await.unwrap();
     with_timeout(node.ready()).await.unwrap();
@@ -61,7 +61,7 @@ async fn outbox_schedules_each_committed_row_once() {
     let row: (i64, String, String) =
         database.query_row("SELECT * FROM outbox", [], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?))).unwrap();
     let reminder: TaskSpec = serde_json::from_str(&row.2).unwrap();
-    assert!(matches!(reminder.schedules[..], [Schedule::At(_)]), "it is late by as much as the relay: {}", row.2);
+    assert!(matches!(reminder.schedules[..], [Schedule::At(_)]), "a delay would include the relay's lag: {}", row.2);
     // Rejected rows must not block the others.
     let [too_large, too_long] = [2 << 20, 5000].map(|length| row.2.replace("Ann", &"A".repeat(length)));
     let rejected = [
@@ -97,7 +97,7 @@ async fn outbox_schedules_each_committed_row_once() {
     let names: Vec<_> = tasks.iter().map(|task| task.name.clone()).collect();
     assert_eq!(names, [order, next].map(|order| format!("remind-of-order-{order}")));
     node.shutdown(DRAIN).await.unwrap();
-    assert!(reminders.try_recv().is_err(), "it rang twice");
+    assert!(reminders.try_recv().is_err(), "a reminder fired twice");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,10 +208,10 @@ async fn single_node_cluster_adds_and_removes_a_node() {
     };
     assert_eq!(with_timeout(removed).await, StatusCode::SERVICE_UNAVAILABLE);
     let (status, problem) = send(&router, "POST", "/v1/namespaces/default/workers/ann/pause").await;
-    assert!(status == StatusCode::SERVICE_UNAVAILABLE && problem.contains("ask another one"), "{problem}");
+    assert!(status == StatusCode::SERVICE_UNAVAILABLE && problem.contains("use another node"), "{problem}");
     let view = two.client().cluster().await.unwrap();
     assert!(view.removed && view.nodes.iter().all(|node| node.id != NodeId(2)), "{view:?}");
-    assert!(with_timeout(two.ready()).await.is_err(), "it never will be");
+    assert!(with_timeout(two.ready()).await.is_err(), "a removed node must not become ready");
     assert!(!one.client().cluster().await.unwrap().removed);
 }
 
@@ -253,7 +253,7 @@ async fn broadcast_runs_only_on_nodes_with_the_label() {
         let sender = sender.clone();
         let flush = move |_, ()| {
             let sender = sender.clone();
-            async move { sender.send(zone).map_err(|_| "nobody listens".into()) }
+            async move { sender.send(zone).map_err(|_| "the receiver was dropped".into()) }
         };
         let node = Node::builder().data(data.path().join(zone)).id(id).peers(peers.iter().cloned());
         nodes.push(node.labels([("zone", zone)]).handler("flush", flush).start().await.unwrap());
@@ -322,7 +322,7 @@ async fn cluster_shutdown_waits_for_a_running_handler() {
     let nodes = start_all(data.path(), &peers, &started).await;
     let run = nodes[0].client().get_run(run).await.unwrap();
     assert_eq!((run.state, run.attempt), (RunState::Succeeded, 1), "{run:?}");
-    assert!(starts.try_recv().is_err(), "it was done again");
+    assert!(starts.try_recv().is_err(), "the run was executed again");
 }
 
 /// Starts a run that calls a handler.
@@ -490,6 +490,6 @@ async fn invalid_settings_fail_with_specific_errors() {
     with_timeout(first.ready()).await.unwrap();
     let second = error(Node::builder().data(data.path())).await;
     assert!(second.to_string().contains("another node uses it"), "{second}");
-    assert!(first.client().list_tasks(&TaskQuery::default()).await.is_ok(), "the first one minds");
+    assert!(first.client().list_tasks(&TaskQuery::default()).await.is_ok(), "the first node must be unaffected");
     first.shutdown(DRAIN).await.unwrap();
 }

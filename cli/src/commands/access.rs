@@ -86,7 +86,9 @@ impl Token {
             Self::Replace { name, keys: None } => output.print(&client.replace_file_token(&name).await?, format_secret),
             Self::Replace { name, keys: Some(directory) } => {
                 if name != init::ADMIN || !directory.join("tokens.toml").exists() {
-                    return Err(Failure::usage("--keys is for the token admin, and a directory that `init` made"));
+                    return Err(Failure::usage(
+                        "--keys works only for the token admin, with a directory that `init` created",
+                    ));
                 }
                 let replaced = client.replace_file_token(&name).await?;
                 if let Err(failure) = init::store_admin_token(&directory, &replaced.secret) {
@@ -107,7 +109,7 @@ impl Token {
             }
             Self::Revoke { name: Some(name), .. } => {
                 client.revoke_token(&name).await?;
-                output.note(&format!("token {} is gone", campanile_server::hide_tokens(&name)));
+                output.note(&format!("revoked token {}", campanile_server::hide_tokens(&name)));
                 Ok(())
             }
         }
@@ -150,7 +152,7 @@ pub enum Role {
         #[arg(value_name = "NAME")]
         name: String,
         /// read, write, run, exec, reach, work, operate, observe, namespaces, cluster, access or audit
-        #[arg(value_name = "RIGHT", required = true, value_parser = parse_permission)]
+        #[arg(value_name = "PERMISSION", required = true, value_parser = parse_permission)]
         rights: Vec<Right>,
         /// Whether tokens created by a caller with this role must expire no later than that caller [default: unchanged]
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -166,7 +168,7 @@ pub enum Role {
 fn parse_permission(text: &str) -> Result<Right, String> {
     let permission = Right::ALL.iter().find(|right| right.as_str() == text);
     let all = || Right::ALL.iter().map(|right| right.as_str()).collect::<Vec<_>>().join(", ");
-    permission.copied().ok_or_else(|| format!("there is no such right; there are {}", all()))
+    permission.copied().ok_or_else(|| format!("unknown permission; use one of {}", all()))
 }
 
 impl Role {
@@ -183,7 +185,7 @@ impl Role {
             }
             Self::Delete { name } => {
                 client.delete_role(&name).await?;
-                output.note(&format!("role {name} is gone"));
+                output.note(&format!("deleted role {name}"));
                 Ok(())
             }
         }
@@ -193,7 +195,7 @@ impl Role {
 fn format_roles(roles: &[RoleView]) -> String {
     let rows = roles.iter().map(|role| {
         let rights: Vec<&str> = role.rights.iter().map(|right| right.as_str()).collect();
-        let limit = if role.tokens_expire_with_maker { " (tokens expire with their maker)" } else { "" };
+        let limit = if role.tokens_expire_with_maker { " (tokens expire with their creator)" } else { "" };
         vec![role.name.clone(), rights.join(", ") + limit]
     });
     table(&["NAME", "RIGHTS"], rows)
@@ -206,7 +208,7 @@ const PAGE_SIZE: usize = 1000;
 #[derive(Debug, Args)]
 pub struct Audit {
     /// Only actions of this caller, such as token:ci
-    #[arg(long, value_name = "WHO")]
+    #[arg(long, value_name = "CALLER")]
     by: Option<String>,
     /// Only actions in this namespace
     #[arg(id = "within", long = "in", value_name = "NAMESPACE")]
@@ -279,7 +281,7 @@ fn format_audit(rows: &[AuditView]) -> String {
 pub async fn whoami(client: &Client, output: &mut Output) -> Result<(), Failure> {
     output.print(&client.whoami().await?, |caller: &Whoami| {
         let expires = caller.expires_at.map(|at| at.to_string()).unwrap_or_default();
-        key_values(vec![("name", caller.name.clone()), ("may", format_grants(&caller.grants)), ("expires", expires)])
+        key_values(vec![("name", caller.name.clone()), ("roles", format_grants(&caller.grants)), ("expires", expires)])
     })
 }
 

@@ -39,7 +39,7 @@ pub struct Bench {
 fn soak(text: &str) -> Result<Millis, String> {
     let span = text.parse::<Millis>().map_err(|error| error.to_string())?;
     if span.to_std() < scenarios::SHORTEST_SOAK {
-        return Err(format!("a soak shorter than {}", Millis::from(scenarios::SHORTEST_SOAK)));
+        return Err(format!("the soak test must last at least {}", Millis::from(scenarios::SHORTEST_SOAK)));
     }
     Ok(span)
 }

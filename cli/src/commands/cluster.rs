@@ -69,7 +69,7 @@ async fn add(client: &Client, node: &AddNode, output: &mut Output) -> campanile_
         match client.add_node(node).await {
             Err(error) if is_unreachable(&error) && started.elapsed() < ADD_RETRY_TIMEOUT => {
                 if !std::mem::replace(&mut is_reported, true) {
-                    output.note(&format!("nobody listens at {} yet: trying again for some seconds", node.peer));
+                    output.note(&format!("cannot reach {} yet; retrying for a few seconds", node.peer));
                 }
                 tokio::time::sleep(ADD_RETRY_INTERVAL).await;
             }
@@ -107,7 +107,10 @@ fn describe(cluster: &ClusterView) -> String {
     let frozen =
         cluster.stands_until.map(|until| ("time", format!("clocks were set back: nothing fires until {until}")));
     let removed = cluster.removed.then(|| {
-        let message = format!("node {}, for good; this is as it was then. Stop it, and delete its data", cluster.node);
+        let message = format!(
+            "node {} was removed permanently, and shows its last known state. Stop it and delete its data",
+            cluster.node
+        );
         ("removed", message)
     });
     let leader = match (cluster.leader, cluster.leaderless_since) {
@@ -124,7 +127,7 @@ fn describe(cluster: &ClusterView) -> String {
         ("live runs", cluster.live_runs.to_string()),
         ("version", format!("{} (level {}, tzdb {})", cluster.version, cluster.level, cluster.tzdb)),
     ];
-    let insecure = cluster.insecure.then(|| ("insecure", "anyone who reaches this node may do everything".to_owned()));
+    let insecure = cluster.insecure.then(|| ("insecure", "anyone who can reach this node has full access".to_owned()));
     let pending = cluster.membership_pending.then(|| ("members", MEMBERSHIP_PENDING.to_owned()));
     let mut text = key_values(removed.into_iter().chain(rows).chain(pending).chain(frozen).chain(insecure).collect());
     let rows = cluster.nodes.iter().map(|node| {
@@ -142,10 +145,10 @@ fn describe(cluster: &ClusterView) -> String {
     text.push('\n');
     text.push_str(&table(&["NODE", "ROLE", "STATE", "API", "PEER", "LAG", "SKEW", "SHARDS"], rows));
     for (node, why) in cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?))) {
-        text.push_str(&format!("\nnodes {} and {node} do not believe each other: {why}\n", cluster.node));
+        text.push_str(&format!("\nTLS trust failed between nodes {} and {node}: {why}\n", cluster.node));
     }
     for node in nodes_without_auth(cluster) {
-        text.push_str(&format!("\nnode {node} runs without --tokens, and others do not: it asks nobody who he is\n"));
+        text.push_str(&format!("\nnode {node} has authentication off, unlike other nodes: start it with --tokens\n"));
     }
     text
 }

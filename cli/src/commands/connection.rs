@@ -56,7 +56,7 @@ impl Connection {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| Failure::failed(format!("the runtime cannot start: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
         runtime.block_on(async { command(&self.client()?).await })
     }
 
@@ -104,7 +104,7 @@ fn endpoints(list: &str) -> Result<Vec<String>, Failure> {
         endpoints.push(endpoint);
     }
     if endpoints.is_empty() {
-        return Err(Failure::usage("--endpoint names no node"));
+        return Err(Failure::usage("--endpoint is empty: give at least one address"));
     }
     Ok(endpoints)
 }

@@ -116,10 +116,10 @@ struct Flags {
     /// follow-redirects, reach-denied, fair-key, worker-label.KEY, arg, env.NAME, cwd, user, deadline, start-at,
     /// end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by, shards, broadcast, success-ratio,
     /// on-success, on-failure, on-end or callback; repeatable
-    #[arg(long, value_name = "PART")]
+    #[arg(long, value_name = "FIELD")]
     remove: Vec<String>,
     /// What to do with the task after its last occurrence [default: keep]
-    #[arg(long, value_name = "WHAT", value_parser = words::<OnFinish>(words::ON_FINISH))]
+    #[arg(long, value_name = "POLICY", value_parser = words::<OnFinish>(words::ON_FINISH))]
     on_finish: Option<OnFinish>,
 }
 
@@ -147,7 +147,7 @@ impl Definition {
         match &mut tasks[..] {
             [task] => task.name = name.or(task.name.take()),
             _ if name.is_some() => {
-                return Err(Failure::usage(format!("{file} lists {} tasks, and they have their names", tasks.len())));
+                return Err(Failure::usage(format!("{file} lists {} tasks, so you cannot give a name", tasks.len())));
             }
             _ => {}
         }
@@ -164,7 +164,9 @@ impl Definition {
         let Some(file) = &self.file else { return self.flags.apply_to(current) };
         let task = read_one(file)?;
         if let Some(other) = task.name.filter(|other| other != name) {
-            let why = format!("{file} defines {other:?}, not {name:?}: without its name it can define any task");
+            let why = format!(
+                "{file} defines {other:?}, not {name:?}: remove the name from the file to use it for another task"
+            );
             return Err(Failure::usage(why));
         }
         self.flags.apply_to(task.spec)
@@ -217,7 +219,7 @@ impl Flags {
 fn ensure_unique(flag: &str, mut names: impl Iterator<Item = String>) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     match names.find(|name| !seen.insert(name.clone())) {
-        Some(name) => Err(Failure::usage(format!("{flag}: {name:?} is there twice"))),
+        Some(name) => Err(Failure::usage(format!("{flag}: {name:?} is given twice"))),
         None => Ok(()),
     }
 }
@@ -279,7 +281,7 @@ fn remove(field: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
     if is_removed {
         Ok(())
     } else {
-        Err(Failure::usage(format!("--remove {field}: the task has no such part that it can do without")))
+        Err(Failure::usage(format!("--remove {field}: the task has no such optional field")))
     }
 }
 
@@ -394,7 +396,7 @@ fn set_cron_options(schedules: &mut [Schedule], tz: Option<String>, new_dst: Opt
         }
     }
     if crons == 0 && (tz.is_some() || new_dst.is_some()) {
-        return Err(Failure::usage("--tz and --dst belong to a cron schedule, and the task has none"));
+        return Err(Failure::usage("--tz and --dst need a cron schedule, and the task has none"));
     }
     Ok(())
 }
@@ -410,7 +412,8 @@ fn read_all(file: &str) -> Result<Vec<NamedTask>, Failure> {
     let root = Text::of(&text);
     let page = root.fields().unwrap_or_default();
     if page.contains_key("items") && page.get("next_page_token").is_some_and(|token| token.read::<String>().is_ok()) {
-        let why = format!("{file} is a part of a list: `campanile task list --all --json` writes all of it");
+        let why =
+            format!("{file} holds only one page of a list: export all tasks with `campanile task list --all --json`");
         return Err(Failure::rejected(Code::InvalidField, why));
     }
     match page.get("items").unwrap_or(&root).items() {
@@ -432,7 +435,7 @@ fn parse_tasks(file: &str, tasks: Vec<Text<'_>>) -> Result<Vec<NamedTask>, Failu
     if errors.is_empty() {
         return Ok(parsed);
     }
-    let why = format!("{file}: {} of {count} tasks cannot be read, and none was made{}", errors.len(), errors.concat());
+    let why = format!("{file}: {} of {count} tasks are invalid, so none was created{}", errors.len(), errors.concat());
     Err(Failure::rejected(Code::InvalidField, why))
 }
 
@@ -447,7 +450,7 @@ fn read_json(file: &str) -> Result<String, Failure> {
     let to_rejection = |error: InvalidJson| {
         let why = match &error {
             InvalidJson::NotJson(why) => {
-                format!("{file}: it is not JSON, and only a file whose name ends in .toml is read as TOML: {why}")
+                format!("{file}: invalid JSON (only files named *.toml are read as TOML): {why}")
             }
             error => format!("{file}: {error}"),
         };
@@ -464,7 +467,7 @@ fn prefix_with_file(file: &str, rejection: Rejection) -> Rejection {
 /// Parses one definition. Ignores the read-only fields that `task get --json` adds.
 fn parse_task(file: &str, text: Text<'_>) -> Result<NamedTask, Failure> {
     let invalid = |error: &dyn std::fmt::Display| Failure::rejected(Code::InvalidField, format!("{file}: {error}"));
-    let mut definition = text.fields().ok_or_else(|| invalid(&"a task's definition is a JSON object"))?;
+    let mut definition = text.fields().ok_or_else(|| invalid(&"a task definition must be a JSON object"))?;
     let name = definition.get("name").and_then(|name| name.read::<String>().ok());
     // A task without a name is shown under its id.
     let name = name.filter(|name| name.parse::<TaskId>().is_err());
@@ -487,8 +490,8 @@ pub fn read_text(file: &str) -> Result<String, Failure> {
     let text = String::from_utf8(bytes).map_err(|error| {
         let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        let why = std::io::Error::other(format!("line {line} has characters that are not UTF-8"));
-        Failure::unreadable(file, &why).with_hint("`iconv -f latin1 -t utf-8` changes older files")
+        let why = std::io::Error::other(format!("line {line} is not valid UTF-8"));
+        Failure::unreadable(file, &why).with_hint("convert the file, for example with `iconv -f latin1 -t utf-8`")
     })?;
     // Some editors write a byte order mark.
     Ok(text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text))

@@ -83,7 +83,7 @@ fn queue_flags_build_a_queue_target() {
     let spec = definition(&["--every", "1h", "--queue", "mail", "--fair-key", "a"]).into_spec().unwrap();
     let json = serde_json::to_value(&spec).unwrap();
     assert_eq!(json["target"], serde_json::json!({"queue": {"name": "mail", "fair_key": "a"}}));
-    assert_eq!(spec.timeout, Millis::from_days(1), "the default of what workers do");
+    assert_eq!(spec.timeout, Millis::from_days(1), "the default timeout of a queue target");
     let changed = definition(&["--queue", "print"]).update("a", spec.clone()).unwrap();
     assert_eq!(diff_specs(&spec, &changed), [r#"target.queue.name: "mail" -> "print""#]);
     let changed = definition(&["--remove", "fair-key"]).update("a", spec.clone()).unwrap();
@@ -119,12 +119,12 @@ fn target_of_another_kind_replaces_the_old_one() {
     let webhook = definition(&webhook).into_spec().unwrap();
     let queue = definition(&["--queue", "mail"]).update("a", webhook.clone()).unwrap();
     let expected = definition(&["--queue", "mail", "--priority", "7"]).into_spec().unwrap();
-    assert_eq!(queue, expected, "with the timeout of its kind");
+    assert_eq!(queue, expected, "the timeout becomes the new kind's default");
     let back = definition(&["--url", "http://a/", "--header", "X-A: 1"]).update("a", queue).unwrap();
     assert_eq!(back, webhook);
     let short_timeout = definition(&["--timeout", "5s"]).update("a", webhook).unwrap();
     let queue = definition(&["--queue", "mail"]).update("a", short_timeout).unwrap();
-    assert_eq!(queue.timeout, Millis::from_secs(5), "one that was chosen stays");
+    assert_eq!(queue.timeout, Millis::from_secs(5), "an explicit timeout is kept");
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn header_names_are_case_insensitive() {
     let with_reference =
         definition(&["--header", "Authorization: Bearer {{ secrets.key }}"]).update("a", webhook.clone()).unwrap();
     let expected = r#"target.http.headers.Authorization: (nothing) -> "Bearer {{ secrets.key }}""#;
-    assert_eq!(diff_specs(&webhook, &with_reference)[0], expected, "a name is none");
+    assert_eq!(diff_specs(&webhook, &with_reference)[0], expected, "a reference to a secret is not hidden");
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn duplicate_names_in_flags_are_rejected() {
         let args = [target, &[flag, values[0], flag, values[1]][..]].concat();
         for result in [definition(&args).into_spec(), definition(&args).update("a", current.clone())] {
             let error = result.unwrap_err();
-            assert_eq!(error.detail(), format!("{flag}: \"a\" is there twice"));
+            assert_eq!(error.detail(), format!("{flag}: \"a\" is given twice"));
         }
     }
     assert!(definition(&["--label", "a=1", "--label", "A=2", "--url", "http://a/"]).into_spec().is_ok());
@@ -305,13 +305,13 @@ fn reads_the_output_of_task_list() {
         definition(&["-f", file.to_str().unwrap(), "--priority", "4"]).into_tasks(name.map(str::to_owned))
     };
     std::fs::write(&file, format!(r#"{{"items": {tasks}, "next_page_token": "AAAA"}}"#)).unwrap();
-    assert!(read_tasks(None).is_err(), "the others would be missing");
+    assert!(read_tasks(None).is_err(), "a partial list is rejected");
     for text in [tasks.to_owned(), format!("\u{feff}{{\"items\": {tasks}}}")] {
         std::fs::write(&file, text).unwrap();
         let tasks = read_tasks(None).unwrap();
         let names: Vec<_> = tasks.iter().map(|task| (task.name.as_deref(), task.state, task.spec.priority)).collect();
         assert_eq!(names, [(Some("a"), Some(TaskStatus::Paused), 4), (None, None, 4)]);
-        assert!(read_tasks(Some("b")).is_err(), "which of them?");
+        assert!(read_tasks(Some("b")).is_err(), "a name cannot be given for a list");
     }
 }
 

@@ -41,7 +41,7 @@ impl Demo {
         block_on(async {
             match demo::run(options).await.map_err(to_failure)? {
                 true => Ok(()),
-                false => Err(Failure::failed("the demo did not end as promised")),
+                false => Err(Failure::failed("the demo failed its checks")),
             }
         })
     }

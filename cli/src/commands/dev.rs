@@ -61,7 +61,7 @@ impl Dev {
             };
             output.print(&running, describe)?;
             output.flush()?;
-            output.note("Ctrl-C stops the nodes");
+            output.note("press Ctrl-C to stop the nodes");
             tokio::signal::ctrl_c().await.map_err(|error| Failure::failed(format!("waiting for Ctrl-C: {error}")))?;
             cluster.shutdown(SHUTDOWN_TIMEOUT).await.map_err(to_failure)
         })
@@ -72,7 +72,7 @@ fn describe(running: &DevCluster) -> String {
     key_values(vec![
         ("endpoints", running.endpoints.join(" ")),
         ("data and logs", running.directory.display().to_string()),
-        ("first", running.keys.as_ref().map(|keys| export_command(keys)).unwrap_or_default()),
+        ("first run", running.keys.as_ref().map(|keys| export_command(keys)).unwrap_or_default()),
         ("try", format!("campanile --endpoint {} cluster status", running.endpoints.join(","))),
     ])
 }
@@ -92,7 +92,7 @@ pub fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed(format!("the runtime cannot start: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
     runtime.block_on(work)
 }
 

@@ -64,7 +64,7 @@ pub async fn run(connection: &Connection, client: &Client, output: &mut Output) 
                 checks.spawn(check_node(node_client, node.id, node.api.clone()));
             }
             Err(_) => {
-                let message = format!("is not looked at: its API is at {:?}, as far as the cluster knows", node.api);
+                let message = format!("was not checked: its advertised API address {:?} is invalid", node.api);
                 findings.push(warning(Some(node.id), message));
             }
         }
@@ -101,7 +101,7 @@ fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
     if cluster.removed {
         findings.push(problem(Some(cluster.node), "was removed from the cluster: stop it, and delete its data"));
     } else if cluster.leader.is_none() {
-        findings.push(problem(None, "nobody leads, so that nothing fires and nothing is written"));
+        findings.push(problem(None, "there is no leader, so nothing fires and writes fail"));
     }
     if cluster.membership_pending {
         findings.push(problem(None, MEMBERSHIP_PENDING));
@@ -110,20 +110,22 @@ fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
         findings.push(problem(None, format!("the clocks were set back: nothing fires until {until}")));
     }
     if cluster.level < Level::NEWEST {
-        let message = "some node has an older build, or has not been heard yet";
+        let message = "a node runs an older build, or has not reported its level yet";
         findings.push(warning(None, format!("the feature level is {} of {}: {message}", cluster.level, Level::NEWEST)));
     }
     for node in &cluster.nodes {
         let id = Some(node.id);
         if !node.up && cluster.leader.is_some() {
-            findings.push(problem(id, "delivers nothing: it is not heard, or far behind and catching up"));
+            findings.push(problem(id, "delivers no webhooks: it is unreachable, or still catching up"));
         }
         if let Some(lag) = node.lag.filter(|lag| *lag > MAX_LAG) {
-            findings.push(warning(id, format!("is {lag} entries behind")));
+            findings.push(warning(id, format!("is {lag} log entries behind")));
         }
         if let Some(skew) = node.clock_skew_ms.filter(|skew| skew.abs() > MAX_SKEW_MS) {
-            findings
-                .push(warning(id, format!("its clock is {skew:.0} ms from the leader's: does it keep time by NTP?")));
+            findings.push(warning(
+                id,
+                format!("its clock differs from the leader's by {skew:.0} ms: check that NTP is running"),
+            ));
         }
     }
     findings
@@ -140,14 +142,14 @@ problem(Some(node.id), message)
 /// Reports the peers with which this node's TLS handshake fails, because either side rejects the other's certificate.
 fn check_peer_trust(cluster: &ClusterView) -> Vec<Finding> {
     let failures = cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?)));
-    let message = |(other, why)| format!("it and node {other} do not believe each other: {why}");
+    let message = |(other, why)| format!("TLS trust failed between this node and node {other}: {why}");
     failures.map(|failure| problem(Some(cluster.node), message(failure))).collect()
 }
 
 /// Reports the queried node if it has authentication off while other nodes have it on.
 fn check_auth(cluster: &ClusterView) -> Option<Finding> {
-    let message = "runs without --tokens, and others do not: anyone who reaches it may read everything and, while it \
-                leads, change everything, and nobody writes that down";
+    let message = "runs without --tokens, unlike other nodes: anyone who can reach it can read everything and, while it \
+         leads, change everything, without an audit record";
     nodes_without_auth(cluster).contains(&cluster.node).then(|| problem(Some(cluster.node), message))
 }
 
@@ -159,11 +161,12 @@ fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
         let (Some(name), Ok(value)) = (name.strip_prefix("campanile_"), value.parse::<f64>()) else { continue };
         match name.split_once('{').unwrap_or((name, "")) {
             ("file_unusable", labels) => {
-                let message = "the node uses what it read before, and its next start will fail. Its log has the cause";
+                let message =
+                    "the node keeps the previous content, and its next start will fail. Its log has the cause";
                 findings.push(problem(id, format!("cannot use the file {:?}: {message}", label_value(labels))));
             }
             ("issuer_keys_missing", labels) => {
-                let message = "it refuses that issuer's tokens. Its log has the cause";
+                let message = "it rejects that issuer's tokens. Its log has the cause";
                 findings.push(problem(
                     id,
                     format!("has never read the keys of issuer {:?}: {message}", label_value(labels)),
@@ -178,52 +181,53 @@ fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
                     Timestamp::from_millis(seconds * 1000)
                 });
                 if at <= now {
-                    findings.push(problem(id, format!("its certificate ({which}) has expired at {at}")));
+                    findings.push(problem(id, format!("its certificate ({which}) expired at {at}")));
                 } else if renew_at <= now {
                     findings.push(warning(
                         id,
                         format!("its certificate ({which}) expires at {at}, or an intermediate or its CA does"),
                     ));
                 } else {
-                    findings.push(note(id, format!("its certificate ({which}) holds until {at}")));
+                    findings.push(note(id, format!("its certificate ({which}) is valid until {at}")));
                 }
             }
             ("keys_missing", labels) if value > 0.0 => {
                 let key = label_value(labels);
-                let message = "give it that key (--secret-keys). If it is lost, set those secrets anew";
-                findings.push(problem(id, format!("lacks key {key:?}, with which secrets are sealed: {message}")));
+                let message = "add the key to its --secret-keys. If the key is lost, set those secrets again";
+                findings.push(problem(id, format!("lacks key {key:?}, which encrypts some secrets: {message}")));
             }
             ("roles_missing", labels) if value > 0.0 => {
                 let role = label_value(labels);
-                let message = "who has it there has no rights by it. Make it (`role set`), or name another one";
-                findings.push(warning(id, format!("its files name a role that is not there, {role:?}: {message}")));
+                let message = "it grants no permissions. Create it with `role set`, or use another role";
+                findings.push(warning(id, format!("its files refer to the unknown role {role:?}: {message}")));
             }
             ("disk_full", _) if value > 0.0 => {
-                let message = "its disk is nearly full (--min-free-disk): it refuses new tasks and triggers, while schedules go on \
-                            adding runs. Free space, or pause and delete tasks";
+                let message = "its disk is nearly full (--min-free-disk): it rejects new tasks and triggers, while \
+                     schedules keep adding runs. Free some space, or pause and delete tasks";
                 findings.push(problem(id, message));
             }
             ("disk_free_bytes", _) if value < MIN_DISK_FREE_BYTES => {
                 findings.push(warning(id, format!("has {:.0} MiB left on its disk", value / f64::from(1 << 20))));
             }
             ("http_connections_limit", _) if value < MIN_CONNECTIONS => {
-                let why = "its process may have few files open (LimitNOFILE, ulimit -Hn)";
-                findings.push(warning(id, format!("takes {value:.0} API connections at most: {why}")));
+                let why = "raise its open file limit (LimitNOFILE, ulimit -Hn)";
+                findings.push(warning(id, format!("accepts at most {value:.0} API connections: {why}")));
             }
             ("insecure", _) if value > 0.0 => {
-                findings.push(warning(id, "lets anyone who reaches it do everything, or read everything (--insecure)"));
+                findings
+                    .push(warning(id, "runs with --insecure: anyone who can reach it can read or change everything"));
             }
             ("guarded", labels) => {
                 let summary = label_value(labels);
                 findings.push(if value > 0.0 {
                     note(id, summary)
                 } else {
-                    warning(id, format!("webhooks get at what clouds tell it (--webhook-allow): it {summary}"))
+                    warning(id, format!("webhooks can reach the cloud metadata service (--webhook-allow); {summary}"))
                 });
             }
             ("commands_in_cgroups", labels) => {
                 let limited = label_value(labels);
-                findings.push(note(id, format!("its commands are limited {limited}")));
+                findings.push(note(id, format!("commands are limited {limited}")));
             }
             _ => {}
         }
@@ -239,7 +243,7 @@ fn label_value(labels: &str) -> String {
 
 fn describe(findings: &[Finding], nodes: usize) -> String {
     let is_healthy = findings.iter().all(|finding| finding.severity == Severity::Note);
-    let headline = if is_healthy { format!("nothing is wrong; nodes looked at: {nodes}\n") } else { String::new() };
+    let headline = if is_healthy { format!("nothing is wrong; nodes checked: {nodes}\n") } else { String::new() };
     if findings.is_empty() {
         return headline;
     }
@@ -279,12 +283,12 @@ mod tests {
         let findings = check("campanile_keys_missing{key=\"2026\"} 1\n");
         assert!(findings[0].0 == Severity::Problem && findings[0].1.starts_with("lacks key \"2026\""), "{findings:?}");
         let findings = check("campanile_roles_missing{role=\"temp\"} 1\n");
-        assert!(findings[0].0 == Severity::Warning && findings[0].1.contains("not there, \"temp\""), "{findings:?}");
-        let guarded = |value| check(&format!("campanile_guarded{{how=\"speaks no TLS\"}} {value}\n"));
-        assert_eq!(guarded(1), [(Severity::Note, "speaks no TLS".to_owned())]);
-        assert!(guarded(0)[0].0 == Severity::Warning && guarded(0)[0].1.ends_with("it speaks no TLS"));
+        assert!(findings[0].0 == Severity::Warning && findings[0].1.contains("unknown role \"temp\""), "{findings:?}");
+        let guarded = |value| check(&format!("campanile_guarded{{how=\"TLS is off\"}} {value}\n"));
+        assert_eq!(guarded(1), [(Severity::Note, "TLS is off".to_owned())]);
+        assert!(guarded(0)[0].0 == Severity::Warning && guarded(0)[0].1.ends_with("; TLS is off"));
         let findings = check("campanile_commands_in_cgroups{limited=\"by setrlimit(2) alone: a reason\"} 0\n");
-        assert_eq!(findings, [(Severity::Note, "its commands are limited by setrlimit(2) alone: a reason".to_owned())]);
+        assert_eq!(findings, [(Severity::Note, "commands are limited by setrlimit(2) alone: a reason".to_owned())]);
     }
 
     #[test]
@@ -312,8 +316,8 @@ mod tests {
         };
         let (yes, no) = (Some(true), Some(false));
         assert_eq!(check([yes, None, no]), Some((Severity::Problem, Some(NodeId(3)))));
-        assert_eq!(check([no, no, no]), None, "nobody has any");
-        assert_eq!(check([None, None, no]), None, "it knows of nobody who has");
-        assert_eq!(check([yes, no, yes]), None, "the other one says it");
+        assert_eq!(check([no, no, no]), None, "no node has authentication on");
+        assert_eq!(check([None, None, no]), None, "no node is known to have authentication on");
+        assert_eq!(check([yes, no, yes]), None, "only the node without tokens reports it");
     }
 }

@@ -22,12 +22,12 @@ pub enum Exit {
 
 pub const EXIT_STATUS_HELP: &str = "\
 Exit status:
-  0  done
-  1  refused or failed; nothing was changed, or what was is printed
-  2  the command line or the configuration is wrong
+  0  success
+  1  rejected or failed; any changes that were made are printed
+  2  the command line or the configuration is invalid
   3  no node could be reached; nothing was changed
-  4  the outcome is unknown: the change may have been made; look before repeating it
-  5  a part of a node panicked or ended (`serve`); it has said which, and can be started again";
+  4  the outcome is unknown: the change may have been made; check before you retry
+  5  a component of the node panicked or stopped (`serve`); the log names it, and the node can be restarted";
 
 /// The error of a command.
 #[derive(Debug, Serialize)]
@@ -151,37 +151,40 @@ impl From<Rejection> for Failure {
     }
 }
 
-const UNKNOWN_CA_HINT: &str = "--ca or CAMPANILE_CA names who vouches for the nodes: the ca.pem of `campanile init`";
+const UNKNOWN_CA_HINT: &str =
+    "set --ca or CAMPANILE_CA to the CA that signed the nodes' certificates: the ca.pem from `campanile init`";
 
 /// Returns advice for an error code, if there is any.
 fn hint(code: &str) -> Option<&'static str> {
     Some(match code {
-        "usage" => "`campanile help` and `campanile help COMMAND` show what can be given",
+        "usage" => "see `campanile help` or `campanile help COMMAND`",
         "invalid_configuration" => {
             "`campanile serve --help` lists every setting; --print-config shows what is in effect"
         }
-        "unreachable" => "is a node running there? --endpoint or CAMPANILE_ENDPOINT names others",
+        "unreachable" => "check that a node is running there, or set --endpoint or CAMPANILE_ENDPOINT",
         "invalid_answer" => "another program, or another version, may be listening there",
-        "outcome_unknown" => "it may have been done: look with `task get` or `cluster status` before repeating it",
-        "unknown_time_zone" => "zones are named as in the IANA database, such as Europe/Berlin",
-        "never_occurs" => "nothing that fits lies ahead: look at the day, the year, the start and the end",
-        "task_exists" => "`campanile task update` changes a task that exists",
+        "outcome_unknown" => {
+            "the change may have been made: check with `task get` or `cluster status` before you retry"
+        }
+        "unknown_time_zone" => "use an IANA time zone name, such as Europe/Berlin",
+        "never_occurs" => "the schedule has no future occurrence: check the day, the year, the start and the end",
+        "task_exists" => "use `campanile task update` to change an existing task",
         "task_not_found" => "`campanile task list` shows the tasks of the namespace",
         "namespace_not_found" => {
-            "`campanile namespace list` shows those that there are, and `campanile namespace create` makes one"
+            "`campanile namespace list` shows the namespaces, and `campanile namespace create` creates one"
         }
         "queue_not_found" => "`campanile queue list` shows the queues of the namespace",
         "queue_not_empty" => "let workers finish its runs, or cancel them",
-        "version_mismatch" | "conflict" => "somebody else changed it: read it again, then repeat",
-        "task_finished" | "run_finished" => "it has ended, so there is nothing left to change",
+        "version_mismatch" | "conflict" => "another request changed it: read it again, then retry",
+        "task_finished" | "run_finished" => "it has ended and can no longer be changed",
         "no_leader" | "not_ready" => "a majority of the nodes must be up; `campanile cluster status` shows them",
-        "unauthenticated" => "CAMPANILE_TOKEN has your token; `campanile init` writes the first one to admin.token",
-        "forbidden" => "`campanile whoami` shows what you may do",
-        "quota_exceeded" => "`campanile namespace show` says what the namespace may have",
+        "unauthenticated" => "set CAMPANILE_TOKEN to your token; `campanile init` writes the first one to admin.token",
+        "forbidden" => "`campanile whoami` shows your roles",
+        "quota_exceeded" => "`campanile namespace show` shows the namespace's quota and usage",
         "disk_full" => {
             "free space on the nodes, or pause and delete tasks; `campanile doctor` shows which disks are full"
         }
-        "overloaded" => "a bound was met; docs/reference/limits.md lists them",
+        "overloaded" => "a limit was reached; docs/reference/limits.md lists the limits",
         _ => return None,
     })
 }
@@ -196,8 +199,8 @@ mod tests {
         let failure = Failure::from(rejection);
         assert_eq!(
             failure.text(),
-            "error: unknown_time_zone: time zone \"Mars\" is unknown\n  field: time_zone\n  hint: zones are named as in \
-             the IANA database, such as Europe/Berlin\n"
+            "error: unknown_time_zone: time zone \"Mars\" is unknown\n  field: time_zone\n  hint: use an IANA \
+             time zone name, such as Europe/Berlin\n"
         );
         assert_eq!(failure.exit, Exit::Failed);
         assert!(serde_json::to_string(&failure).unwrap().starts_with(r#"{"code":"unknown_time_zone","#));

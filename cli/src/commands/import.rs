@@ -111,8 +111,7 @@ enum Outcome {
 }
 
 /// The warning of a dry run for a task with secrets. Most environment variables of commands count as secrets.
-const HIDDEN_VALUES_WARNING: &str =
-    "hidden values are not compared: only an import finds out whether they have changed";
+const HIDDEN_VALUES_WARNING: &str = "hidden values are not compared: only a real import detects whether they changed";
 
 /// The planned write for one line.
 struct Step<'e> {
@@ -157,7 +156,7 @@ impl Crontab {
             match import {
                 Err(failure) if self.dry_run && failure.exit() == Exit::Unreachable => {
                     let why = failure.detail();
-                    output.note(&format!("warning: only the file is checked, no cluster answers: {why}"));
+                    output.note(&format!("warning: checked only the file, because no cluster is reachable: {why}"));
                     let valid = |entry: &Entry| {
                         let spec = build_spec(entry, None, &source);
                         preview(client, (entry, &spec), Outcome::Valid, now)
@@ -175,7 +174,7 @@ impl Crontab {
             None => Ok(()),
             Some(worst) => {
                 output.flush()?;
-                Err(worst.with_hint("lines that were written stay; import again to write the rest"))
+                Err(worst.with_hint("the lines that were written are kept; run the import again to write the rest"))
             }
         }
     }
@@ -247,8 +246,9 @@ impl Crontab {
         let default_name = if is_piped { self.user.as_ref() } else { Some(&self.file) };
         let default_name = default_name.filter(|name| name.len() <= limits::LABEL_BYTES);
         self.source.as_ref().or(default_name).cloned().ok_or_else(|| {
-            let why = format!("standard input and paths of more than {} bytes name no crontab", limits::LABEL_BYTES);
-            Failure::usage(format!("{why}: say with --source what it is called"))
+            let why =
+                format!("standard input, or a path longer than {} bytes, cannot name a crontab", limits::LABEL_BYTES);
+            Failure::usage(format!("{why}: give a name with --source"))
         })
     }
 
@@ -277,7 +277,8 @@ impl Crontab {
         if self.tz.is_none()
             && let Some(first) = entries.iter_mut().find(|entry| !entry.has_own_zone)
         {
-            let warning = "lines without CRON_TZ= above them are read as UTC, but cron uses its machine's zone: name it with --tz";
+            let warning = "lines before the first CRON_TZ= are read as UTC, but cron uses its machine's zone: set it with \
+                 --tz";
             first.warnings.push(warning.into());
         }
         Ok(entries)
@@ -313,7 +314,8 @@ impl Crontab {
             let spec = build_spec(entry, current.as_ref().map(|task| &task.spec), source);
             steps.push(Step { entry, current, spec });
         }
-        let hint = "`# name: NAME` above a line gives it another name; --take-over changes the tasks that are there";
+        let hint =
+            "rename the task with `# name: NAME` above its line, or overwrite the existing task with --take-over";
         self.fail_on_errors(Code::TaskExists, &conflicts).map_err(|rejection| rejection.with_hint(hint))?;
         let to_write: Vec<&Step<'_>> = steps.iter().filter(|step| !step.seems_unchanged()).collect();
         let errors: Vec<String> = to_write.iter().filter_map(|step| step.validation_error(now)).collect();
@@ -457,10 +459,10 @@ fn describe(lines: &[LineResult]) -> String {
     .collect();
     text.push_str(&format!("\n{}\n", if counts.is_empty() { "no tasks".into() } else { counts.join(", ") }));
     if count(Outcome::LeftOver) > 0 {
-        text.push_str("The lines of what is left over are gone from the file: --prune deletes it.\n");
+        text.push_str("The leftover tasks are no longer in the file; --prune deletes them.\n");
     }
     if lines.iter().flat_map(|line| &line.warnings).any(|warning| warning == HIDDEN_VALUES_WARNING) {
-        text.push_str(&format!("Of what is unchanged, {HIDDEN_VALUES_WARNING}.\n"));
+        text.push_str(&format!("For unchanged tasks, {HIDDEN_VALUES_WARNING}.\n"));
     }
     text
 }

@@ -128,18 +128,21 @@ fn describe(report: &InitReport) -> String {
         names.join(", ")
     };
     let is_unchanged = nodes.is_empty() && renewed.is_empty();
-    let new = if is_unchanged { "none: they were there already".into() } else { names(nodes, "") };
+    let new = if is_unchanged { "none: all nodes already exist".into() } else { names(nodes, "") };
     let then = if *join { "campanile cluster add ID HOST:PORT, for each new node" } else { "" };
     key_values(vec![
         ("directory", directory.display().to_string()),
         ("new", new),
         ("renewed", names(renewed, "/node.pem")),
         ("copy", if renewed.is_empty() { "" } else { "both node.pem and node.key to each renewed node" }.into()),
-        ("each node", "campanile serve --config node-ID/campanile.toml, wherever its directory is copied to".into()),
-        ("you", format!("export CAMPANILE_ENDPOINT={endpoints}")),
+        (
+            "each node",
+            "copy its directory to its machine, and run: campanile serve --config node-ID/campanile.toml".into(),
+        ),
+        ("client", format!("export CAMPANILE_ENDPOINT={endpoints}")),
         ("", format!("export CAMPANILE_CA={} CAMPANILE_TOKEN=\"$(cat {})\"", ca.display(), token.display())),
         ("then", then.into()),
-        ("keep", "ca.key, where no node is: anyone who has it can make nodes".into()),
+        ("keep", "ca.key away from the nodes: anyone who has it can create node certificates".into()),
     ])
 }
 
@@ -149,7 +152,7 @@ fn api_addresses(
     mut listen: BTreeMap<NodeId, String>,
 ) -> Result<BTreeMap<NodeId, String>, Failure> {
     if let Some(id) = listen.keys().find(|id| !cluster.contains_key(id)) {
-        return Err(Failure::usage(format!("--listen names node {id}, and --cluster does not")));
+        return Err(Failure::usage(format!("--listen names node {id}, which is not in --cluster")));
     }
     for (id, peer) in cluster {
         listen.entry(*id).or_insert_with(|| format!("{}:{API_PORT}", host(peer)));
@@ -159,7 +162,9 @@ fn api_addresses(
         // Nodes on different machines can share a wildcard address.
         let is_wildcard = ["0.0.0.0", "[::]"].contains(&host(address));
         if let Some(other) = taken.insert(address, id).filter(|_| !is_wildcard) {
-            let why = format!("nodes {other} and {id} would both listen at {address}: --listen says where each does");
+            let why = format!(
+                "nodes {other} and {id} would both listen at {address}: give each its own address with --listen"
+            );
             return Err(Failure::usage(why));
         }
     }
@@ -198,8 +203,9 @@ fn load_or_create_tokens(directory: &Path) -> Result<String, Failure> {
             new
         }
     };
-    let (_, hash) = read_token(text.trim())
-        .ok_or_else(|| Failure::failed(format!("{}: this is no token", secret_path.display())))?;
+    let (_, hash) = read_token(text.trim()).ok_or_else(|| {
+        Failure::failed(format!("{}: the file does not contain a valid token", secret_path.display()))
+    })?;
     let grants = vec![Grant { role: ADMIN.to_owned(), ..Grant::default() }];
     let token = FileToken { hash: Some(hash), grants, ..FileToken::default() };
     let tokens =
@@ -294,7 +300,7 @@ fn node_config_toml(
     }
     table.insert("cluster".to_owned(), members.clone());
     let table = toml::to_string(&table).map_err(|error| Failure::failed(error.to_string()))?;
-    Ok(format!("# The files lie beside this one. They are read again when they change.\n{table}"))
+    Ok(format!("# Paths of keys and tokens are relative to this file. They are reloaded when they change.\n{table}"))
 }
 
 /// The CA that signs the nodes' certificates.
@@ -309,7 +315,7 @@ impl Authority {
         let params = Self::params()?;
         if let Ok(pem) = read_text(&cert) {
             let key_pem = read_text(&key).map_err(|error| {
-                let why = "it made the nodes that there are, and makes any more";
+                let why = "the key of the existing CA is needed to create node certificates";
                 Failure::failed(format!("{}: {error}; {why}", key.display()))
             })?;
             let key_pair = KeyPair::from_pem(&key_pem).map_err(|error| certificate_error(&error))?;
@@ -368,7 +374,7 @@ fn params_valid_for(names: Vec<String>, years: i16) -> Result<CertificateParams,
 }
 
 fn certificate_error(error: &rcgen::Error) -> Failure {
-    Failure::failed(format!("a certificate cannot be made: {error}"))
+    Failure::failed(format!("cannot create a certificate: {error}"))
 }
 
 fn unwritable(path: &Path, error: &std::io::Error) -> Failure {

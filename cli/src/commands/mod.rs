@@ -179,7 +179,7 @@ fn runner() -> Result<(), Failure> {
 
 #[cfg(not(target_os = "linux"))]
 fn runner() -> Result<(), Failure> {
-    Err(Failure::failed("commands are run on Linux only"))
+    Err(Failure::failed("commands can only be run on Linux"))
 }
 
 #[cfg(test)]

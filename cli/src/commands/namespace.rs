@@ -101,7 +101,7 @@ impl Namespace {
                 let is_listed =
                     |network: &&String| old_rules.allow.contains(network) || old_rules.deny.contains(network);
                 if let Some(unknown) = remove.iter().find(|network| !is_listed(network)) {
-                    return Err(Failure::usage(format!("--remove {unknown}: nothing is said of this network")));
+                    return Err(Failure::usage(format!("--remove {unknown}: this network is in neither list")));
                 }
                 let networks = model::NetworkRules {
                     allow: edit_list(&old_rules.allow, &remove, allow),
@@ -114,7 +114,7 @@ impl Namespace {
             }
             Self::Delete { name, force } => {
                 client.delete_namespace(&name, force).await?;
-                output.note(&format!("namespace {name} is gone"));
+                output.note(&format!("deleted namespace {name}"));
                 Ok(())
             }
         }
@@ -163,12 +163,12 @@ fn show(namespace: &NamespaceView) -> String {
         ("state", json_name(namespace.state)),
         ("tasks", format_usage(namespace.tasks, quota.tasks)),
         ("live runs", format_usage(namespace.live_runs, quota.live_runs)),
-        ("bytes of a payload", text(quota.payload_bytes)),
-        ("requests a second", text(quota.requests_per_second)),
+        ("max payload bytes", text(quota.payload_bytes)),
+        ("requests per second", text(quota.requests_per_second)),
         ("webhooks in flight", text(quota.webhooks_in_flight)),
-        ("webhooks may go to", networks.allow.join(", ")),
-        ("webhooks may not go to", networks.deny.join(", ")),
-        ("webhooks go through", networks.proxy.unwrap_or_default()),
+        ("allowed networks", networks.allow.join(", ")),
+        ("denied networks", networks.deny.join(", ")),
+        ("webhook proxy", networks.proxy.unwrap_or_default()),
         ("created", namespace.created_at.map(|at| at.to_string()).unwrap_or_default()),
     ])
 }

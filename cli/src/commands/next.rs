@@ -55,7 +55,7 @@ impl Next {
         })?;
         if occurrences.len() < usize::from(self.count) {
             output.flush()?;
-            output.note("no occurrence follows");
+            output.note("no further occurrences");
         }
         Ok(())
     }

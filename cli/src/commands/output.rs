@@ -83,7 +83,7 @@ impl Output {
         }
         self.bytes(b"\n")?;
         self.flush()?;
-        self.note("(left out: only the beginning and the end of much are kept)");
+        self.note("(output omitted: only the start and the end of long output are kept)");
         Ok(())
     }
 

@@ -147,7 +147,7 @@ impl Queue {
             }
             Self::Delete { name } => {
                 client.delete_queue(&name).await?;
-                output.note(&format!("queue {name} is gone"));
+                output.note(&format!("deleted queue {name}"));
                 return Ok(());
             }
             Self::Runs { name, page_token } => {
@@ -181,8 +181,9 @@ impl Queue {
                 let is_rejected = |run: &&DeadRun| run.code.is_some() && run.replayed_as.is_none() && !request.dry_run;
                 return match replayed.runs.iter().filter(is_rejected).count() {
 0 => Ok(()),
-rejected => Err(Failure::failed(format!("{rejected} of these {} were not replayed", replayed.runs.len()))
-.with_hint("a dead letter that is refused stays in its queue; `run_live` and `deduplicated` mean that it can be replayed once the live run has ended")),
+rejected => Err(Failure::failed(format!("{rejected} of {} dead letters were not replayed", replayed.runs.len()))
+.with_hint("a rejected dead letter stays in its queue; after `run_live` or `deduplicated`, replay it again once the \
+     live run has ended")),
 };
             }
             Self::Purge(dead) => {
@@ -245,7 +246,7 @@ fn describe(queues: &[QueueView]) -> String {
 
 fn note_more(output: &mut Output, page: &Page<RunView>) {
     if let Some(token) = &page.next_page_token {
-        output.note(&format!("there are more: --page-token {token}"));
+        output.note(&format!("more results: --page-token {token}"));
     }
 }
 
@@ -280,7 +281,7 @@ fn describe_dead(runs: &[RunView]) -> String {
 
 fn print_dead_letter_results(output: &mut Output, response: &DeadAnswer) -> Result<(), Failure> {
     if response.more {
-        output.note("there are more");
+        output.note("more dead letters match");
     }
     let row = |run: &DeadRun| vec![run.run.to_string(), or_dash(run.replayed_as), or_dash(run.code.as_ref())];
     output.print(response, |response| table(&["RUN", "AGAIN AS", "REFUSED"], response.runs.iter().map(row)))

@@ -8,15 +8,15 @@ const PAGE: &str = "../docs/reference/cli.md";
 
 fn page() -> String {
     let mut text = format!(
-        "# The command line\n\n\
-         This page is made from the program (`UPDATE_DOCS=1 cargo test -p campanile-cli`); `campanile help` and\n\
-         `campanile help COMMAND` show the same.\n\n\
-         Output is for people by default. `--json` prints one JSON document on standard output instead: what the API\n\
-         answers, with RFC 3339 instants; a list is an object with `items`, and `next_page_token` where there is more\n\
-         (`--all` reads to the end). `next --json` prints an array of `{{\"at\": …, \"utc\": …}}`, `at` with the offset of\n\
-         the schedule's zone; `import crontab --json` an array with one object a line.\n\n\
-         Errors go to standard error as `error: CODE: DETAIL`, with the `field` at fault and a `hint` where there is\n\
-         one; with `--json` as one object with `code`, `detail`, `field` and `hint`. Codes are those of the API.\n\n\
+        "# Command line\n\n\
+         This page is generated from the program (`UPDATE_DOCS=1 cargo test -p campanile-cli`); `campanile help` and\n\
+         `campanile help COMMAND` show the same text.\n\n\
+         By default, commands print text. `--json` prints one JSON document on standard output instead: the API's\n\
+         response, with RFC 3339 instants. A list is an object with `items`, and `next_page_token` if there are more\n\
+         (`--all` reads every page). `next --json` prints an array of `{{\"at\": …, \"utc\": …}}`, `at` with the offset of\n\
+         the schedule's zone. `import crontab --json` prints an array with one object per crontab line.\n\n\
+         Errors go to standard error as `error: CODE: DETAIL`, with the invalid `field` and a `hint` if there is\n\
+         one. With `--json`, an error is one object with `code`, `detail`, `field` and `hint`. Codes are those of the API.\n\n\
          ```text\n{}\n```\n",
         failure::EXIT_STATUS_HELP
     );

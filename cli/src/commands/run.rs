@@ -235,9 +235,9 @@ fn describe_why(why: &WhyView) -> String {
 fn describe_part_counts(parts: PartsView) -> String {
     let PartsView { total, needed, succeeded, failed } = parts;
     if total == 0 {
-        return "one for each worker that is there when it begins".into();
+        return "one for each worker that is present when the run starts".into();
     }
-    format!("{total}, of which {needed} have to succeed; {succeeded} have, {failed} have not")
+    format!("{total}, of which {needed} must succeed; {succeeded} succeeded, {failed} failed")
 }
 
 fn describe(run: &RunView) -> String {
@@ -255,7 +255,7 @@ fn describe(run: &RunView) -> String {
         ("fired at", run.fired_at.to_string()),
         ("retry at", run.retry_at.map(|at| at.to_string()).unwrap_or_default()),
         ("finished at", run.finished_at.map(|at| at.to_string()).unwrap_or_default()),
-        ("cancelled by", run.cancelled_by.map(|at| at.to_string()).unwrap_or_default()),
+        ("ends by", run.cancelled_by.map(|at| at.to_string()).unwrap_or_default()),
         ("queue", run.queue.clone().unwrap_or_default()),
         ("priority", run.priority.map(|priority| priority.to_string()).unwrap_or_default()),
         ("worker", run.worker.clone().unwrap_or_default()),
@@ -268,10 +268,10 @@ fn describe(run: &RunView) -> String {
         ),
         ("payload", run.payload.as_ref().map(|payload| payload.as_str().into()).unwrap_or_default()),
         ("output", run.output.as_ref().map(|output| output.as_str().into()).unwrap_or_default()),
-        ("again for", run.retry_of.map(|run| run.to_string()).unwrap_or_default()),
+        ("retry of", run.retry_of.map(|run| run.to_string()).unwrap_or_default()),
         ("replaced by", run.replaced_by.map(|run| run.to_string()).unwrap_or_default()),
-        ("follows", run.caused_by.map(|run| run.to_string()).unwrap_or_default()),
-        ("followed by", run.followed_by.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
+        ("caused by", run.caused_by.map(|run| run.to_string()).unwrap_or_default()),
+        ("successors", run.followed_by.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         ("callback", run.callback.map(|task| format!("by task {task}")).unwrap_or_default()),
     ]);
     if !run.attempts.is_empty() {

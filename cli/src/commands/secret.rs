@@ -50,7 +50,7 @@ impl Secret {
             }
             Self::Delete { name } => {
                 client.delete_secret(&name).await?;
-                output.note(&format!("secret {name} is gone"));
+                output.note(&format!("deleted secret {name}"));
                 Ok(())
             }
         }

@@ -41,7 +41,7 @@ impl Serve {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
-            .map_err(|error| Failure::failed(format!("the runtime cannot start: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
         runtime.spawn(limiter.report_suppressed());
         let result = runtime.block_on(process::serve(config));
         if let Err(error) = &result {

@@ -210,7 +210,7 @@ impl Task {
 /// Prints the run that was started, or the existing run that the trigger was deduplicated against.
 pub(super) fn print_triggered(output: &mut Output, triggered: &Triggered) -> Result<(), Failure> {
     if triggered.deduplicated {
-        output.note("no run was started: this one has the task's dedup key");
+        output.note("no new run was started: the run below has the same dedup key");
     }
     output.print(triggered, |t| format!("run {} of occurrence {}", t.run, t.occurrence_id))
 }
@@ -220,7 +220,7 @@ async fn create(client: &Client, output: &mut Output, tasks: Vec<NamedTask>, key
         return print_written(output, &client.create_task(task, Some(key)).await?);
     }
     if tasks.is_empty() {
-        output.note("there was nothing to create: the list is empty");
+        output.note("nothing to create: the list is empty");
     }
     let (mut written, mut rejected, mut failed) = (Vec::new(), Vec::new(), None);
     for (number, batch) in batch::split(&tasks).into_iter().enumerate() {
@@ -250,7 +250,7 @@ async fn create(client: &Client, output: &mut Output, tasks: Vec<NamedTask>, key
         Some(failure) => failure,
         None if rejected.is_empty() => return Ok(()),
         None => {
-            Failure::failed(format!("{} of {} tasks were refused{}", rejected.len(), tasks.len(), rejected.concat()))
+            Failure::failed(format!("{} of {} tasks were rejected{}", rejected.len(), tasks.len(), rejected.concat()))
         }
     };
     output.flush()?;
@@ -258,7 +258,7 @@ async fn create(client: &Client, output: &mut Output, tasks: Vec<NamedTask>, key
         return Err(failure);
     }
     // Without the key, a second try would create the unnamed tasks again.
-    let hint = "send the corrected list again with this key, and nothing is made twice that is in its old place";
+    let hint = "resend the corrected list with this key; tasks that keep their position are not created twice";
     Err(failure.with_hint(format!("within {}, {hint}: --idempotency-key {key}", limits::IDEMPOTENCY_TTL)))
 }
 
@@ -317,7 +317,7 @@ impl List {
 /// Tells the user how to get the next page, if there is one.
 pub fn note_more(output: &mut Output, token: Option<&str>) {
     if let Some(token) = token {
-        output.note(&format!("there are more: --page-token {token}, or --all"));
+        output.note(&format!("more results: --page-token {token}, or --all"));
     }
 }
 
@@ -418,7 +418,7 @@ fn describe_ledger(ledger: &LedgerView) -> String {
     let mut text = table(&["SCHEDULED", "UNTIL", "COUNT", "KIND", "REASON", "RUN"], rows);
     text.push_str(&format!("\n{} decided until {}", show::tally(&ledger.tally), or_dash(ledger.decided_until)));
     if ledger.folded.total() > 0 {
-        text.push_str(&format!("\nof these, in no line any more: {}", show::tally(&ledger.folded)));
+        text.push_str(&format!("\nof these, compacted into totals: {}", show::tally(&ledger.folded)));
     }
     text
 }

@@ -10,7 +10,8 @@ impl ServeConfig {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         ensure(self.node.0 > 0, "node", "must be positive")?;
         let levels = Level::FIRST..=Level::NEWEST;
-        let supported = format!("must be between {} and {}, which this build knows", Level::FIRST, Level::NEWEST);
+        let supported =
+            format!("must be between {} and {}, the levels that this build supports", Level::FIRST, Level::NEWEST);
         ensure(levels.contains(&self.max_level), "max_level", &supported)?;
         let addresses = [
             ("listen", Some(&self.listen)),
@@ -29,14 +30,16 @@ impl ServeConfig {
             &format!("does not list node {}; a node that joins later needs --join", self.node),
         )?;
         ensure(self.max_clock_skew.0 > 0, "max_clock_skew", "must be positive")?;
-        let too_large = format!("must be at most {LEASE_CLOCK_MARGIN}: workers would lose runs that they still have");
+        let too_large = format!(
+            "must be at most {LEASE_CLOCK_MARGIN}: with more, workers could lose runs whose leases are still valid"
+        );
         ensure(self.max_clock_skew <= LEASE_CLOCK_MARGIN, "max_clock_skew", &too_large)?;
         ensure(self.catch_up_rate > 0, "catch_up_rate", "must be positive")?;
         ensure(self.http_connections > 0, "http_connections", "must be positive")?;
         ensure(self.http_connections_per_host > 0, "http_connections_per_host", "must be positive")?;
         ensure(self.exec_at_once > 0, "exec_at_once", "must be positive")?;
         let is_absolute = |pattern: &String| pattern.starts_with('/') && !pattern.split('/').any(|part| part == "..");
-        ensure(self.exec_allow.iter().all(is_absolute), "exec_allow", "must be whole paths, such as /opt/jobs/*")?;
+        ensure(self.exec_allow.iter().all(is_absolute), "exec_allow", "must be absolute paths, such as /opt/jobs/*")?;
         for pattern in &self.exec_allow {
             Rules::check_pattern(pattern)
                 .map_err(|why| ConfigError::invalid("exec_allow", format!("cannot be used: {why}")))?;
@@ -52,7 +55,7 @@ impl ServeConfig {
         }
         ensure(self.audit_retention >= Millis::from_hours(1), "audit_retention", "must be at least 1h")?;
         let has_auth = self.tokens.is_some();
-        let needs_tokens = "takes tokens, too: without --tokens nobody is asked who he is";
+        let needs_tokens = "needs --tokens, because authentication is off without it";
         ensure(has_auth || self.issuers.is_none(), "issuers", needs_tokens)?;
         ensure(has_auth || self.tls.as_ref().is_none_or(|tls| tls.ca.is_none()), "client_ca", needs_tokens)?;
         ensure(self.snapshot_log_bytes >= 1 << 20, "snapshot_log_bytes", "must be at least 1MiB")?;
@@ -77,7 +80,7 @@ impl ServeConfig {
                 Port::Api => ("listen", "--tokens, --tls-cert and --tls-key"),
                 Port::Peer => ("peer", "--peer-cert, --peer-key and --peer-ca"),
             };
-            let or_insecure = "`campanile init` makes them. --insecure says that it is meant so";
+            let or_insecure = "`campanile init` creates these files. Use --insecure to run without them";
             ConfigError::invalid(key, format!("{exposed}: give {flags}; {or_insecure}"))
         })
     }

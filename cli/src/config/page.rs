@@ -7,23 +7,23 @@ use super::Settings;
 const PAGE: &str = "../docs/reference/configuration.md";
 
 const HEAD: &str = "\
-# Configuration of a node
+# Node configuration
 
-This page is made from the program (`UPDATE_DOCS=1 cargo test -p campanile-cli`).
+This page is generated from the program (`UPDATE_DOCS=1 cargo test -p campanile-cli`).
 
 Every setting has one name in three places: a flag of `campanile serve`, an environment variable, and a key of the TOML
-file given by `--config FILE` (or `CAMPANILE_CONFIG`). A flag wins over the variable, the variable over the file, the file
-over the default. A key that the file does not know is an error, and so is a value out of range; both name the key.
-`campanile serve --print-config` prints the settings in effect, in the file's form, and exits.
+file given by `--config FILE` (or `CAMPANILE_CONFIG`). A flag overrides the variable, the variable the file, and the file
+the default. An unknown key and a value out of range are errors that name the key.
+`campanile serve --print-config` prints the effective settings as TOML, and exits.
 
-Spans are written `500ms`, `30s`, `1h30m`, `7d`, or in ISO 8601; sizes `4096`, `64KiB`, `256MiB`, `1GiB`.
+Durations are written `500ms`, `30s`, `1h30m`, `7d`, or in ISO 8601; sizes `4096`, `64KiB`, `256MiB`, `1GiB`.
 
 | Flag | Variable | Key | Default | What it does |
 |---|---|---|---|---|
 ";
 
 const TAIL: &str = "
-A file for one of three nodes, as `campanile init` makes it. Paths of keys and tokens in it begin where it lies:
+An example for one of three nodes, as `campanile init` creates it. Paths of keys and tokens are relative to the file:
 
 ```toml
 node = 1
@@ -55,8 +55,8 @@ fn page() -> String {
         let key = setting.get_id().as_str();
         let flag = setting.get_long().unwrap();
         let variable = setting.get_env().unwrap().to_str().unwrap();
-        assert_eq!(flag, key.replace('_', "-"), "one name in three places");
-        assert_eq!(variable, format!("CAMPANILE_{}", key.to_ascii_uppercase()), "one name in three places");
+        assert_eq!(flag, key.replace('_', "-"), "the flag must match the key");
+        assert_eq!(variable, format!("CAMPANILE_{}", key.to_ascii_uppercase()), "the variable must match the key");
         let default =
             defaults.get(key).map_or("none".to_owned(), |value| format!("`{}`", value.to_string().trim_matches('"')));
         let help = setting.get_help().unwrap().to_string().replace('|', "\\|");

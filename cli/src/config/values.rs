@@ -25,11 +25,11 @@ pub struct Cluster(pub BTreeMap<NodeId, String>);
 
 impl Cluster {
     fn insert(&mut self, id: &str, address: &str) -> Result<(), String> {
-        let node = id.trim().parse().map_err(|_| format!("{id:?} is not a node's number"))?;
+        let node = id.trim().parse().map_err(|_| format!("{id:?} is not a node id"))?;
         let address = address.trim();
         check_address(address)?;
         if node == 0 {
-            return Err("a node's number must be positive".into());
+            return Err("a node id must be positive".into());
         }
         if self.0.values().any(|other| other == address) {
             return Err(format!("{address} is listed twice"));
@@ -68,7 +68,7 @@ impl<'de> Deserialize<'de> for Cluster {
             type Value = Cluster;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("\"1=host:port,2=host:port\", or a table of node numbers and addresses")
+                f.write_str("\"1=host:port,2=host:port\", or a table of node ids and addresses")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Cluster, E> {
@@ -104,7 +104,7 @@ impl FromStr for List {
 impl<'de> Deserialize<'de> for List {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
-        #[serde(untagged, expecting = "expected texts with commas between them, or a list of them")]
+        #[serde(untagged, expecting = "expected a comma-separated string, or a list of strings")]
         enum ClusterVisitor {
             Text(String),
             List(Vec<String>),

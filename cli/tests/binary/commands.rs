@@ -63,7 +63,7 @@ fn start(commands: &Commands, program: Program, lease: Duration) -> (Running, Ca
 
 async fn run_to_end(exec: ExecTarget, mark: u64, timeout: Millis, lease: Duration) -> (End, String, String) {
     let (mut running, printed) = start(&commands(), program(exec, mark, timeout), lease);
-    let end = tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("it ends");
+    let end = tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("the program ends");
     let (output, errors) = printed.lock().unwrap().clone();
     (end, output, errors)
 }
@@ -108,7 +108,7 @@ async fn failure_names_why_a_program_cannot_run() {
         (ExecTarget { cwd: Some("/nowhere".into()), ..shell("true") }, "/nowhere"),
         (ExecTarget { user: Some("nobody".into()), ..shell("true") }, "exec_users"),
         // A variable can grow this large when secrets are substituted.
-        (ExecTarget { env: [("A".to_owned(), "x".repeat(5 << 20))].into(), ..shell("true") }, "is the most"),
+        (ExecTarget { env: [("A".to_owned(), "x".repeat(5 << 20))].into(), ..shell("true") }, "the limit is"),
         (
             ExecTarget { limits: ExecLimits { cpu: Some(Millis(1)), ..no_limits }, ..shell("while :; do :; done") },
             "limits.cpu",
@@ -127,7 +127,7 @@ async fn failure_names_why_a_program_cannot_run() {
     ] {
         match run_to_end(exec, 1002, LONG, MINUTE).await.0 {
             End::Failed(why) => assert!(why.contains(expected), "{why}"),
-            other => panic!("{other:?} and not {expected}"),
+            other => panic!("got {other:?}, expected a failure with {expected}"),
         }
     }
 }
@@ -145,7 +145,7 @@ async fn invalid_executable_is_not_passed_to_a_shell() {
     for (mark, content, expected) in [(1003, "", "format"), (1004, "#!/bin/sh\r\n", "interpreter")] {
         std::fs::write(&job, content).unwrap();
         let (mut running, _) = start(&commands, program(ExecTarget::new(vec![name.clone()]), mark, LONG), MINUTE);
-        let end = tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("it ends");
+        let end = tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("the program ends");
         assert!(matches!(&end, End::Failed(why) if why.contains(expected)), "{end:?}");
     }
 }
@@ -159,7 +159,10 @@ async fn program_does_not_inherit_ignored_signals() {
     let rules = Rules { shell: true, ..Rules::default() };
     let commands = Commands::new(nohup, rules, Clock::system(), Arc::new(|_: &Isolation| {}));
     let (mut running, _) = start(&commands, program(shell("trap 'exit 7' HUP; kill -HUP $$"), 1005, LONG), MINUTE);
-    assert_eq!(tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("it ends"), End::Exited(7));
+    assert_eq!(
+        tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("the program ends"),
+        End::Exited(7)
+    );
 }
 
 #[tokio::test]
@@ -180,7 +183,7 @@ async fn timeout_ends_any_program() {
         run_to_end(shell("trap '' TERM; sleep 60"), 1013, LONG, Duration::from_millis(300)).await.0,
         End::Abandoned
     );
-    assert_eq!((1010..=1013).map(count_marked).sum::<usize>(), 0, "nothing of them is left");
+    assert_eq!((1010..=1013).map(count_marked).sum::<usize>(), 0, "no process survives");
 }
 
 #[tokio::test]
@@ -208,7 +211,7 @@ async fn slow_start_does_not_block_other_programs() {
     let mut perl = Command::new("perl");
     perl.args(["-e", script, &name]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if !perl.status().is_ok_and(|status| status.success()) {
-        eprintln!("SKIPPED: there is no perl here, or no file can be leased");
+        eprintln!("SKIPPED: perl or file leases are not available");
         return;
     }
     let rules = Rules { programs: vec![name.clone()], shell: true, ..Rules::default() };
@@ -252,8 +255,8 @@ async fn orphans_live_until_their_own_program_ends() {
     let commands = commands();
     let line = "for i in $(seq 300); do setsid -f sleep 60.2; done; echo left; exec sleep 60";
     let (mut crowd, printed) = start(&commands, program(shell(line), 1024, LONG), MINUTE);
-    wait_until("it has left them", || printed.lock().unwrap().0 == "left\n").await;
-    wait_until("all of them sleep", || count_processes("cmdline", "60.2") == 300).await;
+    wait_until("the program has started its orphans", || printed.lock().unwrap().0 == "left\n").await;
+    wait_until("all orphans are running", || count_processes("cmdline", "60.2") == 300).await;
     let (mut other, _) = start(&commands, program(shell("exit 3"), 1025, LONG), MINUTE);
     assert_eq!((other.ended().await, count_processes("cmdline", "60.2")), (End::Exited(3), 300));
     crowd.stop(Instant::now());
@@ -279,9 +282,9 @@ async fn program_runs_at_lower_priority_than_its_node() {
 #[tokio::test]
 async fn a_program_has_a_cgroup_of_its_own() {
     let (commands, reports) = commands_with_isolation();
-    let isolation = reports.recv_timeout(Duration::from_secs(20)).expect("the runner says how it limits programs");
+    let isolation = reports.recv_timeout(Duration::from_secs(20)).expect("the runner reports its isolation method");
     let Some(cgroup) = isolation.cgroup.clone() else {
-        eprintln!("SKIPPED: no program can have a cgroup here: commands are limited {isolation}");
+        eprintln!("SKIPPED: cgroups are not available: commands are limited {isolation}");
         return;
     };
     let line = "(env -i setsid sleep 60.7 &); sleep 0.3; cat /proc/self/cgroup; sleep 60";
@@ -291,20 +294,20 @@ async fn a_program_has_a_cgroup_of_its_own() {
     }
     let (mut other, _) = start(&commands, program(shell("true"), 1051, LONG), MINUTE);
     assert_eq!(other.ended().await, End::Exited(0));
-    assert_eq!(count_processes("cmdline", "60.7"), 1, "it does not show whose it is, but is not the other's");
+    assert_eq!(count_processes("cmdline", "60.7"), 1, "an unmarked orphan survives the end of another program");
     running.stop(Instant::now() + Duration::from_secs(1));
     assert_eq!(running.ended().await, End::Stopped);
-    assert_eq!(count_processes("cmdline", "60.7"), 0, "it ends with its program");
+    assert_eq!(count_processes("cmdline", "60.7"), 0, "the orphan is killed with its own program");
     let name = Path::new(&cgroup).file_name().unwrap().to_string_lossy().into_owned();
     let printed = printed.lock().unwrap().0.clone();
     assert!(printed.contains(&format!("/{name}/1\n")), "{printed}");
     let left = std::fs::read_dir(&cgroup).unwrap().flatten().filter(|file| file.path().is_dir()).count();
-    assert_eq!(left, 0, "cgroups are taken away");
+    assert_eq!(left, 0, "the programs' cgroups are removed");
     if isolation.enforces_limits {
         let limits = |memory_mib, processes| ExecLimits { memory_mib, processes, ..ExecLimits::default() };
         let greedy = ExecTarget { limits: limits(Some(20), None), ..shell("head -c 100M /dev/zero | tail | wc") };
         let (mut greedy, _) = start(&commands, program(greedy, 1052, LONG), MINUTE);
-        let why = "it took more than 20 MiB of memory (limits.memory_mib)";
+        let why = "the command exceeded its memory limit of 20 MiB (limits.memory_mib)";
         assert_eq!(greedy.ended().await, End::Failed(why.into()));
         let many = ExecTarget { limits: limits(None, Some(3)), ..shell("for _ in 1 2 3 4 5; do sleep 9 & done") };
         let (mut many, printed) = start(&commands, program(many, 1053, LONG), MINUTE);
@@ -342,7 +345,7 @@ async fn program_is_renewed_stopped_and_killed_with_its_node() {
     drop((left, commands));
     let began = Instant::now();
     while count_marked(1032) > 0 {
-        assert!(began.elapsed() < Duration::from_secs(5), "it outlives its node");
+        assert!(began.elapsed() < Duration::from_secs(5), "the program outlives its node");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -364,7 +367,7 @@ async fn stopped_program_gets_the_requested_grace() {
         let (mut running, printed) = begin(mark, timeout).await;
         running.stop(Instant::now() + 20 * second);
         assert_eq!(running.ended().await, End::Stopped);
-        assert_eq!(printed.lock().unwrap().0, expected, "with a time-out of {timeout}");
+        assert_eq!(printed.lock().unwrap().0, expected, "with a timeout of {timeout}");
     }
     // A second stop with an earlier deadline wins.
     let (mut running, printed) = begin(1062, LONG).await;
@@ -384,10 +387,10 @@ async fn killed_runner_is_cleaned_up_before_failure_is_reported() {
     }
     let runner = printed.lock().unwrap().0.trim().to_owned();
     let stat = std::fs::read_to_string(format!("/proc/{runner}/stat")).unwrap();
-    assert_eq!(stat.split(' ').nth(4), Some(&*runner), "what stops the node's process group does not stop it");
-    assert_eq!(stat.split(' ').nth(1), Some("(commands)"), "what kills the node by its name does not kill it");
+    assert_eq!(stat.split(' ').nth(4), Some(&*runner), "the runner has its own process group");
+    assert_eq!(stat.split(' ').nth(1), Some("(commands)"), "the runner's process name differs from the node's");
     signal("KILL", &runner);
-    assert_eq!(running.ended().await, End::Failed("the runner of commands is gone".into()));
+    assert_eq!(running.ended().await, End::Failed("the command runner has exited".into()));
     assert_eq!((count_marked(1040), count_processes("cmdline", "60.3")), (0, 0));
     let (mut next, _) = start(&commands, program(shell("true"), 1041, LONG), MINUTE);
     assert_eq!(next.ended().await, End::Exited(0));
@@ -396,7 +399,7 @@ async fn killed_runner_is_cleaned_up_before_failure_is_reported() {
 async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let began = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < Duration::from_secs(20), "it is not so that {description}");
+        assert!(began.elapsed() < Duration::from_secs(20), "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -415,7 +418,7 @@ fn watchdog_pid(runner: &str) -> Option<String> {
 
 /// Returns the runner's process id, from a program that prints `$PPID`.
 async fn runner_pid(printed: &CapturedOutput) -> String {
-    wait_until("it prints", || printed.lock().unwrap().0.ends_with('\n')).await;
+    wait_until("the program prints", || printed.lock().unwrap().0.ends_with('\n')).await;
     printed.lock().unwrap().0.trim().to_owned()
 }
 
@@ -430,8 +433,8 @@ async fn frozen_runner_is_killed_with_its_programs() {
         running.renew(Instant::now() + MINUTE);
         let (mut unstarted, _) = start(&commands, program(shell("true"), mark + 1, LONG), MINUTE);
         for lost in [&mut running, &mut unstarted] {
-            let end = tokio::time::timeout(Duration::from_secs(20), lost.ended()).await.expect("it ends");
-            assert_eq!(end, End::Failed("the runner of commands is gone".into()));
+            let end = tokio::time::timeout(Duration::from_secs(20), lost.ended()).await.expect("the program ends");
+            assert_eq!(end, End::Failed("the command runner has exited".into()));
         }
         assert_eq!((count_marked(mark), count_processes("cmdline", "60.5")), (0, 0));
     }
@@ -444,7 +447,7 @@ async fn program_survives_a_pause_of_the_whole_machine() {
     let commands = commands();
     let (mut running, printed) = start(&commands, program(shell("echo $PPID; sleep 12"), 1085, LONG), MINUTE);
     let runner = runner_pid(&printed).await;
-    wait_until("the runner has a keeper", || watchdog_pid(&runner).is_some()).await;
+    wait_until("the runner has a watchdog", || watchdog_pid(&runner).is_some()).await;
     let both = format!("{runner} {}", watchdog_pid(&runner).unwrap());
     signal("STOP", &both);
     // Longer than the watchdog tolerates a frozen runner.
@@ -466,11 +469,11 @@ async fn command_of_a_frozen_node_dies_before_another_node_retries() {
     client.put_task("locks", &TaskSpec::new(Vec::new(), Target::Exec(exec)), Condition::None).await.unwrap();
     let run = client.trigger_task("locks", None).await.unwrap().run;
     let begun = || std::fs::read_to_string(folder.path().join("begun")).unwrap_or_default();
-    wait_until("it runs", || begun() == "alone\n").await;
+    wait_until("the command runs", || begun() == "alone\n").await;
     cluster.pause_with_runner(client.get_run(run).await.unwrap().node).unwrap();
     let paused = Instant::now();
     while begun().lines().count() < 2 {
-        assert!(paused.elapsed() < MINUTE, "no other node begins");
+        assert!(paused.elapsed() < MINUTE, "no other node retried the run");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(begun(), "alone\nalone\n");
@@ -488,18 +491,18 @@ async fn nothing_outlives_a_node_that_is_killed_with_its_runner() {
     client.put_task("long", &TaskSpec::new(Vec::new(), Target::Exec(shell(&line))), Condition::None).await.unwrap();
     client.trigger_task("long", None).await.unwrap();
     let runner = || std::fs::read_to_string(&file).unwrap_or_default().trim().to_owned();
-    wait_until("it runs", || !runner().is_empty() && count_processes("cmdline", "60.4") == 2).await;
+    wait_until("the command runs", || !runner().is_empty() && count_processes("cmdline", "60.4") == 2).await;
     let runner = runner();
     // A killed watchdog is replaced.
-    wait_until("the runner has a keeper", || watchdog_pid(&runner).is_some()).await;
+    wait_until("the runner has a watchdog", || watchdog_pid(&runner).is_some()).await;
     let first = watchdog_pid(&runner).unwrap();
     signal("KILL", &first);
-    wait_until("it has another one", || watchdog_pid(&runner).is_some_and(|next| next != first)).await;
-    assert_eq!(count_processes("cmdline", "60.4"), 2, "they go on");
+    wait_until("the runner has a new watchdog", || watchdog_pid(&runner).is_some_and(|next| next != first)).await;
+    assert_eq!(count_processes("cmdline", "60.4"), 2, "the command's processes keep running");
     let watchdog_cmdline = format!("/proc/{}/cmdline", watchdog_pid(&runner).unwrap());
     cluster.kill9_with_runner(NodeId(1)).unwrap();
-    wait_until("nothing goes on", || count_processes("cmdline", "60.4") == 0).await;
-    wait_until("the keeper is gone", || std::fs::read(&watchdog_cmdline).unwrap_or_default().is_empty()).await;
+    wait_until("the command's processes are gone", || count_processes("cmdline", "60.4") == 0).await;
+    wait_until("the watchdog is gone", || std::fs::read(&watchdog_cmdline).unwrap_or_default().is_empty()).await;
 }
 
 /// Reads a node's server-sent events after the event id `last`, until the stream ends.
@@ -532,10 +535,10 @@ async fn task_runs_a_command_and_its_output_is_readable() {
     let line = r#"echo "hello $1, attempt $CAMPANILE_ATTEMPT"; cat >&2; test $CAMPANILE_ATTEMPT = 2"#;
     let greet = ["task", "create", "greet", "--shell", line, "--arg", "world", "--payload", r#""from a task""#];
     call(&all, &greet);
-    assert!(call(&all, &["task", "get", "greet"]).0.contains("shell echo"), "it reads as it was written");
+    assert!(call(&all, &["task", "get", "greet"]).0.contains("shell echo"), "the shell command is shown");
     let run = trigger("greet");
     let followed = call(&all, &["run", "logs", "--follow", &run]).0;
-    assert!(followed.ends_with("hello world, attempt 2\n"), "not to the end: {followed}");
+    assert!(followed.ends_with("hello world, attempt 2\n"), "the output is incomplete: {followed}");
     loop {
         let run: Value = serde_json::from_str(&call(&all, &["run", "get", &run, "--json"]).0).unwrap();
         if run["state"] == "succeeded" {
@@ -568,14 +571,14 @@ async fn task_runs_a_command_and_its_output_is_readable() {
     call(&all, &["run", "logs", "--follow", &long]);
     let (output, errors) = call(&all, &["run", "logs", &long]);
     assert!(
-        output.starts_with("1\n2\n") && output.ends_with("\n100000\n") && errors.starts_with("(left out"),
+        output.starts_with("1\n2\n") && output.ends_with("\n100000\n") && errors.starts_with("(output omitted"),
         "{errors}"
     );
-    assert!(output.lines().all(|line| line.len() <= 6), "two halves of lines look like one");
+    assert!(output.lines().all(|line| line.len() <= 6), "the text around the gap was joined into one line");
     call(&all, &["task", "create", "both", "--exec", "/bin/true", "--shards", "2"]);
     let both = trigger("both");
     let runs = call(&all, &["task", "runs", "both"]).0;
-    assert!(runs.contains(&both) && !runs.contains("node"), "its parts have nodes, not itself: {runs}");
+    assert!(runs.contains(&both) && !runs.contains("node"), "a run with parts has no node of its own: {runs}");
     let no_log = cluster.client().unwrap().run_logs(both.parse().unwrap(), 0, Millis(0)).await.unwrap_err();
     assert!(no_log.to_string().contains("parts"), "{no_log}");
     call(&all, &["task", "create", "slow", "--exec", "/bin/sleep", "--arg", "60"]);
@@ -638,7 +641,7 @@ async fn wait_for_end(client: &Client, run: RunId, waits: &mut Vec<String>) -> R
         if view.state.is_finished() {
             return view;
         }
-        assert!(began.elapsed() < MINUTE, "it does not end: {view:?}");
+        assert!(began.elapsed() < MINUTE, "the run did not end: {view:?}");
         waits.push(client.why(run).await.unwrap().detail);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -135,7 +135,7 @@ impl Fixture {
             if digests.iter().all(|digest| digest.is_some() && *digest == digests[0]) {
                 return;
             }
-            assert!(std::time::Instant::now() < deadline, "no common state: {digests:?}");
+            assert!(std::time::Instant::now() < deadline, "the nodes did not converge: {digests:?}");
             sleep(Duration::from_millis(50)).await;
         }
     }
@@ -361,7 +361,7 @@ async fn wait_until_log_is_recorded(data: &std::path::Path) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, has_log).await.expect("the log is written down");
+    tokio::time::timeout(TIMEOUT, has_log).await.expect("node.json records the log");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -409,7 +409,7 @@ async fn a_disk_with_a_truncated_log_does_not_vote() {
     let log = fixture.cluster.node(id).log_tail();
     // If the log was short, the truncated file may have held all of it.
     let is_refused = log.contains("log ended at entry") || log.contains("had a log, and it is gone");
-    assert!(is_refused && !log.contains("though the node goes on"), "{log}");
+    assert!(is_refused && !log.contains("ended unexpectedly"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -434,7 +434,7 @@ async fn an_older_copy_of_a_disk_does_not_vote() {
     let status = fixture.cluster.wait_exit(id, TIMEOUT).await.unwrap();
     assert!(!status.success());
     let log = fixture.cluster.node(id).log_tail();
-    assert!(log.contains("has acknowledged entries up to") && !log.contains("though the node goes on"), "{log}");
+    assert!(log.contains("has acknowledged entries up to") && !log.contains("ended unexpectedly"), "{log}");
 }
 
 /// Counts the deliveries that are retries.
@@ -471,9 +471,9 @@ async fn sigterm_hands_over_and_lets_attempts_finish() {
     let status = fixture.cluster.wait_exit(leader, Duration::from_secs(35)).await.unwrap();
     assert!(status.success(), "{status}: {}", fixture.cluster.node(leader).log_tail());
     let log = fixture.cluster.node(leader).log_tail();
-    assert!(log.contains("leadership handed over"), "{log}");
+    assert!(log.contains("leadership transferred"), "{log}");
     fixture.settle().await;
-    assert_eq!(later_attempts(&fixture), 0, "nothing had to be tried again");
+    assert_eq!(later_attempts(&fixture), 0, "no attempt was retried");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -489,7 +489,7 @@ async fn draining_node_delivers_its_queued_attempts() {
     let status = fixture.cluster.wait_exit(follower, Duration::from_secs(35)).await.unwrap();
     assert!(status.success(), "{status}: {}", fixture.cluster.node(follower).log_tail());
     fixture.settle().await;
-    assert_eq!(later_attempts(&fixture), 0, "nothing had to be tried again");
+    assert_eq!(later_attempts(&fixture), 0, "no attempt was retried");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -555,5 +555,5 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, another).await.expect("it takes snapshots");
+    tokio::time::timeout(TIMEOUT, another).await.expect("the node takes a snapshot");
 }

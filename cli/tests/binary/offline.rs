@@ -49,7 +49,7 @@ fn fails(args: &[&str], status: i32, expected: &[&str]) {
     assert_eq!(output.status.code(), Some(status), "{args:?}: {}", stderr(&output));
     assert_eq!(stdout(&output), "", "{args:?}");
     for text in expected {
-        assert!(stderr(&output).contains(text), "{args:?} does not say {text:?}:\n{}", stderr(&output));
+        assert!(stderr(&output).contains(text), "{args:?} did not print {text:?}:\n{}", stderr(&output));
     }
 }
 
@@ -109,7 +109,7 @@ fn init_renews_a_deleted_certificate() {
     };
     init();
     let [key, settings, cert] = files();
-    assert!(init().contains("they were there already"));
+    assert!(init().contains("all nodes already exist"));
     std::fs::remove_file(directory.path().join("node-1/node.pem")).unwrap();
     let printed = init();
     assert!(printed.contains("node-1/node.pem") && !printed.contains("cluster add"), "{printed}");
@@ -150,7 +150,7 @@ fn next_reads_iso_8601_and_ends_where_the_repeat_ends() {
     assert!(output.status.success());
     assert_eq!(stdout(&output).lines().count(), 3, "{}", stdout(&output));
     assert!(stdout(&output).starts_with("2026-01-31T09:00:00+08:00\n2026-02-28T09:00:00+08:00\n"));
-    assert_eq!(stderr(&output), "no occurrence follows\n");
+    assert_eq!(stderr(&output), "no further occurrences\n");
 }
 
 #[test]

@@ -159,7 +159,7 @@ fn create_accepts_the_output_of_task_list() {
     assert_eq!((output.status.code(), String::from_utf8(output.stdout).unwrap().lines().count()), (Some(1), 2));
     let printed = String::from_utf8(output.stderr).unwrap();
     assert!(
-        printed.contains("1 of 3 tasks were refused\n  b: schedules[0].cron: task_exists as scripted"),
+        printed.contains("1 of 3 tasks were rejected\n  b: schedules[0].cron: task_exists as scripted"),
         "{printed}"
     );
     let requests = api.requests();
@@ -172,7 +172,7 @@ fn create_accepts_the_output_of_task_list() {
     };
     assert_eq!((requests.len(), &requests[0].body, key(0)), (2, &requests[1].body, key(1)));
     // Each batch has its own key, derived from the key in the hint.
-    let (_, hinted_key) = printed.split_once("--idempotency-key ").expect("how to send the rest");
+    let (_, hinted_key) = printed.split_once("--idempotency-key ").expect("the hint has the key");
     assert_eq!(key(0), format!("idempotency-key: {}-0", hinted_key.trim()));
 }
 
@@ -257,16 +257,20 @@ fn namespace_update_keeps_other_settings() {
     ] {
         let answer = || (200, namespace(&quota, &networks));
         let api = MockApi::start(vec![answer(), answer()]);
-        assert!(api.succeeds(&[&["namespace"], args].concat()).contains("10.0.0.0/8"), "it is shown");
+        assert!(api.succeeds(&[&["namespace"], args].concat()).contains("10.0.0.0/8"), "the rules are printed");
         let bodies: Vec<Value> = api.requests().into_iter().skip(1).map(|request| request.body).collect();
         assert_eq!(bodies, put.into_iter().collect::<Vec<_>>(), "{args:?}");
     }
     let api = MockApi::start(vec![(200, namespace(&quota, &networks))]);
     let output = api.run(&["namespace", "networks", "a", "--remove", "10.0.0.0/9"]);
-    assert_eq!((output.status.code(), api.request_lines().len()), (Some(2), 1), "it is in no list");
+    assert_eq!((output.status.code(), api.request_lines().len()), (Some(2), 1), "the network is in neither list");
     let api = MockApi::start(vec![problem(404, "namespace_not_found")]);
     let output = api.run(&["namespace", "quota", "biling", "--tasks", "1"]);
-    assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 1), "a misspelt one is not made");
+    assert_eq!(
+        (output.status.code(), api.request_lines().len()),
+        (Some(1), 1),
+        "a misspelled namespace is not created"
+    );
     assert!(String::from_utf8(output.stderr).unwrap().contains("`campanile namespace create`"));
 }
 
@@ -674,7 +678,7 @@ fn crontabs_with_the_same_file_name_or_piped_stay_distinct() {
         let requests = requests_of(&[file, "--exec", "--user", "ann"]);
         assert_eq!(requests, ["GET /v1/namespaces/default/tasks?label=crontab%3Dann"]);
         let output = MockApi::start(Vec::new()).run(&["import", "crontab", file]);
-        assert_eq!(output.status.code(), Some(2), "whose is it?");
+        assert_eq!(output.status.code(), Some(2), "piped input needs --source or --user");
     }
 }
 
@@ -748,7 +752,7 @@ fn task_ledger_and_cluster_are_printed_as_text() {
         assert!(cluster.contains(text), "{cluster}");
     }
     let ledger = api.succeeds(&["task", "ledger", "a"]);
-    for text in ["skipped", "overlap", "2026-01-01T00:05:00.000Z", "of these, in no line any more: 2 fired"] {
+    for text in ["skipped", "overlap", "2026-01-01T00:05:00.000Z", "of these, compacted into totals: 2 fired"] {
         assert!(ledger.contains(text), "{ledger}");
     }
     let leaderless = api.succeeds(&["cluster", "status"]);
@@ -780,7 +784,7 @@ fn doctor_reports_an_invalid_api_address() {
     let cluster = leaderless(["", "a b"].map(str::to_owned));
     let report = MockApi::start(vec![(200, cluster)]).run(&["doctor"]);
     let report = String::from_utf8_lossy(&report.stdout).into_owned();
-    assert!(report.contains("nobody leads") && report.matches("is not looked at").count() == 2, "{report}");
+    assert!(report.contains("there is no leader") && report.matches("was not checked").count() == 2, "{report}");
 }
 
 #[test]
@@ -790,7 +794,7 @@ fn doctor_queries_unresponsive_nodes_concurrently() {
     let cluster = leaderless(silent.each_ref().map(|listener| listener.local_addr().unwrap().to_string()));
     let began = std::time::Instant::now();
     let report = MockApi::start(vec![(200, cluster)]).run(&["doctor"]);
-    assert!(began.elapsed().as_secs() < 12, "four seconds are enough for all: {:?}", began.elapsed());
+    assert!(began.elapsed().as_secs() < 12, "the four timeouts must overlap: {:?}", began.elapsed());
     let report = String::from_utf8_lossy(&report.stdout).into_owned();
     assert_eq!(report.matches("does not answer at 127.0.0.1:").count(), 4, "{report}");
 }

@@ -103,7 +103,7 @@ fn run_as(url: &str, (ca, token): (&str, &str), command: &str, args: &str) -> St
 
 /// Returns the missing permission that a command's output names, if any.
 fn missing_permission(output: &str) -> Option<Right> {
-    let (_, rest) = output.split_once("this takes the right ")?;
+    let (_, rest) = output.split_once("this requires the ")?;
     let name = rest.split_whitespace().next()?;
     Right::ALL.iter().copied().find(|right| right.as_str() == name)
 }
@@ -172,12 +172,12 @@ async fn reference_lists_the_permissions_of_each_command() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (begin, end) = ("<!-- commands -->\n", "\n<!-- end of commands -->");
-    let (before, rest) = page.split_once(begin).expect("the page has a place for the table");
-    let (_, after) = rest.split_once(end).expect("and an end of it");
+    let (before, rest) = page.split_once(begin).expect("the page has the table's start marker");
+    let (_, after) = rest.split_once(end).expect("the page has the table's end marker");
     let expected = format!("{before}{begin}{}{end}{after}", table(&required));
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(path, &expected).unwrap();
     } else {
-        assert_eq!(page, expected, "UPDATE_DOCS=1 writes it");
+        assert_eq!(page, expected, "the page is out of date: run with UPDATE_DOCS=1");
     }
 }

@@ -84,7 +84,7 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
     let (ca, all) = (ca.to_str().unwrap(), urls.join(","));
     let endpoint = ("CAMPANILE_ENDPOINT", all.as_str());
     let without_ca = call(&[endpoint], &["whoami"]);
-    assert_eq!(without_ca.status.code(), Some(3), "the web does not know these nodes: {}", output_text(&without_ca));
+    assert_eq!(without_ca.status.code(), Some(3), "public CAs do not verify these nodes: {}", output_text(&without_ca));
     let without_token = call(&[endpoint, ("CAMPANILE_CA", ca)], &["whoami"]);
     assert!(output_text(&without_token).contains("unauthenticated"), "{}", output_text(&without_token));
     let as_admin = [endpoint, ("CAMPANILE_CA", ca), ("CAMPANILE_TOKEN", admin.trim()), ("CAMPANILE_REASON", "a test")];
@@ -96,7 +96,7 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
     let as_ci = [endpoint, ("CAMPANILE_CA", ca), ("CAMPANILE_TOKEN", ci.trim())];
     assert!(output_text(&call(&as_ci, &["whoami"])).contains("submitter in default"));
     let denied = call(&as_ci, &["task", "create", "x", "--exec", "/bin/echo"]);
-    assert!(output_text(&denied).contains("this takes the right exec"), "{}", output_text(&denied));
+    assert!(output_text(&denied).contains("requires the exec permission"), "{}", output_text(&denied));
 
     // Any node serves a command's output, by fetching it from the node that ran the command.
     let created = call(&as_admin, &["task", "create", "greet", "--exec", "/bin/echo", "--arg", "hello"]);
@@ -136,24 +136,27 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
     }
     cluster.kill9(third).unwrap();
     cluster.spawn(third).unwrap();
-    assert!(cluster.wait_ready(third, Duration::from_secs(3)).await.is_err(), "nobody vouches for it");
+    assert!(
+        cluster.wait_ready(third, Duration::from_secs(3)).await.is_err(),
+        "the cluster's CA did not sign its certificate"
+    );
     let logs: String = [1, 2].map(|id| std::fs::read_to_string(&cluster.node(NodeId(id)).log).unwrap()).concat();
-    assert!(logs.contains("did not prove that it is a node of this cluster"), "{logs}");
+    assert!(logs.contains("failed to authenticate as a node of this cluster"), "{logs}");
     // Both sides log the certificate's subject and issuer.
     let third_log = std::fs::read_to_string(&cluster.node(third).log).unwrap();
     for (side, logs) in [("the others", &logs), ("the third", &third_log)] {
-        for expected in ["that is of another cluster, or its CA is missing", "CN=node-", "CN=Campanile cluster CA"] {
+        for expected in ["it belongs to another cluster, or its CA is missing", "CN=node-", "CN=Campanile cluster CA"] {
             assert!(logs.contains(expected), "{side}, {expected:?}: {logs}");
         }
     }
     let found = output_text(&call(&as_admin, &["doctor"]));
-    assert!(found.contains("and node 3 do not believe each other"), "{found}");
+    assert!(found.contains("TLS trust failed between this node and node 3"), "{found}");
     std::fs::remove_dir_all(&node_dir).unwrap();
     let node = cluster.node(third);
     let (peer, api) = (format!("3={}", node.peer), format!("3={}", node.api));
     let created = call(&[], &["init", keys.to_str().unwrap(), "--cluster", &peer, "--listen", &api]);
     assert!(output_text(&created).contains("node-3"), "{}", output_text(&created));
-    cluster.wait_ready(third, TIMEOUT).await.expect("it has read its files again");
+    cluster.wait_ready(third, TIMEOUT).await.expect("the node reloads its certificate");
     cluster.shutdown(TIMEOUT).await.unwrap();
 }
 
@@ -187,7 +190,7 @@ async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     let run = trigger(&as_admin, "uses");
     wait_for_state(&as_admin, &run, "succeeded").await;
     let printed = output_text(&call(&as_admin, &["run", "logs", &run]));
-    assert_eq!(printed.trim(), "with *** and ***", "what it prints is kept without them");
+    assert_eq!(printed.trim(), "with *** and ***", "secrets are masked in the stored output");
     let header = format!("Authorization: Bearer {}", planted[3]);
     let signed = ["task", "create", "signed", "--url", "http://169.254.169.254/latest", "--signing-secret", signing];
     assert!(call(&as_admin, &[&signed[..], &["--header", &header]].concat()).status.success());
@@ -221,13 +224,13 @@ async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, two_more).await.expect("they take snapshots");
+    tokio::time::timeout(TIMEOUT, two_more).await.expect("the nodes take snapshots");
     for text in planted {
         let found = files_containing(text, cluster.directory());
         assert_eq!(found, "", "{text} is in the clear");
     }
     let found = files_containing(admin.trim(), cluster.directory());
-    assert_eq!(Path::new(found.trim()), token, "nor is the token that came with each request");
+    assert_eq!(Path::new(found.trim()), token, "only admin.token holds the token");
 }
 
 /// Replaces files in a node's directory.
@@ -277,7 +280,7 @@ async fn ca_can_be_rotated_without_downtime() {
             all.create_namespace("after").await
         };
         let worked = tokio::time::timeout(TIMEOUT, works).await;
-        worked.unwrap_or_else(|_| panic!("{step}: not in time")).unwrap_or_else(|error| panic!("{step}: {error}"));
+        worked.unwrap_or_else(|_| panic!("{step}: timed out")).unwrap_or_else(|error| panic!("{step}: {error}"));
     };
     for node in nodes {
         replace_files(&keys, node, &[("ca.pem", &both)]);
@@ -301,7 +304,7 @@ async fn ca_can_be_rotated_without_downtime() {
     for node in nodes {
         cluster.kill9(node).unwrap();
         cluster.spawn(node).unwrap();
-        is_working("a node has begun anew").await;
+        is_working("a node has restarted").await;
     }
     cluster.shutdown(TIMEOUT).await.unwrap();
 }

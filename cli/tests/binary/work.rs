@@ -34,7 +34,7 @@ impl Cli {
     fn assert_prints(&self, args: &[&str], texts: &[&str]) {
         let printed = self.text(args);
         for text in texts {
-            assert!(printed.contains(text), "{args:?} does not say {text:?}:\n{printed}");
+            assert!(printed.contains(text), "{args:?} did not print {text:?}:\n{printed}");
         }
     }
 }

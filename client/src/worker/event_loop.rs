@@ -188,7 +188,10 @@ impl EventLoop {
         };
         self.claim_id.number += 1;
         for RefusedQueue { queue, detail, .. } in refused.iter().filter(|queue| !self.refused_queues.contains(queue)) {
-            (self.worker.on_error)(&Error::new(ErrorKind::Refused, format!("queue {queue:?} is not served: {detail}")));
+            (self.worker.on_error)(&Error::new(
+                ErrorKind::Refused,
+                format!("cannot claim from queue {queue:?}: {detail}"),
+            ));
         }
         self.refused_queues = refused;
         if order == WorkerOrder::Drain {
@@ -289,7 +292,10 @@ impl EventLoop {
         for (item, item_result) in request.runs.into_iter().zip(heartbeat.runs) {
             self.forget_checkpoint(&item);
             if let Some(reason) = item_result.reason.filter(|_| item_result.code.is_some()) {
-                let refused = Error::new(ErrorKind::Refused, format!("a beat for run {}: {reason}", item.run));
+                let refused = Error::new(
+                    ErrorKind::Refused,
+                    format!("the heartbeat for run {} was rejected: {reason}", item.run),
+                );
                 (self.worker.on_error)(&refused);
             }
             if item_result.state == Holding::Refused {
@@ -392,7 +398,8 @@ impl EventLoop {
             // A rejected release is not an error: the worker no longer holds the run either way.
             let is_release = matches!(result, WorkResult::Release | WorkResult::Decline);
             if let Some(detail) = item_result.detail.filter(|_| !is_release) {
-                let refused = Error::new(ErrorKind::Refused, format!("how run {run} ended: {detail}"));
+                let refused =
+                    Error::new(ErrorKind::Refused, format!("the completion of run {run} was rejected: {detail}"));
                 (self.worker.on_error)(&refused);
             }
         }
@@ -411,7 +418,7 @@ impl EventLoop {
         let held = Held { run: *run, token: *token };
         match self.attempts.get_mut(&held).filter(|_| *result == WorkResult::Succeed) {
             Some(attempt) => {
-                let failed = JobError::new(format!("its output was refused: {error}")).never();
+                let failed = JobError::new(format!("the cluster rejected the output: {error}")).never();
                 attempt.completion = Some(outcome_completion(held, Err(failed)));
             }
             None => drop(self.attempts.remove(&held)),

@@ -211,7 +211,7 @@ impl JobError {
 
     pub(super) fn panicked(panic: &(dyn Any + Send)) -> Self {
         let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref().map(String::as_str));
-        Self::new(format!("the handler panicked: {}", text.unwrap_or("it does not say why")))
+        Self::new(format!("the handler panicked: {}", text.unwrap_or("no panic message")))
     }
 }
 
@@ -230,9 +230,9 @@ impl<E: std::error::Error> From<E> for JobError {
 /// Serializes an output or a checkpoint, and checks its size and nesting depth.
 fn to_json(value: &impl Serialize) -> Result<Json> {
     let invalid = |reason: String| Error::new(ErrorKind::InvalidRequest, reason);
-    let json = Json::of(value).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
+    let json = Json::of(value).map_err(|error| invalid(format!("cannot be serialized as JSON: {error}")))?;
     if json.len() > limits::OUTPUT_BYTES {
-        return Err(invalid(format!("it has {} bytes as JSON, the limit is {}", json.len(), limits::OUTPUT_BYTES)));
+        return Err(invalid(format!("too large: {} bytes as JSON, the limit is {}", json.len(), limits::OUTPUT_BYTES)));
     }
     // The cluster would reject the item that carried it.
     json::check(json.as_str().as_bytes(), json::MAX_DEPTH - ENVELOPE_LEVELS)
@@ -244,7 +244,7 @@ fn to_json(value: &impl Serialize) -> Result<Json> {
 /// output.
 pub(super) fn to_output(value: &impl Serialize) -> std::result::Result<Option<Json>, JobError> {
     // Do not retry: the work is done, and another attempt would repeat it.
-    let json = to_json(value).map_err(|error| JobError::new(format!("its output: {}", error.message())).never())?;
+    let json = to_json(value).map_err(|error| JobError::new(format!("invalid output: {}", error.message())).never())?;
     Ok(Some(json).filter(|json| json.as_str() != "null"))
 }
 
@@ -259,18 +259,18 @@ mod tests {
         let held = Held { run: RunId(65536), token: Token(1) };
         let json = |text: &str| Json::from_value(&text.into());
         update.save(json("one"));
-        assert_eq!(update.heartbeat_item(held, &mut 4).checkpoint, None, "there is no room for it");
+        assert_eq!(update.heartbeat_item(held, &mut 4).checkpoint, None, "the checkpoint exceeds the budget");
         let mut budget = 100;
         assert_eq!((update.heartbeat_item(held, &mut budget).checkpoint, budget), (Some(json("one")), 95));
         update.save(json("two"));
         update.clear_checkpoint(&json("one"));
-        assert!(update.has_checkpoint(), "the newer one");
+        assert!(update.has_checkpoint(), "the newer checkpoint is still pending");
         update.clear_checkpoint(&json("two"));
         assert!(!update.has_checkpoint());
         update.save(json("three"));
         notify.notified().await;
         let again = tokio::time::timeout(Duration::from_millis(1), notify.notified()).await;
-        assert!(again.is_err(), "a worker that is busy is called once");
+        assert!(again.is_err(), "notifications collapse into one");
     }
 
     #[test]
@@ -283,7 +283,7 @@ mod tests {
         let nested = |levels| format!("{}{}", "[".repeat(levels), "]".repeat(levels)).parse::<Json>().unwrap();
         assert_eq!(to_output(&nested(124)), Ok(Some(nested(124))));
         let refused = to_output(&nested(125)).unwrap_err();
-        assert_eq!(refused.message, "its output: nested deeper than 124 levels");
+        assert_eq!(refused.message, "invalid output: nested deeper than 124 levels");
     }
 
     #[test]

@@ -108,7 +108,7 @@ mod tests {
         let mut lease = Lease::new(sent_at, 30 * SECOND);
         lease.cancel(sent_at + SECOND);
         lease.cancel(sent_at + 9 * SECOND);
-        assert_eq!(lease.drop_at(), sent_at + SECOND + GRACE, "told again, it has no more time");
+        assert_eq!(lease.drop_at(), sent_at + SECOND + GRACE, "a second cancel does not extend the grace period");
         lease.renew(sent_at, 2 * SECOND);
         assert_eq!(lease.drop_at(), sent_at + SECOND * 9 / 5);
     }

@@ -69,7 +69,7 @@ impl Worker {
     pub fn builder(client: Client, name: impl Into<String>) -> WorkerBuilder {
         let claim = ClaimRequest { capacity: Some(1), ..ClaimRequest::new(name, Vec::new()) };
         let (by_task, by_queue) = (BTreeMap::new(), BTreeMap::new());
-        let on_error = Arc::new(|error: &Error| tracing::warn!(%error, "the worker goes on after an error"));
+        let on_error = Arc::new(|error: &Error| tracing::warn!(%error, "worker error; continuing"));
         let drain = watch::Sender::new(None);
         WorkerBuilder { worker: Worker { client, claim, by_task, by_queue, on_error, drain } }
     }
@@ -208,11 +208,11 @@ impl WorkerBuilder {
         // The cluster accepts longer leases, but shortens them to this maximum.
         let leases = limits::LEASE_MIN..=limits::WORKER_LOST_AFTER;
         let message = if queues.is_empty() || queues.len() > limits::CLAIM_QUEUES {
-            format!("a worker claims from 1 to {} queues, and not {}", limits::CLAIM_QUEUES, queues.len())
+            format!("a worker needs 1 to {} queues, got {}", limits::CLAIM_QUEUES, queues.len())
         } else if !(1..=limits::CLAIM_RUNS).contains(&capacity) {
-            format!("a worker has from 1 to {} places, and not {capacity}", limits::CLAIM_RUNS)
+            format!("a worker's capacity must be from 1 to {}, got {capacity}", limits::CLAIM_RUNS)
         } else if !leases.contains(&lease) {
-            format!("a lease lasts from {} to {}, and not {lease}", leases.start(), leases.end())
+            format!("a worker's lease must be from {} to {}, got {lease}", leases.start(), leases.end())
         } else {
             return Ok(self.worker);
         };

@@ -250,7 +250,7 @@ async fn https_to_a_plain_node_suggests_http() {
     });
     let client = Client::builder([format!("https://{endpoint}")]).retries(0).build().unwrap();
     let error = client.get_task("a").await.unwrap_err().to_string();
-    assert!(error.contains(&endpoint) && error.contains("say http://"), "{error}");
+    assert!(error.contains(&endpoint) && error.contains("use http://"), "{error}");
 }
 
 #[tokio::test]

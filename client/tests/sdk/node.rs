@@ -115,7 +115,7 @@ impl Node {
 
 async fn respond(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, &'static str> {
     let (head, body) = request.into_parts();
-    let body = body.collect().await.map_err(|_| "the request broke off")?.to_bytes();
+    let body = body.collect().await.map_err(|_| "cannot read the request body")?.to_bytes();
     shared.requests.lock().unwrap().push(RecordedRequest {
         line: format!("{} {}", head.method, head.uri),
         body: String::from_utf8_lossy(&body).into_owned(),
@@ -123,7 +123,7 @@ async fn respond(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Resp
     });
     let next = shared.script.lock().unwrap().pop_front();
     match next.unwrap_or_else(|| Step::new(500, "the script has ended")) {
-        Step::Disconnect => Err("cut by the script"),
+        Step::Disconnect => Err("scripted disconnect"),
         Step::Hang => {
             let never: Infallible = std::future::pending().await;
             match never {}
@@ -133,7 +133,7 @@ async fn respond(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Resp
             if let Some(secs) = retry_after_secs {
                 response = response.header("retry-after", secs);
             }
-            response.body(Full::new(body.into())).map_err(|_| "the script's answer is not HTTP")
+            response.body(Full::new(body.into())).map_err(|_| "the scripted response is not valid HTTP")
         }
     }
 }

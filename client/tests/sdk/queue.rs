@@ -115,7 +115,7 @@ impl Queue {
     pub async fn wait_until(&self, what: &str, condition: impl FnMut(&State) -> bool) {
         let mut state = self.state.subscribe();
         let waited = tokio::time::timeout(TIMEOUT, state.wait_for(condition)).await;
-        assert!(waited.is_ok(), "it never came to this: {what}");
+        assert!(waited.is_ok(), "timed out waiting until {what}");
     }
 }
 
@@ -124,7 +124,7 @@ async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, &'static str> {
     let path = request.uri().path().to_owned();
-    let body = request.into_body().collect().await.map_err(|_| "the request broke off")?.to_bytes();
+    let body = request.into_body().collect().await.map_err(|_| "cannot read the request body")?.to_bytes();
     let marker = state.borrow().too_large_marker;
     if marker.is_some_and(|text| String::from_utf8_lossy(&body).contains(text)) {
         return Ok(problem(413, "body_too_large"));
@@ -133,7 +133,7 @@ async fn respond(
         "/v1/namespaces/default/claims" => claim(state, serde_json::from_slice(&body).unwrap()).await,
         "/v1/namespaces/default/beats" => heartbeat(state, serde_json::from_slice(&body).unwrap()).await,
         "/v1/namespaces/default/completions" => Ok(json(&complete(&state, serde_json::from_slice(&body).unwrap()))),
-        other => panic!("a worker asks for {other}"),
+        other => panic!("unexpected request for {other}"),
     }
 }
 

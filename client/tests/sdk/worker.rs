@@ -1,6 +1,6 @@
 //! Tests the worker against an in-memory queue: claims, lease expiry, draining and completions.
 
-#[allow(dead_code, reason = "its main function")]
+#[allow(dead_code, reason = "the example's main function is not called")]
 #[path = "../../examples/worker.rs"]
 mod example;
 
@@ -41,7 +41,7 @@ async fn each_run_is_handled_once_within_the_capacity() {
         async move { Ok(job.payload::<String>()?) }
     });
     let (handle, running) = start(worker);
-    queue.wait_until("all have ended", |state| state.completions.len() == 7).await;
+    queue.wait_until("all runs have ended", |state| state.completions.len() == 7).await;
     handle.drain(Duration::ZERO);
     running.await.unwrap();
     assert_eq!(begun.load(Ordering::SeqCst), 7);
@@ -54,7 +54,10 @@ async fn each_run_is_handled_once_within_the_capacity() {
         "{:?}",
         state.completions
     );
-    assert!(state.claims.iter().all(|(claim, leased)| claim.max as usize + leased <= 2), "never more than two");
+    assert!(
+        state.claims.iter().all(|(claim, leased)| claim.max as usize + leased <= 2),
+        "the worker never holds more than two runs"
+    );
     let ids: std::collections::BTreeSet<_> = state.claims.iter().map(|(claim, _)| &claim.claim_id).collect();
     assert_eq!(ids.len(), state.claims.len(), "each claim has its own id");
 }
@@ -66,7 +69,7 @@ async fn a_claim_with_a_lost_response_is_retried_with_the_same_id() {
     queue.add("a");
     queue.add("b");
     let (_handle, _running) = start(Worker::builder(queue.client(), "w").on_queue("mail", |_| async { Ok(()) }));
-    queue.wait_until("both have ended", |state| state.completions.len() == 2).await;
+    queue.wait_until("both runs have ended", |state| state.completions.len() == 2).await;
     let state = queue.state.borrow();
     assert_eq!(state.claims[0].0.claim_id, state.claims[1].0.claim_id);
     assert_ne!(state.claims[1].0.claim_id, state.claims[2].0.claim_id);
@@ -102,10 +105,10 @@ async fn a_cut_off_worker_drops_its_handler_before_the_lease_ends() {
     let last_heartbeat_at = state.last_heartbeat_at.unwrap();
     assert!(
         dropped_at < last_heartbeat_at + lease.to_std(),
-        "{:?} after the last beat",
+        "dropped {:?} after the last heartbeat",
         dropped_at - last_heartbeat_at
     );
-    assert!(state.completions.is_empty(), "there is nothing to say of it");
+    assert!(state.completions.is_empty(), "a dropped handler sends no completion");
 }
 
 #[tokio::test]
@@ -124,7 +127,7 @@ async fn a_shortened_lease_survives_a_hung_heartbeat() {
     // After the first heartbeat times out, the next one gets a response.
     let worker = worker.on_error(move |_| given_up.send_modify(|state| state.heartbeats_hang = false)).build().unwrap();
     tokio::spawn(worker.run());
-    queue.wait_until("its handler has ended", |state| !state.completions.is_empty()).await;
+    queue.wait_until("the handler has ended", |state| !state.completions.is_empty()).await;
     let state = queue.state.borrow();
     assert_eq!((state.completions[0].run, state.completions[0].result), (run, WorkResult::Succeed));
 }
@@ -153,7 +156,7 @@ async fn drain_lets_handlers_finish_and_releases_the_rest() {
     }
     handle.drain(Duration::from_secs(3600));
     finish.send_replace(true);
-    queue.wait_until("the quick one has ended", |state| state.completions.len() == 1).await;
+    queue.wait_until("the quick run has ended", |state| state.completions.len() == 1).await;
     handle.drain(Duration::ZERO);
     running.await.unwrap();
     let completions: Vec<_> =
@@ -199,7 +202,7 @@ async fn an_oversized_output_fails_only_its_own_run() {
     let have_ended = |state: &crate::queue::State| {
         runs.iter().all(|run| state.completions.iter().any(|completion| completion.run == *run))
     };
-    queue.wait_until("all have ended", have_ended).await;
+    queue.wait_until("all runs have ended", have_ended).await;
     for completion in &queue.state.borrow().completions {
         let (result, retry) = match completion.run == runs[1] {
             true => (WorkResult::Fail, Some(RetryAsked::Never)),
@@ -218,11 +221,11 @@ async fn a_missing_queue_does_not_block_other_queues() {
     let worker = Worker::builder(queue.client(), "w").queues(["mial"]).on_queue("mail", |_| async { Ok(()) });
     let worker = worker.on_error(move |error| drop(error_sender.send(error.to_string()))).build().unwrap();
     tokio::spawn(worker.run());
-    queue.wait_until("its run has ended", |state| state.completions.len() == 1).await;
-    assert_eq!(errors.recv().await.unwrap(), r#"queue "mial" is not served: as scripted"#);
+    queue.wait_until("the first run has ended", |state| state.completions.len() == 1).await;
+    assert_eq!(errors.recv().await.unwrap(), r#"cannot claim from queue "mial": as scripted"#);
     queue.add("b");
-    queue.wait_until("the next one has, too", |state| state.completions.len() == 2).await;
-    assert!(errors.try_recv().is_err(), "it is told once");
+    queue.wait_until("the second run has ended", |state| state.completions.len() == 2).await;
+    assert!(errors.try_recv().is_err(), "the missing queue is reported only once");
 }
 
 #[tokio::test]
@@ -278,7 +281,7 @@ async fn a_handler_gets_the_traceparent_of_its_run() {
         Ok(job.traceparent().map(str::to_owned))
     });
     let (_handle, _running) = start(worker);
-    queue.wait_until("it has ended", |state| state.completions.len() == 1).await;
+    queue.wait_until("the run has ended", |state| state.completions.len() == 1).await;
     let state = queue.state.borrow();
     assert_eq!((&state.completions[0].output, state.claims[0].0.zone.as_deref()), (&text(TRACE), Some("eu-1")));
 }
@@ -292,7 +295,7 @@ async fn a_panic_fails_the_attempt_but_not_the_worker() {
         Ok(())
     });
     let (_handle, _running) = start(worker);
-    queue.wait_until("it was tried again", |state| state.completions.len() == 2).await;
+    queue.wait_until("the run was retried", |state| state.completions.len() == 2).await;
     let state = queue.state.borrow();
     assert_eq!(state.completions[0].error.as_deref(), Some("the handler panicked: not the first time"));
     assert_eq!(
@@ -314,7 +317,7 @@ async fn the_next_attempt_gets_the_last_checkpoint() {
         Err(JobError::new("the printer is out of paper").after(Duration::from_secs(5)))
     });
     let (_handle, _running) = start(worker);
-    queue.wait_until("it was tried again", |state| state.completions.len() == 2).await;
+    queue.wait_until("the run was retried", |state| state.completions.len() == 2).await;
     let state = queue.state.borrow();
     assert_eq!(state.completions[0].retry, Some(RetryAsked::After(Millis::from_secs(5))));
     assert_eq!(state.completions[1].output, text("page 2"));
@@ -343,6 +346,6 @@ async fn a_handler_is_notified_of_cancellation() {
     job.save_checkpoint(&1).unwrap();
     assert_eq!(has_stopped.recv().await, Some(true));
     queue.add("b");
-    queue.wait_until("the place is free", |state| state.leased.len() == 2).await;
-    assert!(queue.state.borrow().completions.is_empty(), "there is nothing to say of it");
+    queue.wait_until("the slot is free", |state| state.leased.len() == 2).await;
+    assert!(queue.state.borrow().completions.is_empty(), "a cancelled run sends no completion");
 }

@@ -32,7 +32,7 @@ impl fmt::Display for EventId {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is neither an event's id, such as 1234-0, nor an index of the log")]
+#[error("{0:?} is neither an event id, such as 1234-0, nor a log index")]
 pub struct ParseEventIdError(String);
 
 impl FromStr for EventId {

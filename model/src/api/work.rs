@@ -297,7 +297,7 @@ impl<'de> Deserialize<'de> for RetryAsked {
             "auto" => Ok(Self::Auto),
             "never" => Ok(Self::Never),
             after => after.parse().map(Self::After).map_err(|error| {
-                serde::de::Error::custom(format!("{error}; a retry is auto, never, or the time until it"))
+                serde::de::Error::custom(format!("{error}; retry must be auto, never or a delay such as 5s"))
             }),
         }
     }

@@ -14,15 +14,15 @@ pub const MAX_DEPTH: usize = 127;
 /// Why a JSON text is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidJson {
-    #[error("it is not JSON: {0}")]
+    #[error("invalid JSON: {0}")]
     NotJson(String),
     #[error("nested deeper than {0} levels")]
     TooDeep(usize),
     /// A duplicate field, with its path (`schedules[0].every`). Parsers disagree on which of the two values to keep.
-    #[error("the field {0:?} is there twice")]
+    #[error("duplicate field {0:?}")]
     Repeated(String),
     /// A field name that serde_json would take as its marker for raw text.
-    #[error("no field can be called {0:?}")]
+    #[error("the field name {0:?} is reserved")]
     Reserved(String),
     /// A number beyond the range of a double, for which many parsers reject the whole enclosing document. If the text
     /// is an object, holds the name of the top-level field.
@@ -162,16 +162,16 @@ mod tests {
             assert_eq!(checked(valid), Ok(valid));
         }
         for (text, expected) in [
-            (r#"{"b": 1, "b": 2}"#, "the field \"b\" is there twice"),
-            (r#"{"a": [{}, {"b": 1, "c": 2, "b": 3}]}"#, "the field \"a[1].b\" is there twice"),
-            (r#"{"a": {"\u0024serde_json::private::RawValue": "[1,2]"}}"#, "no field can be called \"$serde_json"),
+            (r#"{"b": 1, "b": 2}"#, "duplicate field \"b\""),
+            (r#"{"a": [{}, {"b": 1, "c": 2, "b": 3}]}"#, "duplicate field \"a[1].b\""),
+            (r#"{"a": {"\u0024serde_json::private::RawValue": "[1,2]"}}"#, "the field name \"$serde_json"),
             ("[[[[]]]]", "nested deeper than 3 levels"),
             ("[".repeat(200).as_str(), "nested deeper than 3 levels"),
-            ("{no json", "it is not JSON"),
+            ("{no json", "invalid JSON"),
             ("[1e999]", "a number is larger"),
-            ("[1] 2", "it is not JSON"),
-            (r#""\ud800""#, "it is not JSON"),
-            ("", "it is not JSON"),
+            ("[1] 2", "invalid JSON"),
+            (r#""\ud800""#, "invalid JSON"),
+            ("", "invalid JSON"),
         ] {
             assert!(checked(text).is_err_and(|why| why.starts_with(expected)), "{text}: {:?}", checked(text));
         }

@@ -117,7 +117,7 @@ impl<'de> Deserializer<'de> for Text<'de> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         if self.0.starts_with('[') {
-            return Err(Error::custom("an array stands where an object is expected"));
+            return Err(Error::custom("expected an object, found an array"));
         }
         self.deserialize_any(visitor)
     }
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn errors_describe_the_mismatch() {
         for (text, expected) in [
-            ("[]", "an array stands where"),
+            ("[]", "expected an object, found an array"),
             (r#"{"what": [[]]}"#, "expected string or map"),
             (r#"{"what": [{}]}"#, "expected map with a single key"),
             (r#"{"what": ["little"]}"#, "unknown variant `little`"),

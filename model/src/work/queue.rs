@@ -170,7 +170,7 @@ mod tests {
         let rate: Rate = "1000/s".parse().unwrap();
         let at = Timestamp::from_millis;
         let mut queue = Queue::new(at(0), QueueSettings { rate: Some(rate), ..QueueSettings::default() });
-        assert_eq!(queue.allows(at(0)), 250, "as much as is ever saved up");
+        assert_eq!(queue.allows(at(0)), 250, "a full bucket holds one burst");
         for max in [1, u64::MAX] {
             let (mut claimed, mut claims) = (0, 0);
             for now in 0..10_000 {
@@ -189,6 +189,6 @@ mod tests {
         assert_eq!(empty.wait(slow), Some(Millis(20_000)));
         assert_eq!(empty.filled(slow, at(19_999)).wait(slow), Some(Millis(1)));
         assert_eq!(empty.filled(slow, at(20_000)).wait(slow), None);
-        assert_eq!(empty.wait(rate), Some(Millis(125)), "and not a thousand times a second");
+        assert_eq!(empty.wait(rate), Some(Millis(125)), "claims are batched instead of one per millisecond");
     }
 }

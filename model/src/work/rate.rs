@@ -49,7 +49,7 @@ impl FromStr for Rate {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a rate such as 1000/s, 10/m or 5/15m: at least 1, and in at most a day")]
+#[error("{0:?} is not a rate such as 1000/s, 10/m or 5/15m; the count must be at least 1 and the period at most a day")]
 pub struct ParseRateError(String);
 
 impl Serialize for Rate {

@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn an_old_state_may_be_far_behind() {
         let now = Timestamp::from_millis(1_000_000);
-        assert!(may_be_far_behind(Timestamp::MIN, now), "there is none");
+        assert!(may_be_far_behind(Timestamp::MIN, now), "an empty state");
         assert!(may_be_far_behind(now.saturating_sub(STALE_AFTER), now));
         assert!(!may_be_far_behind(now.saturating_sub(Millis(STALE_AFTER.0 - 1)), now));
         assert!(!may_be_far_behind(now.saturating_add(STALE_AFTER), now), "the clock went back");

@@ -30,16 +30,16 @@ impl Inner {
         };
         if self.clock_guard.record_verdict(verdict.trusted) {
             if verdict.trusted {
-                tracing::info!("clock is inside the bound again; stamping goes on");
+                tracing::info!("the clock is within the allowed skew again; accepting writes");
             } else {
                 tracing::error!(
                     off_ms = verdict.off_us / 1000,
-                    "clock is too far from the other voters'; stamping stops"
+                    "the clock is too far from the other voters' clocks; rejecting writes until it is corrected"
                 );
             }
         }
         if let Some(successor) = transfer_to {
-            tracing::warn!(to = %successor, "handing leadership to a node with a better clock");
+            tracing::warn!(to = %successor, "transferring leadership to a node with a better clock");
             // This fails only if openraft has stopped.
             drop(self.transfer_leader(successor).await);
         }
@@ -59,7 +59,7 @@ impl Inner {
         }
         sometimes!(LeaderGaveUp);
         let furthest = self.most_up_to_date(&others);
-        tracing::warn!(term, to = ?furthest, "too few voters are heard; giving up leadership");
+        tracing::warn!(term, to = ?furthest, "no heartbeats from a majority of the voters; stepping down as leader");
         // After the transfer request this node sends no Raft heartbeats and accepts no writes in this term. The target,
         // or any other node that reaches a quorum, can then be elected. The request fails only if openraft has stopped.
         if let Some(to) = furthest {

@@ -227,7 +227,8 @@ impl LogStore {
             theirs.iter().find(|id| ours.iter().any(|entry| entry.log_id.index == id.index && entry.log_id != **id));
         if let Some(conflict) = conflict {
             let message = format!(
-                "the leader has another entry {} than was committed here: the cluster has lost writes that this node has",
+                "the leader's entry {} differs from the one committed here: the cluster has lost writes that \
+                 this node has",
                 conflict.index
             );
             self.shared.fail(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -465,7 +466,7 @@ fn decode_row(partition: Partition, key: &[u8], record: Vec<u8>) -> io::Result<E
     if key != entry_key(partition, entry.log_id.index) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("log entry {} stands under key {key:?}", entry.log_id.index),
+            format!("log entry {} is stored under the wrong key {key:?}", entry.log_id.index),
         ));
     }
     Ok(entry)

@@ -46,9 +46,9 @@ pub enum CallError {
     #[error("refused with {status}: {reason}")]
     Refused { status: u16, reason: String },
     /// The call was sent, and its outcome is unknown.
-    #[error("lost: {0}")]
+    #[error("call failed after it was sent: {0}")]
     Lost(String),
-    #[error("no answer in {0:?}")]
+    #[error("no response within {0:?}")]
     TimedOut(Duration),
 }
 
@@ -231,7 +231,10 @@ impl Channel {
             return Ok(sender.clone());
         }
         if link.not_before.is_some_and(|moment| instant() < moment) {
-            return Err(CallError::Unreachable(format!("{}: a moment ago: {}", self.inner.address, link.last_error)));
+            return Err(CallError::Unreachable(format!(
+                "{}: the last attempt failed: {}",
+                self.inner.address, link.last_error
+            )));
         }
         match self.connect().await {
             Ok(sender) => {
@@ -303,7 +306,7 @@ impl Channel {
         let before = last.take().map(|(_, reason)| reason);
         let Some(reason) = error.map(ToString::to_string) else { return };
         if before.as_ref() != Some(&reason) {
-            tracing::warn!(node = self.inner.to.0, address = %self.inner.address, %reason, "nodes do not believe each other");
+            tracing::warn!(node = self.inner.to.0, address = %self.inner.address, %reason, "TLS authentication with a peer failed");
         }
         *last = Some((instant(), reason));
     }
@@ -429,7 +432,7 @@ mod tests {
         };
         let trusted = channel(Some(tls_for(&ours, 1)), address.clone());
         let (_, received) = tokio::join!(trusted.call_empty::<HelloResponse>(HELLO, TIMEOUT), serving);
-        assert!(received > 0, "nobody waits for a node that speaks first");
+        assert!(received > 0, "the client must not wait for the server to write first");
 
         seam::spawn(async move {
             loop {
@@ -447,8 +450,8 @@ mod tests {
                 seam::clock::sleep(BACKOFF_MIN).await;
             }
         });
-        let reason = refused.await.expect("it hears that it is refused");
-        assert!(reason.contains("the other side refuses this one"), "{reason}");
+        let reason = refused.await.expect("the client learns that its certificate is rejected");
+        assert!(reason.contains("the peer rejected this node"), "{reason}");
         assert!(
             untrusted.call_empty::<HelloResponse>(HELLO, TIMEOUT).await.is_err() && untrusted.tls_error().is_some()
         );

@@ -424,7 +424,10 @@ mod tests {
         };
         let (response, received) = tokio::join!(leader, follower);
         assert!(received.is_none());
-        assert!(response.is_some_and(|response| response.is_err()), "openraft looks anew at what the follower needs");
+        assert!(
+            response.is_some_and(|response| response.is_err()),
+            "the call must fail, so that openraft reconsiders what the follower needs"
+        );
     }
 
     #[tokio::test]
@@ -452,7 +455,7 @@ mod tests {
         let (responses, call) = tokio::join!(
             async {
                 let responses = peer.stream_append(stream::iter([request(3, 4)]), option()).await.unwrap();
-                seam::timeout(TIMEOUT, responses.count()).await.expect("the end")
+                seam::timeout(TIMEOUT, responses.count()).await.expect("the stream ends in time")
             },
             async {
                 let mut call = calls.recv().await.unwrap();

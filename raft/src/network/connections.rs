@@ -113,7 +113,7 @@ mod tests {
         assert_eq!((is_evicted(&silent[0]), is_evicted(&silent[1]), is_evicted(&node)), (true, false, false));
         let others: Vec<Connection> =
             std::iter::from_fn(|| Some(connections.admit()).filter(Connection::try_verify)).collect();
-        assert_eq!(others.len() + 1, connections.limit, "those that make calls are counted, too");
+        assert_eq!(others.len() + 1, connections.limit, "verified connections are limited too");
         drop((silent, others, node));
         assert!(connections.lock().waiting.is_empty());
         assert!(connections.admit().try_verify());

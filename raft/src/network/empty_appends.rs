@@ -144,7 +144,7 @@ mod tests {
     async fn a_late_response_is_not_matched_to_the_next_heartbeat() {
         let (mut heartbeats, mut calls) = follower().await;
         let mut first = tokio::select! {
-            _ = heartbeat(&mut heartbeats, 1) => panic!("nobody has answered"),
+            _ = heartbeat(&mut heartbeats, 1) => panic!("the follower has not responded"),
             call = async {
                 let mut call = calls.recv().await.unwrap();
                 call.next_index().await;

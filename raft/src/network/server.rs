@@ -104,7 +104,7 @@ pub async fn serve(listener: seam::Listener, node: Arc<Components>, mut stop: wa
         seam::spawn(async move {
             tokio::select! {
                 biased;
-                () = slot.evicted() => tracing::debug!(%from, "a peer connection gives way: it made no call"),
+                () = slot.evicted() => tracing::debug!(%from, "evicted a peer connection that made no call"),
                 () = server.connection(stream, from, slot.clone(), stop) => {}
             }
         });
@@ -122,7 +122,7 @@ impl Server {
         let (stream, certificate) = match self.accept_tls(stream).await {
             Ok(secured) => secured,
             Err(error) => {
-                let reason = format!("it did not prove that it is a node of this cluster: {error}");
+                let reason = format!("the caller failed to authenticate as a node of this cluster: {error}");
                 return self.record_rejection(from, &PeerError::new(StatusCode::FORBIDDEN, reason));
             }
         };
@@ -182,9 +182,7 @@ impl Server {
     ) -> Response<Body> {
         let result = match self.admit(&request, certificate) {
             Ok(call) if slot.try_verify() => self.dispatch(call, request.into_body()).await,
-            Ok(_) => {
-                Err(PeerError::new(StatusCode::SERVICE_UNAVAILABLE, "nodes have too many connections to this one"))
-            }
+            Ok(_) => Err(PeerError::new(StatusCode::SERVICE_UNAVAILABLE, "this node has too many peer connections")),
             Err(error) => Err(error),
         };
         match result {
@@ -217,13 +215,13 @@ impl Server {
         let this_node = self.node.identity.node();
         let (theirs, ours) = (header(HEADER_LEVELS), self.node.identity.levels().range());
         if !theirs.parse::<LevelRange>().is_ok_and(|theirs| theirs.overlaps(ours)) {
-            let reason = format!("the sender speaks feature levels {theirs:?}, and this node {ours}");
+            let reason = format!("the sender supports feature levels {theirs:?}, but this node supports {ours}");
             return Err(PeerError::new(StatusCode::UPGRADE_REQUIRED, reason));
         }
         sometimes!(MixedBuilds, !theirs.ends_with(&ours.to.to_string()));
         let (theirs, ours) = (header(HEADER_PARTITION), self.node.identity.partition());
         if theirs != ours.to_string() {
-            let reason = format!("the call is for partition {theirs:?}, and this is a replica of {ours}");
+            let reason = format!("the call is for partition {theirs:?}, but this replica belongs to partition {ours}");
             return Err(PeerError::new(StatusCode::MISDIRECTED_REQUEST, reason));
         }
         let call = wire::CALLS.into_iter().find(|call| call.path == request.uri().path());
@@ -238,11 +236,11 @@ impl Server {
             ));
         }
         let Ok(from) = header(HEADER_FROM).parse::<u64>() else {
-            return Err(PeerError::new(StatusCode::BAD_REQUEST, "the sender does not say which node it is"));
+            return Err(PeerError::new(StatusCode::BAD_REQUEST, "the call does not name the sending node"));
         };
         if !certificate.is_valid_for(&node_name(from)) {
             let names = certificate.names();
-            let reason = format!("the sender says that it is node {from}, and its certificate is for {names}");
+            let reason = format!("the sender claims to be node {from}, but its certificate is for {names}");
             return Err(PeerError::new(StatusCode::FORBIDDEN, reason));
         }
         let theirs = header(HEADER_CLUSTER);
@@ -252,10 +250,10 @@ impl Server {
             Some(ours) if ours.to_string() == theirs && call.path == wire::SELF_CHECK.path => Ok(call),
             Some(ours) if ours.to_string() == theirs => self.check_not_removed(NodeId(from)).map(|()| call),
             Some(ours) => {
-                let reason = format!("this node is of cluster {ours}, the sender of {theirs:?}");
+                let reason = format!("this node belongs to cluster {ours}, but the sender to {theirs:?}");
                 Err(PeerError::new(StatusCode::CONFLICT, reason))
             }
-            None => Err(PeerError::new(StatusCode::CONFLICT, "this node is in no cluster")),
+            None => Err(PeerError::new(StatusCode::CONFLICT, "this node is not in a cluster yet")),
         }
     }
 
@@ -301,7 +299,7 @@ impl Server {
                 let wire::RunQueryRequest { run, query } = decoded(&body)?;
                 let unavailable = |reason: String| PeerError::new(StatusCode::SERVICE_UNAVAILABLE, reason);
                 let handler =
-                    node.run_query_handler.get().ok_or_else(|| unavailable("it is just starting".to_owned()))?;
+                    node.run_query_handler.get().ok_or_else(|| unavailable("the node is still starting".to_owned()))?;
                 encoded(&handler(run, query).await.map_err(unavailable)?, level)
             }
             // `admit` lets no other call in.
@@ -325,7 +323,7 @@ impl Server {
                         is_consistent.then_some((request, (frames, log)))
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "append request does not decode");
+                        tracing::warn!(%error, "cannot decode an append request");
                         None
                     }
                 },
@@ -376,7 +374,7 @@ impl Server {
             Ok(_) => Ok(()),
             Err(error) => {
                 sometimes!(CandidateNotReached);
-                let reason = format!("node {candidate} asks for a vote and cannot be reached: {error}");
+                let reason = format!("node {candidate} requests a vote, but cannot be reached: {error}");
                 Err(PeerError::new(StatusCode::SERVICE_UNAVAILABLE, reason))
             }
         }

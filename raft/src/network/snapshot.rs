@@ -33,9 +33,9 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// assumes; replication then continues from there.
 pub async fn send_snapshot(channel: &Channel, vote: Vote, snapshot: Snapshot) -> Result<Vote, CallError> {
     let SnapshotData::Local { store, at_least } = snapshot.snapshot else {
-        return Err(CallError::Unreachable("only a snapshot of our own can be sent".into()));
+        return Err(CallError::Unreachable("only a local snapshot can be sent".into()));
     };
-    let failed = |error: String| CallError::Unreachable(format!("no snapshot could be made: {error}"));
+    let failed = |error: String| CallError::Unreachable(format!("cannot create a snapshot: {error}"));
     let created =
         seam::run_blocking(move || store.snapshot(at_least)).await.map_err(|error| failed(error.to_string()))?;
     let snapshot = created.map_err(|error| failed(error.to_string()))?;
@@ -124,7 +124,10 @@ fn outgoing(
                     .map_err(io::Error::other)?
             };
             if bytes.is_empty() {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "a snapshot's file is cut short"));
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "a snapshot file is shorter than its manifest says",
+                ));
             }
             let end = offset + bytes.len() as u64;
             let chunk = SnapshotChunk { file: file as u32, offset, bytes };
@@ -148,7 +151,7 @@ pub async fn receive_snapshot(
 ) -> io::Result<Vote> {
     // The disk has space for one incoming snapshot, and openraft installs one at a time.
     let Ok(_permit) = one_at_a_time.try_acquire() else {
-        return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another snapshot is on its way in"));
+        return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another snapshot is being received"));
     };
     let head = frames.next_within(IDLE_TIMEOUT).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     let head: SnapshotHead = codec::decode(&head).map_err(io::Error::other)?;

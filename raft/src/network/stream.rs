@@ -69,7 +69,7 @@ impl FrameReader {
     pub async fn next_within(&mut self, idle: Duration) -> io::Result<Option<Bytes>> {
         match seam::timeout(idle, self.next()).await {
             Some(result) => result,
-            None => Err(io::Error::new(io::ErrorKind::TimedOut, format!("nothing in {idle:?}"))),
+            None => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no frame within {idle:?}"))),
         }
     }
 
@@ -130,11 +130,11 @@ fn put_sized(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
 
 fn take_sized(bytes: &mut Bytes) -> io::Result<Bytes> {
     if bytes.len() < 4 {
-        return Err(invalid("append request is cut short"));
+        return Err(invalid("append request is truncated"));
     }
     let length = bytes.get_u32() as usize;
     if bytes.len() < length {
-        return Err(invalid("append request is cut short"));
+        return Err(invalid("append request is truncated"));
     }
     Ok(bytes.split_to(length))
 }

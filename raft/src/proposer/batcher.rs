@@ -20,7 +20,7 @@ use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 
-use super::lanes::{Answer, Job, Lane, Lanes};
+use super::lanes::{Job, Lane, Lanes, ProposeResponse};
 use super::{Deps, Prepared};
 use crate::types::{Content, TypeConfig};
 
@@ -125,7 +125,7 @@ pub async fn run(lanes: Arc<Lanes>, deps: Deps) {
         pause = batcher.propose_waiting().await;
     }
     for job in batcher.lanes.take_all() {
-        job.refuse(Answer::NotLeader);
+        job.refuse(ProposeResponse::NotLeader);
     }
 }
 
@@ -135,7 +135,7 @@ impl Batcher {
         loop {
             let leadership = *self.deps.leadership.borrow();
             if !leadership.is_leader {
-                self.lanes.take_all().into_iter().for_each(|job| job.refuse(Answer::NotLeader));
+                self.lanes.take_all().into_iter().for_each(|job| job.refuse(ProposeResponse::NotLeader));
                 return None;
             }
             if !leadership.ready {
@@ -146,7 +146,7 @@ impl Batcher {
                 return Some(CLOCK_POLL_INTERVAL);
             }
             if !self.deps.clock_guard.is_trusted() {
-                self.lanes.take_all().into_iter().for_each(|job| job.refuse(Answer::ClockSkew));
+                self.lanes.take_all().into_iter().for_each(|job| job.refuse(ProposeResponse::ClockSkew));
                 return None;
             }
             let waiting = self.lanes.waiting_bytes(SMALL_QUEUE_BYTES, LARGE_PROPOSAL_BYTES);
@@ -193,7 +193,7 @@ impl Batcher {
             let mut prepared = match self.deps.prepare.prepare(&view, time, job.pending()) {
                 Ok(prepared) => prepared,
                 Err(rejection) => {
-                    job.refuse(Answer::Rejected(rejection));
+                    job.refuse(ProposeResponse::Rejected(rejection));
                     continue;
                 }
             };
@@ -205,13 +205,13 @@ impl Batcher {
             }
             if prepared.replies.len() != expected || prepared.replies.end > prepared.commands.len() {
                 let message = format!("preparation names {} replies for {expected} commands", prepared.replies.len());
-                job.refuse(Answer::Rejected(Rejection::new(Code::Internal, message)));
+                job.refuse(ProposeResponse::Rejected(Rejection::new(Code::Internal, message)));
                 continue;
             }
             let weight = prepared.commands.iter().map(Command::weight).sum();
             if weight > ENTRY_WEIGHT {
-                let message = format!("{weight} ids and runs in one proposal, more than {ENTRY_WEIGHT}");
-                job.refuse(Answer::Rejected(Rejection::new(Code::LimitExceeded, message)));
+                let message = format!("one proposal affects {weight} ids and runs; the limit is {ENTRY_WEIGHT}");
+                job.refuse(ProposeResponse::Rejected(Rejection::new(Code::LimitExceeded, message)));
                 continue;
             }
             if draft.weight + weight > ENTRY_WEIGHT {
@@ -234,7 +234,7 @@ impl Batcher {
         let write = self.deps.raft.write(content).with_leader(CommittedLeaderId::new(term)).responder(responder);
         if write.await.is_err() {
             // openraft stopped before it accepted the entry.
-            jobs.into_iter().for_each(|(job, _)| job.refuse(Answer::NotLeader));
+            jobs.into_iter().for_each(|(job, _)| job.refuse(ProposeResponse::NotLeader));
             return;
         }
         self.entries += 1;
@@ -252,11 +252,11 @@ impl Batcher {
             Some(Ok(response)) => response.data.0,
             Some(Err(ClientWriteError::ForwardToLeader(_))) => {
                 // Refused before it was appended.
-                done.jobs.into_iter().for_each(|(job, _)| job.refuse(Answer::NotLeader));
+                done.jobs.into_iter().for_each(|(job, _)| job.refuse(ProposeResponse::NotLeader));
                 return;
             }
             Some(Err(_)) | None => {
-                done.jobs.into_iter().for_each(|(job, _)| job.respond(Answer::OutcomeUnknown));
+                done.jobs.into_iter().for_each(|(job, _)| job.respond(ProposeResponse::OutcomeUnknown));
                 return;
             }
         };
@@ -294,6 +294,9 @@ mod tests {
         };
         let entry = |cancel_runs| Lane::Api.entry_commands() * delete(cancel_runs).weight();
         assert!(entry(false) <= ENTRY_WEIGHT);
-        assert!(entry(true) > ENTRY_WEIGHT, "one entry could end as many times ten thousand runs");
+        assert!(
+            entry(true) > ENTRY_WEIGHT,
+            "otherwise one entry could cancel ten thousand runs for each of its commands"
+        );
     }
 }

@@ -74,11 +74,11 @@ mod tests {
         let mut dedup = Dedup::default();
         assert!(
             dedup.insert(3, 7, 1) && dedup.insert(3, 7, 2) && dedup.insert(3, 8, 1),
-            "senders count for themselves"
+            "each sender has its own numbers"
         );
         assert!(!dedup.insert(3, 7, 1) && !dedup.insert(3, 8, 1));
         assert!(dedup.insert(4, 7, 1) && !dedup.insert(4, 7, 1));
-        assert!(!dedup.insert(3, 7, 9), "what was meant for an earlier term comes too late");
+        assert!(!dedup.insert(3, 7, 9), "a proposal for an earlier term is rejected");
     }
 
     #[test]
@@ -97,6 +97,6 @@ mod tests {
         }
         let remembered: usize = dedup.senders.values().map(|seen| seen.above.len()).sum();
         assert_eq!((remembered, dedup.remembered), (MAX_TOTAL, MAX_TOTAL));
-        assert!((0..20).all(|origin| !dedup.insert(1, origin, 1)), "what is forgotten is refused");
+        assert!((0..20).all(|origin| !dedup.insert(1, origin, 1)), "forgotten numbers are rejected");
     }
 }

@@ -13,7 +13,7 @@ use campanile_seam::{self as seam, knob, planted, sometimes};
 use rand::RngExt;
 use tokio::sync::watch;
 
-use super::lanes::{Answer, Job, Lane, Lanes};
+use super::lanes::{Job, Lane, Lanes, ProposeResponse};
 use super::{Deps, OUTCOME_TIMEOUT};
 use crate::leadership::{Leadership, address_of};
 use crate::metrics::Metrics;
@@ -138,7 +138,7 @@ impl Forwarder {
     }
 
     fn refuse_waiting(&self) {
-        self.waiting.take_all().into_iter().for_each(|job| job.refuse(Answer::NotLeader));
+        self.waiting.take_all().into_iter().for_each(|job| job.refuse(ProposeResponse::NotLeader));
     }
 
     /// Sends waiting proposals, as far as the limits on calls allow.
@@ -173,8 +173,8 @@ impl Forwarder {
         lane: Lane,
         jobs: &[Job],
         permit: CallPermit,
-    ) -> Result<Vec<Answer>, Answer> {
-        let address = address_of(&self.raft, leader).ok_or(Answer::NotLeader)?;
+    ) -> Result<Vec<ProposeResponse>, ProposeResponse> {
+        let address = address_of(&self.raft, leader).ok_or(ProposeResponse::NotLeader)?;
         let count = jobs.len() as u64;
         self.metrics.proposals_forwarded.add(count);
         let first = self.sent.fetch_add(count, Ordering::Relaxed) + 1;
@@ -184,12 +184,12 @@ impl Forwarder {
         let channel = self.peers.channel(leader, &address, Traffic::Control);
         match permit.send(&channel, &request, &self.waiting).await {
             Ok(ProposeResponses(responses)) if responses.len() == jobs.len() => Ok(responses),
-            Err(error) if error.had_no_effect() => Err(Answer::NotLeader),
+            Err(error) if error.had_no_effect() => Err(ProposeResponse::NotLeader),
             // The proposals may have been appended, so they must never be resent.
-            _ if planted!(UnknownIsRetried) => Err(Answer::NotLeader),
+            _ if planted!(UnknownIsRetried) => Err(ProposeResponse::NotLeader),
             _ => {
                 sometimes!(ForwardedOutcomeUnknown);
-                Err(Answer::OutcomeUnknown)
+                Err(ProposeResponse::OutcomeUnknown)
             }
         }
     }
@@ -227,11 +227,11 @@ mod tests {
             let _unanswered = received.recv().await.expect("the call");
             assert!(!calls.has_capacity(&namespace));
             channel.reconnect();
-            seam::timeout(TIMEOUT, waiting.arrived()).await.expect("a reason to look again");
+            seam::timeout(TIMEOUT, waiting.arrived()).await.expect("the forwarder is woken");
             assert!(calls.has_capacity(&namespace));
         };
         tokio::select! {
-            _ = call => panic!("nobody has answered"),
+            _ = call => panic!("the leader has not responded"),
             () = others => {}
         }
         drop(in_flight);

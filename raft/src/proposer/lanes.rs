@@ -12,7 +12,7 @@ use campanile_seam::{probe_fill, sometimes};
 use tokio::sync::{Notify, oneshot};
 
 use crate::config::Limits;
-pub use crate::network::wire::ProposeResponse as Answer;
+pub use crate::network::wire::ProposeResponse;
 
 /// A namespace's turn ends when it has filled the batch limit divided by this.
 const TURNS: usize = 8;
@@ -84,7 +84,7 @@ pub struct Job {
     commands: Arc<[Command]>,
     /// The reply to each command. Commands without one are still to be proposed.
     replies: Vec<Option<Reply>>,
-    response: oneshot::Sender<Answer>,
+    response: oneshot::Sender<ProposeResponse>,
     /// Set by whichever comes first: the batcher takes the job, or the proposer withdraws it.
     decided: Arc<AtomicBool>,
     taken: bool,
@@ -93,7 +93,7 @@ pub struct Job {
 
 /// The proposer's end of a job.
 pub struct JobHandle {
-    pub response: oneshot::Receiver<Answer>,
+    pub response: oneshot::Receiver<ProposeResponse>,
     decided: Arc<AtomicBool>,
 }
 
@@ -177,25 +177,25 @@ impl Job {
     /// Responds with the replies, which must be complete.
     pub fn respond_with_replies(mut self) {
         let replies = std::mem::take(&mut self.replies).into_iter().flatten().collect();
-        self.respond(Answer::Replies(replies));
+        self.respond(ProposeResponse::Replies(replies));
     }
 
     /// Ends the job without appending its pending commands. If other commands have taken effect, the response reflects
     /// that: it has a reply for each command, or is an unknown outcome.
-    pub fn refuse(mut self, response: Answer) {
+    pub fn refuse(mut self, response: ProposeResponse) {
         match response {
-            Answer::Rejected(rejection) if self.replies.iter().any(Option::is_some) => {
+            ProposeResponse::Rejected(rejection) if self.replies.iter().any(Option::is_some) => {
                 self.replies.iter_mut().for_each(|reply| {
                     reply.get_or_insert_with(|| Reply::Rejected(rejection.clone()));
                 });
                 self.respond_with_replies();
             }
             response if self.is_untouched() => self.respond(response),
-            _ => self.respond(Answer::OutcomeUnknown),
+            _ => self.respond(ProposeResponse::OutcomeUnknown),
         }
     }
 
-    pub fn respond(self, response: Answer) {
+    pub fn respond(self, response: ProposeResponse) {
         // The proposer may have been cancelled.
         drop(self.response.send(response));
     }
@@ -465,7 +465,7 @@ mod tests {
     /// Returns a proposal of two commands.
     fn job(lanes: &Lanes) -> (Job, JobHandle) {
         let commands = [1, 2].map(|task| Command::ExpireTask { task: TaskId(task), max_lines: 1 });
-        let reservation = lanes.reserve(Lane::Fire, &commands, 10).expect("there is room");
+        let reservation = lanes.reserve(Lane::Fire, &commands, 10).expect("the lane has capacity");
         Job::new(Lane::Fire, commands.into(), 10, reservation)
     }
 
@@ -486,7 +486,7 @@ mod tests {
     fn namespaces_are_served_round_robin() {
         let lanes = Lanes::new(&Limits::default());
         for (namespace, bytes) in (100..120).map(|bytes| ("a", bytes)).chain([("b", 300), ("b", 301), ("c", 10)]) {
-            lanes.push(write(&lanes, namespace, bytes).expect("there is room"));
+            lanes.push(write(&lanes, namespace, bytes).expect("the lane has capacity"));
         }
         let first = lanes.take(Lane::Api, 800, 100);
         assert_eq!(summary(&first), [("a", 100), ("b", 300), ("c", 10), ("a", 101)]);
@@ -496,7 +496,7 @@ mod tests {
         let second = lanes.take(Lane::Api, 800, 100);
         assert_eq!(summary(&second), [("b", 300), ("c", 10), ("a", 100), ("b", 301)]);
         let third = lanes.take(Lane::Api, 310, 100);
-        assert_eq!(summary(&third), [("a", 101), ("a", 102), ("a", 103)], "as much as there is room for");
+        assert_eq!(summary(&third), [("a", 101), ("a", 102), ("a", 103)], "as many jobs as fit");
         let last = lanes.take(Lane::Api, 1 << 20, 3);
         assert_eq!(summary(&last), [("a", 104), ("a", 105), ("a", 106)]);
     }
@@ -505,12 +505,12 @@ mod tests {
     fn a_forwarded_batch_holds_one_namespace() {
         let lanes = Lanes::new(&Limits::default());
         for (namespace, bytes) in [("a", 1), ("b", 2), ("a", 3), ("a", 4)] {
-            lanes.push(write(&lanes, namespace, bytes).expect("there is room"));
+            lanes.push(write(&lanes, namespace, bytes).expect("the lane has capacity"));
         }
         let next = |excluded: &str| lanes.take_from_namespace(Lane::Api, 4, 100, |namespace| **namespace != *excluded);
-        let (namespace, jobs) = next("").expect("two have a turn");
+        let (namespace, jobs) = next("").expect("two namespaces are waiting");
         assert_eq!((&*namespace, summary(&jobs)), ("a", vec![("a", 1), ("a", 3)]));
-        assert!(next("b").is_some_and(|(namespace, _)| *namespace == *"a"), "whoever may have one");
+        assert!(next("b").is_some_and(|(namespace, _)| *namespace == *"a"), "an excluded namespace is skipped");
         assert!(next("a").is_some_and(|(_, jobs)| summary(&jobs) == [("b", 2)]));
         assert!(next("").is_none());
     }
@@ -522,9 +522,9 @@ mod tests {
         let all = ["a", "b", "c"].map(fill);
         assert_eq!(all.each_ref().map(Vec::len), [100, 20, 4]);
         drop(all);
-        assert_eq!(fill("b").len(), 100, "it was given back");
+        assert_eq!(fill("b").len(), 100, "the reservations were released");
         let huge = write(&lanes, "a", 5000);
-        assert!(huge.is_some(), "what is larger than a lane passes alone");
+        assert!(huge.is_some(), "a proposal larger than its lane is admitted alone");
         assert!(write(&lanes, "a", 1).is_none() && write(&lanes, "b", 1).is_some());
     }
 
@@ -561,7 +561,8 @@ mod tests {
         let signed = Command::By(Box::new(Authenticated { by, command: command.clone() }));
         let waiting = [command, signed].map(|command| {
             let (lanes, bytes) = (Lanes::new(&Limits::default()), codec::encoded_len(std::slice::from_ref(&command)));
-            let reservation = lanes.reserve(Lane::Api, std::slice::from_ref(&command), bytes).expect("there is room");
+            let reservation =
+                lanes.reserve(Lane::Api, std::slice::from_ref(&command), bytes).expect("the lane has capacity");
             lanes.push(Job::new(Lane::Api, [command].into(), bytes, reservation).0);
             lanes.waiting_bytes(1000, 1000)
         });
@@ -572,7 +573,7 @@ mod tests {
     fn a_partly_applied_proposal_is_not_reported_as_unapplied() {
         let lanes = Lanes::new(&Limits::default());
         let conflict = || Reply::Rejected(Rejection::new(Code::Conflict, "changed meanwhile"));
-        let refused = |response: Answer, done: bool| {
+        let refused = |response: ProposeResponse, done: bool| {
             let (mut job, mut handle) = job(&lanes);
             if done {
                 assert!(
@@ -580,13 +581,13 @@ mod tests {
                 );
             }
             job.refuse(response);
-            handle.response.try_recv().expect("it was answered")
+            handle.response.try_recv().expect("the job has a response")
         };
-        assert!(matches!(refused(Answer::NotLeader, false), Answer::NotLeader));
-        assert!(matches!(refused(Answer::NotLeader, true), Answer::OutcomeUnknown));
+        assert!(matches!(refused(ProposeResponse::NotLeader, false), ProposeResponse::NotLeader));
+        assert!(matches!(refused(ProposeResponse::NotLeader, true), ProposeResponse::OutcomeUnknown));
         let rejection = Rejection::new(Code::NotFound, "gone");
-        assert!(matches!(refused(Answer::Rejected(rejection.clone()), false), Answer::Rejected(_)));
-        let Answer::Replies(replies) = refused(Answer::Rejected(rejection.clone()), true) else {
+        assert!(matches!(refused(ProposeResponse::Rejected(rejection.clone()), false), ProposeResponse::Rejected(_)));
+        let ProposeResponse::Replies(replies) = refused(ProposeResponse::Rejected(rejection.clone()), true) else {
             panic!("the first command was done")
         };
         assert_eq!(replies, [Reply::Done, Reply::Rejected(rejection)]);
@@ -602,12 +603,12 @@ mod tests {
         assert!(first.record_replies(vec![Reply::Done], |_| false));
         let (mut second, mut handle) = job(&lanes);
         second.reject_commands(vec![(0, rejection(Code::NotFound))]);
-        second.refuse(Answer::NotLeader);
-        assert!(matches!(handle.response.try_recv(), Ok(Answer::NotLeader)), "nothing of it was done");
+        second.refuse(ProposeResponse::NotLeader);
+        assert!(matches!(handle.response.try_recv(), Ok(ProposeResponse::NotLeader)), "no command took effect");
         let (mut third, mut handle) = job(&lanes);
         third.reject_commands(vec![(0, rejection(Code::NotFound))]);
-        third.refuse(Answer::Rejected(rejection(Code::Conflict)));
-        let Ok(Answer::Replies(replies)) = handle.response.try_recv() else { panic!("each has a reply") };
+        third.refuse(ProposeResponse::Rejected(rejection(Code::Conflict)));
+        let Ok(ProposeResponse::Replies(replies)) = handle.response.try_recv() else { panic!("each has a reply") };
         assert_eq!(replies, [Code::NotFound, Code::Conflict].map(|code| Reply::Rejected(rejection(code))));
     }
 }

@@ -38,7 +38,7 @@ use crate::network::client::Peers;
 use crate::network::wire::{MAX_PROPOSAL_BYTES, ProposeRequest, ProposeResponses};
 use crate::state_machine::Raft;
 use dedup::Dedup;
-use lanes::{Answer, Job, Lanes};
+use lanes::{Job, Lanes, ProposeResponse};
 
 pub use lanes::Lane;
 pub use rejected::RejectedItems;
@@ -102,8 +102,8 @@ impl Inner {
             return Ok(());
         }
         let message = format!(
-            "this needs feature level {required}, the cluster is at {level}: it is raised when every member runs a build \
-             that knows it"
+            "this needs feature level {required}, but the cluster is at {level}; the level is raised once every \
+             member runs a build that supports it"
         );
         Err(Rejection::new(Code::LevelTooLow, message))
     }
@@ -186,7 +186,7 @@ impl Proposer {
             }
             let now = *leadership.borrow_and_update();
             let response = match now.leader {
-                None => Answer::NotLeader,
+                None => ProposeResponse::NotLeader,
                 Some(_) if now.is_leader => self.propose_locally(lane, commands.clone(), bytes).await,
                 Some(_) => {
                     let response = enqueue_and_wait(&inner.outgoing, lane, commands.clone(), bytes).await;
@@ -219,17 +219,17 @@ impl Proposer {
     }
 
     /// Converts a response to the proposal's result. Returns `None` if no leader accepted the proposal.
-    fn outcome(&self, response: Answer) -> Option<Result<Vec<Reply>, ProposeError>> {
+    fn outcome(&self, response: ProposeResponse) -> Option<Result<Vec<Reply>, ProposeError>> {
         Some(match response {
-            Answer::Replies(replies) => Ok(replies),
-            Answer::Rejected(rejection) => Err(ProposeError::Rejected(rejection)),
-            Answer::OutcomeUnknown => Err(ProposeError::OutcomeUnknown),
-            Answer::ClockSkew => Err(ProposeError::ClockSkew),
-            Answer::Overloaded { retry_after_ms } => {
+            ProposeResponse::Replies(replies) => Ok(replies),
+            ProposeResponse::Rejected(rejection) => Err(ProposeError::Rejected(rejection)),
+            ProposeResponse::OutcomeUnknown => Err(ProposeError::OutcomeUnknown),
+            ProposeResponse::ClockSkew => Err(ProposeError::ClockSkew),
+            ProposeResponse::Overloaded { retry_after_ms } => {
                 self.inner.metrics.proposals_overloaded.add(1);
                 Err(ProposeError::Overloaded { retry_after: Duration::from_millis(retry_after_ms) })
             }
-            Answer::NotLeader => return None,
+            ProposeResponse::NotLeader => return None,
         })
     }
 
@@ -250,14 +250,14 @@ impl Proposer {
         sequence: u64,
         lane: Option<Lane>,
         commands: Vec<Command>,
-    ) -> Answer {
+    ) -> ProposeResponse {
         let Some(lane) = lane else {
-            return Answer::Rejected(Rejection::new(Code::Internal, "proposal in an unknown lane"));
+            return ProposeResponse::Rejected(Rejection::new(Code::Internal, "proposal in an unknown lane"));
         };
         let now = *self.inner.leadership.borrow();
         if term < now.term {
             // The proposal's term is over, so no copy of it can be accepted any more.
-            return Answer::NotLeader;
+            return ProposeResponse::NotLeader;
         }
         let is_first = {
             let mut dedup = self.inner.dedup.lock().unwrap_or_else(PoisonError::into_inner);
@@ -266,34 +266,39 @@ impl Proposer {
         if !is_first && !planted!(ProposalAppliedTwice) {
             // A duplicate. The sender uses the response to the first copy.
             sometimes!(ProposalArrivedTwice);
-            return Answer::OutcomeUnknown;
+            return ProposeResponse::OutcomeUnknown;
         }
         if !now.is_leader || now.term != term {
-            return Answer::NotLeader;
+            return ProposeResponse::NotLeader;
         }
         match encoded_bytes(&commands) {
             Ok(bytes) => self.propose_locally(lane, commands.into(), bytes).await,
-            Err(ProposeError::Rejected(rejection)) => Answer::Rejected(rejection),
-            Err(_) => Answer::NotLeader,
+            Err(ProposeError::Rejected(rejection)) => ProposeResponse::Rejected(rejection),
+            Err(_) => ProposeResponse::NotLeader,
         }
     }
 
-    async fn propose_locally(&self, lane: Lane, commands: Arc<[Command]>, bytes: usize) -> Answer {
+    async fn propose_locally(&self, lane: Lane, commands: Arc<[Command]>, bytes: usize) -> ProposeResponse {
         if !self.inner.leadership.borrow().is_leader {
-            return Answer::NotLeader;
+            return ProposeResponse::NotLeader;
         }
         let response = enqueue_and_wait(&self.inner.lanes, lane, commands, bytes).await;
         response.unwrap_or_else(|| {
             // The proposal timed out in its lane: this leader is not ready, or cannot commit.
             let ready = self.inner.leadership.borrow().ready;
-            if ready { overloaded(&self.inner.lanes, lane) } else { Answer::NotLeader }
+            if ready { overloaded(&self.inner.lanes, lane) } else { ProposeResponse::NotLeader }
         })
     }
 }
 
 /// Queues a proposal, for this node's log or for forwarding, and waits for its response. Returns `None` if it timed out
 /// in the queue and was withdrawn.
-async fn enqueue_and_wait(lanes: &Lanes, lane: Lane, commands: Arc<[Command]>, bytes: usize) -> Option<Answer> {
+async fn enqueue_and_wait(
+    lanes: &Lanes,
+    lane: Lane,
+    commands: Arc<[Command]>,
+    bytes: usize,
+) -> Option<ProposeResponse> {
     let Some(reservation) = lanes.reserve(lane, &commands, bytes) else { return Some(overloaded(lanes, lane)) };
     let (job, mut handle) = Job::new(lane, commands, bytes, reservation);
     lanes.push(job);
@@ -303,19 +308,19 @@ async fn enqueue_and_wait(lanes: &Lanes, lane: Lane, commands: Arc<[Command]>, b
         None => seam::timeout(OUTCOME_TIMEOUT - lane.queue_timeout(), handle.response).await,
         response => response,
     };
-    Some(response.and_then(Result::ok).unwrap_or(Answer::OutcomeUnknown))
+    Some(response.and_then(Result::ok).unwrap_or(ProposeResponse::OutcomeUnknown))
 }
 
-fn overloaded(lanes: &Lanes, lane: Lane) -> Answer {
+fn overloaded(lanes: &Lanes, lane: Lane) -> ProposeResponse {
     let waiting = lanes.entries_in_flight(lane) as u64;
-    Answer::Overloaded { retry_after_ms: 50 + 10 * waiting }
+    ProposeResponse::Overloaded { retry_after_ms: 50 + 10 * waiting }
 }
 
 /// Returns the size of commands in the log, or an error if it exceeds the limit of a proposal.
 fn encoded_bytes(commands: &[Command]) -> Result<usize, ProposeError> {
     let bytes = codec::encoded_len(commands);
     if bytes > MAX_PROPOSAL_BYTES {
-        let message = format!("{bytes} bytes in one proposal, more than {MAX_PROPOSAL_BYTES}");
+        let message = format!("the proposal has {bytes} bytes; the limit is {MAX_PROPOSAL_BYTES}");
         return Err(ProposeError::Rejected(Rejection::new(Code::LimitExceeded, message)));
     }
     Ok(bytes)

@@ -36,7 +36,7 @@ fn open_state(disk: Arc<dyn Disk>, build: &Build, log: &LogStore) -> Result<Stor
     // the state and lose the end of the log. openraft closes the gap by purging the log up to the state.
     if applied_meta.is_some() && log.last_index().is_none_or(|last| last < applied) {
         sometimes!(StateAheadOfLog);
-        tracing::warn!(applied, last = ?log.last_index(), "the state is ahead of the log, which begins after it");
+        tracing::warn!(applied, last = ?log.last_index(), "the state is ahead of the log; the log will continue from the state's index");
     }
     Ok(store)
 }
@@ -47,10 +47,10 @@ pub(super) fn check(config: &ReplicaConfig) -> Result<(), StartError> {
         return refuse("node ids begin at 1");
     }
     if !config.join && !config.cluster.contains_key(&config.node) {
-        return refuse("the list of nodes does not have this node in it");
+        return refuse("the list of nodes does not include this node");
     }
     if config.join && config.cluster.keys().all(|node| *node == config.node) {
-        return refuse("a node that joins needs the address of a member");
+        return refuse("a joining node needs the address of a member");
     }
     Ok(())
 }

@@ -27,8 +27,8 @@ async fn elects_proposes_from_anywhere_and_survives_its_leader() {
     let survivor = cluster.follower().await;
     assert_eq!(put_on(cluster.replica(survivor), "b").await, TaskChange::Created);
     let gap = clock.instant() - died;
-    assert!(gap < Duration::from_millis(3000), "took {gap:?}; 1.5 s are promised on a machine that is not busy");
-    assert_eq!(put_on(cluster.replica(survivor), "a").await, TaskChange::Updated, "what was acknowledged is there");
+    assert!(gap < Duration::from_millis(3000), "failover took {gap:?}; 1.5 s are promised on an idle machine");
+    assert_eq!(put_on(cluster.replica(survivor), "a").await, TaskChange::Updated, "the acknowledged write survived");
 
     cluster.host(leader).start().await;
     cluster.leader().await;
@@ -57,7 +57,7 @@ async fn a_leader_without_a_quorum_reports_no_leader() {
     for id in others {
         cluster.host(id).kill().await;
     }
-    wait_until("it has given up", || cluster.replica(leader).status().leader.is_none()).await;
+    wait_until("the leader steps down", || cluster.replica(leader).status().leader.is_none()).await;
     cluster.stop().await;
 }
 
@@ -134,7 +134,7 @@ async fn a_node_restarts_with_a_state_ahead_of_its_log() {
     cluster.host(slow).start().await;
     wait_until("its log begins after its state", || cluster.replica(slow).status().purged > 0).await;
     let status = cluster.replica(slow).status();
-    assert!(status.snapshot >= status.purged, "what is purged is in no snapshot: {status:?}");
+    assert!(status.snapshot >= status.purged, "no snapshot covers the purged entries: {status:?}");
     put_on(cluster.replica(slow), "after").await;
     cluster.converge().await;
     cluster.stop().await;
@@ -191,14 +191,14 @@ async fn writing_the_identity_file_does_not_block_the_runtime() {
     let (host, written) = (host(1, &free_addresses(1)), Arc::new(Mutex::new(Vec::new())));
     let disk = RecordingDisk { disk: host.disk.attach(), written: written.clone(), failure: Arc::default() };
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
-    let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
+    let replica = started.unwrap_or_else(|error| panic!("the replica failed to start: {error}"));
     wait_leadership(&replica, |now| now.ready).await;
     let cluster = replica.cluster_id().unwrap().to_string();
     let writers = || -> Vec<ThreadId> {
         let written = written.lock().unwrap();
         written.iter().filter(|(_, content)| content.contains(&cluster)).map(|(thread, _)| *thread).collect()
     };
-    wait_until("it has written down that it has a log, too", || writers().len() > 1).await;
+    wait_until("the identity file also records the log", || writers().len() > 1).await;
     assert!(!writers().contains(&thread::current().id()));
     replica.shutdown().await;
 }
@@ -227,7 +227,7 @@ fn the_batcher_does_not_outlive_a_replica_that_is_dropped() {
     runtime.block_on(async {
         let (host, prepare) = (host(1, &free_addresses(1)), Arc::new(SlowToClose(is_closed.clone())));
         let started = Replica::start(host.config, host.disk.attach(), prepare, host.clock).await;
-        let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
+        let replica = started.unwrap_or_else(|error| panic!("the replica failed to start: {error}"));
         wait_leadership(&replica, |now| now.ready).await;
         put_on(&replica, "a").await;
     });
@@ -244,18 +244,18 @@ async fn survives_write_error(kind: io::ErrorKind) {
     let (host, written, failure) = (host(1, &free_addresses(1)), Arc::default(), Arc::default());
     let disk = RecordingDisk { disk: host.disk.attach(), written: Arc::clone(&written), failure: Arc::clone(&failure) };
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
-    let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
+    let replica = started.unwrap_or_else(|error| panic!("the replica failed to start: {error}"));
     wait_leadership(&replica, |now| now.ready).await;
     let cluster = replica.cluster_id().unwrap().to_string();
     let writes = || written.lock().unwrap().iter().filter(|(_, content)| content.contains(&cluster)).count();
-    wait_until("it has written down its cluster, and that it has a log", || writes() > 1).await;
+    wait_until("the identity file records the cluster and the log", || writes() > 1).await;
     *failure.lock().unwrap() = Some(kind);
     let before = writes();
     put_on(&replica, "a").await;
-    wait_until("it has written down how far its log reaches", || {
+    wait_until("the identity file records the end of the log", || {
         failure.lock().unwrap().is_none() && writes() > before
     })
     .await;
-    assert!(replica.failed().now_or_never().is_none(), "it has stopped");
+    assert!(replica.failed().now_or_never().is_none(), "the replica has failed");
     replica.shutdown().await;
 }

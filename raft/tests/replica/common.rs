@@ -84,13 +84,13 @@ pub struct Host {
 
 impl Host {
     pub fn replica(&self) -> &Replica {
-        self.replica.as_ref().expect("the node runs")
+        self.replica.as_ref().expect("the node is running")
     }
 
     pub async fn start(&mut self) {
         let started =
             Replica::start(self.config.clone(), self.disk.attach(), Arc::new(PrepareManual), self.clock.clone()).await;
-        self.replica = Some(started.unwrap_or_else(|error| panic!("node {} does not start: {error}", self.id)));
+        self.replica = Some(started.unwrap_or_else(|error| panic!("node {} failed to start: {error}", self.id)));
     }
 
     /// Stops the replica, and loses all unsynced writes.
@@ -222,7 +222,7 @@ impl Cluster {
 /// Proposes one put and waits for its reply.
 pub async fn put_on(replica: &Replica, name: &str) -> TaskChange {
     let replies = tokio::time::timeout(TIMEOUT, replica.propose(Lane::Api, vec![put(name)])).await;
-    change(&replies.expect("an answer in time").expect("the put is committed"))
+    change(&replies.expect("a response in time").expect("the put is committed"))
 }
 
 /// Waits until a replica's leadership satisfies a condition.
@@ -239,5 +239,5 @@ pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("not in time: {what}"));
+    tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }

@@ -38,7 +38,7 @@ async fn a_node_away_past_the_purge_catches_up_by_snapshot() {
     let sent = || disk.list_dirs("snapshots").unwrap().len();
     assert_eq!(sent(), 1);
     cluster.replica(leader).trigger_snapshot().await;
-    wait_until("what was sent is gone", || sent() == 0).await;
+    wait_until("the sent snapshot is deleted", || sent() == 0).await;
 
     // The installed snapshot survives a power failure, with the log that followed it.
     cluster.host(away).kill().await;
@@ -92,7 +92,8 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
         let raise = Command::RaiseLevel { to: Level(level) };
         cluster.replica(leader).propose(Lane::Api, vec![raise]).await.unwrap();
     }
-    wait_until("the follower is as far", || cluster.replica(via).levels().current() == Level::COMMANDS).await;
+    wait_until("the follower has applied the new level", || cluster.replica(via).levels().current() == Level::COMMANDS)
+        .await;
     // First as a learner: it receives everything, and cannot be added as a learner twice.
     cluster.replica(via).add_node(NodeId(4), newcomer.clone(), false).await.unwrap();
     let status = cluster.replica(leader).status();
@@ -101,7 +102,7 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     let again = cluster.replica(via).add_node(NodeId(4), newcomer.clone(), false).await;
     assert_eq!(again, Err(MembershipError::AlreadyMember(NodeId(4))));
     let cannot_lead = cluster.replica(via).transfer_leader(NodeId(4)).await;
-    assert_eq!(cannot_lead, Err(MembershipError::Refused("node 4 has no vote, and cannot lead".into())));
+    assert_eq!(cannot_lead, Err(MembershipError::Refused("node 4 is not a voter, so it cannot lead".into())));
 
     cluster.replica(via).add_node(NodeId(4), newcomer, true).await.unwrap();
     cluster.leader().await;
@@ -129,7 +130,7 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     wiped.start().await;
     wait_until("the wiped node knows the cluster", || wiped.replica().cluster_id().is_some()).await;
     let refused = cluster.replica(4).add_node(NodeId(1), address, true).await;
-    assert_eq!(refused, Err(MembershipError::Refused("node 1 was a member before; ids are not used again".into())));
+    assert_eq!(refused, Err(MembershipError::Refused("node 1 was a member before; node ids cannot be reused".into())));
     wiped.kill().await;
     cluster.stop().await;
 }
@@ -159,7 +160,7 @@ async fn a_new_node_gets_no_shards_until_it_has_caught_up() {
     let is_eligible =
         || leader.peer_statuses().get(&NodeId(4)).is_some_and(|heard| heard.incarnation != 0 && !heard.draining);
     let applied = async {
-        wait_until("it may be given shards", is_eligible).await;
+        wait_until("the node may get shards", is_eligible).await;
         newcomer.replica().store().view().index()
     };
     let (added, applied) = tokio::join!(leader.add_node(NodeId(4), peer, true), applied);
@@ -184,7 +185,7 @@ async fn a_long_absent_node_gets_no_shards_until_it_has_caught_up() {
     cluster.host(away).start().await;
     cluster.host(away).clock.shift(0);
     let incarnation = cluster.replica(away).incarnation();
-    wait_until("it may be given shards", || {
+    wait_until("the node may get shards", || {
         let heard = cluster.replica(leader).peer_statuses();
         heard.get(&NodeId(away)).is_some_and(|heard| heard.incarnation == incarnation && !heard.draining)
     })
@@ -207,7 +208,10 @@ async fn a_new_node_is_promoted_only_once_it_has_the_log() {
     leader.add_node(NodeId(4), peer, true).await.unwrap();
     let status = leader.status();
     let lag = status.nodes.iter().find(|node| node.id == NodeId(4)).and_then(|node| node.lag);
-    assert!(lag.is_some_and(|lag| lag < written), "it lacks {lag:?} entries, of which {written} were there before it");
+    assert!(
+        lag.is_some_and(|lag| lag < written),
+        "the new voter lacks {lag:?} entries; {written} existed before it was added"
+    );
     newcomer.kill().await;
     cluster.stop().await;
 }
@@ -218,10 +222,10 @@ async fn a_removed_node_learns_of_its_removal_after_each_start() {
     let leader = cluster.leader().await;
     let removed = cluster.follower().await;
     cluster.replica(leader).remove_node(NodeId(removed)).await.unwrap();
-    wait_until("it has heard of it", || cluster.replica(removed).is_removed()).await;
+    wait_until("the node learns of its removal", || cluster.replica(removed).is_removed()).await;
     cluster.host(removed).kill().await;
     cluster.host(removed).start().await;
-    wait_until("it hears of it again", || cluster.replica(removed).is_removed()).await;
+    wait_until("the restarted node learns of its removal", || cluster.replica(removed).is_removed()).await;
     assert!(cluster.replica(removed).status().removed);
     assert_eq!(cluster.replica(removed).read_barrier().await, Err(ReadError::Removed));
     assert!(!cluster.replica(leader).is_removed());
@@ -231,11 +235,11 @@ async fn a_removed_node_learns_of_its_removal_after_each_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leaderless_node_reports_which_peers_are_reachable() {
     let mut cluster = Cluster::start(4).await;
-    wait_until("it is led", || cluster.replica(1).status().leaderless_since.is_none()).await;
+    wait_until("node 1 has a leader", || cluster.replica(1).status().leaderless_since.is_none()).await;
     for id in [3, 4] {
         cluster.host(id).kill().await;
     }
-    wait_until("it says since when nobody leads, and who answers", || {
+    wait_until("the status shows no leader, and the reachable nodes", || {
         let status = cluster.replica(1).status();
         let reachable: Vec<Option<bool>> = status.nodes.iter().map(|node| node.reachable).collect();
         status.leaderless_since.is_some() && reachable == [Some(true), Some(true), Some(false), Some(false)]
@@ -248,7 +252,7 @@ async fn a_leaderless_node_reports_which_peers_are_reachable() {
         let read = cluster.replica(1).read_barrier().await;
         (read, cluster.replica(1).propose(Lane::Api, vec![put("never")]).await)
     };
-    let refused = tokio::time::timeout(Duration::from_secs(1), refused).await.expect("it is said at once");
+    let refused = tokio::time::timeout(Duration::from_secs(1), refused).await.expect("the calls fail at once");
     assert_eq!(refused, (Err(ReadError::NoLeader), Err(ProposeError::NoLeader)));
     cluster.stop().await;
 }
@@ -260,8 +264,8 @@ async fn leadership_is_not_transferred_to_an_unreachable_node() {
     let gone = cluster.follower().await;
     cluster.host(gone).kill().await;
     let refused = cluster.replica(leader).transfer_leader(NodeId(gone)).await;
-    assert!(matches!(&refused, Err(MembershipError::Refused(why)) if why.contains("does not answer")), "{refused:?}");
-    assert_eq!(cluster.leader().await, leader, "it leads on");
+    assert!(matches!(&refused, Err(MembershipError::Refused(why)) if why.contains("does not respond")), "{refused:?}");
+    assert_eq!(cluster.leader().await, leader, "the leader is unchanged");
     cluster.stop().await;
 }
 
@@ -301,7 +305,7 @@ async fn a_sole_leader_resumes_heartbeats_when_a_voter_is_added() {
     leader.grant_leases([(NodeId(1), leader.incarnation())].into(), 0);
     // Without writes or reads, only Raft heartbeats can make the new voter confirm the leader.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    wait_until("it is confirmed", || leader.may_deliver(0)).await;
+    wait_until("a quorum confirms the leader", || leader.may_deliver(0)).await;
     newcomer.kill().await;
     cluster.stop().await;
 }
@@ -390,7 +394,7 @@ async fn start_error(host: &Host) -> StartError {
         host.clock.clone(),
     );
     match started.await {
-        Ok(_) => panic!("node {} starts", host.id),
+        Ok(_) => panic!("node {} started unexpectedly", host.id),
         Err(error) => error,
     }
 }
@@ -404,7 +408,8 @@ async fn a_new_node_soon_records_that_it_has_a_log() {
         let file = disk.read_file("node.json").unwrap().unwrap_or_default();
         !String::from_utf8_lossy(&file).contains("\"log_until\":null")
     };
-    let soon = tokio::time::timeout(Duration::from_secs(5), wait_until("it is written down", is_recorded));
-    soon.await.expect("one that is killed now, and loses its log, must not begin anew");
+    let soon =
+        tokio::time::timeout(Duration::from_secs(5), wait_until("the identity file records the log", is_recorded));
+    soon.await.expect("a node that is killed now and loses its log must not start as empty");
     cluster.stop().await;
 }

@@ -119,7 +119,7 @@ async fn a_failed_fsync_of_the_identity_file_stops_the_node() {
             return assert_eq!(reason.to_string(), "identity file: the simulated disk failed to sync");
         }
     }
-    panic!("it goes on");
+    panic!("the node kept running after a failed sync");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,7 +164,10 @@ async fn an_unappended_proposal_never_has_an_unknown_outcome() {
     let view = cluster.replica(leader).store().view();
     assert!(view.find_task(&task_name("never")).unwrap().is_none());
     let appended = appended.await.unwrap();
-    assert!(matches!(appended, Ok(_) | Err(ProposeError::OutcomeUnknown)), "it may be kept or not: {appended:?}");
+    assert!(
+        matches!(appended, Ok(_) | Err(ProposeError::OutcomeUnknown)),
+        "the appended entry may be committed or lost: {appended:?}"
+    );
     cluster.stop().await;
 }
 
@@ -172,7 +175,7 @@ async fn an_unappended_proposal_never_has_an_unknown_outcome() {
 async fn a_leader_with_a_wrong_clock_rejects_writes_and_steps_down() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    wait_until("everybody's clock is measured", || {
+    wait_until("all clocks are measured", || {
         cluster.replica(leader).status().nodes.iter().all(|node| node.clock_skew_ms.is_some())
     })
     .await;
@@ -185,7 +188,7 @@ async fn a_leader_with_a_wrong_clock_rejects_writes_and_steps_down() {
     put_on(cluster.replica(follower), "stamped by a good clock").await;
     let stamped = cluster.replica(follower).store().view().time();
     let ahead_ms = stamped.millis_from(cluster.hosts[&follower].clock.now());
-    assert!(ahead_ms < 10_000, "time did not jump with the wrong clock, but is {ahead_ms} ms ahead");
+    assert!(ahead_ms < 10_000, "the log's time followed the wrong clock, and is {ahead_ms} ms ahead");
     cluster.stop().await;
 }
 
@@ -195,7 +198,7 @@ async fn a_removed_node_is_tracked_until_its_last_lease_expires() {
     let leader = cluster.leader().await;
     let removed = cluster.follower().await;
     let (leader_replica, removed_replica) = (cluster.replica(leader).clone(), cluster.replica(removed).clone());
-    wait_until("the leader has heard everybody", || {
+    wait_until("all nodes have sent a heartbeat", || {
         leader_replica.peer_statuses().values().all(|peer| peer.incarnation != 0)
     })
     .await;
@@ -205,14 +208,20 @@ async fn a_removed_node_is_tracked_until_its_last_lease_expires() {
     leader_replica.remove_node(NodeId(removed)).await.unwrap();
     // The scheduler does not know of the removal yet.
     leader_replica.grant_leases(up(), 0);
-    wait_until("its lease has run out, although it goes on beating", || {
+    wait_until("its lease has expired, although it may still send heartbeats", || {
         let (may_deliver, peer) =
             (removed_replica.may_deliver(0), leader_replica.peer_statuses().get(&NodeId(removed)).copied());
-        assert!(!may_deliver || peer.is_some_and(|peer| !peer.is_member), "it is forgotten and delivers");
+        assert!(
+            !may_deliver || peer.is_some_and(|peer| !peer.is_member),
+            "the removed node may deliver, but the leader does not track it as removed"
+        );
         !may_deliver
     })
     .await;
-    wait_until("it is forgotten", || !leader_replica.peer_statuses().contains_key(&NodeId(removed))).await;
+    wait_until("the leader stops tracking the removed node", || {
+        !leader_replica.peer_statuses().contains_key(&NodeId(removed))
+    })
+    .await;
     cluster.host(removed).kill().await;
     cluster.hosts.remove(&removed);
     cluster.stop().await;
@@ -222,7 +231,7 @@ async fn a_removed_node_is_tracked_until_its_last_lease_expires() {
 async fn leases_run_out_without_a_quorum() {
     let mut cluster = Cluster::start_with(3, |config| config.timing.lease = Duration::from_millis(900)).await;
     let leader = cluster.leader().await;
-    wait_until("the leader has heard everybody", || {
+    wait_until("all nodes have sent a heartbeat", || {
         cluster.replica(leader).peer_statuses().values().all(|peer| peer.incarnation != 0)
     })
     .await;
@@ -233,7 +242,7 @@ async fn leases_run_out_without_a_quorum() {
     cluster.replica(leader).grant_leases(up, 1000);
     for (id, replica) in cluster.running() {
         wait_until(&format!("node {id} has a lease"), || {
-            assert!(!replica.may_deliver(999), "node {id} delivers, and does not know that it is up");
+            assert!(!replica.may_deliver(999), "node {id} may deliver before it has reached the index of its lease");
             replica.may_deliver(1000)
         })
         .await;
@@ -253,12 +262,12 @@ async fn the_leader_learns_which_node_is_draining() {
     let leader = cluster.leader().await;
     let draining_node = cluster.follower().await;
     let is_draining = |id| cluster.replica(leader).peer_statuses().get(&NodeId(id)).map(|peer| peer.draining);
-    wait_until("the leader has heard everybody", || {
+    wait_until("all nodes have sent a heartbeat", || {
         cluster.replica(leader).peer_statuses().values().all(|peer| peer.incarnation != 0 && !peer.draining)
     })
     .await;
     cluster.replica(draining_node).drain();
-    wait_until("it is heard", || is_draining(draining_node) == Some(true)).await;
+    wait_until("the leader sees the node draining", || is_draining(draining_node) == Some(true)).await;
     assert_eq!(cluster.replica(leader).peer_statuses().values().filter(|peer| peer.draining).count(), 1);
     cluster.stop().await;
 }
@@ -268,20 +277,21 @@ async fn all_nodes_learn_that_all_are_draining() {
     let cluster = Cluster::start(3).await;
     let leader_replica = cluster.replica(cluster.leader().await);
     let draining_node = cluster.follower().await;
-    wait_until("the leader has heard everybody", || {
+    wait_until("all nodes have sent a heartbeat", || {
         leader_replica.peer_statuses().values().all(|peer| peer.incarnation != 0)
     })
     .await;
     let up = cluster.running().map(|(id, replica)| (NodeId(id), replica.incarnation())).collect();
     leader_replica.grant_leases(up, 0);
     cluster.replica(draining_node).drain();
-    wait_until("one stops", || {
+    wait_until("one node is draining", || {
         leader_replica.peer_statuses().get(&NodeId(draining_node)).is_some_and(|peer| peer.draining)
     })
     .await;
-    assert!(cluster.running().all(|(_, replica)| !replica.all_draining()), "two stay");
+    assert!(cluster.running().all(|(_, replica)| !replica.all_draining()), "two nodes are not draining");
     cluster.running().for_each(|(_, replica)| replica.drain());
-    wait_until("all stop, and know it", || cluster.running().all(|(_, replica)| replica.all_draining())).await;
+    wait_until("all nodes know that all are draining", || cluster.running().all(|(_, replica)| replica.all_draining()))
+        .await;
     cluster.stop().await;
 }
 
@@ -290,7 +300,7 @@ async fn an_active_node_never_concludes_that_all_are_draining() {
     let cluster = Cluster::start(3).await;
     let leader_replica = cluster.replica(cluster.leader().await);
     let active_node = cluster.follower().await;
-    wait_until("the leader has heard everybody", || {
+    wait_until("all nodes have sent a heartbeat", || {
         leader_replica.peer_statuses().values().all(|peer| peer.incarnation != 0)
     })
     .await;
@@ -298,7 +308,7 @@ async fn an_active_node_never_concludes_that_all_are_draining() {
     let others = || cluster.running().filter(move |(id, _)| *id != active_node);
     leader_replica.grant_leases(others().map(|(id, replica)| (NodeId(id), replica.incarnation())).collect(), 0);
     others().for_each(|(_, replica)| replica.drain());
-    wait_until("all that deliver stop", || leader_replica.all_draining()).await;
+    wait_until("all lease holders are draining", || leader_replica.all_draining()).await;
     // The node asks its leader every two seconds.
     tokio::time::sleep(Duration::from_millis(2500)).await;
     assert!(!cluster.replica(active_node).all_draining());

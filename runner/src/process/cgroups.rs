@@ -50,7 +50,7 @@ impl Cgroups {
     pub fn init() -> Self {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         let Some(node) = find_node_cgroup(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo")) else {
-            return Self::new(None, Some("there are no cgroups of version 2".into()));
+            return Self::new(None, Some("cgroups v2 is not available".into()));
         };
         match create_runner_cgroup(&node) {
             Ok(dir) => {
@@ -58,7 +58,7 @@ impl Cgroups {
                 let enabled = enable_controllers(&node).and_then(|()| enable_controllers(&dir));
                 Self::new(Some(dir), enabled.err().map(|error| error.to_string()))
             }
-            Err(error) => Self::new(None, Some(format!("the node may make no cgroups: {error}"))),
+            Err(error) => Self::new(None, Some(format!("the node cannot create cgroups: {error}"))),
         }
     }
 
@@ -95,7 +95,7 @@ impl Cgroups {
     pub fn record_failure(&mut self, error: &io::Error) {
         if !self.has_failed {
             (self.has_failed, self.needs_report) = (true, true);
-            self.isolation.caveat = Some(format!("one had to do without: {error}"));
+            self.isolation.caveat = Some(format!("a command ran without a cgroup: {error}"));
         }
     }
 }
@@ -234,7 +234,7 @@ fn unescape(field: &str) -> String {
 /// Creates the parent cgroup for this runner's programs.
 fn create_runner_cgroup(node: &Path) -> io::Result<PathBuf> {
     if !is_delegated(node) {
-        return Err(io::Error::other("its service has no Delegate=yes"));
+        return Err(io::Error::other("its systemd unit lacks Delegate=yes"));
     }
     let dir = node.join(format!("{RUNNER_PREFIX}{}", identity(getpid().as_raw()).ok_or(ErrorKind::NotFound)?));
     fs::create_dir(&dir)?;
@@ -305,7 +305,7 @@ fn remove_stale(node: &Path) {
 fn enable_controllers(cgroup: &Path) -> io::Result<()> {
     let available = fs::read_to_string(cgroup.join("cgroup.controllers"))?;
     if !CONTROLLERS.iter().all(|required| available.split_whitespace().any(|name| name == *required)) {
-        return Err(io::Error::other("they have no controllers for memory and processes"));
+        return Err(io::Error::other("the memory and pids cgroup controllers are not both available"));
     }
     let request = CONTROLLERS.map(|name| format!("+{name}")).join(" ");
     for _ in 0..TRIES {
@@ -386,7 +386,7 @@ mod tests {
         // A second cgroup with the same name cannot be created.
         assert!(Cgroup::create(dir.path().join("1"), None).is_err());
         assert!(!Cgroup::create(dir.path().join("2"), None).unwrap().enforces_limits);
-        assert!(!dir.path().join("2").exists(), "it goes with its program");
+        assert!(!dir.path().join("2").exists(), "dropping a cgroup must remove it");
     }
 
     #[test]

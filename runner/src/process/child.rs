@@ -73,7 +73,7 @@ impl Child {
         if until <= crate::client::monotonic() {
             return Err(End::Abandoned);
         }
-        let spawned = spawn(program, rules).map_err(|error| format!("no process can be started: {error}"));
+        let spawned = spawn(program, rules).map_err(|error| format!("cannot start a process: {error}"));
         let (pid, [input, output, error, mut control]) = spawned.map_err(End::Failed)?;
         let mut cgroup = cgroups.create(&program.exec.limits);
         if let Err(error) = cgroup.as_ref().map_or(Ok(()), |cgroup| cgroup.add(pid)) {
@@ -212,15 +212,15 @@ impl Child {
         let was_killed = signal == Signal::SIGKILL as i32;
         if let Some(hit_own_limit) = self.cgroup.as_ref().filter(|_| was_killed).and_then(Cgroup::oom_kill) {
             let reason = match self.limits.memory_mib.filter(|_| hit_own_limit) {
-                Some(mib) => format!("it took more than {mib} MiB of memory (limits.memory_mib)"),
-                None => "it was killed because the node had no memory left".into(),
+                Some(mib) => format!("the command exceeded its memory limit of {mib} MiB (limits.memory_mib)"),
+                None => "the command was killed because the node ran out of memory".into(),
             };
             return Some(End::Failed(reason));
         }
         let cpu = self.limits.cpu?;
         // A program that ignores `SIGXCPU` gets `SIGKILL`.
         let hit_cpu_limit = signal == Signal::SIGXCPU as i32 || was_killed && cpu_time.0 >= cpu.0.div_ceil(1000) * 1000;
-        let reason = format!("it took more than {cpu} of processor time (limits.cpu)");
+        let reason = format!("the command exceeded its CPU time limit of {cpu} (limits.cpu)");
         hit_cpu_limit.then_some(End::Failed(reason))
     }
 
@@ -424,7 +424,7 @@ fn lower_priority() {
 /// Makes the kernel kill this process when the runner exits.
 fn die_with_parent(runner: Pid) -> io::Result<()> {
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
-    if getppid() == runner { Ok(()) } else { Err(io::Error::other("the runner is gone")) }
+    if getppid() == runner { Ok(()) } else { Err(io::Error::other("the command runner has exited")) }
 }
 
 /// Executes the program in this forked process. Returns only on failure, with the reason.
@@ -454,10 +454,10 @@ fn exec_program(program: &Program, allowed: &Allowed, runner: Pid, cgroup_limits
         let Err(error) = execve(&path, &argv, &variables);
         // The program itself was just found, so `ENOENT` refers to its interpreter or loader.
         let is_missing = error == Errno::ENOENT;
-        let reason = "the interpreter that its first line names (#!), or its loader, is not there";
+        let reason = "its interpreter (the #! line) or its loader does not exist";
         Err(if is_missing { io::Error::other(reason) } else { error.into() })
     };
-    execute().map_err(|error| format!("{} cannot be started in {cwd}: {error}", allowed.argv[0]))
+    execute().map_err(|error| format!("cannot start {} in {cwd}: {error}", allowed.argv[0]))
 }
 
 /// Applies the task's umask, resource limits and user to this forked process.

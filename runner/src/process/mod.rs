@@ -351,7 +351,7 @@ impl Runner {
                 // A watchdog that exited by itself would do so again. No program may run without one, so exit, which
                 // kills them all.
                 if let End::Exited(code) = end {
-                    return Err(io::Error::other(format!("its keeper has ended with exit code {code}")));
+                    return Err(io::Error::other(format!("the watchdog exited with code {code}")));
                 }
                 self.watchdog = Watchdog::start(self.cgroups.path())?;
             }

@@ -34,10 +34,10 @@ pub struct Allowed {
 /// Resolves a command's program and user, or returns why the rules forbid the command.
 pub fn check(exec: &ExecTarget, rules: &Rules) -> Result<Allowed, String> {
     let user = resolve_user(exec, rules)?;
-    let Some(first) = exec.argv.first() else { return Err("there is no program".into()) };
+    let Some(first) = exec.argv.first() else { return Err("the command has no program: argv is empty".into()) };
     if exec.shell {
         if !rules.shell {
-            return Err("this node runs no shell commands (exec_shell)".into());
+            return Err("this node does not allow shell commands (exec_shell)".into());
         }
         let argv = [SHELL, "-c", first, SHELL].map(str::to_owned).into_iter();
         let argv = argv.chain(exec.argv.iter().skip(1).cloned()).collect();
@@ -45,15 +45,20 @@ pub fn check(exec: &ExecTarget, rules: &Rules) -> Result<Allowed, String> {
     }
     let program = Path::new(first).canonicalize().map_err(|error| format!("{first}: {error}"))?;
     if !rules.programs.iter().any(|allowed| matches_pattern(&program, allowed)) {
-        let resolved =
-            if program == Path::new(first) { String::new() } else { format!(", which is {}", program.display()) };
-        return Err(format!("this node does not run {first}{resolved} (exec_allow)"));
+        let resolved = if program == Path::new(first) {
+            String::new()
+        } else {
+            format!(", which resolves to {}", program.display())
+        };
+        return Err(format!("this node does not allow {first}{resolved} (exec_allow)"));
     }
     // If shell commands are allowed, a task can already run anything, so this check would add nothing.
     if !rules.shell
         && let Some(name) = exec.env.keys().find(|name| is_unsafe_variable(name))
     {
-        return Err(format!("this node lets no task set {name}, which can make a program run others (exec_shell)"));
+        return Err(format!(
+            "this node does not allow tasks to set {name}, which can make a program run other code (exec_shell)"
+        ));
     }
     let program = allowed_link_path(Path::new(first), rules).unwrap_or(program);
     Ok(Allowed { program, argv: exec.argv.clone(), user })
@@ -67,7 +72,7 @@ pub fn check_paths(exec: &ExecTarget, allowed: &Allowed) -> Option<String> {
         Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     };
     if let Some(cwd) = exec.cwd.as_ref().filter(is_missing) {
-        return Some(format!("there is no directory {cwd} on this node (cwd)"));
+        return Some(format!("the directory {cwd} does not exist on this node (cwd)"));
     }
     let is_executable = |file: &Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
     let file = fs::metadata(&allowed.program).ok()?;
@@ -125,10 +130,10 @@ fn resolve_user(exec: &ExecTarget, rules: &Rules) -> Result<Option<User>, String
         return Ok(None);
     }
     if !is_listed {
-        return Err(format!("this node runs nothing as {name} (exec_users)"));
+        return Err(format!("this node does not allow commands to run as {name} (exec_users)"));
     }
     if !current.is_root() {
-        return Err(format!("this node cannot run anything as {name}: it is not root"));
+        return Err(format!("this node cannot run commands as {name}: it is not running as root"));
     }
     Ok(Some(user))
 }
@@ -222,7 +227,7 @@ mod tests {
         fs::set_permissions(&job, fs::Permissions::from_mode(0o700)).unwrap();
         assert_eq!(path_error("/"), None);
         for cwd in ["/nowhere", "/etc/passwd", "/etc/passwd/jobs"] {
-            assert!(path_error(cwd).is_some_and(|reason| reason.contains(&format!("no directory {cwd} "))), "{cwd}");
+            assert!(path_error(cwd).is_some_and(|reason| reason.contains(&format!("the directory {cwd} "))), "{cwd}");
         }
         fs::remove_file(&job).unwrap();
         fs::create_dir(&job).unwrap();
@@ -244,10 +249,14 @@ mod tests {
         assert!(check(&exec(&current), &rules(&[])).unwrap().user.is_none());
         let no_user = ExecTarget::new(vec!["/bin/sh".into()]);
         let runs_as = |users: &[&str], is_root| user_name(&no_user, &rules(users), is_root).cloned();
-        assert_eq!(runs_as(&["backup", "daily"], true).as_deref(), Some("backup"), "and not as root");
+        assert_eq!(
+            runs_as(&["backup", "daily"], true).as_deref(),
+            Some("backup"),
+            "the default is the first listed user, not root"
+        );
         assert_eq!((runs_as(&["backup"], false), runs_as(&[], true)), (None, None));
         if Uid::effective().is_root() {
-            assert!(rejection(&current, &["nobody"]).contains("exec_users"), "who asks for root gets no more");
+            assert!(rejection(&current, &["nobody"]).contains("exec_users"), "root must be listed like any other user");
             assert!(check(&exec(&current), &rules(&["nobody", &current])).unwrap().user.is_none());
         }
     }

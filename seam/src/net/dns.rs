@@ -80,7 +80,7 @@ impl Resolver {
                 return result.map_err(|(kind, reason)| io::Error::new(kind, reason));
             }
         }
-        Err(io::Error::other(format!("the lookup of {host} was given up")))
+        Err(io::Error::other(format!("the DNS lookup of {host} was cancelled")))
     }
 
     /// Subscribes to the host's lookup in flight, or starts one. The lookup continues even if all callers give up.
@@ -100,7 +100,9 @@ impl Resolver {
             }
             let is_slow = state.slow.contains(host);
             if is_slow && state.slow_in_flight >= MAX_SLOW_LOOKUPS {
-                let reason = format!("no name server has answered for {host} lately, nor for many other hosts");
+                let reason = format!(
+                    "DNS lookups of {host} and of many other hosts have been timing out; check the name servers"
+                );
                 return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
             }
             state.slow_in_flight += usize::from(is_slow);
@@ -172,7 +174,7 @@ mod tests {
         assert_eq!(HOSTS.resolve("b", fails).await.unwrap_err().to_string(), "nobody knows b");
         ANSWERED.notify_one();
         assert_eq!(HOSTS.resolve("a", must_not_query).await.unwrap(), [loopback]);
-        assert!(HOSTS.resolve("a", fails).await.is_err(), "what was found is not kept");
+        assert!(HOSTS.resolve("a", fails).await.is_err(), "results are not cached");
         assert!(HOSTS.state().in_flight.is_empty());
     }
 

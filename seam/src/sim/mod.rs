@@ -39,7 +39,7 @@ macro_rules! planted {
 #[macro_export]
 macro_rules! sometimes {
     ($mark:ident) => {};
-    ($mark:ident, $so:expr) => {};
+    ($mark:ident, $condition:expr) => {};
 }
 
 /// Counts a coverage mark, optionally only if a condition holds.
@@ -49,8 +49,8 @@ macro_rules! sometimes {
     ($mark:ident) => {
         $crate::sim::mark($crate::sim::Mark::$mark)
     };
-    ($mark:ident, $so:expr) => {
-        if $so {
+    ($mark:ident, $condition:expr) => {
+        if $condition {
             $crate::sim::mark($crate::sim::Mark::$mark)
         }
     };
@@ -70,11 +70,11 @@ macro_rules! probe_row {
 macro_rules! probe_row {
     (Detail, $value:expr) => {
         if $crate::sim::wants_details() {
-            $crate::sim::wrote($crate::sim::Row::Detail($value))
+            $crate::sim::record_row($crate::sim::Row::Detail($value))
         }
     };
     ($row:ident, $value:expr) => {
-        $crate::sim::wrote($crate::sim::Row::$row($value))
+        $crate::sim::record_row($crate::sim::Row::$row($value))
     };
 }
 
@@ -82,15 +82,15 @@ macro_rules! probe_row {
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! probe_fill {
-    ($name:expr, $most:expr, $limit:expr) => {};
+    ($name:expr, $size:expr, $limit:expr) => {};
 }
 
 /// Reports the size and the limit of a named, bounded structure to the simulator.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! probe_fill {
-    ($name:expr, $most:expr, $limit:expr) => {
-        $crate::sim::filled($name, $most, $limit)
+    ($name:expr, $size:expr, $limit:expr) => {
+        $crate::sim::record_fill($name, $size, $limit)
     };
 }
 
@@ -107,7 +107,7 @@ macro_rules! granted {
 #[macro_export]
 macro_rules! granted {
     ($($field:ident: $value:expr),+ $(,)?) => {
-        $crate::sim::granted($crate::sim::Grant { $($field: $value),+ })
+        $crate::sim::record_grant($crate::sim::Grant { $($field: $value),+ })
     };
 }
 
@@ -116,8 +116,8 @@ macro_rules! granted {
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! knob {
-    ($bound:ident, $usual:expr) => {
-        $usual
+    ($bound:ident, $default:expr) => {
+        $default
     };
 }
 
@@ -126,7 +126,7 @@ macro_rules! knob {
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! knob {
-    ($bound:ident, $usual:expr) => {
-        $crate::sim::bound($crate::sim::Bound::$bound, $usual)
+    ($bound:ident, $default:expr) => {
+        $crate::sim::bound($crate::sim::Bound::$bound, $default)
     };
 }

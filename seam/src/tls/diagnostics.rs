@@ -100,8 +100,8 @@ impl<V: ?Sized> ExplainingVerifier<V> {
         let listed = self.listed.iter().filter_map(|cert| Certificate::from_der(cert).ok());
         let names: Vec<String> = listed.take(MAX_LISTED_CAS).map(|cert| describe_ca(&cert)).collect();
         let has = if names.is_empty() { String::new() } else { format!(", which has {}", names.join(", ")) };
-        let other = if self.setting == PEER_CA { "that is of another cluster, or " } else { "" };
-        format!("{other}its CA is missing in {}{has}", self.setting)
+        let other = if self.setting == PEER_CA { "it belongs to another cluster, or " } else { "" };
+        format!("{other}its CA is missing from {}{has}", self.setting)
     }
 
     /// Rewrites a rejection as a readable message. The text is stable, so that callers can log it only once.
@@ -115,14 +115,14 @@ impl<V: ?Sized> ExplainingVerifier<V> {
                 format!("it is self-signed; to trust it, list it in {}", self.setting)
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "it has expired, or a certificate of its chain has: replace it".to_owned()
+                "it has expired, or a certificate in its chain has; replace it".to_owned()
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "it does not hold yet: one of the two clocks may be wrong".to_owned()
+                "it is not valid yet; check the clocks on both sides".to_owned()
             }
             other => other.to_string(),
         };
-        let explained = io::Error::other(format!("it shows {}: {why}", describe(&cert)));
+        let explained = io::Error::other(format!("the peer presented {}: {why}", describe(&cert)));
         Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(explained))))
     }
 }
@@ -143,7 +143,7 @@ pub fn describe(cert: &Certificate) -> String {
         names.join(", ")
     });
     let owner = truncate(&owner);
-    format!("a certificate of {owner:?}, made by {issuer}, from {from} until {until}")
+    format!("a certificate for {owner:?}, issued by {issuer}, valid from {from} until {until}")
 }
 
 fn describe_ca(cert: &Certificate) -> String {

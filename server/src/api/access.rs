@@ -23,7 +23,7 @@ pub async fn whoami(State(api): State<Api>, caller: Principal, Params(Empty {}):
 
 /// Lists all tokens by name. Their secrets are not stored, so they are never returned.
 #[utoipa::path(get, path = "/v1/tokens", tag = "access", operation_id = "list_tokens",
-    params(("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
+    params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Page<TokenView>)))]
 pub async fn list_tokens(
     State(api): State<Api>,
@@ -35,7 +35,7 @@ pub async fn list_tokens(
 
 /// Creates a token. Only this response contains its secret.
 #[utoipa::path(post, path = "/v1/tokens", tag = "access", operation_id = "create_token", request_body = CreateToken,
-    responses((status = 201, body = TokenCreated), (status = 409, description = "There is one of this name", body = Problem)))]
+    responses((status = 201, body = TokenCreated), (status = 409, description = "The token name is taken", body = Problem)))]
 pub async fn create_token(
     State(api): State<Api>,
     caller: Principal,
@@ -49,7 +49,7 @@ pub async fn create_token(
 /// Reads a token.
 #[utoipa::path(get, path = "/v1/tokens/{name}", tag = "access", operation_id = "get_token",
     params(("name" = String, Path, description = "Token name"),
-        ("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
+        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = TokenView), (status = 404, body = Problem)))]
 pub async fn get_token(
     State(api): State<Api>,
@@ -62,7 +62,7 @@ pub async fn get_token(
 /// Revokes a token. After the response, no write with this token succeeds.
 #[utoipa::path(delete, path = "/v1/tokens/{name}", tag = "access", operation_id = "revoke_token",
     params(("name" = String, Path, description = "Token name")),
-    responses((status = 204, description = "It is gone"), (status = 404, body = Problem)))]
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
 pub async fn revoke_token(
     State(api): State<Api>,
     caller: Principal,
@@ -82,7 +82,7 @@ pub struct MadeByParams {
 
 /// Revokes the tokens that a caller created, and the tokens created with those.
 #[utoipa::path(delete, path = "/v1/tokens", tag = "access", operation_id = "revoke_tokens_made_by",
-    params(("made_by" = String, Query, description = "The caller, as the audit names it, such as `token:ci`")),
+    params(("made_by" = String, Query, description = "The creator, as named in the audit log, such as `token:ci`")),
     responses((status = 200, description = "The tokens that were revoked", body = Page<TokenView>)))]
 pub async fn revoke_tokens_made_by(
     State(api): State<Api>,
@@ -97,7 +97,7 @@ pub async fn revoke_tokens_made_by(
 /// Replaces the secret of a token from the nodes' token files. Only this response contains the new secret. The old
 /// secret stops working on every node.
 #[utoipa::path(post, path = "/v1/tokens/{name}/replace", tag = "access", operation_id = "replace_file_token",
-    params(("name" = String, Path, description = "The token's name in the file of `--tokens`")),
+    params(("name" = String, Path, description = "The token's name in the `--tokens` file")),
     responses((status = 200, body = TokenCreated), (status = 404, body = Problem)))]
 pub async fn replace_file_token(
     State(api): State<Api>,
@@ -111,7 +111,7 @@ pub async fn replace_file_token(
 
 /// Lists all roles with their permissions.
 #[utoipa::path(get, path = "/v1/roles", tag = "access", operation_id = "list_roles",
-    params(("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
+    params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Page<RoleView>)))]
 pub async fn list_roles(
     State(api): State<Api>,
@@ -138,8 +138,8 @@ pub async fn put_role(
 /// Deletes a role that no token has.
 #[utoipa::path(delete, path = "/v1/roles/{name}", tag = "access", operation_id = "delete_role",
     params(("name" = String, Path, description = "Role name")),
-    responses((status = 204, description = "It is gone"), (status = 404, body = Problem),
-        (status = 409, description = "A token has it", body = Problem)))]
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
+        (status = 409, description = "A token still has the role", body = Problem)))]
 pub async fn delete_role(
     State(api): State<Api>,
     caller: Principal,
@@ -169,15 +169,15 @@ pub struct AuditParams {
 
 /// Lists the audit log, newest first: who did what, and which requests were denied.
 #[utoipa::path(get, path = "/v1/audit", tag = "access", operation_id = "list_audit",
-    params(("by" = Option<String>, Query, description = "Who, such as `token:ci`"),
-        ("namespace" = Option<String>, Query, description = "Where"),
-        ("to" = Option<String>, Query, description = "To what: the name of a task, queue or token, or the id of a run"),
-        ("after" = Option<String>, Query, description = "At or after this instant"),
-        ("before" = Option<String>, Query, description = "Before this instant"),
-        ("refused" = Option<bool>, Query, description = "Only what was refused"),
-        ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "From the page before"),
-        ("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
+    params(("by" = Option<String>, Query, description = "The actor, such as `token:ci`"),
+        ("namespace" = Option<String>, Query, description = "The namespace of the action"),
+        ("to" = Option<String>, Query, description = "The resource: the name of a task, queue or token, or the id of a run"),
+        ("after" = Option<String>, Query, description = "At or after this time"),
+        ("before" = Option<String>, Query, description = "Before this time"),
+        ("refused" = Option<bool>, Query, description = "Only denied requests"),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
+        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = AuditPage)))]
 pub async fn list_audit(State(api): State<Api>, Params(params): Params<AuditParams>) -> ServiceResult<Json<AuditPage>> {
     let AuditParams { by, namespace, to, after: from, before: until, refused: refused_only, .. } = params;
@@ -194,7 +194,7 @@ pub async fn list_audit(State(api): State<Api>, Params(params): Params<AuditPara
         max: page_size(params.limit)?,
     };
     let (items, next) = api.service.list_audit(query, params.consistency).await?;
-    let reason = "this node runs without --tokens: nobody is asked who he is, and what is done is not written down";
+    let reason = "this node runs without --tokens: authentication is off, and actions are not audited";
     let note = (!api.service.auth.is_enabled()).then(|| reason.to_owned());
     Ok(Json(AuditPage { items, next_page_token: next.map(|position| page_token(&list, &position)), note }))
 }

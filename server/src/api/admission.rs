@@ -90,7 +90,7 @@ impl BatchLimiter {
     ) -> Result<T, ServiceError> {
         let _permit = self.parsing.acquire().await;
         let result = seam::run_blocking(work).await;
-        result.map_err(|error| ServiceError::new(Code::Internal, format!("a batch was not worked on: {error}")))
+        result.map_err(|error| ServiceError::new(Code::Internal, format!("cannot process the batch: {error}")))
     }
 }
 
@@ -125,7 +125,10 @@ impl BodyBudget {
         let mut usage = self.usage();
         let caller_units = usage.get(caller).copied().unwrap_or_default() + units;
         if usage.values().sum::<u32>() + units > capacity || caller_units > capacity / 4 * 3 {
-            return Err(ServiceError::new(Code::Overloaded, "this node takes in no more large bodies at one time"));
+            return Err(ServiceError::new(
+                Code::Overloaded,
+                "this node is receiving too many large request bodies; retry later",
+            ));
         }
         usage.insert(caller.to_owned(), caller_units);
         Ok(Some(BodyPermit { budget: self.clone(), caller: caller.to_owned(), units }))
@@ -146,8 +149,10 @@ impl Drop for BodyPermit {
 pub async fn reject(mut body: Body) -> ServiceError {
     discard(&mut body, limits::BATCH_BODY_BYTES, limits::REQUEST_READ.to_std()).await;
     let (total, per_namespace) = (limits::BATCHES, limits::BATCHES_PER_NAMESPACE);
-    let message =
-        format!("this node works on as many batches as it takes ({total} at a time, {per_namespace} of one namespace)");
+    let message = format!(
+        "this node is at its limit of concurrent batches ({total} in total, {per_namespace} per namespace); \
+         retry later"
+    );
     ServiceError::new(Code::Overloaded, message)
 }
 
@@ -162,7 +167,7 @@ mod tests {
         let fill = |caller: &str| std::iter::from_fn(|| budget.admit(caller, &unknown()).ok()).collect::<Vec<_>>();
         let capacity = limits::BODIES_BYTES / limits::BODY_BYTES;
         let (first, second) = (fill("a"), fill("b"));
-        assert_eq!([first.len(), second.len()], [capacity / 4 * 3, capacity / 4], "nobody has all of it");
+        assert_eq!([first.len(), second.len()], [capacity / 4 * 3, capacity / 4], "no caller gets the whole budget");
         assert!(budget.admit("c", &Body::from("{}")).unwrap().is_none());
         drop(second);
         assert!(budget.admit("a", &unknown()).is_err());
@@ -177,7 +182,7 @@ mod tests {
         let small = Body::from("{}");
         let permits: Vec<BatchPermit<'_>> =
             (0..limits::BATCHES_PER_NAMESPACE).map(|_| limiter.admit("a", &small).unwrap()).collect();
-        assert!(limiter.admit("a", &small).is_none(), "as many as a namespace may have");
+        assert!(limiter.admit("a", &small).is_none(), "the namespace is at its limit");
         let others: Vec<BatchPermit<'_>> = std::iter::from_fn(|| limiter.admit("b", &small)).collect();
         assert_eq!(permits.len() + others.len(), limits::BATCHES);
         drop((permits, others));
@@ -187,7 +192,7 @@ mod tests {
         let permits: Vec<BatchPermit<'_>> = std::iter::from_fn(|| limiter.admit("a", &unknown())).collect();
         let others: Vec<BatchPermit<'_>> = std::iter::from_fn(|| limiter.admit("b", &unknown())).collect();
         assert_eq!((permits.len(), permits.len() + others.len()), (largest * 3 / 4, largest));
-        assert!(limiter.admit("c", &small).is_none(), "as large as they may be together");
+        assert!(limiter.admit("c", &small).is_none(), "the total size is at its limit");
         drop((permits, others));
         assert!(limiter.admit("a", &small).is_some() && limiter.usage().is_empty());
     }

@@ -131,7 +131,8 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         discard_body(&parts, &mut body, DISCARD_BYTES).await;
     }
     let Some(route) = route else {
-        return ServiceError::new(Code::NotFound, format!("there is nothing at {}", parts.uri.path())).into_response();
+        return ServiceError::new(Code::NotFound, format!("there is no route for {}", parts.uri.path()))
+            .into_response();
     };
     let path_params: Vec<(bool, String)> = match RawPathParams::from_request_parts(&mut parts, &()).await {
         Ok(params) => params.iter().map(|(name, value)| (name == "ns", hide_tokens(value))).collect(),
@@ -176,7 +177,7 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         }
     };
     if listed.is_none() {
-        let message = format!("{} does not take {}", parts.uri.path(), parts.method);
+        let message = format!("{} does not support {}", parts.uri.path(), parts.method);
         return ServiceError::new(Code::MethodNotAllowed, message).into_response();
     }
     // Reject a body whose declared length is too large without waiting for all of it.
@@ -392,7 +393,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Principal {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
         let principal = parts.extensions.get::<Self>().cloned();
-        principal.ok_or_else(|| ServiceError::new(Code::Internal, "nobody has asked who sends this"))
+        principal.ok_or_else(|| ServiceError::new(Code::Internal, "the request did not pass through authentication"))
     }
 }
 
@@ -427,7 +428,7 @@ mod tests {
             bearer(&HeaderMap::from_iter(headers)).map(str::to_owned)
         };
         assert_eq!(token(&["bearer cmp_a_b"]).as_deref(), Some("cmp_a_b"));
-        assert_eq!(token(&["Bearer cmp_a_b", "Bearer cmp_c_d"]).as_deref(), Some(""), "either may be meant");
+        assert_eq!(token(&["Bearer cmp_a_b", "Bearer cmp_c_d"]).as_deref(), Some(""), "two headers are ambiguous");
         assert_eq!((token(&[]), token(&["Basic YTpi"])), (None, None));
     }
 
@@ -472,13 +473,13 @@ mod tests {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");
         let page = std::fs::read_to_string(path).unwrap();
         let (begin, end) = ("<!-- routes -->\n", "\n<!-- end -->");
-        let (before, rest) = page.split_once(begin).expect("the page has a place for the table");
-        let (_, after) = rest.split_once(end).expect("and an end of it");
+        let (before, rest) = page.split_once(begin).expect("the page has the start marker of the route table");
+        let (_, after) = rest.split_once(end).expect("the page has the end marker of the route table");
         let expected = format!("{before}{begin}{table}{end}{after}");
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(path, &expected).unwrap();
         } else {
-            assert_eq!(page, expected, "UPDATE_DOCS=1 writes it");
+            assert_eq!(page, expected, "run with UPDATE_DOCS=1 to regenerate the page");
         }
     }
 }

@@ -40,10 +40,10 @@ struct BatchItem {
 
 /// Creates one task per line. A line is rejected if its name is taken.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks:batch", tag = "tasks", operation_id = "create_batch",
-    request_body(content = String, content_type = "application/x-ndjson", description = "One definition a line, with an optional name"),
+    request_body(content = String, content_type = "application/x-ndjson", description = "One definition per line, with an optional name"),
     params(("ns" = String, Path, description = "Namespace"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes repeating the batch safe for 10 minutes: lines that were taken are not taken again")),
-    responses((status = 200, body = BatchLine, content_type = "application/x-ndjson", description = "One answer a line, in order")))]
+        ("Idempotency-Key" = Option<String>, Header, description = "Makes the batch safe to retry for 10 minutes: accepted lines are not applied again")),
+    responses((status = 200, body = BatchLine, content_type = "application/x-ndjson", description = "One result per line, in order")))]
 pub async fn post(
     State(api): State<Api>,
     caller: Principal,
@@ -92,7 +92,7 @@ fn encode_results(results: Vec<(usize, Result<TaskWritten, Rejection>)>) -> serd
 }
 
 fn encoding_error(error: serde_json::Error) -> ServiceError {
-    ServiceError::new(Code::Internal, format!("an answer cannot be written: {error}"))
+    ServiceError::new(Code::Internal, format!("cannot encode the response: {error}"))
 }
 
 /// Returns the server error with which every line failed, if all have the same code. That error then becomes the
@@ -152,7 +152,7 @@ fn parse_batch(bytes: &Bytes, ns: &str, key: Option<&str>, now: Timestamp) -> Se
         items.push(parse_item(position + 1, text, ns, key.map(line_idempotency), now));
     }
     if items.is_empty() {
-        return Err(ServiceError::new(Code::MalformedJson, "the batch has no line"));
+        return Err(ServiceError::new(Code::MalformedJson, "the batch is empty; send one task definition per line"));
     }
     Ok(items)
 }
@@ -221,7 +221,8 @@ async fn commit(api: &Api, caller: &Principal, items: Vec<BatchItem>) -> Vec<(us
                 (None, Some(rejection)) => Err(rejection.clone()),
                 (None, None) => {
                     warnings.extend(unmatched_warnings.next().flatten());
-                    let missing = || Rejection::new(Code::Internal, "the log answered fewer lines than it was given");
+                    let missing =
+                        || Rejection::new(Code::Internal, "the log returned fewer results than the batch has lines");
                     replies.next().unwrap_or_else(|| Err(missing()))
                 }
             };

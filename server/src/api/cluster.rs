@@ -39,7 +39,7 @@ pub async fn remove(
     _: NoBody,
 ) -> ServiceResult<Json<ClusterView>> {
     let node = id.parse().map(NodeId);
-    let node = node.map_err(|_| ServiceError::new(Code::NodeNotFound, format!("{id:?} is not a node's number")))?;
+    let node = node.map_err(|_| ServiceError::new(Code::NodeNotFound, format!("{id:?} is not a node id")))?;
     api.service.remove_node(&caller, node).await.map(Json)
 }
 

@@ -17,8 +17,9 @@ use crate::service::ServiceError;
 pub fn check_origin(parts: &Parts) -> Result<(), ServiceError> {
     match header_text(parts, ORIGIN) {
         Some(origin) if origin.rsplit("://").next() != request_authority(parts) => {
-            let message =
-                format!("a website has sent this ({origin}): it takes a token, and a node that asks for tokens");
+            let message = format!(
+                "cross-origin request from {origin}: it needs a bearer token, and a node with authentication on"
+            );
             Err(ServiceError::new(Code::Forbidden, message))
         }
         _ => Ok(()),
@@ -43,8 +44,10 @@ pub fn check_host(parts: &Parts, names: Option<&[String]>) -> Result<(), Service
     {
         return Ok(());
     }
-    let message =
-        format!("a website may have sent this: {requested:?} is no name of this node; --advertise-api gives it one");
+    let message = format!(
+        "host {requested:?} is not a name of this node, so the request may be forged by a website; set the \
+             name with --advertise-api"
+    );
     Err(ServiceError::new(Code::Forbidden, message))
 }
 

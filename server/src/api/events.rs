@@ -49,7 +49,7 @@ impl Subscribers {
         let held = counts.get(name).copied().unwrap_or_default();
         if free == 0 || (caller.is_some() && held >= FREE_SLOTS_MULTIPLE * free) {
             sometimes!(SubscriberRefused, free > 0);
-            let message = "too many follow events on this node; another may have room";
+            let message = "this node has too many event subscribers; try another node";
             return Err(ServiceError::new(Code::Overloaded, message));
         }
         counts.insert(name.to_owned(), held + 1);
@@ -97,12 +97,12 @@ pub struct EventParams {
 /// Returns the next page of run events, or streams them with `Accept: text/event-stream`.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/events", tag = "runs", operation_id = "run_events",
     params(("ns" = String, Path, description = "Namespace"),
-        ("after" = Option<String>, Query, description = "Those after this event, or this log index; by default from now on. `Last-Event-ID` does the same"),
-        ("task" = Option<String>, Query, description = "Of this task, by name or id"),
-        ("state" = Option<String>, Query, description = "By which a run has come to this state"),
-        ("wait" = Option<String>, Query, description = "How long to wait for the first one, up to 30 s; none by default")),
+        ("after" = Option<String>, Query, description = "Start after this event id or log index; by default, start now. `Last-Event-ID` does the same"),
+        ("task" = Option<String>, Query, description = "Only events of this task, by name or id"),
+        ("state" = Option<String>, Query, description = "Only events in which a run entered this state"),
+        ("wait" = Option<String>, Query, description = "How long to wait for the first event, up to 30 s; no wait by default")),
     responses((status = 200, body = RunEventPage),
-        (status = 410, description = "The node does not have them any more, or the cluster not yet", body = campanile_model::api::Problem)))]
+        (status = 410, description = "The node no longer has these events, or the position is ahead of the cluster", body = campanile_model::api::Problem)))]
 pub async fn follow(
     State(api): State<Api>,
     caller: Principal,
@@ -112,7 +112,7 @@ pub async fn follow(
 ) -> ServiceResult<Response> {
     let EventParams { after, task, state, wait } = params;
     if wait > limits::CLAIM_WAIT {
-        let message = format!("{wait} is more than {}", limits::CLAIM_WAIT);
+        let message = format!("the wait is {wait}, the limit is {}", limits::CLAIM_WAIT);
         return Err(ServiceError::field(Code::LimitExceeded, "wait", message));
     }
     let after = match headers.get("last-event-id").and_then(|id| id.to_str().ok()) {
@@ -200,9 +200,9 @@ mod tests {
         let second = fill(Some("token:b"));
         assert!(second.len() > limits::EVENT_STREAMS / 8, "{}", second.len());
         assert_eq!(first[0].pause(), PAUSE_PER_SUBSCRIBER * (first.len() + second.len()) as u32);
-        assert!(subscribers.acquire(Some("token:c")).is_ok(), "there is room for the next one");
+        assert!(subscribers.acquire(Some("token:c")).is_ok(), "a third caller still gets a slot");
         drop((first, second));
         assert!(subscribers.counts().is_empty());
-        assert_eq!(fill(None).len(), limits::EVENT_STREAMS, "who is not known may be anybody");
+        assert_eq!(fill(None).len(), limits::EVENT_STREAMS, "unnamed callers may use every slot");
     }
 }

@@ -31,7 +31,7 @@ pub async fn body(body: Body, max: usize) -> Result<Bytes, ServiceError> {
         )),
         Some(Ok(collected)) => Ok(collected.to_bytes()),
         Some(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(max)),
-        Some(Err(error)) => Err(ServiceError::new(Code::MalformedJson, format!("the body broke off: {error}"))),
+        Some(Err(error)) => Err(ServiceError::new(Code::MalformedJson, format!("cannot read the whole body: {error}"))),
     }
 }
 
@@ -63,7 +63,7 @@ pub async fn json<T: DeserializeOwned>(request: Body, read_only: &[&str]) -> Res
 /// Parses a JSON object from a body that is already in memory, ignoring the fields named in `read_only`.
 pub fn read_json<T: DeserializeOwned>(bytes: &[u8], read_only: &[&str]) -> Result<T, ServiceError> {
     let Some(mut fields) = check(bytes, MAX_DEPTH).map_err(|error| ServiceError(invalid_json(error)))?.fields() else {
-        return Err(ServiceError::new(Code::InvalidField, "the body is a JSON object"));
+        return Err(ServiceError::new(Code::InvalidField, "the body must be a JSON object"));
     };
     fields.retain(|name, _| !read_only.contains(&name.as_str()));
     serde_path_to_error::deserialize(object(fields)).map_err(|error| ServiceError(invalid_body(error)))
@@ -92,7 +92,10 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
         if !decodes_to_utf8(parts.uri.query().unwrap_or_default()) {
-            return Err(ServiceError::new(Code::InvalidField, "in the query: what is percent-encoded is not UTF-8"));
+            return Err(ServiceError::new(
+                Code::InvalidField,
+                "in the query: the percent-encoded bytes are not valid UTF-8",
+            ));
         }
         let Query(params) = Query::try_from_uri(&parts.uri).map_err(|error| {
             let message = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
@@ -107,7 +110,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
             };
             let reason = match reason {
                 "invalid digit found in string" | "cannot parse integer from empty string" => "not a whole number",
-                "number too large to fit in target type" => "too large a number",
+                "number too large to fit in target type" => "the number is too large",
                 "provided string was not `true` or `false`" => "not true or false",
                 reason => reason.strip_suffix(", there are no fields").unwrap_or(reason),
             };
@@ -195,7 +198,7 @@ pub fn put_mode(headers: &HeaderMap, if_version: Option<u32>) -> Result<PutMode,
         _ => Err(ServiceError::field(
             Code::InvalidField,
             "If-None-Match",
-            "a PUT takes If-Match with a version or *, or If-None-Match: *, not both",
+            "send either If-Match with a version or *, or If-None-Match: *, but not both",
         )),
     }
 }
@@ -218,7 +221,7 @@ pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, ServiceError> {
         return Err(ServiceError::field(
             Code::InvalidField,
             "If-Match",
-            format!("{list:?} is not a task's version, such as \"3\""),
+            format!("{list:?} is not a task version, such as \"3\""),
         ));
     }
     Ok(versions)
@@ -228,7 +231,9 @@ pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, ServiceError> {
 /// unconditional.
 pub fn reject_conditions(headers: &HeaderMap, conditions: &[&str]) -> Result<(), ServiceError> {
     match conditions.iter().find(|name| headers.contains_key(**name)) {
-        Some(name) => Err(ServiceError::field(Code::InvalidField, *name, "this request depends on no such condition")),
+        Some(name) => {
+            Err(ServiceError::field(Code::InvalidField, *name, "this request does not support this conditional header"))
+        }
         None => Ok(()),
     }
 }
@@ -323,7 +328,7 @@ pub fn page_position(list: &str, token: Option<&str>) -> Result<Option<Vec<u8>>,
         None => Err(ServiceError::field(
             Code::InvalidPageToken,
             "page_token",
-            "the token does not come from this list with these filters",
+            "the token was not issued for this list with these filters",
         )),
     }
 }
@@ -357,7 +362,7 @@ mod tests {
     async fn query_error<T: DeserializeOwned>(uri: &str) -> Rejection {
         let (mut parts, ()) = http::Request::builder().uri(uri).body(()).unwrap().into_parts();
         let Err(ServiceError(rejection)) = Params::<T>::from_request_parts(&mut parts, &()).await else {
-            panic!("{uri} was taken");
+            panic!("{uri} was accepted");
         };
         rejection
     }

@@ -35,9 +35,9 @@ pub struct LogParams {
 /// Returns the output of a run's command. With `Accept: text/event-stream`, streams it until the command ends.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}/logs", tag = "runs", operation_id = "run_logs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("attempt" = Option<u32>, Query, description = "Which attempt, from 1; the latest by default"),
-        ("from" = Option<u64>, Query, description = "The first line that is wanted: `next` of the page before"),
-        ("wait" = Option<String>, Query, description = "How long to wait for a new one, up to 30 s; none by default")),
+        ("attempt" = Option<u32>, Query, description = "Attempt number, starting at 1; the latest by default"),
+        ("from" = Option<u64>, Query, description = "The first line to return: `next` of the previous page"),
+        ("wait" = Option<String>, Query, description = "How long to wait for a new line, up to 30 s; no wait by default")),
     responses((status = 200, body = RunLog), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn read(
     State(api): State<Api>,

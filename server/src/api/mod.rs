@@ -155,18 +155,18 @@ async fn readyz(State(api): State<Api>) -> Response {
     }
     if api.service.replica.is_removed() {
         let node = api.service.node;
-        let message = format!("node {node} was removed from the cluster, for good: stop it, and delete its data");
+        let message = format!("node {node} was removed from the cluster permanently; stop it and delete its data");
         return ServiceError::new(Code::NotReady, message).into_response();
     }
     if api.service.replica.leadership().borrow().leader.is_none() {
-        return ServiceError::new(Code::NotReady, "nobody leads the cluster, as far as this node knows")
-            .into_response();
+        return ServiceError::new(Code::NotReady, "this node knows of no leader").into_response();
     }
     let leader_responds = api.service.replica.status().leader.is_some();
     let timeout = if leader_responds { READY_TIMEOUT } else { READY_TIMEOUT_SILENT_LEADER };
     match seam::timeout(timeout, api.service.replica.read_barrier()).await {
         Some(Ok(())) if !is_registered(&api.service.replica) => {
-            ServiceError::new(Code::NotReady, "this node is new, and the leader has yet to take it in").into_response()
+            ServiceError::new(Code::NotReady, "this node is new, and the leader has not registered it yet")
+                .into_response()
         }
         Some(Ok(())) => {
             let (status, time) = (api.service.replica.status(), api.service.view().time());
@@ -177,7 +177,7 @@ async fn readyz(State(api): State<Api>) -> Response {
             format!("ok, but the clocks were set back: nothing fires until {time}\n").into_response()
         }
         Some(Err(error)) => ServiceError::new(Code::NotReady, error.to_string()).into_response(),
-        None => ServiceError::new(Code::NotReady, "no majority has confirmed the leader in time").into_response(),
+        None => ServiceError::new(Code::NotReady, "a majority did not confirm the leader in time").into_response(),
     }
 }
 

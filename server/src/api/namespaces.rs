@@ -15,7 +15,7 @@ use crate::service::Principal;
 
 /// Lists the namespaces that the caller may read, by name.
 #[utoipa::path(get, path = "/v1/namespaces", tag = "namespaces", operation_id = "list_namespaces",
-    params(("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
+    params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Namespaces)))]
 pub async fn list(
     State(api): State<Api>,
@@ -28,7 +28,7 @@ pub async fn list(
 /// Reads a namespace.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}", tag = "namespaces", operation_id = "get_namespace",
     params(("ns" = String, Path, description = "Namespace"),
-        ("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
+        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = NamespaceView), (status = 404, body = Problem)))]
 pub async fn get(
     State(api): State<Api>,
@@ -42,7 +42,7 @@ pub async fn get(
 #[utoipa::path(put, path = "/v1/namespaces/{ns}", tag = "namespaces", operation_id = "create_namespace", request_body = Option<PutNamespace>,
     params(("ns" = String, Path, description = "Namespace: a-z, 0-9 and -, at most 64 bytes")),
     responses((status = 201, body = NamespaceView), (status = 200, body = NamespaceView),
-        (status = 409, description = "It is being deleted", body = Problem)))]
+        (status = 409, description = "The namespace is being deleted", body = Problem)))]
 pub async fn put(
     State(api): State<Api>,
     caller: Principal,
@@ -68,8 +68,8 @@ pub struct DeleteParams {
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}", tag = "namespaces", operation_id = "delete_namespace",
     params(("ns" = String, Path, description = "Namespace"),
         ("force" = Option<bool>, Query, description = "Deletes its tasks and cancels their runs first")),
-    responses((status = 204, description = "It is gone"), (status = 404, body = Problem),
-        (status = 409, description = "It is not empty", body = Problem)))]
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
+        (status = 409, description = "The namespace is not empty", body = Problem)))]
 pub async fn delete(
     State(api): State<Api>,
     caller: Principal,

@@ -28,7 +28,7 @@ use crate::service::ServiceError;
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Campanile", description = "A scheduling cluster that needs nothing beside itself. Errors are RFC 9457 problem details with a stable `code`, explained at `/v1/errors/{code}`."),
+    info(title = "Campanile", description = "A job scheduler cluster with no external dependencies. Errors are RFC 9457 problem details with a stable `code`, explained at `/v1/errors/{code}`."),
     paths(
         tasks::put, tasks::post, tasks::get, tasks::list, tasks::delete, tasks::pause, tasks::resume, tasks::trigger,
         tasks::preview, tasks::preview_definition, batch::post, runs::list, runs::get, runs::parts, runs::cancel, runs::prioritize, runs::retry_now, runs::ledger, events::follow, logs::read,
@@ -96,7 +96,7 @@ pub fn build_document() -> serde_json::Result<Value> {
         }
         // Any request can fail, so every unlisted status is a problem response.
         operation["responses"]["default"] = json!({
-            "description": "The request was refused or failed: see `code`",
+            "description": "The request was rejected or failed: see `code`",
             "content": {"application/json": {"schema": {"$ref": PROBLEM}}},
         });
         for response in operation["responses"].as_object_mut().into_iter().flat_map(|responses| responses.values_mut())
@@ -176,7 +176,11 @@ mod tests {
     #[test]
     fn the_document_is_cached() {
         assert_eq!(cached_document(true).unwrap().as_ptr(), cached_document(true).unwrap().as_ptr());
-        assert_ne!(cached_document(true), cached_document(false), "a node without tokens needs none");
+        assert_ne!(
+            cached_document(true),
+            cached_document(false),
+            "without authentication the document requires no token"
+        );
     }
 
     #[test]
@@ -188,7 +192,7 @@ mod tests {
         let text = document.to_string();
         for reference in text.split("\"#/components/schemas/").skip(1) {
             let name = reference.split('"').next().unwrap();
-            assert!(schemas.get(name).is_some(), "schema {name} is referred to but not there");
+            assert!(schemas.get(name).is_some(), "schema {name} is referenced but not defined");
         }
         let mut ids = BTreeSet::new();
         for (path, methods) in document["paths"].as_object().unwrap() {

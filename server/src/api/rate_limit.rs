@@ -88,8 +88,7 @@ impl RateLimiter {
         match self.per_caller.map(|allowed| class.rate(allowed)) {
             Some(allowed) if !self.callers[class as usize].try_acquire(caller, allowed, now) => {
                 sometimes!(CallerRateLimited);
-                let message =
-                    format!("{caller} has sent more than {allowed} requests a second, which this node allows");
+                let message = format!("{caller} has exceeded this node's limit of {allowed} requests per second");
                 Err(ServiceError::new(Code::RateLimited, message))
             }
             _ => Ok(()),
@@ -110,8 +109,8 @@ impl RateLimiter {
             return Ok(());
         }
         sometimes!(NamespaceRateLimited);
-        let exceeded = format!("namespace {name:?} gets more than {allowed} requests a second, which are allowed");
-        let message = format!("{exceeded}; this node answers {node_share} of them");
+        let exceeded = format!("namespace {name:?} has exceeded its limit of {allowed} requests per second");
+        let message = format!("{exceeded}; this node's share is {node_share}");
         Err(ServiceError::new(Code::RateLimited, message))
     }
 }
@@ -135,7 +134,7 @@ mod tests {
         let at = |millis| start + Duration::from_millis(millis);
         let accepted =
             (0..9).filter(|_| limiter.check_caller("token:ci", RequestClass::Ordinary, at(0)).is_ok()).count();
-        assert_eq!(accepted, 4, "what comes in a second may come at once");
+        assert_eq!(accepted, 4, "one second's requests may come in a burst");
         assert!(limiter.check_caller("token:other", RequestClass::Ordinary, at(0)).is_ok());
         assert!(
             limiter.check_caller("token:ci", RequestClass::Ordinary, at(249)).is_err()
@@ -144,8 +143,11 @@ mod tests {
         assert!(RateLimiter::new(None).check_caller("token:ci", RequestClass::Ordinary, at(0)).is_ok());
         let accepted =
             (0..9).filter(|_| limiter.check_namespace("a", RequestClass::Ordinary, (5, 2), at(0)).is_ok()).count();
-        assert_eq!(accepted, 2, "of five that are allowed");
-        assert!(limiter.check_namespace("b", RequestClass::Ordinary, (0, 0), at(0)).is_err(), "none at all");
+        assert_eq!(accepted, 2, "the node's share is two of five");
+        assert!(
+            limiter.check_namespace("b", RequestClass::Ordinary, (0, 0), at(0)).is_err(),
+            "a limit of zero allows nothing"
+        );
     }
 
     #[test]
@@ -156,7 +158,11 @@ mod tests {
         let all = [node(1, true), node(2, true), node(3, true)];
         assert_eq!(shares(5, &all), [2, 2, 1]);
         assert_eq!(shares(200, &all), [67, 67, 66]);
-        assert_eq!((shares(1, &all), shares(0, &all)), ([1; 3], [0; 3]), "each may answer one, if any");
+        assert_eq!(
+            (shares(1, &all), shares(0, &all)),
+            ([1; 3], [0; 3]),
+            "each node gets at least one, unless the limit is zero"
+        );
         // A node always counts itself, even if the log lists it as down.
         assert_eq!(shares(5, &[node(1, true), node(2, false), node(3, false)]), [5, 2, 2]);
     }
@@ -168,6 +174,6 @@ mod tests {
             limiter.try_acquire(&number.to_string(), 1, now);
         }
         assert!(limiter.0.lock().unwrap().len() <= MAX_KEYS + 1);
-        assert!(limiter.try_acquire("late", 1, now + BURST * 2), "those that are over make room");
+        assert!(limiter.try_acquire("late", 1, now + BURST * 2), "expired keys are evicted");
     }
 }

@@ -28,8 +28,8 @@ pub struct RunsParams {
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}/runs", tag = "runs", operation_id = "list_runs",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("state" = Option<String>, Query, description = "pending, running, retrying, succeeded, failed, cancelled, timed_out, missed"),
-        ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "From the page before")),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = Page<RunView>)))]
 pub async fn list(
     State(api): State<Api>,
@@ -55,7 +55,7 @@ pub struct RunPath {
 
 impl RunPath {
     pub fn run(&self) -> ServiceResult<RunId> {
-        self.id.parse().map_err(|_| ServiceError::new(Code::RunNotFound, format!("{:?} is not a run's id", self.id)))
+        self.id.parse().map_err(|_| ServiceError::new(Code::RunNotFound, format!("{:?} is not a run id", self.id)))
     }
 }
 
@@ -83,8 +83,8 @@ pub struct PartsParams {
 /// Lists the parts of a fanned-out run in order, each with its output. A page may be shorter if outputs are large.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}/parts", tag = "runs", operation_id = "run_parts",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "From the page before")),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = Page<RunView>), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn parts(
     State(api): State<Api>,
@@ -108,7 +108,7 @@ pub struct CancelParams {
 /// Cancels a run. An attempt that was already sent cannot be recalled, but its result is rejected.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/cancel", tag = "runs", operation_id = "cancel_run",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("grace" = Option<String>, Query, description = "How long the worker that has it may take to end it by itself; none by default")),
+        ("grace" = Option<String>, Query, description = "How long the worker that holds the run has to stop it; none by default")),
     responses((status = 200, body = RunView),
         (status = 409, description = "The run has finished", body = campanile_model::api::Problem)))]
 pub async fn cancel(
@@ -125,7 +125,7 @@ pub async fn cancel(
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/priority", tag = "runs", operation_id = "prioritize_run", request_body = PriorityRequest,
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
-        (status = 409, description = "The run has finished, or is a webhook under way", body = campanile_model::api::Problem)))]
+        (status = 409, description = "The run has finished, or is a webhook in flight", body = campanile_model::api::Problem)))]
 pub async fn prioritize(
     State(api): State<Api>,
     caller: Principal,
@@ -141,7 +141,7 @@ pub async fn prioritize(
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/retry-now", tag = "runs", operation_id = "retry_run_now",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
-        (status = 409, description = "The run has finished, or does not wait for a retry", body = campanile_model::api::Problem)))]
+        (status = 409, description = "The run has finished, or is not waiting to retry", body = campanile_model::api::Problem)))]
 pub async fn retry_now(
     State(api): State<Api>,
     caller: Principal,
@@ -166,10 +166,10 @@ pub struct LedgerParams {
 /// Returns a task's ledger, oldest first: every occurrence and its outcome.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}/ledger", tag = "runs", operation_id = "get_ledger",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("after" = Option<String>, Query, description = "Scheduled at or after this instant"),
-        ("before" = Option<String>, Query, description = "Scheduled before this instant"),
-        ("limit" = Option<usize>, Query, description = "Lines on a page, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "From the page before")),
+        ("after" = Option<String>, Query, description = "Scheduled at or after this time"),
+        ("before" = Option<String>, Query, description = "Scheduled before this time"),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = LedgerView)))]
 pub async fn ledger(
     State(api): State<Api>,

@@ -13,7 +13,7 @@ use crate::service::Principal;
 /// Lists the names of all secrets.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/secrets", tag = "secrets", operation_id = "list_secrets",
     params(("ns" = String, Path, description = "Namespace"),
-        ("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
+        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Page<SecretView>)))]
 pub async fn list(
     State(api): State<Api>,
@@ -42,7 +42,7 @@ pub async fn put(
 /// Deletes a secret. Later attempts of tasks that reference it fail with an error that says so.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}/secrets/{name}", tag = "secrets", operation_id = "delete_secret",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Secret name")),
-    responses((status = 204, description = "It is gone"), (status = 404, body = Problem)))]
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
 pub async fn delete(
     State(api): State<Api>,
     caller: Principal,

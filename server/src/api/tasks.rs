@@ -25,7 +25,7 @@ use crate::service::{Consistency, Principal, ServiceError};
 /// Creates a task, or updates it to this definition.
 #[utoipa::path(put, path = "/v1/namespaces/{ns}/tasks/{name}", tag = "tasks", operation_id = "put_task", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name"),
-        ("If-Match" = Option<String>, Header, description = "Update only, if the task is at this version; `*`: at any"),
+        ("If-Match" = Option<String>, Header, description = "Update only if the task is at this version; `*` matches any version"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: create only")),
     responses((status = 201, body = TaskWritten), (status = 200, body = TaskWritten),
         (status = 412, description = "The task is at another version", body = campanile_model::api::Problem)))]
@@ -42,12 +42,20 @@ pub async fn put(
     let mut definition = definition::read(&body(request, limits::BODY_BYTES).await?, api.service.clock.now())?;
     definition.spec.carried = run_context(&api, &headers);
     if definition.name.as_ref().is_some_and(|name| *name != task.name) {
-        return Err(ServiceError::field(Code::InvalidField, "name", "the name in the body is not the one in the path"));
+        return Err(ServiceError::field(
+            Code::InvalidField,
+            "name",
+            "the name in the body differs from the name in the path",
+        ));
     }
     // An unnamed task is addressed by its id. Do not let a body that was read from one task overwrite another.
     let is_other_task = |id: TaskId| task.name.parse::<TaskId>().is_ok_and(|path_id| path_id != id);
     if definition.id.is_some_and(is_other_task) {
-        return Err(ServiceError::field(Code::InvalidField, "id", "the id in the body is not the one in the path"));
+        return Err(ServiceError::field(
+            Code::InvalidField,
+            "id",
+            "the id in the body differs from the id in the path",
+        ));
     }
     write_task(&api, &caller, task, definition, mode, None).await
 }
@@ -55,7 +63,7 @@ pub async fn put(
 /// Creates a task. A task without a name is addressed by its id.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks", tag = "tasks", operation_id = "create_task", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes repeating the request safe for 10 minutes")),
+        ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 201, body = TaskWritten),
         (status = 409, description = "The name is taken", body = campanile_model::api::Problem),
         (status = 422, description = "The key was used for another request", body = campanile_model::api::Problem)))]
@@ -175,7 +183,7 @@ fn set_etag(response: &mut Response, version: u32) {
 /// Reads a task.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}", tag = "tasks", operation_id = "get_task",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
+        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = TaskView), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn get(
     State(api): State<Api>,
@@ -227,12 +235,12 @@ impl From<StateFilter> for TaskStatus {
     params(("ns" = String, Path, description = "Namespace"),
         ("prefix" = Option<String>, Query, description = "Names that start with this"),
         ("state" = Option<String>, Query, description = "active, paused or finished"),
-        ("due_after" = Option<String>, Query, description = "Next occurrence due at or after this instant"),
-        ("due_before" = Option<String>, Query, description = "Next occurrence due before this instant"),
-        ("label" = Option<String>, Query, description = "key=value. Parts of runs are listed only by label or prefix"),
-        ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "From the page before"),
-        ("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
+        ("due_after" = Option<String>, Query, description = "Next occurrence due at or after this time"),
+        ("due_before" = Option<String>, Query, description = "Next occurrence due before this time"),
+        ("label" = Option<String>, Query, description = "key=value. The tasks of fanned-out parts are listed only with a label or prefix filter"),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
+        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Page<TaskView>)))]
 pub async fn list(
     State(api): State<Api>,
@@ -246,7 +254,7 @@ pub async fn list(
             label
                 .split_once('=')
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .ok_or_else(|| ServiceError::field(Code::InvalidField, "label", "a label filter is key=value"))
+                .ok_or_else(|| ServiceError::field(Code::InvalidField, "label", "a label filter must be key=value"))
         })
         .transpose()?;
     let list = format!(
@@ -287,7 +295,7 @@ enum LiveRunsPolicy {
 /// are still live.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}/tasks/{name}", tag = "tasks", operation_id = "delete_task",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("runs" = Option<String>, Query, description = "keep (they finish) or cancel"),
+        ("runs" = Option<String>, Query, description = "What to do with live runs: keep (they finish) or cancel"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn delete(
@@ -357,7 +365,7 @@ pub async fn resume(
 /// task's.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks/{name}/trigger", tag = "tasks", operation_id = "trigger_task", request_body = Option<TriggerRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes repeating the request safe for 10 minutes")),
+        ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 202, body = Triggered)))]
 pub async fn trigger(
     State(api): State<Api>,
@@ -409,8 +417,8 @@ impl PreviewParams {
 /// Lists the next occurrences of a task.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}/preview", tag = "tasks", operation_id = "preview_task",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("count" = Option<usize>, Query, description = "How many, 1 to 1000; 10 by default"),
-        ("after" = Option<String>, Query, description = "After this instant; now by default")),
+        ("count" = Option<usize>, Query, description = "Number of occurrences, 1 to 1000; 10 by default"),
+        ("after" = Option<String>, Query, description = "Start after this time; now by default")),
     responses((status = 200, body = Preview)))]
 pub async fn preview(
     State(api): State<Api>,
@@ -424,8 +432,8 @@ pub async fn preview(
 /// Lists the next occurrences that a definition would have, without storing it.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/preview", tag = "tasks", operation_id = "preview", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"),
-        ("count" = Option<usize>, Query, description = "How many, 1 to 1000; 10 by default"),
-        ("after" = Option<String>, Query, description = "After this instant; now by default")),
+        ("count" = Option<usize>, Query, description = "Number of occurrences, 1 to 1000; 10 by default"),
+        ("after" = Option<String>, Query, description = "Start after this time; now by default")),
     responses((status = 200, body = Preview)))]
 pub async fn preview_definition(
     State(api): State<Api>,

@@ -38,7 +38,7 @@ fn is_forbidden(code: &str) -> bool {
 /// Claims waiting runs from a worker's queues. If there are none, waits up to `wait` for some.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/claims", tag = "work", operation_id = "claim", request_body = ClaimRequest,
     params(("ns" = String, Path, description = "Namespace")),
-    responses((status = 200, body = Claimed), (status = 404, description = "None of the queues is there", body = Problem)))]
+    responses((status = 200, body = Claimed), (status = 404, description = "None of the queues exists", body = Problem)))]
 pub async fn claim(
     State(api): State<Api>,
     caller: Principal,
@@ -82,7 +82,7 @@ pub async fn beat(
         match run.zip(token) {
             Some(_) => results
                 .next()
-                .map(|result| result.with_error(code, format!("the rest of the line was not taken: {detail}"))),
+                .map(|result| result.with_error(code, format!("the item's other fields were ignored: {detail}"))),
             None => Some(BeatenRun::refused(run.unwrap_or(RunId(0)), code, detail)),
         }
     };
@@ -151,8 +151,8 @@ pub async fn put_queue(
 /// Deletes a queue that has no waiting or leased runs.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}/queues/{name}", tag = "work", operation_id = "delete_queue",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
-    responses((status = 204, description = "It is gone"), (status = 404, body = Problem),
-        (status = 409, description = "It is not empty", body = Problem)))]
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
+        (status = 409, description = "The queue is not empty", body = Problem)))]
 pub async fn delete_queue(
     State(api): State<Api>,
     caller: Principal,
@@ -177,8 +177,8 @@ pub struct PageParams {
 /// Lists a queue's waiting and leased runs, oldest first.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/queues/{name}/runs", tag = "work", operation_id = "list_queued",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
-        ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "From the page before")),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = Page<RunView>), (status = 404, body = Problem)))]
 pub async fn list_queued(
     State(api): State<Api>,
@@ -205,9 +205,9 @@ pub struct DeadParams {
 /// Lists a queue's dead letters (runs that failed permanently), oldest first.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/queues/{name}/dead", tag = "work", operation_id = "list_dead",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
-        ("task" = Option<String>, Query, description = "Those of one task"),
-        ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "From the page before")),
+        ("task" = Option<String>, Query, description = "Only runs of this task"),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = Page<RunView>), (status = 404, body = Problem)))]
 pub async fn list_dead(
     State(api): State<Api>,
@@ -229,7 +229,7 @@ fn parse_dead_request(bytes: &[u8]) -> ServiceResult<DeadRequest> {
 /// Replays dead letters as new runs.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/queues/{name}/dead/replay", tag = "work", operation_id = "replay_dead", request_body = Option<DeadRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
-        ("Idempotency-Key" = Option<String>, Header, description = "With `runs`: makes repeating the request safe for 10 minutes")),
+        ("Idempotency-Key" = Option<String>, Header, description = "With `runs`: makes the request safe to retry for 10 minutes")),
     responses((status = 200, body = DeadAnswer), (status = 404, body = Problem)))]
 pub async fn replay_dead(
     State(api): State<Api>,
@@ -263,7 +263,7 @@ pub async fn purge_dead(
 /// one.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/retry", tag = "runs", operation_id = "retry_run", request_body = Option<RetryRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes repeating the request safe for 10 minutes")),
+        ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 202, body = Triggered), (status = 404, body = Problem),
         (status = 409, description = "The run has not finished", body = Problem)))]
 pub async fn retry(
@@ -287,8 +287,8 @@ pub async fn retry(
 /// Lists the workers that have made a claim, by name.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/workers", tag = "work", operation_id = "list_workers",
     params(("ns" = String, Path, description = "Namespace"),
-        ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "From the page before")),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = Page<WorkerView>)))]
 pub async fn list_workers(
     State(api): State<Api>,

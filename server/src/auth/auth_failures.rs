@@ -64,6 +64,9 @@ mod tests {
             failures.record(Some(IpAddr::from(number.to_be_bytes())), now);
         }
         assert!(failures.0.lock().unwrap().len() <= MAX_ADDRESSES + 1);
-        assert!(failures.record(Some([99, 9, 9, 9].into()), now), "all others together are too many");
+        assert!(
+            failures.record(Some([99, 9, 9, 9].into()), now),
+            "untracked addresses share one counter, which is over the limit"
+        );
     }
 }

@@ -112,12 +112,14 @@ impl IssuerConfig {
         if !self.keys.starts_with("http://") {
             return Ok(());
         }
-        let uri: Uri = self.keys.parse().map_err(|_| format!("{:?} is no URL", self.keys))?;
+        let uri: Uri = self.keys.parse().map_err(|_| format!("{:?} is not a valid URL", self.keys))?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
             return Ok(());
         }
-        Err(format!("its keys come from {host} over http, where others can change them: name an https URL, or a file"))
+        Err(format!(
+            "keys are fetched from {host} over http, where they can be tampered with: use an https URL or a file"
+        ))
     }
 }
 
@@ -201,7 +203,11 @@ impl Issuers {
                 Err(why) => errors.push(why),
             }
         }
-        if errors.is_empty() { Err("nobody here knows the issuer of the token".into()) } else { Err(errors.join("; ")) }
+        if errors.is_empty() {
+            Err("the token's issuer is not configured in --issuers".into())
+        } else {
+            Err(errors.join("; "))
+        }
     }
 
     /// Returns the grants of the actor's groups, or `None` if the actor is not from a configured issuer.
@@ -254,7 +260,7 @@ impl IssuerConfig {
         let instant = |claim: &str| {
             let seconds = claims
                 .get(claim)
-                .map(|value| value.as_f64().ok_or_else(|| format!("the token's {claim} is no number")));
+                .map(|value| value.as_f64().ok_or_else(|| format!("the token's {claim} is not a number")));
             // Clamp to the last representable timestamp.
             let at = |seconds: f64| Timestamp::from_millis((seconds * 1000.0) as i64).min(Timestamp::LAST);
             seconds.transpose().map(|seconds| seconds.map(at))
@@ -262,12 +268,15 @@ impl IssuerConfig {
         let expires = instant("exp")?.ok_or("the token has no exp")?;
         let expires_at = expires.saturating_add(LEEWAY).min(Timestamp::LAST);
         if let Some(not_before) = instant("nbf")?.filter(|not_before| not_before.saturating_sub(LEEWAY) > now) {
-            return Err(format!("the token does not hold before {not_before}"));
+            return Err(format!("the token is not valid before {not_before}"));
         }
         let is_name =
             |subject: &&str| !subject.is_empty() && subject.len() <= NAME_BYTES && !subject.contains(char::is_control);
         let subject = claims::find(claims, &self.name).and_then(Value::as_str).filter(is_name).ok_or_else(|| {
-            format!("the token's claim {:?} names nobody, in 1 to {NAME_BYTES} bytes that can be read", self.name)
+            format!(
+                "the token's claim {:?} must be a name of 1 to {NAME_BYTES} bytes without control characters",
+                self.name
+            )
         })?;
         let groups = claims::strings(claims, &self.groups);
         let has_grants = |group: &&str| self.grants.contains_key(*group) && *group != "*";
@@ -374,30 +383,31 @@ mod tests {
         configure_corp(&issuers, &keys);
         let good = token(&key, "k1", json!({}));
         let old = issuers.verify(&token(&key, "k1", json!({"exp": 1_799_999_000})), NOW);
-        assert!(old.is_ok_and(|identity| identity.expires_at <= NOW), "it is known whose it was");
+        assert!(old.is_ok_and(|identity| identity.expires_at <= NOW), "an expired token still identifies its caller");
         let claims = json!({"iss": "https://login.example", "aud": "campanile", "sub": "anna", "exp": 1_800_000_600});
         let headed = |header: Value| signed(&key, header, &claims);
         for (token, why) in [
             (token(&key, "k1", json!({"exp": null})), "no exp"),
-            (token(&key, "k1", json!({"exp": "soon"})), "exp is no number"),
-            (token(&key, "k1", json!({"nbf": 1_800_000_100})), "does not hold before"),
+            (token(&key, "k1", json!({"exp": "soon"})), "exp is not a number"),
+            (token(&key, "k1", json!({"nbf": 1_800_000_100})), "not valid before"),
             (token(&key, "k1", json!({"aud": "another"})), "not for"),
             (token(&key, "k1", json!({"aud": null})), "not for"),
-            (token(&key, "k1", json!({"iss": "https://other.example"})), "nobody here knows the issuer"),
-            (token(&key, "k1", json!({"sub": ""})), "names nobody"),
-            (token(&key, "k2", json!({})), "not among those"),
+            (token(&key, "k1", json!({"iss": "https://other.example"})), "issuer is not configured"),
+            (token(&key, "k1", json!({"sub": ""})), "must be a name"),
+            (token(&key, "k2", json!({})), "not among its issuer's"),
             (token(&es256("k1").0, "k1", json!({})), "signature is wrong"),
             (good[..good.len() - 4].to_owned(), "token"),
             (headed(json!({"alg": "none"})), "none"),
             (headed(json!({"alg": "HS256", "kid": "shared"})), "HS256"),
-            (headed(json!({"alg": "RS256", "kid": "k1"})), "not among those"),
+            (headed(json!({"alg": "RS256", "kid": "k1"})), "not among its issuer's"),
             (headed(json!({"alg": "ES256", "kid": "k1", "crit": ["b64"]})), "crit"),
             (headed(json!({"alg": "ES256", "kid": "k1", "crit": null})), "crit"),
-            ("a.b.c".into(), "no token"),
-            (String::new(), "no token"),
+            ("a.b.c".into(), "malformed"),
+            (String::new(), "malformed"),
         ] {
-            let refused = issuers.verify(&token, NOW).err().unwrap_or_else(|| panic!("{why}: it was taken: {token}"));
-            assert!(refused.contains(why), "{refused}, and not {why}");
+            let refused =
+                issuers.verify(&token, NOW).err().unwrap_or_else(|| panic!("{why}: the token was accepted: {token}"));
+            assert!(refused.contains(why), "got {refused}, expected {why}");
         }
     }
 
@@ -480,7 +490,7 @@ mod tests {
         configure_corp(&issuers, &keys);
         let new = Issuer { keys: "new.json".into(), ..issuer("campanile") };
         assert!(issuers.replace([("corp".to_owned(), new)].into()));
-        assert_eq!(issuers.learn("corp", "keys.json", &keys), Ok(false), "the old one was asked");
+        assert_eq!(issuers.learn("corp", "keys.json", &keys), Ok(false), "these keys come from the old source");
         assert!(issuers.verify(&token(&key, "k1", json!({})), NOW).is_err());
         assert_eq!(issuers.learn("corp", "new.json", &keys), Ok(true));
     }

@@ -60,13 +60,13 @@ fn is_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Err
 /// Why a token is rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
-    #[error("it is no token that this cluster knows")]
+    #[error("the token is malformed: expected a Campanile token or a JWT")]
     Malformed,
     #[error("the token is signed by {0:?}; RS256, ES256 and EdDSA are accepted")]
     Algorithm(String),
-    #[error("the token's header has crit, and nothing that it may name is known here")]
+    #[error("the token's header has crit, but no extensions are supported")]
     Critical,
-    #[error("the token's key is not among those of its issuer")]
+    #[error("the token's key is not among its issuer's keys")]
     UnknownKey,
     #[error("the token's signature is wrong")]
     Signature,
@@ -80,11 +80,11 @@ impl Keys {
             keys: Vec<Value>,
         }
         let set: Set = serde_json::from_str(campanile_model::text::without_bom(text))
-            .map_err(|error| format!("it is no set of keys: {error}"))?;
+            .map_err(|error| format!("not a valid JWK set: {error}"))?;
         let keys: Vec<Key> =
             set.keys.into_iter().filter_map(|key| Key::new(serde_json::from_value(key).ok()?)).collect();
         if keys.is_empty() {
-            return Err("there is no key for RS256, ES256 or EdDSA in it".into());
+            return Err("the JWK set has no key for RS256, ES256 or EdDSA".into());
         }
         Ok(Self(keys))
     }

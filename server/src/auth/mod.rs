@@ -146,7 +146,7 @@ impl Auth {
             state.authenticate(replica, credentials, (now, instant)).await.map_err(unknown_caller)?;
         if let Some(at) = identity.expires_at.filter(|at| *at <= now) {
             let kind = if credentials.token.is_some() { "token" } else { "certificate" };
-            let error = ServiceError::new(Code::Unauthenticated, format!("the {kind} has expired at {at}"));
+            let error = ServiceError::new(Code::Unauthenticated, format!("the {kind} expired at {at}"));
             return Err((identity.actor.name, error));
         }
         if let Some(name) = identity.actor.name.strip_prefix(TOKEN_PREFIX) {
@@ -166,7 +166,7 @@ impl Auth {
         let Command::By(acting) = command else {
             // The command comes from a node with authentication off, whose client sees this message, or from a node
             // that had not yet seen the feature level rise, which retries with the actor attached.
-            let why = "this node runs without --tokens, and the leader wants to know who asks: try another node";
+            let why = "this node runs without --tokens, but the leader requires authentication: try another node";
             return Err(Rejection::new(Code::LevelTooLow, why));
         };
         let Authenticated { by, command } = &**acting;
@@ -252,7 +252,7 @@ impl Auth {
             state.flush_audit(&replica, with_usage).await;
             let before = std::mem::replace(&mut missing, state.missing_roles(&replica.store().view())?);
             for role in missing.difference(&before) {
-                tracing::warn!(%role, "the files of --tokens and --issuers name a role that is not there");
+                tracing::warn!(%role, "the --tokens or --issuers file names a role that does not exist");
             }
             metrics.set_missing_roles(&missing);
             if replica.leadership().borrow().is_leader {
@@ -308,7 +308,7 @@ impl AuthState {
             return;
         }
         if let Err(error) = replica.propose(Lane::Backlog, commands).await {
-            tracing::warn!(%error, "what was refused is not written down yet");
+            tracing::warn!(%error, "cannot write audit rows; will retry");
             // Retry at the next flush: a duplicate row is better than a lost one.
             rows.into_iter().for_each(|row| self.denials.put(row));
             self.used().extend(used);
@@ -335,19 +335,20 @@ impl AuthState {
         } else if let Some(identity) = certificate.and_then(|certificate| self.identity_by_certificate(certificate)) {
             Ok(identity)
         } else {
-            let why = "this cluster wants to know who asks: send a token, as in Authorization: Bearer cmp_…";
+            let why = "authentication is required: send a token, as in Authorization: Bearer cmp_…";
             return match certificate.map(PeerCertificate::names).filter(|names| !names.is_empty()) {
                 Some(names) => {
-                    unauthenticated(&format!("nobody in the file of --tokens has the certificate for {names}"))
+                    unauthenticated(&format!("no entry in the --tokens file matches the certificate for {names}"))
                 }
                 None => unauthenticated(why),
             };
         };
         match identity {
             Ok(identity) => Ok((view, identity)),
-            Err(_) if self.failures.record(from, instant) => {
-                Err(ServiceError::new(Code::TooManyAttempts, "too many wrong tokens have come from this address"))
-            }
+            Err(_) if self.failures.record(from, instant) => Err(ServiceError::new(
+                Code::TooManyAttempts,
+                "too many invalid tokens from this address; try again later",
+            )),
             Err(why) => unauthenticated(&why),
         }
     }
@@ -371,7 +372,10 @@ impl AuthState {
         // The token may be valid, but count it as a failure: otherwise made-up tokens could keep waiting here for as
         // long as there is no leader.
         self.failures.record(from, now);
-        Err(ServiceError::new(Code::NoLeader, format!("this node does not know this token, and cannot ask: {error}")))
+        Err(ServiceError::new(
+            Code::NoLeader,
+            format!("this node does not know the token, and cannot reach the leader to check it: {error}"),
+        ))
     }
 
     /// Returns the identity for a token, or the reason why the token is invalid.
@@ -390,12 +394,12 @@ impl AuthState {
         };
         // A constant-time comparison is not needed: an attacker cannot choose the hash of a guess.
         if let Some(stored) = self.file_token(view, name)?.filter(|stored| stored.hash == Some(hash)) {
-            return Ok(Ok(file_tokens(name, stored)));
+            return Ok(Ok(file_identity(name, stored)));
         }
         let stored = view.token(name)?.filter(|stored| stored.hash == hash);
         Ok(stored
             .map(|stored| replicated_identity(name, stored))
-            .ok_or_else(|| "nobody has this token, or it was revoked".into()))
+            .ok_or_else(|| "the token is unknown or has been revoked".into()))
     }
 
     /// Returns a token from this node's file. If the log has retired the file's secret, the token has the replacement's
@@ -416,7 +420,7 @@ impl AuthState {
             self.file.find(|stored| stored.certificate.as_ref().is_some_and(|name| certificate.has_name(name)))?;
         Some(Identity {
             expires_at: certificate.expires_at(),
-            ..file_tokens(&name, FileToken { hash: None, ..stored })
+            ..file_identity(&name, FileToken { hash: None, ..stored })
         })
     }
 
@@ -436,7 +440,7 @@ impl AuthState {
         // Nodes of older builds send no fingerprint of the secret in `groups`.
         let has_same_secret = |identity: &Identity| by.groups.is_empty() || identity.actor.groups == by.groups;
         if let Some(name) = by.name.strip_prefix(FILE_PREFIX) {
-            return Ok(self.file_token(view, name)?.map(|stored| file_tokens(name, stored)).filter(has_same_secret));
+            return Ok(self.file_token(view, name)?.map(|stored| file_identity(name, stored)).filter(has_same_secret));
         }
         if let Some(grants) = self.issuers.grants(by) {
             return Ok(Some(Identity { actor: by.clone(), grants, expires_at: None }));
@@ -447,7 +451,7 @@ impl AuthState {
     }
 }
 
-fn file_tokens(name: &str, token: FileToken) -> Identity {
+fn file_identity(name: &str, token: FileToken) -> Identity {
     let groups = token.hash.as_ref().map(fingerprint).unwrap_or_default();
     let by = Actor { name: format!("{FILE_PREFIX}{name}"), groups, ..Actor::default() };
     Identity { actor: by, grants: token.grants, expires_at: None }
@@ -466,7 +470,7 @@ fn fingerprint(hash: &SecretHash) -> Vec<String> {
 }
 
 fn revoked(by: &Actor) -> Rejection {
-    Rejection::new(Code::Unauthenticated, format!("{} was revoked, or has expired", by.name))
+    Rejection::new(Code::Unauthenticated, format!("{} has been revoked or has expired", by.name))
 }
 
 /// Makes the checks that depend on a command's contents. The leader trusts the receiving node only for the caller's
@@ -520,7 +524,7 @@ fn rights(view: &View, grants: &[Grant]) -> Result<Rights, StoreError> {
 }
 
 fn storage_error(error: StoreError) -> Rejection {
-    tracing::error!(%error, "reading who may do what failed");
+    tracing::error!(%error, "cannot read tokens or roles for authorization");
     Rejection::new(Code::Internal, "reading state failed; see the leader's log")
 }
 
@@ -544,7 +548,7 @@ mod tests {
         assert_eq!(error_code().await, Some(Code::NoLeader));
         let state = auth.0.as_ref().unwrap();
         let _others = state.unknown_token_slots.try_acquire_many(MAX_UNKNOWN_TOKEN_WAITERS as u32).unwrap();
-        assert_eq!(error_code().await, Some(Code::Unauthenticated), "it is told at once");
+        assert_eq!(error_code().await, Some(Code::Unauthenticated), "the request fails without waiting");
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -94,7 +94,7 @@ pub fn check_work(rights: &Rights, namespace: &str, queue: &str) -> Result<(), R
     if rights.may_work(namespace, queue) {
         return Ok(());
     }
-    Err(Rejection::new(Code::Forbidden, format!("this takes the right work for queue {queue:?}")))
+    Err(Rejection::new(Code::Forbidden, format!("this requires the work permission for queue {queue:?}")))
 }
 
 /// Prevents privilege escalation: fails unless `rights` cover `given`. `kind` is "token" or "role", for the message.
@@ -102,7 +102,7 @@ pub fn check_no_escalation(rights: &Rights, given: &Rights, kind: &str) -> Resul
     if rights.cover(given) {
         return Ok(());
     }
-    Err(Rejection::new(Code::Forbidden, format!("a {kind} may have no rights that its maker does not have")))
+    Err(Rejection::new(Code::Forbidden, format!("a {kind} cannot have permissions that its creator lacks")))
 }
 
 /// Fails unless `rights` include the permission. A namespace that the caller may not see is reported as not found.
@@ -114,8 +114,10 @@ pub fn check(rights: &Rights, right: Right, namespace: Option<&str>) -> Result<(
         Some(name) if !rights.can_see(name) => {
             Rejection::new(Code::NamespaceNotFound, format!("there is no namespace {name:?}"))
         }
-        Some(name) => Rejection::new(Code::Forbidden, format!("this takes the right {right} in namespace {name:?}")),
-        None => Rejection::new(Code::Forbidden, format!("this takes the right {right} for all namespaces")),
+        Some(name) => {
+            Rejection::new(Code::Forbidden, format!("this requires the {right} permission in namespace {name:?}"))
+        }
+        None => Rejection::new(Code::Forbidden, format!("this requires the {right} permission for all namespaces")),
     })
 }
 

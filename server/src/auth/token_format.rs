@@ -54,7 +54,7 @@ pub fn check_no_token(name: &str) -> Result<(), Rejection> {
     if redacted == name {
         return Ok(());
     }
-    Err(Rejection::new(Code::InvalidField, format!("{redacted:?} is a token with its secret, and no name")))
+    Err(Rejection::new(Code::InvalidField, format!("{redacted:?} is a token with its secret, not a name")))
 }
 
 fn hash(secret: &str) -> SecretHash {

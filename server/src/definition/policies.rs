@@ -15,18 +15,18 @@ pub(super) fn check_policies(spec: &TaskSpec) -> Result<(), Rejection> {
     check_range("retry.initial", retry.initial, Millis(0), Millis::from_days(1))?;
     check_range("retry.max", retry.max, Millis(0), Millis::from_days(7))?;
     if retry.factor < Ratio::ONE || retry.factor > Ratio(100_000) {
-        return Err(limit("retry.factor", "the factor is between 1 and 100"));
+        return Err(limit("retry.factor", "the factor must be between 1 and 100"));
     }
     if retry.jitter > Ratio::ONE {
-        return Err(limit("retry.jitter", "the jitter is between 0 and 1"));
+        return Err(limit("retry.jitter", "the jitter must be between 0 and 1"));
     }
     check_range("catch_up.grace", spec.catch_up.grace, limits::GRACE_MIN, Millis::from_days(1))?;
     check_range("catch_up.window", spec.catch_up.window, Millis(0), Millis::from_days(366))?;
     if spec.remaining == Some(0) {
-        return Err(invalid("remaining", "a task that may not fire is a paused one; remaining starts at 1"));
+        return Err(invalid("remaining", "remaining must be at least 1; to stop a task from firing, pause it"));
     }
     if spec.pause_on_failure == Some(0) {
-        return Err(invalid("pause_on_failure", "the number of failures is at least 1"));
+        return Err(invalid("pause_on_failure", "the number of failures must be at least 1"));
     }
     if spec.retention.runs > limits::LEDGER_LINES {
         let message = format!("{} runs, the limit is {}", spec.retention.runs, limits::LEDGER_LINES);
@@ -44,7 +44,7 @@ pub(super) fn check_policies(spec: &TaskSpec) -> Result<(), Rejection> {
 fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
     check_templates(spec)?;
     if spec.concurrency.as_ref().is_some_and(|concurrency| concurrency.limit == 0) {
-        return Err(invalid("concurrency.limit", "nothing could ever begin; to hold a task back, pause it"));
+        return Err(invalid("concurrency.limit", "the limit must be at least 1; to hold a task back, pause it"));
     }
     if let Some(dedup) = &spec.dedup {
         check_range("dedup.ttl", dedup.ttl, Millis(1), limits::DEDUP_TTL_MAX)?;
@@ -68,18 +68,24 @@ fn check_fan_out(spec: &TaskSpec) -> Result<(), Rejection> {
     }
     if let Some(broadcast) = &spec.broadcast {
         if let Target::Http(_) = &spec.target {
-            return Err(invalid("broadcast", "a webhook has one receiver; workers and nodes are many"));
+            return Err(invalid(
+                "broadcast",
+                "broadcast cannot be used with a webhook: it needs a target that workers or nodes run",
+            ));
         }
         if spec.shards.is_some() {
-            return Err(invalid("broadcast", "there is a part for each worker; shards says how many parts there are"));
+            return Err(invalid(
+                "broadcast",
+                "broadcast and shards cannot be combined: broadcast creates one part for each worker",
+            ));
         }
         check_labels("broadcast.labels", &broadcast.labels)?;
     }
     match spec.success_ratio {
         Some(_) if spec.shards.is_none() && spec.broadcast.is_none() => {
-            Err(invalid("success_ratio", "it is a share of the parts: say shards or broadcast, too"))
+            Err(invalid("success_ratio", "success_ratio requires shards or broadcast"))
         }
-        Some(ratio) if ratio > Ratio::ONE => Err(limit("success_ratio", "the share is between 0 and 1")),
+        Some(ratio) if ratio > Ratio::ONE => Err(limit("success_ratio", "the ratio must be between 0 and 1")),
         _ => Ok(()),
     }
 }

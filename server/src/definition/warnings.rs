@@ -87,10 +87,10 @@ impl PastInstants {
         let is_within =
             |at: Timestamp| self.start_at.is_none_or(|from| at >= from) && self.end_at.is_none_or(|to| at < to);
         if !is_within(at) {
-            return "start_at or end_at leaves it out, and the task does not fire then".into();
+            return "it is outside start_at and end_at, so the task does not fire then".into();
         }
         let Some(next) = reply.next.filter(|next| next.scheduled_at <= at) else {
-            return "the task has decided it already, or is finished, and does not fire then".into();
+            return "the task has already processed it or is finished, and does not fire then".into();
         };
         let before = |other: &Timestamp| (next.scheduled_at..at).contains(other) && is_within(*other);
         // Two schedules with the same instant are one occurrence.
@@ -105,7 +105,7 @@ impl PastInstants {
                 format!("the task is paused, and fires only if it is resumed within its jitter, {jitter}")
             }
             _ if self.remaining.is_some_and(|remaining| before.len() >= remaining as usize) => {
-                "earlier ones use up `remaining`, and the task does not fire then".into()
+                "earlier occurrences use up `remaining`, so the task does not fire then".into()
             }
             _ if self.overlap != Overlap::Allow && !is_first => {
                 "it is due, and `overlap` decides whether the task fires".into()
@@ -124,7 +124,8 @@ pub fn spent_delays(spec: &TaskSpec, now: Timestamp) -> Vec<Warning> {
     let may_fire = |delay: Millis| spec.end_at.is_none_or(|end| now.saturating_add(delay) < end);
     let delays = spec.schedules.iter().enumerate();
     let delays = delays.filter(|(_, schedule)| matches!(schedule, Schedule::Delay(delay) if may_fire(*delay)));
-    let message = "it has come, and begins anew only with other schedules; to have the task run again, trigger it";
+    let message =
+        "this delay has already fired; change the schedules to restart it, or trigger the task to run it again";
     let warning = |(position, _): (usize, &Schedule)| Warning {
         code: "has_come".into(),
         message: message.into(),

@@ -8,14 +8,14 @@ use campanile_model::{HttpTarget, Rejection, TaskSpec, limits};
 use super::{check_max, check_secret_placeholders, invalid};
 use crate::redact;
 
-const INVALID_HEADER_NAME: &str = "this is not a header's name, which has letters, digits and - and no spaces";
-const INVALID_HEADER_VALUE: &str = "a header's value is one line, without control characters";
+const INVALID_HEADER_NAME: &str = "invalid header name: use letters, digits and -, without spaces";
+const INVALID_HEADER_VALUE: &str = "a header value must be one line, without control characters";
 
 pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection> {
     check_max(&format!("{path}.url"), "the URL's length in bytes", http.url.len(), limits::URL_BYTES)?;
     check_url(&http.url).map_err(|why| invalid(format!("{path}.url"), why))?;
     if http.reach_denied && http.follow_redirects {
-        let why = "a webhook that may go into denied networks follows no redirections";
+        let why = "a webhook that may reach denied networks cannot follow redirects";
         return Err(invalid(format!("{path}.reach_denied"), why));
     }
     check_max(&format!("{path}.headers"), "the number of headers", http.headers.len(), limits::HEADERS)?;
@@ -23,7 +23,7 @@ pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection>
         let field = format!("{path}.headers.{name}");
         check_max(&field, "the header's length in bytes", name.len() + value.len(), limits::HEADER_BYTES)?;
         if http.headers.keys().filter(|other| other.eq_ignore_ascii_case(name)).count() > 1 {
-            return Err(invalid(field, "this header is there twice: its name is the same in any case"));
+            return Err(invalid(field, "this header appears twice; header names are case-insensitive"));
         }
         let parsed: http::HeaderName = name.parse().map_err(|_| invalid(&field, INVALID_HEADER_NAME))?;
         value.parse::<http::HeaderValue>().map_err(|_| invalid(&field, INVALID_HEADER_VALUE))?;
@@ -72,20 +72,20 @@ pub fn check_url(url: &str) -> Result<(), String> {
     // Some receivers interpret this punctuation differently, and treat a backslash as the end of the host.
     let is_forbidden = |c: &char| !c.is_ascii_graphic() || r#""<>\^`{|}"#.contains(*c);
     if let Some(forbidden) = url.chars().find(is_forbidden) {
-        return Err(format!("{forbidden:?} cannot stand in a URL: percent-encode it, or write a host as xn--..."));
+        return Err(format!("{forbidden:?} is not allowed in a URL: percent-encode it, or write a host as xn--..."));
     }
     // Do not echo the URL: it may contain a password.
     let uri: http::Uri = url
         .parse()
-        .map_err(|_| "it is not a URL with http:// or https:// and a host, such as https://a.example/hook")?;
+        .map_err(|_| "invalid URL: expected http:// or https:// and a host, such as https://a.example/hook")?;
     let authority = uri.authority().filter(|_| matches!(uri.scheme_str(), Some("http" | "https")));
     let Some(authority) = authority.filter(|authority| !authority.host().is_empty()) else {
         return Err(format!("{url:?} is not an http or https URL with a host"));
     };
     if authority.as_str().contains('@') {
         // Do not echo the URL: it may contain a password.
-        return Err("a URL with a user in it would show the password to everybody who reads the task; send an \
-                    Authorization header"
+        return Err("a URL with credentials would show the password to everyone who can read the task; send an \
+             Authorization header instead"
             .into());
     }
     let port = authority.as_str().strip_prefix(authority.host()).unwrap_or_default();
@@ -95,7 +95,7 @@ pub fn check_url(url: &str) -> Result<(), String> {
         return Err(format!("{:?} in {url:?} is not a port from 1 to 65535", port.trim_start_matches(':')));
     }
     if !is_host(authority.host()) {
-        let why = "is neither a host's name nor an address such as 192.0.2.1 or [2001:db8::1]";
+        let why = "is neither a host name nor an address such as 192.0.2.1 or [2001:db8::1]";
         return Err(format!("{:?} in {url:?} {why}", authority.host()));
     }
     Ok(())
@@ -141,7 +141,7 @@ mod tests {
             ("http://127.0.0.1:9000/%7Bid%7D", "http://127.0.0.1:9000/%7Bid%7D"),
         ] {
             assert_eq!(normalize_url(url).as_deref(), Some(normalized), "{url}");
-            assert_eq!(normalize_url(normalized).as_deref(), Some(normalized), "it stays so");
+            assert_eq!(normalize_url(normalized).as_deref(), Some(normalized), "normalizing is idempotent");
         }
         // An invalid URL is left unchanged, so that the error shows it as it was sent.
         for wrong in ["a.example/", "/hook", "http://User@a.example/", "http://A.b:99999/", "http://A.b:/"] {
@@ -162,14 +162,14 @@ mod tests {
             assert_eq!(check_url(fine), Ok(()), "{fine}");
         }
         for (wrong, expected) in [
-            ("http://a..b/", "a host's name"),
+            ("http://a..b/", "a host name"),
             ("http://256.1.1.1/", "nor an address"),
             ("http://127.1/", "nor an address"),
             ("http://0177.0.0.1/", "nor an address"),
             ("http://0x7f000001/", "nor an address"),
             ("http://127.0.0.1./", "nor an address"),
             ("http://[127.0.0.1]/", "nor an address"),
-            ("http://a,b/", "a host's name"),
+            ("http://a,b/", "a host name"),
             ("http://a.example\\@b.example/", "'\\\\'"),
             ("http://a.example/{{secrets.x}}", "'{'"),
             ("http://a.example:0/", "a port"),
@@ -178,6 +178,6 @@ mod tests {
             assert!(check_url(wrong).is_err_and(|why| why.contains(expected)), "{wrong}: {:?}", check_url(wrong));
         }
         let long = format!("http://{}.example/", "a".repeat(64));
-        assert!(check_url(&long).is_err(), "no name has a part so long");
+        assert!(check_url(&long).is_err(), "a DNS label has at most 63 bytes");
     }
 }

@@ -451,15 +451,15 @@ impl HostQueues {
         let namespace_in_flight = self.tenants.get(&destination.namespace).map_or(0, |tenant| tenant.in_flight);
         let host_in_flight = self.hosts.get(&destination.host).map_or(0, |host| host.in_flight);
         let limit = if namespace_in_flight >= self.quota_of(&destination.namespace) {
-            format!("{namespace_in_flight} of its namespace (`webhooks_in_flight`)")
+            format!("{namespace_in_flight} in its namespace (`webhooks_in_flight`)")
         } else if host_in_flight >= connections_per_host {
             format!("{host_in_flight} to {} (`--http-connections-per-host`)", destination.host)
         } else if self.in_flight >= connections || !self.limits.admits(self.in_flight, host_in_flight) {
-            format!("{} in all (`--http-connections`)", self.in_flight)
+            format!("{} in total (`--http-connections`)", self.in_flight)
         } else {
             return None;
         };
-        Some(format!("as many webhooks as may be are under way, {limit}"))
+        Some(format!("the limit on webhooks in flight is reached: {limit}"))
     }
 
     /// Drops all queued attempts. Attempts in flight keep their slots.

@@ -106,7 +106,7 @@ fn one_unresponsive_host_does_not_saturate_the_node() {
     }
     assert_eq!(pop_all(&mut hosts).len(), 2);
     hosts.release(&at("dead"));
-    assert_eq!((pop_all(&mut hosts).len(), hosts.inconsistencies(9)), (0, 0), "others make room for themselves");
+    assert_eq!((pop_all(&mut hosts).len(), hosts.inconsistencies(9)), (0, 0), "other hosts reduce its share");
     assert!(!hosts.is_saturated());
 }
 
@@ -130,7 +130,7 @@ fn namespace_with_many_hosts_does_not_starve_others() {
     hosts.push(destination_in("small", "h1"), attempt(9));
     assert_eq!(pop_all(&mut hosts), [("h1".into(), run(1)), ("h2".into(), run(2)), ("h3".into(), run(3))]);
     hosts.release(&destination_in("large", "h2"));
-    assert_eq!(pop_all(&mut hosts), [("h4".into(), run(4))], "the host of the small one is taken");
+    assert_eq!(pop_all(&mut hosts), [("h4".into(), run(4))], "the small namespace's host is busy");
     hosts.release(&destination_in("large", "h1"));
     hosts.release(&destination_in("large", "h3"));
     let next = pop_all(&mut hosts);
@@ -204,7 +204,7 @@ fn higher_priority_is_sent_first() {
         hosts.release(&at("h"));
         sent[0].1
     });
-    assert_eq!(order.collect::<Vec<_>>(), [run(7), run(5), run(6)], "who waits becomes more urgent");
+    assert_eq!(order.collect::<Vec<_>>(), [run(7), run(5), run(6)], "waiting raises the effective priority");
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn attempt_that_ended_while_queued_is_not_sent() {
     hosts.push(at("h"), attempt(4));
     hosts.push(at("other"), attempt(5));
     hosts.forget(run(4));
-    assert_eq!(pop_all(&mut hosts), [("other".into(), run(5))], "nothing is left for the first");
+    assert_eq!(pop_all(&mut hosts), [("other".into(), run(5))], "the first host has no live attempt left");
     hosts.release(&at("other"));
     assert_eq!(
         (hosts.queued(), hosts.queues.len(), hosts.hosts.len(), hosts.tenants.len(), hosts.runs.len()),
@@ -260,7 +260,7 @@ fn clear_drops_everything_not_in_flight() {
     for number in 1..=3 {
         hosts.push(at("h"), attempt(number));
     }
-    assert_eq!(pop_all(&mut hosts).len(), 1, "the second is held back, and the third has found no room");
+    assert_eq!(pop_all(&mut hosts).len(), 1, "the second is blocked, and the third is spilled");
     hosts.push(at("i"), attempt(4));
     hosts.push(destination_in("other", "j"), attempt(5));
     hosts.clear();
@@ -293,7 +293,7 @@ fn node_is_saturated_when_an_attempt_waits_for_a_connection() {
     hosts.set_quotas([("default".into(), 1)].into());
     hosts.push(at("h"), attempt(1));
     hosts.push(at("h"), attempt(2));
-    assert!(hosts.pop().is_some() && !hosts.has_ready(), "its namespace may have no more");
+    assert!(hosts.pop().is_some() && !hosts.has_ready(), "the namespace is at its quota");
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn full_queue_spills_without_affecting_others() {
     }
     hosts.push(at("quick"), attempt(6));
     assert_eq!((hosts.queued(), hosts.has_spilled()), (3, true));
-    assert!(hosts.next_refill().is_none(), "it has enough");
+    assert!(hosts.next_refill().is_none(), "the queue has not run low");
     assert_eq!(pop_all(&mut hosts), [("dead".into(), run(1)), ("quick".into(), run(6))]);
     assert_eq!(hosts.next_refill(), Some((at("dead"), run(3))));
     // The queue is reloaded from that run, as far as it has capacity.
@@ -346,7 +346,7 @@ fn longest_queue_gives_up_a_slot() {
     hosts.push(at("third"), attempt(8));
     hosts.push(at("third"), attempt(9));
     assert_eq!((hosts.queued(), hosts.is_queued(run(9), attempt(9).run.token)), (4, false));
-    assert!(hosts.has_spilled() && !hosts.needs_refill(), "what is left would find no room again");
+    assert!(hosts.has_spilled() && !hosts.needs_refill(), "the spilled attempts would not fit yet");
 }
 
 #[test]
@@ -365,7 +365,7 @@ fn attempt_is_queued_without_a_definition_that_does_not_fit() {
         sent
     };
     assert_eq!(has_definitions(1..=4), [(run(1), true), (run(2), true), (run(3), false), (run(4), false)]);
-    assert_eq!(has_definitions(5..=6), [(run(5), true), (run(6), true)], "there is room again");
+    assert_eq!(has_definitions(5..=6), [(run(5), true), (run(6), true)], "definitions fit again");
 }
 
 #[test]
@@ -405,8 +405,8 @@ fn blocking_limit_names_the_limit_that_is_reached() {
     assert!(reason(&hosts, "h").ends_with("2 to h (`--http-connections-per-host`)"));
     assert_eq!(reason(&hosts, "other"), "");
     hosts.set_quotas([("default".into(), 2)].into());
-    assert!(reason(&hosts, "other").ends_with("2 of its namespace (`webhooks_in_flight`)"));
-    assert!(reason(&busy(3, 3), "other").ends_with("3 in all (`--http-connections`)"));
+    assert!(reason(&hosts, "other").ends_with("2 in its namespace (`webhooks_in_flight`)"));
+    assert!(reason(&busy(3, 3), "other").ends_with("3 in total (`--http-connections`)"));
 }
 
 #[test]
@@ -445,9 +445,16 @@ impl Model {
     fn send(&mut self) {
         let Some((destination, waiting)) = self.hosts.pop() else { return };
         let to = self.tables.remove(&waiting.run.place().index());
-        assert_eq!(to.as_ref(), Some(&destination), "it was sent before, or has ended, or is for another");
+        assert_eq!(
+            to.as_ref(),
+            Some(&destination),
+            "the attempt was already sent, has ended, or has another destination"
+        );
         let others = self.in_flight.iter().filter(|other| other.namespace == destination.namespace).count();
-        assert!(others < self.quota || &*destination.namespace != "n0", "beside {others} others");
+        assert!(
+            others < self.quota || &*destination.namespace != "n0",
+            "quota exceeded: {others} others are in flight"
+        );
         self.in_flight.push(destination);
     }
 

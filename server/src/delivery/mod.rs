@@ -304,7 +304,7 @@ impl Dispatcher {
         let effects = match event {
             EffectEvent::Effects(effects) => effects,
             EffectEvent::Lagged { .. } => {
-                tracing::warn!("dispatcher fell behind the log; reading the tables again");
+                tracing::warn!("the dispatcher fell behind the log; reloading attempts from the tables");
                 return self.resync();
             }
         };
@@ -355,7 +355,7 @@ impl Dispatcher {
         if current != self.fence {
             match current {
                 Some(fence) => tracing::info!(%fence, "delivering"),
-                None => tracing::warn!("not delivering: this node is not up in the cluster's tables"),
+                None => tracing::warn!("not delivering: the cluster does not list this node as up"),
             }
             // Attempts older than the fence have been reassigned.
             let fence = current.unwrap_or(Token(u64::MAX));

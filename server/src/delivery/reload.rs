@@ -131,7 +131,7 @@ impl Dispatcher {
         let supports_missed = self.replica.levels().current() >= Level::ACCOUNTS;
         for (run, cached) in runs.into_iter().zip(cached) {
             let Some((mut spec, destination, task_name)) = cached else {
-                tracing::error!(run = %run.id, task = %run.task, version = run.version, "a run's version is gone");
+                tracing::error!(run = %run.id, task = %run.task, version = run.version, "the run's task version is missing");
                 continue;
             };
             if run.own_payload {

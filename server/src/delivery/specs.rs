@@ -102,7 +102,7 @@ mod tests {
             specs.insert((TaskId(task), 1), spec, None, &targets);
         }
         let cached = (0..=DefinitionCache::MAX as u64).filter(|task| specs.entries.get((TaskId(*task), 1)).is_some());
-        assert!(cached.eq(1..=DefinitionCache::MAX as u64), "the oldest has made room");
+        assert!(cached.eq(1..=DefinitionCache::MAX as u64), "the oldest is evicted");
         node.stop().await;
     }
 }

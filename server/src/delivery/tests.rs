@@ -27,8 +27,8 @@ fn dispatcher(node: &OneNode) -> Dispatcher {
 
 /// Pops the next attempt.
 fn next(dispatcher: &mut Dispatcher) -> (Destination, Attempt) {
-    let (destination, waiting) = dispatcher.queues.pop().expect("it waits");
-    (destination, dispatcher.load_attempt(waiting).unwrap().expect("it is not over"))
+    let (destination, waiting) = dispatcher.queues.pop().expect("an attempt is queued");
+    (destination, dispatcher.load_attempt(waiting).unwrap().expect("the attempt has not ended"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -49,7 +49,7 @@ async fn quota_share_is_proportional_to_owned_shards() {
         dispatcher.refresh_quotas().unwrap();
         dispatcher.queue(runs.clone()).unwrap();
         let sent = std::iter::from_fn(|| dispatcher.queues.pop()).count();
-        assert_eq!(sent, expected, "{moved} shards are another's");
+        assert_eq!(sent, expected, "another node owns {moved} shards");
     }
     node.stop().await;
 }
@@ -82,7 +82,11 @@ async fn attempt_is_queued_once_and_ended_only_by_its_token() {
         let (destination, attempt) = next(&mut dispatcher);
         dispatcher.start(destination, attempt);
     }
-    assert_eq!((dispatcher.in_flight.len(), dispatcher.queues.inconsistencies(1)), (1, 0), "the last one counts");
+    assert_eq!(
+        (dispatcher.in_flight.len(), dispatcher.queues.inconsistencies(1)),
+        (1, 0),
+        "the latest attempt replaces the earlier one"
+    );
     node.stop().await;
 }
 
@@ -140,7 +144,7 @@ async fn attempts_of_an_earlier_incarnation_are_abandoned() {
     let mut dispatcher = dispatcher(&node);
     let up = |incarnation| Command::NodeUp { node: NodeId(1), incarnation, shards: Vec::new() };
     dispatcher.resync().unwrap();
-    assert_eq!(dispatcher.fence, None, "another life of the node is up");
+    assert_eq!(dispatcher.fence, None, "another incarnation of the node is up");
     node.write(up(node.replica.incarnation())).await;
     dispatcher.resync().unwrap();
     assert!(dispatcher.fence.is_some());
@@ -156,7 +160,7 @@ async fn attempts_of_an_earlier_incarnation_are_abandoned() {
         dispatcher.start(destination, attempt);
     }
     dispatcher.resync().unwrap();
-    assert_eq!(dispatcher.in_flight.keys().copied().collect::<Vec<_>>(), sent[1..], "the first one is void");
+    assert_eq!(dispatcher.in_flight.keys().copied().collect::<Vec<_>>(), sent[1..], "the first attempt is fenced");
     node.write(Command::NodeLost { node: NodeId(1), shards: Vec::new() }).await;
     dispatcher.resync().unwrap();
     assert_eq!((dispatcher.fence, dispatcher.in_flight.len(), dispatcher.queues.inconsistencies(0)), (None, 0, 0));
@@ -167,20 +171,20 @@ async fn attempts_of_an_earlier_incarnation_are_abandoned() {
 async fn draining_waits_for_shards_to_move_if_other_nodes_are_up() {
     let node = OneNode::start().await;
     let mut dispatcher = dispatcher(&node);
-    assert!(!dispatcher.is_drained(), "nobody has asked it to");
+    assert!(!dispatcher.is_drained(), "draining has not started");
     dispatcher.drain().unwrap();
-    assert!(dispatcher.is_drained(), "it is alone");
+    assert!(dispatcher.is_drained(), "there is no other node");
     node.write(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() }).await;
     let before = node.clock.instant();
     dispatcher.drain().unwrap();
-    let draining = dispatcher.draining.as_mut().expect("it has been asked to");
+    let draining = dispatcher.draining.as_mut().expect("draining has started");
     assert!(draining.deadline >= before + SHARD_MOVE_TIMEOUT);
     draining.deadline += Duration::from_secs(3600);
     assert!(!dispatcher.is_drained());
     let shards = (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(2))).collect();
     node.write(Command::MoveShards { shards }).await;
     send_effects(&mut dispatcher, vec![Effect::ShardsMoved]);
-    assert!(dispatcher.is_drained(), "whatever it was given, it may not deliver");
+    assert!(dispatcher.is_drained(), "without a lease, nothing is left to send");
     node.stop().await;
 }
 
@@ -335,7 +339,7 @@ async fn deferred_definition_is_read_when_the_attempt_is_popped() {
     (dispatcher.queues, dispatcher.fence) = (HostQueues::new(bounds), Some(Token(0)));
     dispatcher.queue([ended, first, second].map(|run| node.run(run)).into()).unwrap();
     node.end(ended, Outcome::Succeeded).await;
-    let (destination, waiting) = dispatcher.queues.pop().expect("nobody has told that it is over");
+    let (destination, waiting) = dispatcher.queues.pop().expect("no effect has announced the end");
     assert!(dispatcher.load_attempt(waiting).unwrap().is_none());
     dispatcher.queues.release(&destination);
     let (destination, attempt) = next(&mut dispatcher);
@@ -384,13 +388,17 @@ async fn reload_reads_every_page() {
         let mut dispatcher = serving();
         dispatcher.reported = [reported, (RunId(5), Token(5))].into();
         dispatcher.start_reload();
-        assert_eq!(read_to_end(&mut dispatcher), runs[..4], "{page_size} at once");
-        assert_eq!(dispatcher.reported, [reported].into(), "the last page has it: {page_size} at once");
+        assert_eq!(read_to_end(&mut dispatcher), runs[..4], "page size {page_size}");
+        assert_eq!(
+            dispatcher.reported,
+            [reported].into(),
+            "the reported run is on the last page: page size {page_size}"
+        );
         // Refill one destination, from its first spilled run.
         let mut dispatcher = serving();
         dispatcher.queues.spill(&destination, runs[2]);
         dispatcher.has_more_to_read = true;
-        assert_eq!(read_to_end(&mut dispatcher), [runs[2], runs[4]], "{page_size} at once");
+        assert_eq!(read_to_end(&mut dispatcher), [runs[2], runs[4]], "page size {page_size}");
         assert!(!dispatcher.queues.has_spilled());
     }
     node.stop().await;
@@ -450,7 +458,7 @@ async fn draining_node_sends_its_attempts_after_its_shards_move() {
         dispatcher.fence = Some(Token(0));
         let until = node.clock.instant() + Duration::from_secs(3600);
         dispatcher.draining = Some(Draining { owns_shards: false, deadline: until });
-        assert!(dispatcher.may_deliver() && dispatcher.is_drained(), "nothing was given to it: {number}");
+        assert!(dispatcher.may_deliver() && dispatcher.is_drained(), "the dispatcher has no attempts: {number}");
         set_up(&mut dispatcher, &run);
         assert!(!dispatcher.is_drained(), "{number}");
         for (owns_shards, sent) in [(true, 0), (false, 1)] {

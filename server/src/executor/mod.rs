@@ -113,7 +113,7 @@ enum CallResult {
 
 /// Runs a call with a timeout, which counts as an unknown outcome. Every call made here is safe to repeat.
 async fn with_timeout<T>(timeout: Duration, call: impl Future<Output = ServiceResult<T>>) -> ServiceResult<T> {
-    let timed_out = || Err(ServiceError::new(Code::OutcomeUnknown, "nobody has answered in time"));
+    let timed_out = || Err(ServiceError::new(Code::OutcomeUnknown, "the cluster did not answer in time"));
     seam::timeout(timeout, call).await.unwrap_or_else(timed_out)
 }
 
@@ -460,7 +460,7 @@ impl Executor {
                         retry_in.map(|wait| now + wait.to_std()).or(has_more.then_some(next))
                     }
                     Err(ServiceError(rejection)) => {
-                        tracing::debug!(%rejection, queue = queue.1, "runs were not claimed; trying again");
+                        tracing::debug!(%rejection, queue = queue.1, "claiming runs failed; trying again");
                         Some(now + RETRY_DELAY)
                     }
                 };
@@ -601,14 +601,16 @@ mod tests {
         let run = node.trigger("a").await;
         let (mut executor, queue) = (executor(&node), format!("{HANDLER_QUEUE}h"));
         executor.claim(("default".to_owned(), queue.clone()), 1);
-        let Some(CallResult::Claim { result, .. }) = executor.calls.next().await else { panic!("it was not claimed") };
+        let Some(CallResult::Claim { result, .. }) = executor.calls.next().await else {
+            panic!("expected a claim result")
+        };
         let claimed = |result: ServiceResult<(Vec<LocalRun>, Option<Millis>)>| -> Vec<(RunId, Token)> {
             result.expect("an answer").0.iter().map(|claimed| (claimed.run.id, claimed.run.token)).collect()
         };
         let first = claimed(result);
         assert_eq!(first.iter().map(|(run, _)| *run).collect::<Vec<_>>(), [run]);
         let worker = executor.worker("default");
-        let row = node.replica.store().view().worker(&worker).expect("a disk").expect("it has claimed");
+        let row = node.replica.store().view().worker(&worker).expect("a disk").expect("the worker has claimed");
         let (id, queues, info) = (row.claims.last().cloned(), vec![queue], AboutWorker::default());
         let retry_at = Claim { worker, id, queues, max: 1, lease: LEASE, about: info };
         assert_eq!(claimed(executor.service.claim_local(retry_at).await), first);
@@ -674,11 +676,11 @@ mod tests {
         assert_eq!(
             respond(Holding::Ok, Some(0)),
             (true, secs(6), true),
-            "it has what it had, and asks again in a while"
+            "the old lease end stays, and the heartbeat is retried"
         );
-        assert_eq!(respond(Holding::Cancel, Some(9)), (true, secs(9), true), "it has time to end");
+        assert_eq!(respond(Holding::Cancel, Some(9)), (true, secs(9), true), "the attempt has time to stop");
         assert_eq!(respond(Holding::Cancel, None), (true, secs(6), true));
-        assert_eq!(respond(Holding::Lost, None), (true, Duration::ZERO, true), "another node may have it");
+        assert_eq!(respond(Holding::Lost, None), (true, Duration::ZERO, true), "another node may hold the run");
     }
 
     #[test]
@@ -694,7 +696,7 @@ mod tests {
         assert_eq!(
             (deadline.stop_by, deadline.stop_completion()),
             (Some(by(2)), Completion::Released),
-            "it was cancelled before"
+            "the attempt was cancelled before the shutdown"
         );
     }
 
@@ -705,6 +707,6 @@ mod tests {
         deadline.stop_for_shutdown(now);
         assert!(matches!(deadline.stop_completion(), Completion::Failed { retry: RetryAsked::Auto, .. }));
         deadline.cancel(now);
-        assert_eq!(deadline.stop_completion(), Completion::Released, "somebody has cancelled it meanwhile");
+        assert_eq!(deadline.stop_completion(), Completion::Released, "the attempt was cancelled meanwhile");
     }
 }

@@ -286,12 +286,12 @@ mod tests {
         };
         let timeouts =
             |silent: u32, stalled: u32| Timeouts { first_request: second * silent, stalled: second * stalled };
-        assert_eq!(aborted_after(second * 5, timeouts(9, 9)), [false; 4], "there is time");
+        assert_eq!(aborted_after(second * 5, timeouts(9, 9)), [false; 4], "no timeout has passed");
         assert_eq!(aborted_after(second * 5, timeouts(2, 9)), [true, false, false, false]);
         assert_eq!(
             aborted_after(second * 5, timeouts(9, 2)),
             [false, false, true, false],
-            "who waits for his answer stays"
+            "a connection that waits for its response stays open"
         );
     }
 
@@ -309,11 +309,11 @@ mod tests {
         assert_eq!([&busy, &old, &new].map(is_evicted), [false, true, false]);
         drop((old, new));
         connections.evict_idle();
-        assert!(!is_evicted(&busy), "who is being answered stays");
+        assert!(!is_evicted(&busy), "a connection with a request in flight stays open");
         drop(request);
         connections.evict_idle();
         let new_request = busy.activity.begin_request();
-        assert!(!is_evicted(&busy), "and who has just asked for something");
+        assert!(!is_evicted(&busy), "a request that arrives after the signal cancels the eviction");
         drop(new_request);
         connections.evict_idle();
         assert!(is_evicted(&busy));

@@ -111,7 +111,7 @@ async fn accept(
         };
         // Register only after getting a slot, or the new connection could be evicted as idle to make room for itself.
         let Some(entry) = connections.admit(from, per_address) else {
-            tracing::warn!(%from, limit = per_address, "too many API connections from one address; one is closed");
+            tracing::warn!(%from, limit = per_address, "too many API connections from one address; closing the new one");
             continue;
         };
         let (router, budget, metrics, drain) = (router.clone(), budget.clone(), metrics.clone(), drain.clone());
@@ -143,7 +143,7 @@ async fn handshake(
     match result {
         Some(Ok(result)) => Some(result),
         Some(Err(error)) => {
-            tracing::debug!(%error, "an API connection did not begin with TLS as it should");
+            tracing::debug!(%error, "the TLS handshake of an API connection failed");
             None
         }
         None => None,
@@ -197,7 +197,7 @@ async fn serve_connection(
         biased;
         result = connection.as_mut() => result,
         () = activity.aborted() => {
-            tracing::debug!("an API connection is closed: it made no request, or does not take its answer");
+            tracing::debug!("closing an API connection that sent no request or is not reading its response");
             return;
         }
         () = activity.evicted() => {
@@ -212,7 +212,7 @@ async fn serve_connection(
     };
     if let Err(error) = result {
         // Clients disconnect or send invalid HTTP. Neither is a fault of this node.
-        tracing::debug!(%error, "an API connection ended badly");
+        tracing::debug!(%error, "an API connection ended with an error");
     }
 }
 
@@ -223,7 +223,7 @@ fn is_read_only<B>(request: &Request<B>) -> bool {
 }
 
 #[cfg(all(test, not(madsim)))]
-#[allow(clippy::disallowed_methods, reason = "the client is no part of the node")]
+#[allow(clippy::disallowed_methods, reason = "the test client is not part of the node")]
 mod tests {
     use campanile_seam::tls::TlsFiles;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -278,7 +278,7 @@ mod tests {
                 drain,
                 Timeouts { first_request: silent_for, stalled: WRITE_TIMEOUT },
             );
-            tokio::time::timeout(Duration::from_secs(20), serving).await.expect("it is closed");
+            tokio::time::timeout(Duration::from_secs(20), serving).await.expect("the connection is closed");
             assert!(begun.elapsed() >= silent_for);
             assert_eq!(client.read(&mut [0; 1]).await.unwrap(), 0);
         }
@@ -324,7 +324,7 @@ mod tests {
         let request = Request::get("http://here/").body(axum::body::Body::empty()).unwrap();
         let response = sender.send_request(request).await.unwrap();
         assert_eq!(response.status(), http::StatusCode::OK);
-        tokio::time::timeout(Duration::from_secs(20), serving).await.expect("it is given up").unwrap();
+        tokio::time::timeout(Duration::from_secs(20), serving).await.expect("the connection is aborted").unwrap();
     }
 
     #[tokio::test]
@@ -344,7 +344,7 @@ mod tests {
         let entry = connections.admit(from, 1).unwrap();
         connections.evict_idle();
         let result = handshake(Some(tls), stream, &entry.activity);
-        let result = tokio::time::timeout(Duration::from_secs(20), result).await.expect("it goes at once");
+        let result = tokio::time::timeout(Duration::from_secs(20), result).await.expect("the handshake ends at once");
         assert!(result.is_none());
     }
 

@@ -61,7 +61,7 @@ impl ResponseBudget {
 }
 
 fn overloaded_response() -> Response {
-    let message = "other clients do not take their answers fast enough, and this node keeps no more of them";
+    let message = "this node's response buffers are full because other clients are reading too slowly; retry later";
     ServiceError::new(Code::Overloaded, message).into_response()
 }
 
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(rejected.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert!(rejected.headers().contains_key("retry-after"));
         let written = budget.track(response_of_size(50 << 10), false, activity.begin_request());
-        assert_eq!(written.status(), StatusCode::OK, "what was done is not to be done again");
+        assert_eq!(written.status(), StatusCode::OK, "the response to a write is always sent");
         let full = send(40 << 10);
         assert_eq!(
             [SMALL_RESPONSE_BYTES, SMALL_RESPONSE_BYTES + 1].map(|bytes| send(bytes).status().as_u16()),
@@ -142,7 +142,7 @@ mod tests {
         );
         drop(full);
         assert_eq!(first.into_body().collect().await.unwrap().to_bytes(), vec![7; 60 << 10]);
-        assert_eq!(send(1 << 20).status(), StatusCode::OK, "one that is larger than the room goes alone");
+        assert_eq!(send(1 << 20).status(), StatusCode::OK, "a response larger than the budget takes all of it");
     }
 
     #[tokio::test]

@@ -49,9 +49,9 @@ pub(super) async fn transfer_leadership(replica: &Replica) {
         .collect();
     let Some((&to, _)) = up.iter().min_by_key(|(_, lag)| **lag) else { return };
     match seam::timeout(Duration::from_secs(3), replica.transfer_leader(to)).await {
-        Some(Ok(())) => tracing::info!(%to, "leadership handed over"),
+        Some(Ok(())) => tracing::info!(%to, "leadership transferred"),
         Some(Err(error)) => log_failed_transfer(&error),
-        None => tracing::warn!(%to, "leadership was not taken over in time"),
+        None => tracing::warn!(%to, "the leadership transfer timed out"),
     }
 }
 
@@ -85,5 +85,5 @@ pub(super) async fn await_peer_work(replica: &Replica) {
 }
 
 fn log_failed_transfer(error: &MembershipError) {
-    tracing::warn!(%error, "leadership could not be handed over");
+    tracing::warn!(%error, "cannot transfer leadership");
 }

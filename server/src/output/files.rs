@@ -106,7 +106,7 @@ impl OutputFiles {
         }
         let bytes = codec::encode(log, self.levels.current());
         if let Err(error) = fs::write(self.path(last), &bytes) {
-            tracing::warn!(%run, %error, "what a command printed is not kept");
+            tracing::warn!(%run, %error, "cannot write the command's output to its file; the output is lost");
             return;
         }
         let mut index = lock(&self.index);
@@ -120,7 +120,7 @@ impl OutputFiles {
     pub fn read(&self, run: RunId, attempt: Option<u32>) -> Option<Log> {
         let read = |name: FileName| {
             let log = codec::decode::<Log>(&fs::read(self.path(name)).ok()?);
-            log.inspect_err(|error| tracing::warn!(%run, %error, "what a command printed cannot be read")).ok()
+            log.inspect_err(|error| tracing::warn!(%run, %error, "cannot decode the command's output file")).ok()
         };
         let last = read((run, None)).filter(|last| attempt.is_none_or(|attempt| attempt == last.attempt));
         last.or_else(|| read((run, Some(attempt?))))
@@ -161,6 +161,6 @@ mod tests {
         let store = OutputFiles::open(dir.path().into(), Levels::new(campanile_model::Level::NEWEST));
         store.count_files();
         assert_eq!(lock(&store.index).bytes, 3 * BLOCK);
-        assert!(store.read(RunId(7), None).is_none(), "it is no log");
+        assert!(store.read(RunId(7), None).is_none(), "the file is not a valid log");
     }
 }

@@ -106,13 +106,13 @@ mod tests {
         assert_eq!(
             redacted(&["abcd", "abcdef"], &["abcd", "ef abcd", "x abcd"]),
             "*** ***x ***",
-            "one begins as the other"
+            "one secret is a prefix of the other"
         );
         assert_eq!(redacted(&["aaab"], &["aaaab"]), "a***");
         assert_eq!(
             redacted(&["abcd", "abcdxy", "abcdef"], &["abcdxz abcdef"]),
             "***xz ***",
-            "another one comes between"
+            "another secret sorts in between"
         );
     }
 
@@ -120,10 +120,6 @@ mod tests {
     fn other_output_passes_unchanged() {
         assert_eq!(redacted(&["1", "  ", ""], &["1 of 10  "]), "1 of 10  ");
         let mut redactor = Redactor::new(vec!["secret".into()]);
-        assert_eq!(
-            &*redactor.redact(Stream::Output, b"a line\n", false),
-            b"a line\n",
-            "nobody waits for the rest of it"
-        );
+        assert_eq!(&*redactor.redact(Stream::Output, b"a line\n", false), b"a line\n", "nothing is held back");
     }
 }

@@ -226,7 +226,7 @@ mod tests {
         lease.renew(at(0), Millis(5000));
         assert_eq!(after(&lease, 1, &spec()), AttemptAction::Return);
         let once = TaskSpec { delivery: Delivery::AtMostOnce, ..spec() };
-        assert_eq!(after(&lease, 1, &once), AttemptAction::Return, "nobody has begun");
+        assert_eq!(after(&lease, 1, &once), AttemptAction::Return, "the worker has not started");
         lease.confirmed = true;
         assert_eq!(after(&lease, 1, &once), AttemptAction::GiveUp);
         assert_eq!(after(&lease, 1, &spec()), AttemptAction::Repeat);
@@ -284,10 +284,6 @@ mod tests {
         let too_late = "busy; the run's deadline leaves no retry";
         assert_eq!(outcome(failed, 1, &with_deadline), line(Outcome::Failed, too_late));
         assert_eq!(outcome(ResultKind::TimedOut, 1, &with_deadline), line(Outcome::TimedOut, too_late));
-        assert_eq!(
-            outcome(failed, 2, &with_deadline),
-            line(Outcome::Failed, "busy"),
-            "there is no other attempt in any case"
-        );
+        assert_eq!(outcome(failed, 2, &with_deadline), line(Outcome::Failed, "busy"), "no attempts are left anyway");
     }
 }

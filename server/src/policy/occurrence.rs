@@ -333,7 +333,7 @@ mod tests {
             assert_eq!(uses_up_fires(&task, &lines), spent, "{remaining:?}");
         }
         task.id = TaskId(1);
-        assert!(!uses_up_fires(&task, &lines), "they are another's");
+        assert!(!uses_up_fires(&task, &lines), "the fires belong to another task");
         assert_eq!(decided_until(&task, &lines), Timestamp::MIN);
     }
 }

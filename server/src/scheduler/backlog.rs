@@ -395,7 +395,9 @@ mod tests {
         let (task, spec) = (named(name), webhook(vec![Schedule::Every(Millis::from_secs(10))]));
         let (mode, begins) = (PutMode::Create, TaskStatus::Paused);
         let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
-        let Reply::Task(created) = node.write(Command::PutTask(Box::new(put))).await else { panic!("it is refused") };
+        let Reply::Task(created) = node.write(Command::PutTask(Box::new(put))).await else {
+            panic!("the task was not created")
+        };
         created.id
     }
 
@@ -414,7 +416,7 @@ mod tests {
         let commands = drain_commands(&context, &mut proposals);
         let [Command::Fire { lines }] = &commands[..] else { panic!("{commands:?}") };
         assert!(lines.iter().all(|line| line.task == paused));
-        assert_eq!(backlog.first_due(), Some(paused_rows[0].key.wake_at), "the earliest one that is on its way");
+        assert_eq!(backlog.first_due(), Some(paused_rows[0].key.wake_at), "the earliest timer in flight");
         node.stop().await;
     }
 
@@ -474,7 +476,7 @@ mod tests {
             tasks.filter(|task| *task != TaskId(0)).collect::<Vec<_>>()
         };
         assert_eq!(tick(&mut backlog), [due]);
-        assert!(backlog.first_due().is_some_and(|first| first < now), "its timer is not to be trimmed");
+        assert!(backlog.first_due().is_some_and(|first| first < now), "the expiry timer must not be trimmed yet");
         assert_eq!((tick(&mut backlog), backlog.first_due()), (vec![deleted], None));
         node.stop().await;
     }
@@ -570,7 +572,7 @@ mod tests {
             backlog.on_proposal_finished();
             first_due
         });
-        assert_eq!(first_due, [at(1), at(1), at(2)].map(Some), "the row that was read last is where it goes on");
+        assert_eq!(first_due, [at(1), at(1), at(2)].map(Some), "reading resumes at the last row read");
         node.stop().await;
     }
 
@@ -586,7 +588,7 @@ mod tests {
         let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(60)));
         let view = node.replica.store().view();
         window.fill(&view, at(60), at(60), 0).unwrap();
-        assert_eq!(window.advance(at(80)).len(), 1, "the last one has rung, and then the clock was set back");
+        assert_eq!(window.advance(at(80)).len(), 1, "the last timer expired, then the clock was set back");
         let mut backlog = Backlog::new(&view, at(60), 8);
         // Pretend that the time index has been read.
         backlog.after = None;
@@ -600,11 +602,15 @@ mod tests {
             lines.map(|line| line.task).collect::<Vec<TaskId>>()
         };
         assert_eq!(tick(&mut backlog, 61), tasks[..2]);
-        assert_eq!((tick(&mut backlog, 62), backlog.first_due()), (Vec::new(), Some(at(1))), "these are on their way");
+        assert_eq!(
+            (tick(&mut backlog, 62), backlog.first_due()),
+            (Vec::new(), Some(at(1))),
+            "the first two are in flight"
+        );
         backlog.on_proposal_finished();
         assert_eq!(backlog.first_due(), Some(at(3)));
         assert_eq!((tick(&mut backlog, 63), backlog.first_due()), (Vec::new(), None));
-        assert_eq!(window.advance(at(80)).len(), 1, "it rings again");
+        assert_eq!(window.advance(at(80)).len(), 1, "the timer is armed again");
         node.stop().await;
     }
 

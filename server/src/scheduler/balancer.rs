@@ -223,7 +223,7 @@ pub(super) mod tests {
             }
             actual.push('\n');
         }
-        assert_eq!(actual, TIMELINE, "told:\n{actual}");
+        assert_eq!(actual, TIMELINE, "actual:\n{actual}");
     }
 
     fn weights_of(weights: &[u64]) -> Weights {
@@ -251,7 +251,7 @@ pub(super) mod tests {
         for (first, expected) in [(128, false), (144, false), (145, true), (112, false), (111, true)] {
             let moves = (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(if shard < first { 1 } else { 2 })));
             let table = moved(&ShardTable { shards: Vec::new() }, &moves.collect::<Vec<_>>());
-            assert_eq!(is_uneven(&table, &weights_of(&[1, 1])), expected, "one has {first}");
+            assert_eq!(is_uneven(&table, &weights_of(&[1, 1])), expected, "node 1 has {first} shards");
         }
     }
 

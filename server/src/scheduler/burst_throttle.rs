@@ -79,7 +79,11 @@ mod tests {
         throttle.record_latency(LATENCY);
         assert_eq!(decide_until_paused(&mut throttle, start), 10 * BATCH);
         throttle.record_overtake(start);
-        assert_eq!(decide_until_paused(&mut throttle, start + ACTIVE_FOR), 10 * BATCH, "nobody has come for a while");
+        assert_eq!(
+            decide_until_paused(&mut throttle, start + ACTIVE_FOR),
+            10 * BATCH,
+            "no timer has overtaken recently"
+        );
     }
 
     #[test]
@@ -88,12 +92,12 @@ mod tests {
         let mut throttle = BurstThrottle::default();
         throttle.record_latency(LATENCY);
         throttle.record_overtake(start);
-        assert_eq!(decide_until_paused(&mut throttle, start), 0, "who passes goes first, and by itself");
+        assert_eq!(decide_until_paused(&mut throttle, start), 0, "the overtaking timer goes first, alone");
         let mut total = 0;
         for millis in 0..100 {
             total += decide_until_paused(&mut throttle, start + Duration::from_millis(millis));
         }
-        assert_eq!(total, 10 * BATCH, "a share in 10 ms, twice what the log takes for one");
+        assert_eq!(total, 10 * BATCH, "one batch per 10 ms, which is twice the commit latency");
         let mut slow = BurstThrottle::default();
         slow.record_latency(Duration::from_secs(5));
         slow.record_overtake(start);

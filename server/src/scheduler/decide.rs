@@ -304,7 +304,7 @@ fn next_action(
         return Ok(line(AttemptAction::Follow));
     }
     let Some(spec) = view.spec(row.task, row.version)? else {
-        tracing::error!(run = %row.id, task = %row.task, "a run's version is gone; it goes no further");
+        tracing::error!(run = %row.id, task = %row.task, "the run's task version no longer exists; ending the run");
         return Ok(line(if lease.is_some() { AttemptAction::GiveUp } else { AttemptAction::Expire }));
     };
     let action = match lease {
@@ -325,7 +325,7 @@ fn skip_unusable<T: Default>(error: PlanError) -> Result<T, StoreError> {
     match error {
         PlanError::Store(error) => Err(error),
         error => {
-            tracing::error!(%error, "a task cannot be decided");
+            tracing::error!(%error, "cannot schedule a task: this build cannot use its definition");
             Ok(T::default())
         }
     }
@@ -450,8 +450,8 @@ mod tests {
         ] {
             let catch_up = CatchUp { grace: Millis::from_secs(10), window: Millis::from_secs(window), policy };
             let task = node.put(name, TaskSpec { catch_up, ..webhook(vec![Schedule::At(at(10))]) }).await;
-            let state = node.replica.store().view().task(task).expect("a disk").expect("it is there");
-            let next = state.next.expect("it is due once");
+            let state = node.replica.store().view().task(task).expect("a disk").expect("the task exists");
+            let next = state.next.expect("the task has a next occurrence");
             let expired = (at(10), WheelTimer::Task(task, TaskTimer::of(&state, next)));
             let misfires_soon =
                 |secs| is_about_to_misfire(&context, &mut None, Some(&expired), at(secs)).expect("a disk");
@@ -530,13 +530,13 @@ mod tests {
         node.clock.shift(5000);
         assert_eq!(actions(&context), []);
         node.clock.shift(6000);
-        assert_eq!(actions(&context), [AttemptAction::Return], "it never said that it has the run");
+        assert_eq!(actions(&context), [AttemptAction::Return], "the worker never confirmed the claim");
         assert_eq!(actions(&leading_since(0)), [AttemptAction::Return]);
-        assert_eq!(actions(&leading_since(1)), [AttemptAction::Extend], "another led when it was given");
+        assert_eq!(actions(&leading_since(1)), [AttemptAction::Extend], "the lease was granted under another leader");
         let lines = vec![HeartbeatItem { run, token: node.run(run).token, progress: None, checkpoint: None }];
         node.write(Command::Beat(Box::new(Beat { worker, lines }))).await;
         node.clock.shift(36_000);
-        assert_eq!(actions(&context), [], "it was renewed");
+        assert_eq!(actions(&context), [], "the lease was renewed");
         node.clock.shift(37_000);
         assert_eq!(actions(&context), [AttemptAction::Repeat]);
         assert_eq!(actions(&leading_since(7)), [AttemptAction::Extend]);
@@ -565,7 +565,7 @@ mod tests {
         node.clock.shift(15_000);
         let mut window = Window::new(at(15));
         window.fill(&node.replica.store().view(), at(15), at(15), 0).unwrap();
-        assert_eq!(window.advance(at(20)).len(), 1, "the last one has rung, and then the clock was set back");
+        assert_eq!(window.advance(at(20)).len(), 1, "the last timer expired, then the clock was set back");
         let undecided = |secs, index: usize| Redo { wake_at: at(secs), subject: Subject::Task(tasks[index]) };
         let all = vec![undecided(2, 0), undecided(8, 1), undecided(8, 1), undecided(20, 2)];
         let (context, mut proposals) = (leader_context(&node), Proposals::default());
@@ -578,11 +578,15 @@ mod tests {
             DecisionInfo { wake_at: at(15), decided_at: context.clock.instant(), urgent: false },
         );
         let late = decide_again(&context, all, &mut proposals, &mut window).unwrap();
-        assert_eq!(late, [undecided(2, 0)], "it is the backlog's");
+        assert_eq!(late, [undecided(2, 0)], "the oldest goes to the backlog");
         assert_eq!(proposals.first_due(), Some(at(8)));
         let lines = vec![line(tasks[1]), line(TaskId(7))];
-        assert_eq!(drain_commands(&context, &mut proposals), [Command::Fire { lines }], "it goes before others");
-        assert_eq!(window.advance(at(20)).len(), 1, "it rings again");
+        assert_eq!(
+            drain_commands(&context, &mut proposals),
+            [Command::Fire { lines }],
+            "the redone decision goes first"
+        );
+        assert_eq!(window.advance(at(20)).len(), 1, "the timer is armed again");
         node.stop().await;
     }
 
@@ -617,8 +621,8 @@ mod tests {
         };
         let id = node.put("a", every_minute(1)).await;
         let timer = || {
-            let state = node.replica.store().view().task(id).unwrap().expect("it is there");
-            TaskTimer::of(&state, state.next.expect("it fires every minute"))
+            let state = node.replica.store().view().task(id).unwrap().expect("the task exists");
+            TaskTimer::of(&state, state.next.expect("the task fires every minute"))
         };
         let old = timer();
         let (task, spec, mode, begins) = (named("a"), every_minute(2), PutMode::Upsert, TaskStatus::Active);
@@ -641,8 +645,8 @@ mod tests {
         let node = OneNode::start().await;
         let id = node.put("a", webhook(vec![Schedule::At(at(20))])).await;
         let view = node.replica.store().view();
-        let state = view.task(id).unwrap().expect("it is there");
-        let current = TaskTimer::of(&state, state.next.expect("it is due once"));
+        let state = view.task(id).unwrap().expect("the task exists");
+        let current = TaskTimer::of(&state, state.next.expect("the task has a next occurrence"));
         let old = TaskTimer { version: 0, ..current };
         for (timer, secs, expected) in [(None, 19, 1), (None, 20, 0), (Some(current), 19, 1), (Some(old), 19, 0)] {
             let mut window = Window::new(at(0));
@@ -673,7 +677,7 @@ mod tests {
             Command::Fire { lines } => lines.len(),
             command => panic!("{command:?}"),
         });
-        assert_eq!(decided.sum::<usize>() + queue.len(), 5000, "none is lost");
+        assert_eq!(decided.sum::<usize>() + queue.len(), 5000, "no timer is lost");
         node.stop().await;
     }
 }

@@ -166,12 +166,12 @@ mod tests {
         assert_eq!(waits, [false, true]);
         queue.credit = DueQueue::full_credit();
         queue.extend(expired(10_000..10_000 + u64::from(MAX_OVERTAKES)), now);
-        assert!(queue.throttle_delay(start).is_zero(), "who comes due beside it does not wait");
+        assert!(queue.throttle_delay(start).is_zero(), "an overtaking timer does not wait");
         pop_many(&mut queue, MAX_OVERTAKES as usize);
-        assert!(queue.throttle_delay(start).is_zero(), "so many have passed that the flood has to go on");
+        assert!(queue.throttle_delay(start).is_zero(), "after many overtakes the burst must proceed");
         pop_many(&mut queue, 1);
         queue.credit = DueQueue::full_credit();
-        assert!(queue.throttle_delay(start).is_zero(), "the rest is soon decided");
+        assert!(queue.throttle_delay(start).is_zero(), "the rest of the burst is too small to throttle");
     }
 
     #[test]
@@ -207,7 +207,7 @@ mod tests {
         let now = Timestamp::from_millis(0);
         let mut queue = DueQueue::new(now);
         queue.extend(expired(0..100), now);
-        assert_eq!(pop_many(&mut queue, 2), [0, 1], "while nobody passes, nothing is saved up");
+        assert_eq!(pop_many(&mut queue, 2), [0, 1], "credit does not grow beyond its maximum");
         queue.extend(expired(1000..2000), now);
         assert_eq!(pop_many(&mut queue, MAX_OVERTAKES as usize), (1000..1500).collect::<Vec<_>>());
         assert_eq!(pop_many(&mut queue, 6), [2, 3, 4, 5, 1500, 6]);

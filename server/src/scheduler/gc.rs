@@ -73,7 +73,7 @@ impl GarbageCollector {
         let (context, busy) = (context.clone(), self.busy.clone());
         context.replica.supervisor().clone().spawn("housekeeping", async move {
             if let Err(error) = collect_garbage(&context, tasks, due.then_some(undecided_since)).await {
-                context.replica.supervisor().raise(format!("housekeeping: {error}"));
+                context.replica.supervisor().raise(format!("garbage collection failed: {error}"));
             }
             busy.store(false, Ordering::Release);
         });
@@ -130,7 +130,7 @@ async fn propose(context: &Context, command: Command) -> u32 {
         Ok([Reply::Lines { done }]) => *done,
         Ok(_) => 0,
         Err(error) => {
-            tracing::debug!(%error, "housekeeping was not committed; left for later");
+            tracing::debug!(%error, "garbage collection was not committed; the next job will retry it");
             0
         }
     }
@@ -276,7 +276,7 @@ mod tests {
         for (secs, expected) in cases {
             assert_eq!(ledger_excess(&view, task, at(3600 + secs)).unwrap(), expected, "after an hour and {secs} s");
         }
-        assert_eq!(ledger_excess(&view, tracked, at(9999)).unwrap(), until(20, 2), "one of them is live");
+        assert_eq!(ledger_excess(&view, tracked, at(9999)).unwrap(), until(20, 2), "one of the runs is live");
         node.stop().await;
     }
 
@@ -321,7 +321,7 @@ mod tests {
             assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         }
         let excess = || ledger_excess(&node.replica.store().view(), task, at(9999)).unwrap();
-        assert_eq!(excess(), until(10, 1), "three are beyond what is kept, and the second is a run");
+        assert_eq!(excess(), until(10, 1), "three entries exceed retention, but the second is a retained run");
         let before = at(11);
         assert_eq!(node.write(Command::TrimLedger { task, before, max_lines: 1 }).await, Reply::Lines { done: 1 });
         assert_eq!(excess(), None);
@@ -517,13 +517,13 @@ mod tests {
             Command::PutTask(Box::new(PutTask { task, spec, mode, begins, idempotency: None, prepared }))
         });
         let mut applier = store.applier();
-        applier.apply(1, &Entry { time: at(0), commands: puts.to_vec() }).expect("it applies");
-        applier.apply(2, &Entry { time: at(30), commands: Vec::new() }).expect("it applies");
-        applier.commit(2, b"").expect("it is written");
+        applier.apply(1, &Entry { time: at(0), commands: puts.to_vec() }).expect("the entry applies");
+        applier.apply(2, &Entry { time: at(30), commands: Vec::new() }).expect("the entry applies");
+        applier.commit(2, b"").expect("the commit succeeds");
         let view = store.view();
-        let task = view.find_task(&named("a")).expect("it reads").expect("it is there").id;
-        let point =
-            find_trim_point(&view, &PlanCache::default(), view.timers_trimmed_until(), at(0)).expect("it reads");
+        let task = view.find_task(&named("a")).expect("the read succeeds").expect("the task exists").id;
+        let point = find_trim_point(&view, &PlanCache::default(), view.timers_trimmed_until(), at(0))
+            .expect("the read succeeds");
         assert_eq!((point.until, point.unusable), (at(20), vec![(task, 1)]));
     }
 
@@ -546,7 +546,7 @@ mod tests {
             }
             assert_eq!(gc.scanned_at, Some(at(0).saturating_add(Millis(scanned_at))), "{millis} ms later");
             gc.tick(&context, at(0));
-            assert!(!gc.busy.load(Ordering::Acquire), "it has just looked");
+            assert!(!gc.busy.load(Ordering::Acquire), "a scan has just run");
         }
         node.stop().await;
     }

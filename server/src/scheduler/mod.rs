@@ -82,10 +82,10 @@ pub async fn run(
     loop {
         let current = *leadership.borrow_and_update();
         if current.is_leader && current.ready {
-            tracing::info!(term = current.term, "conducting");
+            tracing::info!(term = current.term, "scheduler started");
             let ended =
                 LeaderTerm::begin(&context, previous_leader(last_leader, current.term))?.run(&mut leadership).await;
-            tracing::info!(term = current.term, "conducting no longer");
+            tracing::info!(term = current.term, "scheduler stopped");
             match ended? {
                 TermEnd::Deposed => continue,
                 TermEnd::Stopped => return Ok(()),
@@ -310,7 +310,7 @@ impl LeaderTerm {
                 }
             }
             EffectEvent::Lagged { .. } => {
-                tracing::warn!("conductor fell behind the log; reading the tables again");
+                tracing::warn!("scheduler fell behind the log; reading the tables again");
                 self.reload();
                 self.recovery.request_scan();
             }

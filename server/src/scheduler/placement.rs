@@ -243,7 +243,7 @@ impl Placement {
             return None;
         }
         let shards = self.moves(&weights, peers, now);
-        tracing::info!(shards = shards.len(), ?weights, "shards move to nodes that have room for them");
+        tracing::info!(shards = shards.len(), ?weights, "rebalancing shards between nodes");
         Some(Command::MoveShards { shards })
     }
 
@@ -264,7 +264,7 @@ impl Placement {
         let up = self.nodes.iter().filter(|node| node.up && node.id != lost).map(|node| node.id).collect();
         let weights = self.weights(up, peers, now);
         let shards = self.moves(&weights, peers, now);
-        tracing::warn!(node = %lost, shards = shards.len(), "node is lost; its shards move");
+        tracing::warn!(node = %lost, shards = shards.len(), "node is lost; moving its shards to other nodes");
         Command::NodeLost { node: lost, shards }
     }
 }
@@ -279,7 +279,7 @@ fn raise_level(current: Level, peers: &BTreeMap<NodeId, PeerStatus>) -> Vec<Comm
     };
     let steps: Vec<Level> = (current.next().0..=Level::NEWEST.0).map(Level).take_while(all_support).collect();
     if let Some(level) = steps.last() {
-        tracing::info!(%level, "every member knows it: the cluster's feature level is raised");
+        tracing::info!(%level, "raising the cluster's feature level: every member supports it");
     }
     steps.into_iter().map(|to| Command::RaiseLevel { to }).collect()
 }
@@ -377,7 +377,7 @@ mod tests {
         // The previous leader was the only node up, and is lost.
         let first = placement.next_change(Some(NodeId(1)), &heard, now);
         let Some(Command::NodeUp { node: NodeId(2), shards, .. }) = first else { panic!("{first:?}") };
-        assert_eq!(shards.len(), 128, "it takes its part at once");
+        assert_eq!(shards.len(), 128, "node 2 takes its half at once");
         placement.nodes = vec![row(1, true), NodeState { incarnation: 8, ..row(2, true) }];
         let Some(Command::NodeLost { node: NodeId(1), shards }) = placement.next_change(Some(NodeId(1)), &heard, now)
         else {
@@ -398,7 +398,7 @@ mod tests {
         assert_eq!(lost(&placement, late), None);
         assert_eq!(lost(&placement, now), Some(NodeId(2)));
         placement.mark_lost(NodeId(2));
-        assert_eq!(lost(&placement, late), Some(NodeId(2)), "it is heard, and its fence is on its way");
+        assert_eq!(lost(&placement, late), Some(NodeId(2)), "heartbeats resumed, but the fence is in flight");
         assert!(placement.is_up_with_fence((NodeId(2), Token(40))));
         placement.nodes[1].fence = Token(41);
         assert!(!placement.is_up_with_fence((NodeId(2), Token(40))));
@@ -418,18 +418,18 @@ mod tests {
         };
         assert_eq!(placement.next_change(None, &heard(&[]), now), None);
         let Some(Command::MoveShards { shards }) = placement.next_change(None, &heard(&[2]), now) else {
-            panic!("its shards move");
+            panic!("the shards of node 2 should move");
         };
         placement.shards = moved(&placement.shards, &shards);
         assert_eq!([1, 2, 3].map(|node| owned(&placement.shards, node)), [128, 0, 128]);
-        assert_eq!(placement.next_change(None, &heard(&[2]), now), None, "once");
+        assert_eq!(placement.next_change(None, &heard(&[2]), now), None, "the shards move only once");
         // A draining node gets no shards back, whichever other node leaves or joins.
         let Some(Command::NodeLost { shards, .. }) = placement.next_change(Some(NodeId(3)), &heard(&[2]), now) else {
             panic!("node 3 is lost");
         };
         assert_eq!(owned(&moved(&placement.shards, &shards), 1), 256);
         placement.nodes[1].up = false;
-        assert_eq!(placement.next_change(None, &heard(&[2]), now), None, "lost, it does not come back");
+        assert_eq!(placement.next_change(None, &heard(&[2]), now), None, "a lost node that drains does not come back");
         // If all nodes drain, nothing moves.
         assert_eq!(placement.next_change(None, &heard(&[1, 2, 3]), now), None);
     }
@@ -465,9 +465,11 @@ mod tests {
         };
         let back = Command::NodeUp { node: NodeId(2), incarnation: 8, shards: Vec::new() };
         assert_eq!(next(row(2, 7, true), &[]), Some(back));
-        let Some(Command::MoveShards { shards }) = next(row(2, 8, true), &[]) else { panic!("others take its shards") };
+        let Some(Command::MoveShards { shards }) = next(row(2, 8, true), &[]) else {
+            panic!("other nodes should take its shards")
+        };
         assert_eq!(shards.len(), 128);
-        assert_eq!(next(row(2, 7, false), &shards), None, "lost, it comes when it has caught up");
+        assert_eq!(next(row(2, 7, false), &shards), None, "a lost node comes back only when it has caught up");
     }
 
     #[test]
@@ -487,7 +489,7 @@ mod tests {
         };
         placement.shards = moved(&placement.shards, &shards);
         assert_eq!([1, 2, 3, 4].map(|node| owned(&placement.shards, node)), [0, 128, 128, 0]);
-        assert_eq!(placement.next_change(None, &heard, now), None, "once");
+        assert_eq!(placement.next_change(None, &heard, now), None, "the shards move only once");
         // All responsive nodes are draining, so they keep their shards.
         let heard =
             heard.into_iter().map(|(id, peer)| (id, PeerStatus { draining: peer.incarnation != 0, ..peer })).collect();
@@ -553,7 +555,7 @@ mod tests {
                 Command::MoveShards { shards } => shards.len(),
                 command => panic!("{command:?}"),
             });
-            assert_eq!(moves, expected, "heard {millis} ms ago");
+            assert_eq!(moves, expected, "last seen {millis} ms ago");
         }
     }
 
@@ -582,7 +584,7 @@ mod tests {
     #[test]
     fn a_shard_without_an_owner_is_noticed() {
         let mut placement = Placement::new(NodeId(1), None, campanile_seam::Clock::system().instant());
-        assert!(!placement.every_shard_has_an_owner(), "the tables have yet to be read");
+        assert!(!placement.every_shard_has_an_owner(), "the tables have not been read yet");
         let mut moves = rebalance(&placement.shards, &equal_weights(&[1, 2]));
         placement.shards = moved(&placement.shards, &moves);
         assert!(placement.every_shard_has_an_owner());
@@ -603,9 +605,9 @@ mod tests {
         // The tables have the node under another incarnation.
         let arrival = tick(&mut placement);
         assert!(matches!(arrival[..], [Command::NodeUp { node: NodeId(1), .. }]), "{arrival:?}");
-        assert_eq!(tick(&mut placement), [], "it is on its way");
+        assert_eq!(tick(&mut placement), [], "the change is in flight");
         placement.on_proposal_finished();
-        assert_eq!(tick(&mut placement), arrival, "it was not committed");
+        assert_eq!(tick(&mut placement), arrival, "the change was not committed");
         for command in arrival {
             node.write(command).await;
         }
@@ -629,7 +631,7 @@ mod tests {
         };
         assert_eq!(tick(&mut placement), []);
         node.write(up(2, 1)).await;
-        assert_eq!(tick(&mut placement), [], "nobody has said that the tables have changed");
+        assert_eq!(tick(&mut placement), [], "no effect has reported a change of the tables");
         placement.on_shards_moved();
         let loss = tick(&mut placement);
         assert!(matches!(loss[..], [Command::NodeLost { node: NodeId(2), .. }]), "{loss:?}");

@@ -475,7 +475,7 @@ mod tests {
         proposals.fire([line(1)], non_urgent(due, start));
         proposals.fire([line(2)], non_urgent(due, start + MAX_DECISION_AGE / 2));
         let now = start + MAX_DECISION_AGE;
-        assert!(proposals.next(now, false).is_none(), "the clock is in doubt");
+        assert!(proposals.next(now, false).is_none(), "the clock is not trusted");
         assert_eq!(redone_subjects(proposals.next(now, true)), [Subject::Task(TaskId(1))]);
         // A redone decision goes to the front, or under load it would never be proposed.
         proposals.fire([line(1)], DecisionInfo { wake_at: due, decided_at: now, urgent: true });
@@ -507,7 +507,7 @@ mod tests {
         let mut proposals = Proposals::default();
         proposals.fire([line(1)], non_urgent(due, start));
         for (after, again) in [(MAX_DECISION_AGE / 2, true), (MAX_DECISION_AGE, false)] {
-            let proposal = proposed(proposals.next(start, true)).expect("it is proposed");
+            let proposal = proposed(proposals.next(start, true)).expect("a proposal is ready");
             let finished =
                 ProposalResult { source: proposal.source, proposal, result: Err(ProposeError::OutcomeUnknown) };
             proposals.handle_result(finished, start + after, due, &metrics);
@@ -527,7 +527,7 @@ mod tests {
         let (lane, source, first_due) = (Lane::Backlog, Source::Backlog, Some(due));
         proposals.push(Proposal { lane, commands, source, first_due, due_times: Vec::new(), decided_at: Some(start) });
         let Some(Step::Abandon(proposal)) = proposals.next(start + MAX_DECISION_AGE, true) else {
-            panic!("it is proposed")
+            panic!("the stale proposal should be abandoned")
         };
         proposals.redo(&proposal);
         assert_eq!(proposals.first_due(), Some(due));
@@ -577,7 +577,7 @@ mod tests {
             proposals.attempt((fires..lines as u64).map(attempt), non_urgent(due, start));
             (0..expiries).for_each(|_| proposals.expire(TaskId(1), due));
             let has_capacity = [false, true].map(|urgent| proposals.has_capacity(urgent));
-            assert_eq!(has_capacity, expected, "{lines} lines, {expiries} removals");
+            assert_eq!(has_capacity, expected, "{lines} items, {expiries} expiries");
         }
     }
 
@@ -653,7 +653,7 @@ mod tests {
         // Larger than the size limit of an entry.
         let oversized = Command::CreateNamespace { namespace: "x".repeat(9 << 20) };
         proposals.submit(proposal_from(Source::Wheel, vec![oversized], start), &node.replica, &node.clock);
-        let finished = proposals.next_result().await.expect("it is in flight");
+        let finished = proposals.next_result().await.expect("a proposal is in flight");
         assert!(finished.result.is_err() && node.clock.instant() - start >= RETRY_DELAY);
         node.stop().await;
     }
@@ -674,7 +674,7 @@ mod tests {
         let (due, start) = (Timestamp::from_millis(1000), campanile_seam::Clock::system().instant());
         let (mut proposals, metrics) = (Proposals::default(), Metrics::default());
         proposals.fire([line(1), line(2), line(3)], non_urgent(due, start));
-        let proposal = proposed(proposals.next(start, true)).expect("it is proposed");
+        let proposal = proposed(proposals.next(start, true)).expect("a proposal is ready");
         let finished = ProposalResult { source: Source::Wheel, proposal, result: Ok(vec![Reply::Lines { done: 2 }]) };
         proposals.handle_result(finished, start, Timestamp::from_millis(1500), &metrics);
         assert_eq!((metrics.decisions.get(), metrics.stale_decisions.get()), (2, 1));

@@ -63,7 +63,7 @@ impl Recovery {
                 withdraw_removed_nodes(&context).await
             };
             if let Err(error) = result.await {
-                context.replica.supervisor().raise(format!("looking for orphaned attempts: {error}"));
+                context.replica.supervisor().raise(format!("scanning for orphaned attempts failed: {error}"));
             }
             scanning.store(false, Ordering::Release);
         });
@@ -118,7 +118,7 @@ async fn recover_runs(context: &Context) -> StoreResult<()> {
                         // The next leader runs its own scan.
                         return Ok(());
                     }
-                    tracing::warn!(%error, "what becomes of these runs was not committed; looking at them again");
+                    tracing::warn!(%error, "recovery of runs was not committed; scanning them again");
                     context.clock.sleep(RETRY_AFTER).await;
                     continue;
                 }
@@ -150,7 +150,7 @@ async fn withdraw_removed_nodes(context: &Context) -> StoreResult<()> {
     for command in commands.await?? {
         if let Err(error) = context.replica.propose_as_leader(Lane::Backlog, vec![command]).await {
             // The next leader runs its own scan, and a silent worker is soon ignored anyway.
-            tracing::debug!(%error, "that a node was removed is not written down for those who count on it");
+            tracing::debug!(%error, "withdrawing a removed node as a worker was not committed");
         }
     }
     Ok(())
@@ -277,10 +277,7 @@ mod tests {
             update_and_recover(&node, spec).await;
             assert_eq!(queued(), expected);
             let view = node.replica.store().view();
-            assert!(
-                runs.iter().all(|run| !is_unblocked(&view, &node.run(*run)).unwrap()),
-                "there is nobody left to let in"
-            );
+            assert!(runs.iter().all(|run| !is_unblocked(&view, &node.run(*run)).unwrap()), "no run is left to admit");
         }
         node.stop().await;
     }
@@ -344,7 +341,7 @@ mod tests {
             (lost.into_iter().map(|line| line.action).collect::<Vec<_>>(), awaits_level)
         };
         assert_eq!(scan_after(4999), (Vec::new(), true));
-        assert_eq!(scan_after(5000), (vec![AttemptAction::Repeat], false), "an earlier build may be here to stay");
+        assert_eq!(scan_after(5000), (vec![AttemptAction::Repeat], false), "a member may stay on an older build");
         node.write(Command::RaiseLevel { to: Level::PACE }).await;
         assert_eq!(scan_after(0), (vec![AttemptAction::Return], false));
         node.stop().await;
@@ -367,7 +364,7 @@ mod tests {
         while recovery.scanning.load(Ordering::Acquire) {
             node.clock.sleep(Duration::from_millis(1)).await;
         }
-        assert!(!recovery.needs_scan, "once is enough");
+        assert!(!recovery.needs_scan, "one scan is enough");
         recovery.request_scan();
         assert!(recovery.needs_scan);
         let [again, once] = lost.map(|run| node.run(run));
@@ -389,16 +386,16 @@ mod tests {
         let parent = node.trigger("all").await;
         let (expected, action) = (node.run(parent).token, AttemptAction::Parts);
         node.write(Command::Attempts { lines: vec![AttemptItem { run: parent, expected, action }] }).await;
-        let task = node.run(parent).parts().expect("it has a part").tasks[0].0;
+        let task = node.run(parent).parts().expect("the run has a child").tasks[0].0;
         let view = node.replica.store().view();
-        let due = view.task(task).unwrap().and_then(|part| part.next).expect("it is to fire");
+        let due = view.task(task).unwrap().and_then(|part| part.next).expect("the child has a next occurrence");
         let (scheduled_at, decision) = (due.scheduled_at, Decision::Fire);
         let line = FireItem { task, version: 1, scheduled_at, decision, next: None };
         node.write(Command::Fire { lines: vec![line] }).await;
         let part = node.replica.store().view().live_runs(Some(parent), 9).unwrap().remove(0);
 
         recover_runs(&leader_context(&node)).await.unwrap();
-        assert_eq!(node.run(part.id), part, "the node is there");
+        assert_eq!(node.run(part.id), part, "the node is up");
         node.write(Command::NodeLost { node: NodeId(2), shards: Vec::new() }).await;
         let nodes = node.replica.store().view().nodes().unwrap();
         let pinned_to_lost =
@@ -419,9 +416,9 @@ mod tests {
         let are_registered = async || {
             withdraw_removed_nodes(&leader_context(&node)).await.unwrap();
             let view = node.replica.store().view();
-            [1, 2].map(|id| !view.worker(&worker(id)).unwrap().expect("it was heard").about.queues.is_empty())
+            [1, 2].map(|id| !view.worker(&worker(id)).unwrap().expect("the worker has a row").about.queues.is_empty())
         };
-        assert_eq!(are_registered().await, [true, true], "it may have a lease still");
+        assert_eq!(are_registered().await, [true, true], "node 2 may still hold a lease");
         node.write(Command::NodeLost { node: NodeId(2), shards: Vec::new() }).await;
         assert_eq!(are_registered().await, [true, false]);
         node.stop().await;

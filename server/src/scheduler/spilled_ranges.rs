@@ -98,7 +98,7 @@ mod tests {
         ranges.truncate(Timestamp::from_millis(2000));
         assert_eq!([key(1099, 1), key(2000, 2)].map(|key| ranges.contains(key)), [true, false]);
         ranges.truncate(Timestamp::from_millis(1000));
-        assert_eq!(ranges.first_due(), None, "nor of the one that begins there");
+        assert_eq!(ranges.first_due(), None, "a range that starts at the cut is removed");
     }
 
     #[test]

@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 async fn finish_proposals(term: &mut LeaderTerm) {
     while term.proposals.first_due().is_some() {
         let finished = campanile_seam::timeout(TIMEOUT, term.proposals.next_result()).await;
-        term.on_proposal_finished(finished.flatten().expect("something is in flight")).unwrap();
+        term.on_proposal_finished(finished.flatten().expect("a proposal is in flight")).unwrap();
     }
 }
 
@@ -76,7 +76,7 @@ async fn expired_timers_wait_for_the_clock_and_for_capacity() {
     // Leave no earlier timers for the backlog.
     node.write(Command::TrimTimers { before: at(0) }).await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
-    assert_eq!(term.undecided_since(at(9)), Timestamp::MIN, "the tables have yet to be read");
+    assert_eq!(term.undecided_since(at(9)), Timestamp::MIN, "the tables have not been read yet");
     term.fill(at(0)).unwrap();
     term.seen_until = at(9);
     let second = Duration::from_secs(1);
@@ -90,12 +90,12 @@ async fn expired_timers_wait_for_the_clock_and_for_capacity() {
     while term.proposals.has_capacity(false) {
         term.proposals.fire([line.clone()], info);
     }
-    assert_eq!((term.until_due(at(5)), term.undecided_since(at(9))), (second, at(2)), "there is no room");
+    assert_eq!((term.until_due(at(5)), term.undecided_since(at(9))), (second, at(2)), "the proposal queue is full");
     term.backlog.add(vec![(at(1), WheelTimer::Expire(TaskId(1)))], at(9));
     assert_eq!(term.backlog.first_due(), Some(at(1).saturating_sub(Millis(1))));
     term.handle_event(EffectEvent::Lagged { until: 0 }).unwrap();
     assert_eq!(term.backlog.first_due(), None);
-    assert_eq!((term.due_queue.len(), term.window.len()), (0, 0), "all is read again");
+    assert_eq!((term.due_queue.len(), term.window.len()), (0, 0), "all timers are reloaded");
     assert_eq!(term.read_index, node.replica.store().view().index());
     node.stop().await;
 }
@@ -113,15 +113,15 @@ async fn undecided_since_covers_entries_with_unseen_effects() {
     term.fill(at(0)).unwrap();
     node.clock.shift(5000);
     node.put("a", webhook(Vec::new())).await;
-    assert_eq!(term.undecided_since(at(9)), at(0), "that entry may have armed one for its own time");
+    assert_eq!(term.undecided_since(at(9)), at(0), "that entry may have armed a timer at its own time");
     let list = vec![Effect::ExpiryArmed { task: TaskId(1), wake_at: at(5) }];
     let effects = Effects { index: term.read_index + 1, time: at(5), list };
     term.handle_event(EffectEvent::Effects(Arc::new(effects))).unwrap();
-    assert!(term.undecided_since(at(9)) <= at(5), "it is heard of, and has yet to ring");
+    assert!(term.undecided_since(at(9)) <= at(5), "the timer is armed and has not expired yet");
     assert_eq!(term.window.advance(at(9)).len(), 1);
     assert_eq!(term.undecided_since(at(9)), at(5), "the next entry may have the same time");
     term.handle_event(EffectEvent::Lagged { until: 0 }).unwrap();
-    assert_eq!(term.seen_until, at(5), "as far as the tables go");
+    assert_eq!(term.seen_until, at(5), "the time of the tables");
     node.stop().await;
 }
 
@@ -137,7 +137,7 @@ async fn scheduler_is_idle_when_no_work_is_pending() {
     node.write(Command::TrimTimers { before: at(0) }).await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
     term.recovery.needs_scan = false;
-    assert!(!term.is_idle(), "it does not know yet who delivers");
+    assert!(!term.is_idle(), "the shard owners are not known yet");
     term.placement.tick(&term.context, &mut term.proposals).unwrap();
     assert!(term.is_idle());
     term.recovery.request_scan();
@@ -188,7 +188,7 @@ async fn overtaking_timer_has_capacity_and_pauses_the_burst() {
 
     let node = OneNode::start().await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
-    assert_eq!(term.context.leader_since, at(0), "nobody has heard the beats of workers before");
+    assert_eq!(term.context.leader_since, at(0), "earlier worker heartbeats may have been missed");
     term.placement.tick(&term.context, &mut term.proposals).unwrap();
     let (latency, (version, decision)) = (Duration::from_millis(20), (1, Decision::Fire));
     let line = FireItem { task: TaskId(1), version, scheduled_at: at(0), decision, next: None };
@@ -216,7 +216,7 @@ async fn a_timer_becomes_a_run_once_every_shard_has_an_owner() {
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
     node.clock.shift(1000);
     term.decide_due().unwrap();
-    assert!(!term.may_fire() && term.window.len() == 0, "the tables have yet to be read");
+    assert!(!term.may_fire() && term.window.len() == 0, "the tables have not been read yet");
     term.placement.tick(&term.context, &mut term.proposals).unwrap();
     assert!(term.may_fire());
     // The first call loads the timer, and the second decides it.
@@ -262,10 +262,10 @@ async fn clock_jump_does_not_shorten_a_workers_lease() {
         node.clock.sleep(Duration::from_millis(10)).await;
     }
     let (leased, now) = (node.run(long), node.clock.now());
-    assert!(leased.lease().is_some_and(|lease| lease.until < now), "it is over by the clock alone");
+    assert!(leased.lease().is_some_and(|lease| lease.until < now), "the lease has ended only by the wall clock");
     let timer = (now, long, leased.token);
     let line = super::decide::decide_retry(&term.context, &node.replica.store().view(), timer, now).unwrap();
-    assert_eq!(line.map(|line| line.action), Some(AttemptAction::Extend), "that was decided before the clock jumped");
+    assert_eq!(line.map(|line| line.action), Some(AttemptAction::Extend), "the decision predates the clock jump");
     node.stop().await;
 }
 
@@ -310,8 +310,8 @@ async fn tick_fills_the_window_decides_the_backlog_and_runs_gc() {
     term.handle_event(EffectEvent::Effects(Arc::new(effects))).unwrap();
     node.clock.shift(61_000);
     term.tick().unwrap();
-    assert_eq!((term.window.len(), term.context.metrics.window_timers.get()), (1, 1), "one is to come");
-    assert_eq!(term.proposals.first_due(), Some(at(5)), "the other one is decided");
+    assert_eq!((term.window.len(), term.context.metrics.window_timers.get()), (1, 1), "one timer is in the future");
+    assert_eq!(term.proposals.first_due(), Some(at(5)), "the overdue timer is decided");
     finish_proposals(&mut term).await;
     assert_eq!(node.replica.store().view().live_runs(None, 9).unwrap().len(), 1);
     let trimmed = async {
@@ -319,7 +319,7 @@ async fn tick_fills_the_window_decides_the_backlog_and_runs_gc() {
             node.clock.sleep(Duration::from_millis(1)).await;
         }
     };
-    assert!(campanile_seam::timeout(TIMEOUT, trimmed).await.is_some(), "it keeps one run");
+    assert!(campanile_seam::timeout(TIMEOUT, trimmed).await.is_some(), "the task retains one run");
     node.stop().await;
 }
 
@@ -411,6 +411,6 @@ async fn effects_that_can_strand_runs_request_a_recovery_scan() {
         assert_eq!(term.recovery.needs_scan, expected, "{effect:?}");
     }
     term.handle_event(EffectEvent::Lagged { until: 0 }).unwrap();
-    assert!(term.recovery.needs_scan, "one of these may have been missed");
+    assert!(term.recovery.needs_scan, "such an effect may have been missed");
     node.stop().await;
 }

@@ -131,7 +131,7 @@ impl Window {
         self.wheel.insert(key.wake_at, armed);
         if self.wheel.len() > 2 * knob!(WindowTimers, CAPACITY) {
             sometimes!(WindowFull);
-            tracing::debug!(timers = self.wheel.len(), "the wheel is full; what is due last waits on disk");
+            tracing::debug!(timers = self.wheel.len(), "the timing wheel is full; the latest timers stay on disk");
             self.shrink(key.partition());
         }
         probe_fill!("conductor window", self.wheel.len(), 2 * knob!(WindowTimers, CAPACITY));
@@ -281,7 +281,7 @@ mod tests {
             expired.extend(window.advance(at(now)).into_iter().map(|(wake_at, _)| (now, wake_at)));
         }
         assert_eq!(expired, [10, 20, 29, 30, 31, 40, 90].map(|secs| (secs, at(secs))));
-        assert_eq!(filled[..3], [0, 8, 16], "when a quarter of it has passed");
+        assert_eq!(filled[..3], [0, 8, 16], "the window refills after a quarter of the horizon");
         node.stop().await;
     }
 
@@ -329,7 +329,11 @@ mod tests {
         window.fill(&store.view(), at(0), at(10), 0).unwrap();
         assert_eq!((arm(&mut window, CAPACITY / 2, 15), window.filled_until), (2 * CAPACITY, at(30)));
         assert_eq!((arm(&mut window, 1, 25), window.filled_until), (CAPACITY / 2, at(20)), "the rest is on disk");
-        assert_eq!((window.spilled.first_due(), window.expired_until), (None, at(1)), "all of it, to be read anew");
+        assert_eq!(
+            (window.spilled.first_due(), window.expired_until),
+            (None, at(1)),
+            "the spilled range will be read again with the rest"
+        );
         assert_eq!([20, 19].map(|secs| arm(&mut window, 1, secs)), [CAPACITY / 2, CAPACITY / 2 + 1]);
         assert_eq!([19, 20].map(|secs| window.is_at_edge(at(secs))), [false, true]);
         assert!(window.needs_fill(at(10)));
@@ -404,7 +408,7 @@ mod tests {
         futures::future::join_all(puts).await;
         let (view, mut window) = (node.replica.store().view(), Window::new(at(0)));
         window.fill(&view, at(0), at(0), CAPACITY).unwrap();
-        assert_eq!(window.len(), loaded + 1, "and what comes after them");
+        assert_eq!(window.len(), loaded + 1, "the timer after the spilled range is loaded too");
         let expired = [at(9), at(10), shortly_after, at(20)].map(|now| {
             let mut expired = window.advance(now).len();
             while window.has_due_spill(now) {

@@ -21,11 +21,7 @@ impl Service {
         check_access_name("name", &name)?;
         check_grants(&grants)?;
         if expires_in == Some(Millis(0)) {
-            return Err(ServiceError::field(
-                Code::InvalidField,
-                "expires_in",
-                "such a token would have expired already",
-            ));
+            return Err(ServiceError::field(Code::InvalidField, "expires_in", "expires_in must be greater than zero"));
         }
         // A role may have been created a moment ago.
         self.barrier(Consistency::Linearizable).await?;
@@ -73,8 +69,10 @@ impl Service {
             Some((token_name, hash)) => {
                 self.barrier(Consistency::Linearizable).await?;
                 if self.view().token(token_name)?.is_none_or(|stored| stored.hash != hash) {
-                    let message =
-                        format!("no token {token_name:?} has this secret: it was revoked, or is in the nodes' files");
+                    let message = format!(
+                        "no token {token_name:?} has this secret: it has been revoked, or is defined in the \
+                             --tokens file"
+                    );
                     return Err(ServiceError::new(Code::TokenNotFound, message));
                 }
                 token_name.to_owned()
@@ -87,7 +85,7 @@ impl Service {
     pub async fn revoke_tokens_made_by(&self, by: &Principal, maker: &str) -> ServiceResult<Vec<TokenView>> {
         if !maker.contains(':') {
             let message = format!(
-                "{maker:?} is not a caller as the audit names it, such as token:ci, file:admin or jwt:corp:anna"
+                "{maker:?} is not a caller name from the audit log, such as token:ci, file:admin or jwt:corp:anna"
             );
             return Err(ServiceError::field(Code::InvalidField, "made_by", message));
         }
@@ -125,7 +123,7 @@ impl Service {
         let Some(FileToken { hash: Some(retired), grants, .. }) = self.auth.file_token(&name) else {
             return Err(ServiceError::new(
                 Code::TokenNotFound,
-                format!("the file of --tokens has no token {name:?} with a secret"),
+                format!("the --tokens file has no token {name:?} with a secret"),
             ));
         };
         self.check_not_limited(by).await?;
@@ -148,7 +146,7 @@ impl Service {
         match limiting_role(&self.view(), by.grants())? {
             Some(role) => Err(ServiceError::new(
                 Code::Forbidden,
-                format!("role {role:?} has tokens_expire_with_maker, and forbids this"),
+                format!("this is not allowed, because role {role:?} has tokens_expire_with_maker"),
             )),
             None => Ok(()),
         }
@@ -171,7 +169,7 @@ impl Service {
         // The caller needs each permission without restriction: `work`, for example, on all queues.
         let missing = rights.iter().find(|right| !by.rights().cover(&Rights::everywhere(vec![**right])));
         if let Some(right) = missing {
-            let message = format!("a role may have no rights that its maker does not have, such as {right}");
+            let message = format!("a role cannot have permissions that its creator lacks, such as {right}");
             return Err(ServiceError::field(Code::Forbidden, "rights", message));
         }
         self.check_not_limited(by).await?;
@@ -234,7 +232,7 @@ impl Service {
         let row = AuditRow { by, did: action.to_owned(), to: resource, refused, count: 1, ..AuditRow::default() };
         if let Err(error) = self.replica.propose(Lane::Backlog, vec![Command::Audit { rows: vec![row.clone()] }]).await
         {
-            tracing::warn!(%error, action, "what was done is not written down yet");
+            tracing::warn!(%error, action, "cannot write an audit row; will retry");
             self.auth.queue_audit_row(row);
         }
     }
@@ -260,12 +258,12 @@ fn check_lifetime(
 ) -> ServiceResult<()> {
     let Some(role) = limiting_role(view, by.grants())? else { return Ok(()) };
     if let Some(latest) = by.expires_at().filter(|latest| expires_at.is_none_or(|at| at > *latest)) {
-        let message = format!("role {role:?} forbids a token that outlives its maker: it must expire by {latest}");
+        let message = format!("role {role:?} forbids a token that outlives its creator: it must expire by {latest}");
         return Err(ServiceError::field(Code::Forbidden, "expires_in", message));
     }
     if given.may(Right::Access, None) && limiting_role(view, grants)?.is_none() {
         let message = format!(
-            "a token that may make tokens must have a role with tokens_expire_with_maker too, such as {role:?}"
+            "a token that can create tokens must also have a role with tokens_expire_with_maker, such as {role:?}"
         );
         return Err(ServiceError::field(Code::Forbidden, "grants", message));
     }
@@ -280,7 +278,7 @@ pub(super) fn check_access_name(field: &str, name: &str) -> ServiceResult<()> {
     }
     let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
     if !name.chars().all(allowed) || !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-        let message = format!("{name:?} is no name: a-z, 0-9, - and . are allowed, the first a letter or digit");
+        let message = format!("{name:?} is not a valid name: use a-z, 0-9, - and . and start with a letter or digit");
         return Err(ServiceError::field(Code::InvalidField, field, message));
     }
     Ok(())
@@ -294,7 +292,7 @@ fn check_queues(given: &Rights) -> ServiceResult<()> {
     if may_claim || all.iter().all(|grant| grant.queues.is_empty()) {
         return Ok(());
     }
-    let message = "queues are for who claims runs, which none of these roles lets: it takes the right work";
+    let message = "queues only restrict claims, but none of these roles has the work permission";
     Err(ServiceError::field(Code::InvalidField, "grants", message))
 }
 
@@ -302,22 +300,22 @@ fn check_not_built_in(role: &str) -> ServiceResult<()> {
     if built_in_role(role).is_none() {
         return Ok(());
     }
-    let message = format!("{role:?} is built in: every cluster has it, and it stays as it is");
+    let message = format!("role {role:?} is built in and cannot be changed");
     Err(ServiceError::field(Code::InvalidField, "name", message))
 }
 
 fn check_grants(grants: &[Grant]) -> ServiceResult<()> {
     if grants.is_empty() {
-        return Err(ServiceError::field(Code::InvalidField, "grants", "a token without grants can do nothing"));
+        return Err(ServiceError::field(Code::InvalidField, "grants", "a token needs at least one grant"));
     }
     if grants.len() > limits::GRANTS {
-        let message = format!("there are {}, the limit is {}", grants.len(), limits::GRANTS);
+        let message = format!("there are {} grants, the limit is {}", grants.len(), limits::GRANTS);
         return Err(ServiceError::field(Code::LimitExceeded, "grants", message));
     }
     for (index, grant) in grants.iter().enumerate() {
         let field = format!("grants[{index}]");
         if grant.queues.len() > limits::CLAIM_QUEUES {
-            let message = format!("there are {}, the limit is {}", grant.queues.len(), limits::CLAIM_QUEUES);
+            let message = format!("there are {} queues, the limit is {}", grant.queues.len(), limits::CLAIM_QUEUES);
             return Err(ServiceError::field(Code::LimitExceeded, format!("{field}.queues"), message));
         }
         for queue in &grant.queues {
@@ -326,7 +324,7 @@ fn check_grants(grants: &[Grant]) -> ServiceResult<()> {
         let cluster_only =
             built_in_role(&grant.role).filter(|rights| rights.iter().all(|right| right.is_cluster_wide()));
         if cluster_only.is_some() && grant.namespace.is_some() {
-            let message = format!("{:?} is a role for the cluster, and has no rights in a namespace", grant.role);
+            let message = format!("{:?} is a cluster-wide role and has no permissions in a namespace", grant.role);
             return Err(ServiceError::field(Code::InvalidField, field, message));
         }
     }

@@ -58,7 +58,7 @@ impl Service {
         if !self.waiters.has_capacity(&namespace) {
             return Err(ServiceError::new(
                 Code::Overloaded,
-                "too many workers wait on this node; another may have room",
+                "too many workers are waiting on this node; try another node",
             ));
         }
         let worker = WorkerName { namespace, name: request.worker.clone() };
@@ -170,7 +170,7 @@ impl Service {
     /// Builds the response to a claim that got no runs. Fails if there is no leader.
     fn empty_response(&self, handle: &WaitHandle, cancelled: Vec<Held>, mode: WorkerOrder) -> ServiceResult<Claimed> {
         if self.replica.leadership().borrow().leader.is_none() {
-            return Err(ServiceError::new(Code::NoLeader, "nobody leads the cluster, as far as this node knows"));
+            return Err(ServiceError::new(Code::NoLeader, "this node knows of no leader"));
         }
         Ok(Claimed { cancelled, order: mode, ..response(Vec::new(), handle) })
     }
@@ -299,7 +299,8 @@ impl Service {
     ) -> ServiceResult<(Vec<ClaimedRun>, Millis)> {
         let last = reply.runs.iter().map(|claimed| claimed.token.index()).max().unwrap_or_default();
         if !self.replica.wait_applied(last, APPLY_TIMEOUT).await {
-            let message = "this node is behind; ask for the same claim_id again, or the runs go back by themselves";
+            let message =
+                "this node is behind; repeat the claim with the same claim_id, or the runs return to their queue";
             return Err(ServiceError::new(Code::OutcomeUnknown, message));
         }
         handle.claim_succeeded();
@@ -344,7 +345,7 @@ impl Service {
             let release = Complete { worker: worker.clone(), lines: surplus };
             // If this fails, the runs return to their queue when no heartbeat arrives.
             if let Err(ServiceError(rejection)) = self.report(by, Command::Complete(Box::new(release))).await {
-                tracing::debug!(%rejection, "runs that an answer had no room for were not given back at once");
+                tracing::debug!(%rejection, "cannot release the runs that did not fit in a claim response");
             }
         }
         Ok((runs, beat_within))
@@ -360,7 +361,7 @@ fn refused_queues(view: &View, by: &Principal, namespace: &str, queues: &[String
         if view.queue(namespace, queue)?.is_some() {
             return Ok(());
         }
-        let message = format!("there is no queue {queue:?}: it begins with the first task for it, or with a PUT");
+        let message = format!("there is no queue {queue:?}: create it with a PUT, or create a task that uses it");
         Err(with_field(Rejection::new(Code::QueueNotFound, message)))
     };
     let queues = queues.iter().enumerate();
@@ -468,11 +469,7 @@ fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
         within(field, span.0, min.0, max.0, format!("{span} is not between {min} and {max}"))?;
     }
     if request.capacity == Some(0) {
-        return Err(ServiceError::field(
-            Code::InvalidField,
-            "capacity",
-            "a worker without capacity has nothing to claim",
-        ));
+        return Err(ServiceError::field(Code::InvalidField, "capacity", "capacity must be at least 1"));
     }
     // Apply the same rules as for a task's labels: no task could select any others.
     check_labels("labels", &request.labels)?;
@@ -491,7 +488,7 @@ mod tests {
         let ends = |wait: u64, at: i64| at as u128 + wait_timeout(Millis(wait), Timestamp::from_millis(at)).as_millis();
         assert_eq!([1000, 1249].map(|at| ends(30_000, at)), [31_000, 31_000]);
         assert_eq!(ends(30_000, 1250), 31_250);
-        assert_eq!(ends(10_001, 1000), 11_000, "never later than it says");
-        assert_eq!([0, 1, 9999].map(|wait| ends(wait, 1001)), [1001, 1002, 11_000], "short ones as they say");
+        assert_eq!(ends(10_001, 1000), 11_000, "never later than requested");
+        assert_eq!([0, 1, 9999].map(|wait| ends(wait, 1001)), [1001, 1002, 11_000], "short waits are exact");
     }
 }

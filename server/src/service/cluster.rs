@@ -100,7 +100,7 @@ impl Service {
             return Err(ServiceError::field(Code::InvalidField, "peer", format!("{:?} is not host:port", add.peer)));
         }
         self.authorize_cluster_change(by).await?;
-        tracing::info!(%by, node = %add.id, peer = add.peer, "a node is to be added");
+        tracing::info!(%by, node = %add.id, peer = add.peer, "adding a node");
         let node = add.id;
         let result = with_timeout(self.replica.add_node(node, add.peer, add.votes)).await;
         self.audit(by, "add_node", node.to_string(), &result).await;
@@ -110,7 +110,7 @@ impl Service {
     /// Removes a node. Its id is never used again.
     pub async fn remove_node(&self, by: &Principal, node: NodeId) -> ServiceResult<ClusterView> {
         self.authorize_cluster_change(by).await?;
-        tracing::info!(%by, %node, "a node is to be removed");
+        tracing::info!(%by, %node, "removing a node");
         // A node cannot write after removing itself, so it audits first. The next leader deregisters it once it is
         // lost.
         let is_self = node == self.node;
@@ -130,7 +130,7 @@ impl Service {
     /// Hands leadership to another voter.
     pub async fn transfer_leader(&self, by: &Principal, to: NodeId) -> ServiceResult<ClusterView> {
         self.authorize_cluster_change(by).await?;
-        tracing::info!(%by, %to, "leadership is to be handed over");
+        tracing::info!(%by, %to, "transferring leadership");
         let result = with_timeout(self.replica.transfer_leader(to)).await;
         self.audit(by, "transfer_leader", to.to_string(), &result).await;
         result.and_then(|()| self.cluster())
@@ -149,7 +149,7 @@ async fn with_timeout(change: impl Future<Output = Result<(), MembershipError>>)
         Some(result) => result.map_err(ServiceError::from),
         None => Err(ServiceError::new(
             Code::OutcomeUnknown,
-            "the change has not finished in a minute; `cluster status` shows what has become of it",
+            "the change has not finished within a minute; check `cluster status` for its outcome",
         )),
     }
 }

@@ -78,13 +78,14 @@ impl Service {
         check_count("runs", count, limits::PAGE_ITEMS)?;
         check_payload(request.payload.as_ref())?;
         if request.payload.is_some() && !replay {
-            return Err(ServiceError::field(Code::InvalidField, "payload", "only what is started again gets one"));
+            return Err(ServiceError::field(Code::InvalidField, "payload", "a payload is only allowed with a replay"));
         }
         if request.task.is_some() && request.runs.is_some() {
-            return Err(ServiceError::field(Code::InvalidField, "runs", "either these runs, or those of a task"));
+            return Err(ServiceError::field(Code::InvalidField, "runs", "give either runs or task, not both"));
         }
         if idempotency.is_some() && request.runs.is_none() {
-            let message = "only with `runs`: a request that does not name them takes others the next time";
+            let message =
+                "an Idempotency-Key requires `runs`: without it, a repeated request would select different runs";
             return Err(ServiceError::field(Code::InvalidField, "Idempotency-Key", message));
         }
         let max = request.payload.as_ref().map_or(usize::MAX, |payload| MAX_BATCH_BYTES / payload.len().max(1));

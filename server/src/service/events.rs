@@ -107,16 +107,15 @@ impl Service {
 }
 
 fn events_gone(EventsGone { complete_after }: EventsGone) -> ServiceError {
-    let message =
-        format!("this node remembers events after {complete_after} only; list the runs, and follow from there");
+    let message = format!("this node only has events after {complete_after}; list the runs, and follow from there");
     ServiceError::field(Code::EventsGone, "after", message)
 }
 
 /// Builds the error for a position beyond the end of the log. Resuming from there would skip every event up to it.
 fn position_ahead(after: EventId, index: u64) -> ServiceError {
     let message = format!(
-        "the log ends at {index}, before {after}: that is from another cluster, or from before this one was restored; \
-         list the runs, and follow from there"
+        "the log ends at {index}, before {after}: that id is from another cluster, or from before this one was \
+         restored; list the runs, and follow from there"
     );
     ServiceError::field(Code::EventsGone, "after", message)
 }

@@ -23,7 +23,7 @@ const MAX_LISTED: usize = 3;
 const READ_BATCH: usize = 1000;
 /// The possible reasons why a successor did not start, although it exists and its keys could be built from the run's
 /// outcome.
-const SUCCESSOR_REJECTED: &str = "there was no room for one more run of it, or its `dedup` key was taken";
+const SUCCESSOR_REJECTED: &str = "a limit on live runs was reached, or its `dedup` key was taken";
 
 impl Service {
     /// Explains what a run is waiting for, or how it ended.
@@ -60,10 +60,12 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
             Ok(None) => {}
             Ok(Some(held_by)) => {
                 why.why = Why::ConcurrencyReached;
-                why.detail = format!("it waits for a connection of node {node}: {held_by}");
+                why.detail = format!("it is waiting for a connection on node {node}: {held_by}");
             }
             Err(error) => {
-                why.detail.push_str(&format!(", or has it wait for a connection: it does not say which ({error})"));
+                why.detail.push_str(&format!(
+                    ", or it is waiting for a connection there: the node did not respond ({error})"
+                ));
             }
         }
         Ok(why)
@@ -90,7 +92,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
     fn reason(view: &View, run: &Run, now: Timestamp) -> ServiceResult<(Why, String, Option<Timestamp>)> {
         Ok(match run.state {
             RunState::Running => match run.lease() {
-                Some(lease) => (Why::Running, format!("worker {:?} has it", lease.worker), Some(lease.until)),
+                Some(lease) => (Why::Running, format!("worker {:?} is running it", lease.worker), Some(lease.until)),
                 None => match run.shards().zip(run.parts()) {
                     Some(((total, _), parts)) => {
                         let ended = parts.succeeded + parts.failed;
@@ -98,12 +100,13 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                             format!("{ended} of its {total} parts have ended: tasks with campanile/part-of={}", run.id);
                         (Why::Running, detail, None)
                     }
-                    None => (Why::Running, format!("node {} delivers it", run.owner), None),
+                    None => (Why::Running, format!("node {} is delivering it", run.owner), None),
                 },
             },
             RunState::Retrying => {
                 let error = last_error(run);
-                let detail = format!("an attempt failed{error}; the next one is due later, or begins with retry-now");
+                let detail =
+                    format!("an attempt failed{error}; the next one is due later, or can be started with retry-now");
                 (Why::Retrying, detail, run.retry_at)
             }
             RunState::Pending if run.retry_at.is_some() && run.returns() > 0 => {
@@ -111,18 +114,19 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
             }
             RunState::Pending if run.retry_at.is_some() => {
                 let rate = run.flow.as_ref().and_then(|flow| flow.flow.rate.clone());
-                let rate_text = rate.map_or_else(String::new, |limit| format!("{} of key {:?}", limit.rate, limit.key));
-                (Why::RateReached, format!("attempts may begin at {rate_text}"), run.retry_at)
+                let rate_text =
+                    rate.map_or_else(String::new, |limit| format!("{} for key {:?}", limit.rate, limit.key));
+                (Why::RateReached, format!("attempts are limited to {rate_text}"), run.retry_at)
             }
             RunState::Pending if run.waits_for_rate() => describe_rate_wait(view, run)?,
             RunState::Pending if run.blocked_on() == Some(BlockedOn::Turn) => {
                 let first = view.combined_queue_heads(run)?;
                 let Some(next) = next_admitted(&first).filter(|next| next.blocked_on() != Some(BlockedOn::Turn)) else {
-                    return Ok((Why::InLine, "others with the same keys go first".into(), None));
+                    return Ok((Why::InLine, "other runs with the same keys are ahead of it".into(), None));
                 };
                 // The first run waits for the limit that blocks them all.
                 let (why, detail, _) = Self::reason(view, next, now)?;
-                (why, format!("run {} has the same keys and goes first: {detail}", next.id), None)
+                (why, format!("run {} has the same keys and is ahead of it: {detail}", next.id), None)
             }
             RunState::Pending if run.waits_for_limit() => {
                 (Why::ConcurrencyReached, describe_concurrency_wait(view, run)?, None)
@@ -137,7 +141,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                 };
                 let (namespace, name) = (&work.route.namespace, &work.route.queue);
                 let Some(queue) = view.queue(namespace, name)? else {
-                    return Ok((Why::InLine, format!("it waits in queue {name:?}"), None));
+                    return Ok((Why::InLine, format!("it is waiting in queue {name:?}"), None));
                 };
                 let full = queue.settings.concurrency.filter(|max| queue.leased >= u64::from(*max));
                 let opens_at = queue.opens_in(now).map(|wait| now.saturating_add(wait));
@@ -147,19 +151,25 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                     let is_same = |route: &QueueBinding| (&route.namespace, &route.queue) == (namespace, name);
                     let of_queue = |run: &Run| run.work.as_ref().is_some_and(|work| is_same(&work.route));
                     let holders = list_matching_runs(view, queue.leased, |run| run.lease().is_some() && of_queue(run))?;
-                    let detail =
-                        format!("workers have {} runs of queue {name:?}{holders}, and {max} are allowed", queue.leased);
+                    let detail = format!(
+                        "workers hold {} runs of queue {name:?}{holders}, and the limit is {max}",
+                        queue.leased
+                    );
                     (Why::ConcurrencyReached, detail, None)
                 } else if let Some(rate) = queue.settings.rate.filter(|_| opens_at.is_some()) {
-                    (Why::RateReached, format!("queue {name:?} gives out {rate}"), opens_at)
+                    (Why::RateReached, format!("queue {name:?} is limited to {rate}"), opens_at)
                 } else if let Some(worker) = &work.route.worker {
-                    (Why::InLine, format!("it is for worker {worker:?} alone"), None)
+                    (Why::InLine, format!("only worker {worker:?} can claim it"), None)
                 } else if let Some(detail) = describe_unrunnable(view, (namespace, name), &work.route.labels, now)? {
                     (Why::InLine, detail, None)
                 } else if let Some(missing) = describe_no_workers(view, (namespace, name), &work.route.labels, now)? {
                     (Why::NoWorkers, missing, None)
                 } else {
-                    (Why::InLine, format!("{} runs wait in queue {name:?}, it among them", queue.waiting), None)
+                    (
+                        Why::InLine,
+                        format!("{} runs are waiting in queue {name:?}, including this one", queue.waiting),
+                        None,
+                    )
                 }
             }
             _ => {
@@ -188,7 +198,7 @@ fn last_error(run: &Run) -> String {
     match run.attempts.last() {
         Some(last) if !last.error.is_empty() => format!(": {}", last.error),
         Some(last) if last.result == AttemptResult::OutcomeUnknown => {
-            ": the node or worker that made the last attempt was lost, and nobody knows how it ended".into()
+            ": the node or worker that made the last attempt was lost, so its outcome is unknown".into()
         }
         _ => String::new(),
     }
@@ -211,7 +221,7 @@ fn skipped_successors(view: &View, run: &Run) -> ServiceResult<String> {
     successors.dedup();
     let mut text = String::new();
     if spec.callback.is_some() && callback.is_none() {
-        text.push_str("; nobody was called back: the namespace had no room for one more task");
+        text.push_str("; the callback was not sent: the namespace had reached its quota");
     }
     if runs.len() >= successors.len() {
         return Ok(text);
@@ -242,7 +252,7 @@ fn skipped_successors(view: &View, run: &Run) -> ServiceResult<String> {
             None => Some("there is no such task".to_owned()),
         };
         if let Some(why) = reason {
-            text.push_str(&format!("; task {:?} did not follow: {why}", name.name));
+            text.push_str(&format!("; successor {:?} was not triggered: {why}", name.name));
         }
     }
     Ok(text)
@@ -268,10 +278,10 @@ fn describe_concurrency_wait(view: &View, run: &Run) -> ServiceResult<String> {
     } else {
         None
     };
-    let behind =
-        behind.map_or_else(String::new, |next| format!(", behind those whose tasks allow fewer{}", list_runs([next])));
+    let behind = behind
+        .map_or_else(String::new, |next| format!(", behind runs whose tasks have a lower limit{}", list_runs([next])));
     Ok(format!(
-        "{} runs of key {:?} are under way{holders}, and {} are allowed; {} wait, this one among them{behind}",
+        "{} runs with key {:?} are active{holders}, and the limit is {}; {} are waiting, including this one{behind}",
         wait_queue.under_way, concurrency.key, limit, wait_queue.waiting
     ))
 }
@@ -319,8 +329,8 @@ fn describe_unrunnable(
     }
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
     let others = match describe_no_workers(view, queue, labels, now)? {
-        Some(missing) => format!("of the others {missing}"),
-        None => "the others have had no room for it yet".into(),
+        Some(missing) => format!("among the others, {missing}"),
+        None => "the others have had no capacity for it yet".into(),
     };
     Ok(Some(format!("{noun} {} cannot run it, and {others}", nodes.join(", "))))
 }
@@ -339,10 +349,10 @@ fn describe_rate_wait(view: &View, run: &Run) -> ServiceResult<(Why, String, Opt
         0 | 1 => (String::new(), next),
         waiting => {
             let next = next.map_or_else(String::new, |at| format!("; the next begins at {at}"));
-            (format!("; {waiting} wait, this one among them{next}"), None)
+            (format!("; {waiting} are waiting, including this one{next}"), None)
         }
     };
-    Ok((Why::RateReached, format!("attempts may begin at {rate} of key {key:?}{others}"), until))
+    Ok((Why::RateReached, format!("attempts are limited to {rate} for key {key:?}{others}"), until))
 }
 
 fn concurrency_limit(view: &View, run: &Run, own: &Concurrency) -> ServiceResult<u32> {
@@ -410,7 +420,7 @@ fn describe_no_workers(
     if !inactive.is_empty() {
         let others = if inactive.len() > MAX_LISTED { " and others" } else { "" };
         inactive.truncate(MAX_LISTED);
-        return Ok(Some(format!("those that could do it are paused or drained: {}{others}", inactive.join(", "))));
+        return Ok(Some(format!("the matching workers are paused or drained: {}{others}", inactive.join(", "))));
     }
     let labels = labels.iter().filter(|(key, _)| *key != EXCLUDED_NODES_LABEL);
     let labels: Vec<_> = labels.map(|(key, value)| format!("{key}={value}")).collect();
@@ -418,7 +428,7 @@ fn describe_no_workers(
     Ok(Some(match queue.strip_prefix(HANDLER_QUEUE) {
         Some(handler) => format!("no node{with} has a handler {handler:?}, or it is busy"),
         None if queue == EXEC_QUEUE => format!("no node{with} runs commands (exec_allow), or it is busy"),
-        None => format!("no worker{with} that takes runs of this queue has been heard lately"),
+        None => format!("no worker{with} that claims from this queue has been seen recently"),
     }))
 }
 
@@ -460,7 +470,10 @@ mod tests {
             let lines = vec![AttemptItem { run, expected, action: AttemptAction::Follow }];
             assert_eq!(node.write(Command::Attempts { lines }).await, Reply::Lines { done: 1 });
             let view = node.replica.store().view();
-            assert_eq!(skipped_successors(&view, &node.run(run)).unwrap().contains("called back"), is_explained);
+            assert_eq!(
+                skipped_successors(&view, &node.run(run)).unwrap().contains("callback was not sent"),
+                is_explained
+            );
         }
         node.stop().await;
     }
@@ -472,7 +485,7 @@ mod tests {
         node.put("always", webhook(Vec::new())).await;
         let [on_success, on_end] = ["next", "always"].map(|name| Some(name.to_owned()));
         node.put("a", TaskSpec { on_success, on_end, ..webhook(Vec::new()) }).await;
-        let expected_text = format!("; task \"always\" did not follow: {SUCCESSOR_REJECTED}");
+        let expected_text = format!("; successor \"always\" was not triggered: {SUCCESSOR_REJECTED}");
         for (live_runs, expected_text) in [(Some(1), expected_text.as_str()), (None, "")] {
             let quota = Quota { live_runs, ..Quota::default() };
             node.write(Command::SetQuota { namespace: "default".into(), quota }).await;
@@ -497,7 +510,7 @@ mod tests {
             describe_no_workers(&view, ("default", "mail"), &Labels::new(), view.time()).unwrap()
         };
         assert!(explain(node_worker(NodeId(2))).await.is_some_and(|why| why.contains("no worker")));
-        assert_eq!(explain("w".into()).await, None, "earlier builds did not say what it serves");
+        assert_eq!(explain("w".into()).await, None, "earlier builds did not record a worker's queues");
         node.stop().await;
     }
 
@@ -509,10 +522,10 @@ mod tests {
             let view = node.replica.store().view();
             describe_unrunnable(&view, ("default", EXEC_QUEUE), &selector, view.time()).unwrap().unwrap()
         };
-        let no_node = "node 1 cannot run it, and of the others no node runs commands (exec_allow), or it is busy";
+        let no_node = "node 1 cannot run it, and among the others, no node runs commands (exec_allow), or it is busy";
         assert_eq!(explain(), no_node);
         for (number, expected) in
-            [(1, no_node), (2, "node 1 cannot run it, and the others have had no room for it yet")]
+            [(1, no_node), (2, "node 1 cannot run it, and the others have had no capacity for it yet")]
         {
             let worker = WorkerName { namespace: "default".into(), name: node_worker(NodeId(number)) };
             let labels = node_labels(NodeId(number));

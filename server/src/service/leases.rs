@@ -79,7 +79,7 @@ impl Service {
             }
             // An oversized value is dropped. It must not cost the worker this lease, or any other.
             if run.progress.take_if(|progress| *progress > Ratio::ONE).is_some() {
-                let error = ServiceError::field(Code::LimitExceeded, "progress", "it is more than 1");
+                let error = ServiceError::field(Code::LimitExceeded, "progress", "must be at most 1");
                 invalid.push((index, error));
             }
             if let Err(error) = check_blob_size("checkpoint", run.checkpoint.as_ref()) {
@@ -127,7 +127,7 @@ impl Service {
             let beat = Beat { worker, lines: unanswered.iter().map(line).collect() };
             let lines = match self.report(by, Command::Beat(Box::new(beat))).await? {
                 Reply::Beaten { lines } => lines,
-                other => return Err(unexpected_reply(&other, "a beat")),
+                other => return Err(unexpected_reply(&other, "a heartbeat")),
             };
             for (index, reply) in unanswered.into_iter().zip(lines) {
                 let run = &request.runs[index];
@@ -140,7 +140,7 @@ impl Service {
         for (index, error) in invalid {
             let response = responses[index].take();
             responses[index] =
-                response.map(|response| response.with_error(error.0.code, format!("not taken: {}", error.detail())));
+                response.map(|response| response.with_error(error.0.code, format!("ignored: {}", error.detail())));
         }
         Ok(Beaten { runs: responses.into_iter().flatten().collect() })
     }
@@ -313,7 +313,7 @@ fn heartbeat_item(run: RunId, reply: HeartbeatReply) -> BeatenRun {
     match reply {
         HeartbeatReply::Leased(duration) => {
             let is_over = duration == Millis(0);
-            let reason = is_over.then(|| "the attempt has taken as long as it may, and ends".to_owned());
+            let reason = is_over.then(|| "the attempt has reached its timeout".to_owned());
             BeatenRun { run, state: Holding::Ok, expires_in: Some(duration), reason, code: None }
         }
         HeartbeatReply::Ended(state) => {
@@ -321,7 +321,7 @@ fn heartbeat_item(run: RunId, reply: HeartbeatReply) -> BeatenRun {
             BeatenRun { run, state: Holding::Cancel, expires_in: None, reason, code: None }
         }
         HeartbeatReply::ToStop(duration) => {
-            let reason = Some("somebody has cancelled the run: it may be ended until it expires".to_owned());
+            let reason = Some("the run was cancelled: it can still be completed until the lease expires".to_owned());
             BeatenRun { run, state: Holding::Cancel, expires_in: Some(duration), reason, code: None }
         }
         HeartbeatReply::Lost => BeatenRun { run, state: Holding::Lost, expires_in: None, reason: None, code: None },
@@ -339,9 +339,12 @@ fn completed_run(run: RunId, reply: CompleteReply) -> CompletedRun {
         CompleteReply::Taken(state) => CompletedRun::accepted(run, state),
         CompleteReply::Otherwise(state) => {
             let code = if state.is_finished() { Code::RunFinished } else { Code::LeaseLost };
-            refused(code, format!("this attempt has ended otherwise, and the run is {}", state.as_str()))
+            refused(
+                code,
+                format!("this attempt has already ended with a different result, and the run is {}", state.as_str()),
+            )
         }
-        CompleteReply::Lost => refused(Code::LeaseLost, "the run is not this worker's, or not any more".into()),
+        CompleteReply::Lost => refused(Code::LeaseLost, "this worker does not hold the run".into()),
     }
 }
 

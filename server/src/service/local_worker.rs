@@ -42,10 +42,7 @@ impl Service {
         };
         let last = reply.runs.iter().map(|claimed| claimed.token.index()).max().unwrap_or_default();
         if !self.replica.wait_applied(last, APPLY_TIMEOUT).await {
-            return Err(ServiceError::new(
-                Code::OutcomeUnknown,
-                "this node is behind; it asks for the same claim again",
-            ));
+            return Err(ServiceError::new(Code::OutcomeUnknown, "this node is behind, and will repeat the claim"));
         }
         let (view, mut specs) = (self.view(), BTreeMap::new());
         let mut runs = Vec::with_capacity(reply.runs.len());

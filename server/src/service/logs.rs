@@ -49,7 +49,7 @@ impl Service {
         } else if node == self.node {
             read_local_output(node, &self.logs, run, Some(attempt), from, wait).await
         } else if self.replica.status().nodes.iter().all(|member| member.id != node) {
-            return Err(not_found("the node that ran it is gone"));
+            return Err(not_found("the node that ran it has left the cluster"));
         } else {
             let query = if self.view().level() >= Level::V16 {
                 RunQuery::AttemptOutput { attempt, from, wait }
@@ -57,7 +57,7 @@ impl Service {
                 RunQuery::Output { from, wait }
             };
             let unreachable = |why: String| {
-                ServiceError::new(Code::NotReady, format!("node {node} has it, and does not answer: {why}"))
+                ServiceError::new(Code::NotReady, format!("node {node} has the output, but does not respond: {why}"))
             };
             tokio::select! {
                 biased;

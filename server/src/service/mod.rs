@@ -160,7 +160,7 @@ impl Service {
         match self.write_all(by, vec![command]).await?.pop() {
             Some(Reply::Rejected(rejection)) => Err(rejection.into()),
             Some(reply) => Ok(reply),
-            None => Err(ServiceError::new(Code::Internal, "the log answered nothing")),
+            None => Err(ServiceError::new(Code::Internal, "the log returned no reply")),
         }
     }
 
@@ -180,18 +180,18 @@ impl Service {
         if let Some(level) = commands.iter().map(Command::since).max().filter(|level| *level > Level::FIRST) {
             self.wait_for_level(level).await;
         }
-        tracing::debug!(%by, commands = commands.len(), "a client writes");
+        tracing::debug!(%by, commands = commands.len(), "proposing a client's write");
         self.propose(Lane::Api, by, commands).await
     }
 
     /// Commits a worker's heartbeat or completion. Uses the outcome lane, so that a burst of API writes cannot cost the
     /// worker its leases.
     async fn report(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
-        tracing::debug!(%by, "a worker reports");
+        tracing::debug!(%by, "proposing a worker's report");
         match self.propose(Lane::Outcome, by, vec![command]).await?.pop() {
             Some(Reply::Rejected(rejection)) => Err(rejection.into()),
             Some(reply) => Ok(reply),
-            None => Err(ServiceError::new(Code::Internal, "the log answered nothing")),
+            None => Err(ServiceError::new(Code::Internal, "the log returned no reply")),
         }
     }
 
@@ -290,7 +290,7 @@ impl Service {
         read: impl FnOnce(&View) -> ServiceResult<T> + Send + 'static,
     ) -> ServiceResult<T> {
         let Some(permit) = self.scan_limiter.acquire(namespace).await else {
-            return Err(ServiceError::new(Code::Overloaded, "too many lists are being read; nothing was done"));
+            return Err(ServiceError::new(Code::Overloaded, "too many list requests are in progress; try again later"));
         };
         self.read_with_permit(permit, read)
             .await

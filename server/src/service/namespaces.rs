@@ -100,7 +100,7 @@ impl Service {
             }
             for (name, _) in self.view().namespaces()?.into_iter().filter(|(_, row)| row.closing) {
                 if let Err(ServiceError(rejection)) = self.finish_deletion(&name).await {
-                    tracing::debug!(%name, %rejection, "a namespace is not deleted yet");
+                    tracing::debug!(%name, %rejection, "cannot finish deleting a namespace; will retry");
                 }
             }
         }
@@ -176,7 +176,7 @@ fn deletion_in_progress(error: ServiceError) -> ServiceError {
     if !error.0.code.is_retryable() {
         return error;
     }
-    let message = format!("the namespace takes no new tasks, and is being deleted: {}", error.0.message);
+    let message = format!("the namespace accepts no new tasks and is being deleted: {}", error.0.message);
     ServiceError::new(Code::OutcomeUnknown, message)
 }
 
@@ -218,7 +218,7 @@ fn check_proxy(url: &str) -> Result<(), String> {
     if reference(password).is_none() {
         let example = "http://user:{{ secrets.proxy }}@proxy.example:3128";
         return Err(format!(
-            "everybody would see the password: put it into a secret of the namespace, as in {example}"
+            "the password would be visible to others: store it in a secret of the namespace, as in {example}"
         ));
     }
     Proxies::all(&url.replacen(password, "secret", 1)).map(drop)
@@ -233,7 +233,7 @@ fn check_name(name: &str) -> ServiceResult<()> {
     let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if !name.chars().all(allowed) || !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         let message =
-            format!("{name:?} is not a namespace's name: a-z, 0-9 and - are allowed, the first a letter or digit");
+            format!("{name:?} is not a valid namespace name: use a-z, 0-9 and - and start with a letter or digit");
         return Err(ServiceError::field(Code::InvalidField, "namespace", message));
     }
     Ok(())

@@ -39,6 +39,6 @@ mod tests {
         assert_eq!(partition_of(&task(""), None, 11, 8), Partition(3));
         let used: std::collections::BTreeSet<_> =
             (0..100).map(|n| partition_of(&task(&format!("task-{n}")), None, 0, 8)).collect();
-        assert_eq!(used.len(), 8, "names spread over all");
+        assert_eq!(used.len(), 8, "names spread over all partitions");
     }
 }

@@ -54,11 +54,11 @@ impl Service {
         let is_internal = queue == EXEC_QUEUE || queue.starts_with(HANDLER_QUEUE) || queue == HTTP_QUEUE;
         check_queue_name("queue", queue.strip_prefix('@').filter(|_| is_internal).unwrap_or(&queue))?;
         if queue == HTTP_QUEUE && settings != (QueueSettings { retention: settings.retention, ..Default::default() }) {
-            let message = "webhooks wait in no queue: only the retention of those that failed for good can be set";
+            let message = "webhooks do not wait in a queue: only the retention of their dead letters can be set";
             return Err(ServiceError::field(Code::InvalidField, "queue", message));
         }
         if settings.concurrency == Some(0) {
-            let message = "nothing could ever be claimed; to hold a queue back, pause it";
+            let message = "concurrency must be at least 1; to hold a queue back, pause it";
             return Err(ServiceError::field(Code::InvalidField, "concurrency", message));
         }
         let leases = limits::LEASE_MIN..=limits::LEASE_MAX;

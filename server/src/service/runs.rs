@@ -69,7 +69,7 @@ impl Service {
         self.write(by, command).await?;
         // The cancellation is committed, so a failed read must not look like a rejection.
         let outcome_unknown =
-            |_| ServiceError::new(Code::OutcomeUnknown, "the run was to be cancelled and cannot be read");
+            |_| ServiceError::new(Code::OutcomeUnknown, "the cancellation was accepted, but the run cannot be read");
         // The run may have been deleted with its task meanwhile.
         self.changed_run(by, namespace, run).await.map_err(outcome_unknown)
     }
@@ -98,7 +98,7 @@ impl Service {
         }
         // The retry is committed, so a failed read must not look like a rejection.
         let outcome_unknown =
-            |_| ServiceError::new(Code::OutcomeUnknown, "the run was to be tried again and cannot be read");
+            |_| ServiceError::new(Code::OutcomeUnknown, "the retry was accepted, but the run cannot be read");
         self.changed_run(by, namespace, run).await.map_err(outcome_unknown)
     }
 

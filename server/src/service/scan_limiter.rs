@@ -109,7 +109,7 @@ mod tests {
         let [_, gone, last, _] = waiting;
         drop(gone);
         drop(permits);
-        assert!(last.await.is_some(), "who has gone is passed over");
+        assert!(last.await.is_some(), "a waiter that has left is skipped");
         drop(held);
         let state = limiter.state();
         assert_eq!((state.active, state.waiting.len()), (0, 0));

@@ -38,7 +38,7 @@ struct StalledRotation {
 /// Validates the hosts that a secret may be sent to, and converts them to lower case.
 fn normalize_hosts(hosts: Vec<String>) -> ServiceResult<Vec<String>> {
     if hosts.len() > limits::SECRET_HOSTS {
-        let message = format!("there are {}, the limit is {}", hosts.len(), limits::SECRET_HOSTS);
+        let message = format!("there are {} hosts, the limit is {}", hosts.len(), limits::SECRET_HOSTS);
         return Err(ServiceError::field(Code::LimitExceeded, "hosts", message));
     }
     let read = |host: String| {
@@ -142,7 +142,7 @@ impl Service {
             }
             is_complete &= self.reseal_tasks(leadership.term, &mut failures).await?;
             if is_complete && failures.is_empty() {
-                tracing::info!(key = target.0, "all secrets are sealed with this key; others can go");
+                tracing::info!(key = target.0, "all secrets are sealed with this key; other keys can be removed");
                 *self.rotated_to() = Some(target);
                 self.vault.know_missing(BTreeSet::new());
             } else if is_complete {

@@ -76,7 +76,7 @@ fn warning(spec: &TaskSpec) -> Warning {
         Target::Handler(_) => "target.handler.labels",
         Target::Queue(_) | Target::Http(_) => "target.queue.labels",
     };
-    let message = "nobody who is there has all of these labels: until somebody has, no run is done";
+    let message = "no live worker or node has all of these labels; runs will not start until one does";
     Warning { code: "no_workers".into(), message: message.into(), field: Some(field.into()) }
 }
 

@@ -230,7 +230,7 @@ pub(super) fn triggered(reply: Reply, operation: &str) -> ServiceResult<Triggere
 }
 
 pub(super) fn unexpected_reply(reply: &Reply, operation: &str) -> ServiceError {
-    ServiceError::new(Code::Internal, format!("the log answered {reply:?} to {operation}"))
+    ServiceError::new(Code::Internal, format!("unexpected reply to {operation}: {reply:?}"))
 }
 
 /// Builds the view of a task from its current definition, with secrets redacted.
@@ -260,7 +260,7 @@ fn auto_pause_reason(task: &TaskState) -> Option<String> {
     let reached_limit = task.pause_on_failure.is_some_and(|max| task.failures >= max);
     let failures = task.failures;
     (reached_limit && task.status == TaskStatus::Paused)
-        .then(|| format!("{failures} runs in a row have failed: pause_on_failure has paused it"))
+        .then(|| format!("paused by pause_on_failure: {failures} runs in a row have failed"))
 }
 
 /// Returns the next batch of ledger entries over the retention limit: an instant that they all precede, and their

@@ -116,7 +116,7 @@ impl Service {
     /// Proposes a command in the backlog lane, and only logs a failure.
     async fn propose_best_effort(&self, command: Command) {
         if let Err(error) = self.replica.propose(Lane::Backlog, vec![command]).await {
-            tracing::debug!(%error, "workers are not written down");
+            tracing::debug!(%error, "cannot record workers in the log");
         }
     }
 }
@@ -144,10 +144,14 @@ fn served_by(view: &View, node: NodeId) -> Result<Vec<(WorkerName, AboutWorker)>
 /// Validates a worker name. The names of nodes are reserved, so that a worker cannot be mistaken for a node.
 pub fn check_worker(name: &str) -> ServiceResult<()> {
     if name.is_empty() || name.contains(char::is_control) {
-        return Err(ServiceError::field(Code::InvalidField, "worker", "a worker has a name, in printable characters"));
+        return Err(ServiceError::field(
+            Code::InvalidField,
+            "worker",
+            "the worker name must not be empty or contain control characters",
+        ));
     }
     if parse_node_worker(name).is_some() {
-        let message = format!("only a node of the cluster is called {name}");
+        let message = format!("the name {name} is reserved for a node of the cluster");
         return Err(ServiceError::field(Code::InvalidField, "worker", message));
     }
     check_bytes("worker", name, limits::WORKER_BYTES)
@@ -167,7 +171,7 @@ pub fn check_count(field: &str, count: usize, max: usize) -> ServiceResult<()> {
         return Err(ServiceError::field(Code::LimitExceeded, field, format!("there are {count}, the limit is {max}")));
     }
     if count == 0 && field == "queues" {
-        return Err(ServiceError::field(Code::InvalidField, field, "a claim names at least one queue"));
+        return Err(ServiceError::field(Code::InvalidField, field, "a claim needs at least one queue"));
     }
     Ok(())
 }

@@ -49,12 +49,12 @@ fn crate_dependencies_match_the_docs_and_have_no_cycle() {
     for name in &members {
         assert!(page.contains(&format!("### `{name}/`")), "the page has no section on {name}");
         let found = dependencies(&manifest(&root.join(name).join("Cargo.toml")));
-        assert_eq!(found, allowed[name], "what {name} depends on");
+        assert_eq!(found, allowed[name], "the dependencies of {name}");
     }
     // Sort topologically, which fails if there is a cycle.
     while sorted.len() < members.len() {
         let next = allowed.iter().find(|(name, needs)| !sorted.contains(*name) && needs.is_subset(&sorted));
-        sorted.insert(next.expect("the arrows have no circle").0.clone());
+        sorted.insert(next.expect("the crate dependencies have no cycle").0.clone());
     }
 }
 
@@ -100,13 +100,13 @@ fn modules_have_no_dependency_cycle() {
         modules(&root, &root, &mut all);
         let mut remaining: BTreeMap<&String, BTreeSet<String>> =
             all.iter().map(|(module, text)| (module, uses(module, text, &all))).collect();
-        assert!(remaining.values().any(|uses| !uses.is_empty()), "{name}: nothing was read");
+        assert!(remaining.values().any(|uses| !uses.is_empty()), "{name}: no imports were found");
         // Sort topologically, as for the crates.
         while !remaining.is_empty() {
             let free = |uses: &BTreeSet<String>| !uses.iter().any(|used| remaining.contains_key(used));
             let next: Vec<&String> =
                 remaining.iter().filter(|(_, uses)| free(uses)).map(|(module, _)| *module).collect();
-            assert!(!next.is_empty(), "{name}: among these files is a circle: {remaining:#?}");
+            assert!(!next.is_empty(), "{name}: there is a dependency cycle among these files: {remaining:#?}");
             remaining.retain(|module, _| !next.contains(module));
         }
     }

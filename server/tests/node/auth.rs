@@ -149,7 +149,7 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     assert_eq!(
         (elsewhere.status, elsewhere.code()),
         (nowhere.status, nowhere.code()),
-        "it is not told that it is there"
+        "the response does not reveal whether the namespace exists"
     );
     let listed = call(leader, &ci, "GET", "/v1/namespaces", Value::Null).await.json();
     assert_eq!(listed["items"].as_array().unwrap().len(), 1, "{listed}");
@@ -159,7 +159,10 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     ] {
         let rejected = call(follower, &ci, "PUT", path, body).await;
         let detail = rejected.json()["detail"].as_str().unwrap().to_owned();
-        assert_eq!((rejected.status, detail), (403, format!("this takes the right {right} in namespace \"billing\"")));
+        assert_eq!(
+            (rejected.status, detail),
+            (403, format!("this requires the {right} permission in namespace \"billing\""))
+        );
     }
 
     // A caller can only grant permissions that it has.
@@ -172,13 +175,17 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     let second = create_token(leader, &issuer_token, "second", json!([{"role": "porter"}])).await;
     create_token(leader, &second, "third", json!([{"role": "porter"}])).await;
     let third = call(follower, &admin, "GET", "/v1/tokens/third", Value::Null).await.json();
-    assert_eq!(third["created_by"], "token:porter", "he answers for the second one, too");
+    assert_eq!(third["created_by"], "token:porter", "indirectly created tokens are attributed to the first creator");
     call(leader, &admin, "PUT", "/v1/roles/hand", json!({"rights": ["work"]})).await;
     let queue_scoped = json!([{"role": "porter"}, {"role": "hand", "queues": ["mail"]}]);
     let queue_scoped = create_token(leader, &admin, "foreman", queue_scoped).await;
     let more = json!({"rights": ["access", "read", "work"]});
     let rejected = call(leader, &queue_scoped, "PUT", "/v1/roles/porter", more).await;
-    assert_eq!((rejected.status, rejected.json()["field"].clone()), (403, json!("rights")), "he works for one queue");
+    assert_eq!(
+        (rejected.status, rejected.json()["field"].clone()),
+        (403, json!("rights")),
+        "the caller has `work` for one queue only"
+    );
     assert_eq!(call(leader, &admin, "DELETE", "/v1/roles/porter", Value::Null).await.code(), "role_in_use");
     assert_eq!(call(leader, &admin, "DELETE", "/v1/roles/viewer", Value::Null).await.code(), "invalid_field");
 
@@ -202,7 +209,7 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     call(leader, &admin, "POST", "/v1/namespaces/billing/tasks/a/trigger", Value::Null).await;
     let long_poll = json!({"worker": "w", "queues": ["mail"], "wait": "20s"});
     let claimed = call(follower, &worker, "POST", claims, long_poll).await.json()["runs"][0].clone();
-    within("the log knows whose a lease is", async {
+    within("the cluster reaches the newest feature level", async {
         while nodes[0].replica().levels().current() < Level::NEWEST {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
@@ -212,15 +219,23 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     let path = "/v1/namespaces/billing/tasks/inward";
     let rejected = call(leader, &ci, "PUT", path, task_to("reach_denied")).await;
     let detail = rejected.json()["detail"].clone();
-    assert_eq!((rejected.status, detail), (403, json!("this takes the right reach in namespace \"billing\"")));
+    assert_eq!((rejected.status, detail), (403, json!("this requires the reach permission in namespace \"billing\"")));
     assert_eq!(call(leader, &admin, "PUT", path, task_to("reach_denied")).await.status, 201);
-    assert_eq!(call(leader, &ci, "PUT", path, task_to("reach_denied")).await.status, 403, "nor may he change it");
-    assert_eq!(call(leader, &ci, "PUT", path, task_to("follow_redirects")).await.status, 200, "but for another");
+    assert_eq!(
+        call(leader, &ci, "PUT", path, task_to("reach_denied")).await.status,
+        403,
+        "changing such a task needs the permission too"
+    );
+    assert_eq!(
+        call(leader, &ci, "PUT", path, task_to("follow_redirects")).await.status,
+        200,
+        "replacing it with a task without `reach_denied` is allowed"
+    );
     for (name, state) in [("w", "ok"), ("w", "ok"), ("x", "lost")] {
         let lease = json!({"run": claimed["run"], "token": claimed["token"]});
         let heartbeat = json!({"worker": name, "runs": [lease]});
         let renewed = call(follower, &worker, "POST", "/v1/namespaces/billing/beats", heartbeat).await.json();
-        assert_eq!(renewed["runs"][0]["state"], state, "to {name}, by the node that has just heard of it: {renewed}");
+        assert_eq!(renewed["runs"][0]["state"], state, "heartbeat of {name} on the follower: {renewed}");
     }
     // A forbidden item does not fail the allowed ones.
     let post = json!({"target": {"queue": {"name": "post"}}});
@@ -249,7 +264,9 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     assert_eq!(&status_line, b"HTTP/1.1 200 OK");
     assert_eq!(call(leader, &admin, "DELETE", "/v1/tokens/ci", Value::Null).await.status, 204);
     create_token(leader, &admin, "ci", json!([{"role": "submitter", "namespace": "billing"}])).await;
-    within("what is open ends with the token, not with its name", stream.read_to_end(&mut Vec::new())).await.unwrap();
+    within("revoking the token ends its stream, even if the name is reused", stream.read_to_end(&mut Vec::new()))
+        .await
+        .unwrap();
     for api in [follower, leader] {
         let rejected = call(api, &ci, "PUT", "/v1/namespaces/billing/tasks/a", task()).await;
         assert_eq!((rejected.status, rejected.code().as_str()), (401, "unauthenticated"));
@@ -285,7 +302,7 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
                 tokio::task::yield_now().await;
             }
         };
-        within(&format!("{action} by {actor} is written down"), audited).await;
+        within(&format!("{action} by {actor} is audited"), audited).await;
     }
     for node in nodes {
         node.shutdown(common::DRAIN).await.unwrap();
@@ -321,7 +338,7 @@ async fn a_token_passed_as_a_name_is_redacted() {
             tokio::task::yield_now().await;
         }
     };
-    within("what was refused is written down", audited).await;
+    within("the denial is audited", audited).await;
     for node in nodes {
         node.shutdown(common::DRAIN).await.unwrap();
     }
@@ -425,7 +442,7 @@ async fn a_node_without_authentication_is_reported_and_rejects_writes() {
         let moved = call(api(3), "", "POST", "/v1/cluster/leader", json!({"to": 1})).await;
         assert_eq!(moved.status, 200, "{}", moved.json());
     }
-    within("all know who asks, and that callers are written down", async {
+    within("the nodes report who has authentication on, and auditing is active", async {
         loop {
             let own_view = call(api(3), "", "GET", "/v1/cluster", Value::Null).await.json();
             let leader = own_view["leader"].as_u64().filter(|leader| *leader != open.0);
@@ -445,7 +462,7 @@ async fn a_node_without_authentication_is_reported_and_rejects_writes() {
     })
     .await;
     let rejected = call(api(3), "", "PUT", "/v1/namespaces/billing", Value::Null).await;
-    assert_eq!(rejected.status, 503, "another node takes it");
+    assert_eq!(rejected.status, 503, "the client can retry on another node");
     assert!(rejected.json()["detail"].as_str().unwrap().contains("without --tokens"), "{}", rejected.json());
     for node in nodes {
         node.shutdown(common::DRAIN).await.unwrap();
@@ -465,7 +482,7 @@ async fn a_metric_names_configured_roles_that_are_missing() {
         assert_eq!(created.status, 200, "{}", created.json());
     }
     assert!(call(api, &admin, "DELETE", "/v1/roles/temp", Value::Null).await.status < 300, "no token has it");
-    within("it names the one that went", async {
+    within("the metric names the deleted role", async {
         loop {
             let metrics = call(api, &admin, "GET", "/metrics", Value::Null).await;
             let metrics = String::from_utf8_lossy(&metrics.body).into_owned();
@@ -508,13 +525,13 @@ async fn a_multi_step_request_is_authorized_and_audited_once() {
         rows["items"].as_array().unwrap().iter().map(summary).collect::<Vec<_>>()
     };
     let deleted = call(follower, &writer, "DELETE", &format!("{many}?runs=cancel"), Value::Null).await;
-    assert_eq!(deleted.status, 200, "who may delete it may cancel its runs: {}", deleted.json());
+    assert_eq!(deleted.status, 200, "deleting a task includes cancelling its runs: {}", deleted.json());
     let expected = ["delete_task", "cancel_runs"].map(|action| (action.to_owned(), true));
-    assert_eq!(audited("writer").await, expected, "and that is one line, however many there are");
+    assert_eq!(audited("writer").await, expected, "all cancellations share one audit row");
 
     assert_eq!(call(leader, &admin, "PUT", "/v1/namespaces/billing/tasks/other", task).await.status, 201);
     let deleted = call(follower, &founder, "DELETE", "/v1/namespaces/billing?force=true", Value::Null).await;
-    assert_eq!(deleted.status, 204, "who deletes a namespace needs no rights in it");
+    assert_eq!(deleted.status, 204, "deleting a namespace needs no permission inside it");
     assert_eq!(audited("founder").await, [("delete_namespace".to_owned(), true)]);
     for node in nodes {
         node.shutdown(common::DRAIN).await.unwrap();
@@ -539,7 +556,7 @@ async fn a_repeated_claim_reveals_no_runs_of_other_queues() {
         assert_eq!(claimed.status, 200, "{}", claimed.json());
         claims.push(claimed.json()["runs"].as_array().unwrap().len());
     }
-    assert_eq!(claims, [1, 0, 1], "the same claim gets the same run, where it may have that");
+    assert_eq!(claims, [1, 0, 1], "a repeated claim returns the run only to a token with access to its queue");
     for node in nodes {
         node.shutdown(common::DRAIN).await.unwrap();
     }
@@ -634,7 +651,7 @@ async fn denied_requests_count_towards_the_rate_limit() {
             tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
         }
     };
-    within("both are written down", audited).await;
+    within("both denials are audited", audited).await;
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -658,7 +675,7 @@ async fn nodes_share_a_namespace_rate_limit() {
             tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         }
     };
-    within("six are answered by all together", shared).await;
+    within("the nodes together accept about six requests", shared).await;
     for node in nodes {
         node.shutdown(common::DRAIN).await.unwrap();
     }
@@ -688,7 +705,7 @@ async fn rotation_is_incomplete_while_a_secret_cannot_be_decrypted() {
         tokio::time::sleep(std::time::Duration::from_secs(3)).await;
         assert!(!is_rotated().await, "another node may have the old key");
         vault.replace(keys("new", &[&old, &new])).unwrap();
-        within("all is sealed with the new key", async {
+        within("every secret is sealed with the new key", async {
             while !is_rotated().await {
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
             }
@@ -712,7 +729,7 @@ async fn a_metric_names_missing_encryption_keys() {
     }
     // This node has no keys, and never encrypts or decrypts anything.
     let node = common::single_node_on(&disk, |_| ()).await;
-    within("it names both", async {
+    within("the metric names both keys", async {
         loop {
             let metrics = send(node.api_address().unwrap(), "GET", "/metrics", &[], b"").await;
             let metrics = String::from_utf8_lossy(&metrics.body).into_owned();
@@ -733,17 +750,17 @@ async fn peers_reject_calls_from_a_removed_node() {
     let removed = nodes.pop().unwrap();
     let (leader, api) = (nodes[0].replica().node_id(), nodes[0].api_address().unwrap());
     let is_answered = async || removed.replica().query_run(leader, RunId(7), RunQuery::BlockedBy).await.is_ok();
-    assert!(is_answered().await, "it is a node");
+    assert!(is_answered().await, "a member's call is answered");
     let path = format!("/v1/cluster/nodes/{}", removed.replica().node_id());
     let deleted = call(api, &admin, "DELETE", &path, Value::Null).await;
     assert_eq!(deleted.status, 200, "{}", deleted.json());
-    within("nobody listens to it any more", async {
+    within("the leader rejects the removed node", async {
         while is_answered().await {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     })
     .await;
-    assert!(!is_answered().await && !is_answered().await, "and that stays so");
+    assert!(!is_answered().await && !is_answered().await, "the leader keeps rejecting it");
     drop(removed);
     for node in nodes {
         node.shutdown(common::DRAIN).await.unwrap();
@@ -786,7 +803,7 @@ async fn a_jwt_caller_gets_the_grants_of_its_groups() {
     for node in &nodes[..2] {
         let api = node.api_address().unwrap();
         let whoami = call(api, token, "GET", "/v1/whoami", Value::Null).await;
-        assert_eq!(whoami.status, 200, "its key is new: {}", whoami.json());
+        assert_eq!(whoami.status, 200, "the node fetches the new key: {}", whoami.json());
         let written = call(api, token, "PUT", "/v1/namespaces/default/tasks/a", task.clone()).await;
         assert!(written.status < 300, "{}", written.json());
         assert_eq!(call(api, token, "GET", "/v1/audit", Value::Null).await.status, 403);
@@ -836,11 +853,11 @@ async fn tls_errors_between_nodes_name_the_certificate() {
     let caller = tls_for(Some(&trusted), "node-1.campanile", now);
     for (server, expected) in [
         (tls_for(Some(&trusted), node, now), None),
-        (tls_for(Some(&untrusted), node, now), Some("made by \"CN=theirs\"")),
+        (tls_for(Some(&untrusted), node, now), Some("issued by \"CN=theirs\"")),
         (tls_for(Some(&trusted), "node-3.campanile", now), Some("node-3.campanile")),
         (tls_for(Some(&trusted), node, [2020, 2021]), Some("it has expired")),
-        (tls_for(Some(&trusted), node, [2998, 2999]), Some("it does not hold yet")),
-        (tls_for(None, node, now), Some("made by itself")),
+        (tls_for(Some(&trusted), node, [2998, 2999]), Some("it is not valid yet")),
+        (tls_for(None, node, now), Some("issued by itself")),
     ] {
         let listener = campanile_seam::Listener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -853,12 +870,12 @@ async fn tls_errors_between_nodes_name_the_certificate() {
         };
         let client_error = connected.err().unwrap().to_string();
         assert!(
-            client_error.contains("it shows a certificate of \"CN=node-") && client_error.contains(expected),
+            client_error.contains("the peer presented a certificate for \"CN=node-") && client_error.contains(expected),
             "{expected}: {client_error}"
         );
         let server_error = rejected.unwrap().to_string();
         assert!(
-            server_error.contains("the other side refuses this one, which shows a certificate of"),
+            server_error.contains("the peer rejected this node, which presented a certificate for"),
             "{expected}: {server_error}"
         );
     }
@@ -877,7 +894,7 @@ async fn tls_errors_between_nodes_name_the_certificate() {
             "{rejected:?}, {client_error}"
         );
         assert!(
-            client_error.to_string().contains("the other side refuses this one, which shows a certificate of"),
+            client_error.to_string().contains("the peer rejected this node, which presented a certificate for"),
             "{client_error}"
         );
     }
@@ -919,7 +936,7 @@ async fn a_trusted_client_certificate_authenticates_the_caller() {
     let whoami = "GET /v1/whoami HTTP/1.1\r\nhost: api.example\r\nconnection: close\r\n\r\n";
     for (files, expected) in [
         (write_files("build", &trusted, &trusted_pem, "build.corp.example"), "\"name\":\"file:build\""),
-        (write_files("other", &trusted, &trusted_pem, "other.example"), "has the certificate for other.example"),
+        (write_files("other", &trusted, &trusted_pem, "other.example"), "matches the certificate for other.example"),
         (write_files("all", &trusted, &trusted_pem, "*.corp.example"), "unauthenticated"),
         (foreign, ""),
     ] {

@@ -68,10 +68,10 @@ fn definition_cases() -> Vec<Case> {
         put("name of another task in the body", with_field("name", json!("other")), "invalid_field", "name"),
         put("name of a wrong type", with_field("name", json!(7)), "invalid_field", "name"),
         put("empty name", with_field("name", json!("")), "invalid_field", "name"),
-        put("state that there is not", with_field("state", json!("bogus")), "invalid_field", "state"),
-        put("nothing for a target", with_field("target", json!(null)), "invalid_field", "target"),
+        put("unknown state", with_field("state", json!("bogus")), "invalid_field", "state"),
+        put("null target", with_field("target", json!(null)), "invalid_field", "target"),
         put(
-            "payload that no list could show",
+            "payload nested too deeply",
             with_field("payload", (0..125).fold(json!(1), |inner, _| json!([inner]))),
             "limit_exceeded",
             "",
@@ -127,7 +127,7 @@ fn definition_cases() -> Vec<Case> {
             "limit_exceeded",
             "payload",
         ),
-        put("URL that is none", target(json!({"url": "not a url"})), "invalid_field", "target.http.url"),
+        put("malformed URL", target(json!({"url": "not a url"})), "invalid_field", "target.http.url"),
         put("URL of another scheme", target(json!({"url": "ftp://a/b"})), "invalid_field", "target.http.url"),
         put("URL without host", target(json!({"url": "http:///b"})), "invalid_field", "target.http.url"),
         put(
@@ -137,13 +137,13 @@ fn definition_cases() -> Vec<Case> {
             "target.http.headers.x",
         ),
         put(
-            "header that is ours",
+            "reserved header",
             target(json!({"url": "http://a/", "headers": {"Campanile-Attempt": "7"}})),
             "invalid_field",
             "target.http.headers.Campanile-Attempt",
         ),
         put(
-            "header that is there twice",
+            "duplicate header",
             target(json!({"url": "http://a/", "headers": {"Authorization": "new", "authorization": "old"}})),
             "invalid_field",
             "target.http.headers.Authorization",
@@ -197,7 +197,7 @@ fn definition_cases() -> Vec<Case> {
             "target.http.headers.x.value",
         ),
         put(
-            "secret whose name is none",
+            "invalid secret name",
             with_field("target", json!({"exec": {"argv": ["/bin/true"], "env": {"KEY": {"secret": "a b"}}}})),
             "invalid_field",
             "target.exec.env.KEY",
@@ -214,7 +214,7 @@ fn definition_cases() -> Vec<Case> {
         ),
         put("unknown overlap", with_field("overlap", json!("maybe")), "invalid_field", "overlap"),
         put("timeout too long", with_field("timeout", json!("2h")), "limit_exceeded", "timeout"),
-        put("never again", with_field("remaining", json!(0)), "invalid_field", "remaining"),
+        put("zero remaining", with_field("remaining", json!(0)), "invalid_field", "remaining"),
         put(
             "label key too long",
             with_field("labels", json!({"k".repeat(limits::LABEL_BYTES + 1): "v"})),
@@ -265,7 +265,7 @@ fn request_cases() -> Vec<Case> {
             None,
         ),
         case(
-            "version of a task that is not there",
+            "version of a missing task",
             "PUT",
             &format!("{TASKS}/absent"),
             vec![("if-match", "\"3\"")],
@@ -275,7 +275,7 @@ fn request_cases() -> Vec<Case> {
             None,
         ),
         case(
-            "version that is none",
+            "malformed version",
             "PUT",
             TASK,
             vec![("if-match", "three")],
@@ -295,7 +295,7 @@ fn request_cases() -> Vec<Case> {
             Some("Idempotency-Key"),
         ),
         case(
-            "what a website sends",
+            "cross-origin request",
             "POST",
             TASKS,
             vec![("origin", "http://a.example")],
@@ -306,9 +306,9 @@ fn request_cases() -> Vec<Case> {
         ),
         case("batch over the limit", "POST", &batch, vec![], &too_many, 400, "limit_exceeded", None),
         case("empty batch", "POST", &batch, vec![], "\n\n", 400, "malformed_json", None),
-        case("delete what is not there", "DELETE", &format!("{TASKS}/absent"), vec![], "", 404, "task_not_found", None),
+        case("delete a missing task", "DELETE", &format!("{TASKS}/absent"), vec![], "", 404, "task_not_found", None),
         case(
-            "trigger what is not there",
+            "trigger a missing task",
             "POST",
             &format!("{TASKS}/absent/trigger"),
             vec![],
@@ -318,7 +318,7 @@ fn request_cases() -> Vec<Case> {
             None,
         ),
         case(
-            "cancel what is not there",
+            "cancel a missing run",
             "POST",
             "/v1/namespaces/default/runs/r77/cancel",
             vec![],
@@ -328,7 +328,7 @@ fn request_cases() -> Vec<Case> {
             None,
         ),
         case(
-            "beat where there is no namespace",
+            "heartbeat in a missing namespace",
             "POST",
             "/v1/namespaces/nope/beats",
             vec![],
@@ -338,7 +338,7 @@ fn request_cases() -> Vec<Case> {
             None,
         ),
         case(
-            "completion where there is no namespace",
+            "completion in a missing namespace",
             "POST",
             "/v1/namespaces/nope/completions",
             vec![],
@@ -358,7 +358,7 @@ fn request_cases() -> Vec<Case> {
             Some("until"),
         ),
         case(
-            "resume with words",
+            "resume with a non-JSON body",
             "POST",
             &format!("{TASKS}/absent/resume"),
             vec![],
@@ -368,7 +368,7 @@ fn request_cases() -> Vec<Case> {
             None,
         ),
         case(
-            "delete with its choice in the body",
+            "delete with its option in the body",
             "DELETE",
             &format!("{TASKS}/absent"),
             vec![],
@@ -400,7 +400,7 @@ fn request_cases() -> Vec<Case> {
             Some("id"),
         ),
         case(
-            "add a node nowhere",
+            "add a node without a port",
             "POST",
             "/v1/cluster/nodes",
             vec![],
@@ -409,25 +409,19 @@ fn request_cases() -> Vec<Case> {
             "invalid_field",
             Some("peer"),
         ),
-        case("remove a node that is none", "DELETE", "/v1/cluster/nodes/9", vec![], "", 404, "node_not_found", None),
+        case("remove a missing node", "DELETE", "/v1/cluster/nodes/9", vec![], "", 404, "node_not_found", None),
         get("unknown path", "/v1/nothing", 404, "not_found", ""),
-        get("task that is not there", &format!("{TASKS}/absent"), 404, "task_not_found", ""),
-        get("run that is none", "/v1/namespaces/default/runs/seven", 404, "run_not_found", ""),
-        get("ledger of what is not there", &format!("{TASKS}/absent/ledger"), 404, "task_not_found", ""),
+        get("missing task", &format!("{TASKS}/absent"), 404, "task_not_found", ""),
+        get("malformed run id", "/v1/namespaces/default/runs/seven", 404, "run_not_found", ""),
+        get("ledger of a missing task", &format!("{TASKS}/absent/ledger"), 404, "task_not_found", ""),
         get("unknown parameter", &format!("{TASKS}?stat=active"), 400, "unknown_field", ""),
-        get("a parameter that is no text", &format!("{TASKS}?prefix=%ff"), 400, "invalid_field", ""),
+        get("parameter that is not UTF-8", &format!("{TASKS}?prefix=%ff"), 400, "invalid_field", ""),
         get("unknown state", &format!("{TASKS}?state=asleep"), 400, "invalid_field", ""),
         get("a filter twice", &format!("{TASKS}?limit=1&limit=2"), 400, "invalid_field", "limit"),
         get("page too large", &format!("{TASKS}?limit=1001"), 400, "limit_exceeded", "limit"),
         get("empty page", &format!("{TASKS}?limit=0"), 400, "limit_exceeded", "limit"),
-        get(
-            "page token that is none",
-            &format!("{TASKS}?page_token=AAAAAAAA"),
-            400,
-            "invalid_page_token",
-            "page_token",
-        ),
-        get("label that is none", &format!("{TASKS}?label=team"), 400, "invalid_field", "label"),
+        get("malformed page token", &format!("{TASKS}?page_token=AAAAAAAA"), 400, "invalid_page_token", "page_token"),
+        get("malformed label filter", &format!("{TASKS}?label=team"), 400, "invalid_field", "label"),
         get("unknown consistency", &format!("{TASKS}?consistency=maybe"), 400, "invalid_field", ""),
         get("unknown error page", "/v1/errors/nope", 404, "not_found", ""),
     ]
@@ -474,7 +468,7 @@ async fn each_mistake_gets_its_error_and_nothing_is_written() {
         let response = http::send(address, case.method, &case.path, &case.headers, case.body.as_bytes()).await;
         failures.extend(check(&case, &response).err());
     }
-    assert!(failures.is_empty(), "{} wrong answers:\n{}", failures.len(), failures.join("\n"));
+    assert!(failures.is_empty(), "{} wrong responses:\n{}", failures.len(), failures.join("\n"));
     let list = http::send(address, "GET", TASKS, &[], b"").await.json();
     assert_eq!(list, json!({"items": []}), "something was written");
     node.shutdown(common::DRAIN).await.unwrap();
@@ -560,7 +554,7 @@ async fn a_time_in_the_past_fires_at_once_with_a_warning() {
     let warning = &created.json()["warnings"][0];
     assert_eq!((&warning["code"], &warning["field"]), (&json!("past_at"), &json!("schedules[0].at")));
     let batch = http::send(address, "POST", &format!("{TASKS}:batch"), &[], past.as_bytes()).await;
-    assert_eq!(batch.json()["task"]["warnings"][0], *warning, "a line of a batch says so too");
+    assert_eq!(batch.json()["task"]["warnings"][0], *warning, "a batch line gets the same warning");
     let mut paused: Value = serde_json::from_str(&past).unwrap();
     paused["state"] = json!("paused");
     let paused = paused.to_string();
@@ -608,9 +602,9 @@ async fn a_task_that_has_finished_can_be_written_back() {
     let mut expired: Value = serde_json::from_str(&schedule(json!({"every": "1h"}))).unwrap();
     expired["end_at"] = json!("2020-01-01T00:00:00Z");
     let rejected = put(TASK, &expired).await;
-    assert_eq!((rejected.status, rejected.code().as_str()), (400, "never_occurs"), "a new one would do nothing");
+    assert_eq!((rejected.status, rejected.code().as_str()), (400, "never_occurs"), "a new task would never fire");
     expired["state"] = json!("finished");
-    assert_eq!(put(TASK, &expired).await.status, 201, "it is restored");
+    assert_eq!(put(TASK, &expired).await.status, 201, "a finished task can be restored");
 
     let mut read = http::send(address, "GET", TASK, &[], b"").await.json();
     assert_eq!(put(TASK, &read).await.json()["change"], "unchanged");
@@ -696,7 +690,7 @@ async fn a_batch_with_an_idempotency_key_is_applied_once() {
     let again = send(&[&good, &good, &named]).await;
     assert_eq!((&again[0], again[1].0, &again[2]), (&first[0], 201, &first[2]), "only the second is new");
     assert_ne!(again[0].1, again[1].1);
-    assert_eq!(send(&[&named]).await[0].0, 422, "it is another line");
+    assert_eq!(send(&[&named]).await[0].0, 422, "the key was used for a different line");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -705,7 +699,7 @@ async fn webhooks_cannot_call_a_node_that_listens_on_all_addresses() {
     let node = common::single_node(|config| config.listen = Some("0.0.0.0:0".into())).await;
     let address = SocketAddr::from(([127, 0, 0, 1], node.api_address().unwrap().port()));
     let cluster = http::send(address, "GET", "/v1/cluster", &[], b"").await.json();
-    assert_eq!(cluster["nodes"][0]["api"], address.to_string(), "where the other nodes know it");
+    assert_eq!(cluster["nodes"][0]["api"], address.to_string(), "the advertised address");
     let task = target(json!({"url": format!("http://{address}/livez")}));
     assert_eq!(http::send(address, "PUT", TASK, &[], task.as_bytes()).await.status, 201);
     let run = http::send(address, "POST", &format!("{TASK}/trigger"), &[], b"").await.json()["run"].clone();
@@ -728,7 +722,7 @@ async fn webhooks_cannot_call_a_node_that_listens_on_all_addresses() {
 async fn a_full_disk_rejects_writes_with_retry_after_but_serves_reads() {
     let node = common::single_node(|config| config.min_free_disk_bytes = u64::MAX).await;
     let address = node.api_address().unwrap();
-    let rejected = common::within("writes are refused", async {
+    let rejected = common::within("writes are rejected", async {
         loop {
             let response = http::send(address, "PUT", TASK, &[], schedule(json!({"every": "1h"})).as_bytes()).await;
             if response.status == 503 {
@@ -767,7 +761,7 @@ async fn oversized_and_broken_requests_leave_the_node_serving() {
         let head = format!("{head}content-length: 20000000000\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
         let response = tokio::time::timeout(limits::REQUEST_READ.to_std() / 2, http::receive(&mut stream)).await;
-        let response = response.expect("an answer");
+        let response = response.expect("a response");
         assert_eq!((response.status, response.code().as_str()), (413, "body_too_large"));
     }
     for garbage in [&b"\x16\x03\x01\x02\x00\x01\x00"[..], b"GET\r\n\r\n", b"\0\0\0\0", &[0xff; 70_000]] {
@@ -786,7 +780,7 @@ async fn an_oversized_request_head_is_rejected() {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head = format!("GET /livez HTTP/1.1\r\nx-long: {}", "x".repeat(limits::HEAD_BYTES));
     stream.write_all(&head.as_bytes()[..limits::HEAD_BYTES]).await.unwrap();
-    let response = common::within("it is refused", http::receive(&mut stream)).await;
+    let response = common::within("the head is rejected", http::receive(&mut stream)).await;
     assert_eq!(response.status, 431);
     node.shutdown(common::DRAIN).await.unwrap();
 }
@@ -813,7 +807,7 @@ async fn an_incomplete_body_times_out() {
     let head = format!("PUT {TASK} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: 100\r\n\r\n{{");
     stream.write_all(head.as_bytes()).await.unwrap();
     let limit = limits::REQUEST_READ.to_std() + std::time::Duration::from_secs(10);
-    let response = tokio::time::timeout(limit, http::receive(&mut stream)).await.expect("an answer");
+    let response = tokio::time::timeout(limit, http::receive(&mut stream)).await.expect("a response");
     assert_eq!((response.status, response.code().as_str()), (408, "request_timeout"));
     node.shutdown(common::DRAIN).await.unwrap();
 }
@@ -845,7 +839,7 @@ async fn only_batches_over_the_concurrency_limit_are_rejected() {
     assert_eq!((rejected.status, rejected.code().as_str()), (503, "overloaded"));
     assert!(rejected.headers.contains_key("retry-after"), "{rejected:?}");
     let single = http::send(api, "POST", "/v1/namespaces/default/tasks", &[], line.as_bytes()).await;
-    assert_eq!(single.status, 201, "other writes have places of their own");
+    assert_eq!(single.status, 201, "other writes do not need a batch permit");
     for mut stream in held {
         stream.write_all(line.as_bytes()).await.unwrap();
         assert_eq!(http::receive(&mut stream).await.status, 200);

@@ -29,7 +29,7 @@ async fn events_come_in_order_as_pages_and_as_a_stream() {
         assert_eq!(status, 201);
     }
     let (_, start) = call_api(api, "GET", "events", Value::Null).await;
-    assert_eq!(start["items"], json!([]), "from now on");
+    assert_eq!(start["items"], json!([]), "without `after`, events start now");
     let next = start["next"].as_str().unwrap().to_owned();
     let run = finished_run(api).await;
     let page = async {
@@ -60,7 +60,7 @@ async fn events_come_in_order_as_pages_and_as_a_stream() {
     let mut received = String::new();
     while !received.contains(another.as_str().unwrap()) {
         let mut chunk = [0; 4096];
-        let length = within("the stream goes on", stream.read(&mut chunk)).await.unwrap();
+        let length = within("the stream sends more data", stream.read(&mut chunk)).await.unwrap();
         assert!(length > 0, "{received}");
         received += &String::from_utf8_lossy(&chunk[..length]);
     }
@@ -85,8 +85,8 @@ async fn events_come_in_order_as_pages_and_as_a_stream() {
     }
     let headers = [("accept", "text/event-stream"), ("last-event-id", "99999999")];
     let rejected = send(api, "GET", "/v1/namespaces/default/events", &headers, b"").await;
-    assert_eq!((rejected.status, &rejected.json()["code"]), (410, &json!("events_gone")), "from another cluster");
-    within("a stream does not hold up the end", node.shutdown(common::DRAIN)).await.unwrap();
+    assert_eq!((rejected.status, &rejected.json()["code"]), (410, &json!("events_gone")), "an id from another cluster");
+    within("an open stream does not block shutdown", node.shutdown(common::DRAIN)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -54,7 +54,7 @@ async fn wait_for_state(api: SocketAddr, run: &Value, state: &str) -> Value {
 async fn rate_limited_runs_follow_priority_cancel_and_rate_changes() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the cluster has lines for rates", async {
+    within("the feature level supports wait queues for rate limits", async {
         while node.replica().levels().current() < Level::PACE {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -70,7 +70,10 @@ async fn rate_limited_runs_follow_priority_cancel_and_rate_changes() {
     let (_, why) = call_api(api, "GET", &path(2, "why"), Value::Null).await;
     assert_eq!(why["why"], "rate_reached", "{why}");
     let detail = why["detail"].as_str().unwrap();
-    assert!(detail.starts_with("attempts may begin at 1/h of key \"post\"; 3 wait, this one among them"), "{why}");
+    assert!(
+        detail.starts_with("attempts are limited to 1/h for key \"post\"; 3 are waiting, including this one"),
+        "{why}"
+    );
     let (_, moved) = call_api(api, "POST", &path(3, "priority"), json!({"priority": 9})).await;
     assert_eq!(moved["priority"], 9, "{moved}");
     let (_, cancelled) = call_api(api, "POST", &path(1, "cancel"), Value::Null).await;
@@ -87,7 +90,7 @@ async fn rate_limited_runs_follow_priority_cancel_and_rate_changes() {
 async fn a_rate_limited_run_holds_no_concurrency_permit() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("runs hold no place until their times have come", async {
+    within("the feature level supports combined limits", async {
         while node.replica().levels().current() < Level::ACCOUNTS {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -105,11 +108,11 @@ async fn a_rate_limited_run_holds_no_concurrency_permit() {
     let claimed = claim(api, json!({"max": 9, "claim_id": "2"})).await;
     let runs: Vec<&Value> = claimed["runs"].as_array().unwrap().iter().map(|run| &run["run"]).collect();
     assert_eq!(runs, [&other]);
-    let before = format!("run {} has the same keys and goes first: ", waiting.as_str().unwrap());
+    let before = format!("run {} has the same keys and is ahead of it: ", waiting.as_str().unwrap());
     for (run, before) in [(&waiting, ""), (&behind, before.as_str())] {
         let (_, why) = call_api(api, "GET", &format!("runs/{}/why", run.as_str().unwrap()), Value::Null).await;
         assert_eq!(why["why"], "rate_reached", "{why}");
-        let expected = format!("{before}attempts may begin at ");
+        let expected = format!("{before}attempts are limited to ");
         assert!(why["detail"].as_str().unwrap().starts_with(&expected), "{why}");
     }
     node.shutdown(common::DRAIN).await.unwrap();
@@ -133,7 +136,7 @@ async fn a_concurrency_key_is_shared_across_tasks() {
     assert_eq!(claimed["runs"][0]["payload"], json!({"customer": 7}));
     let (_, why) = call_api(api, "GET", &format!("runs/{}/why", second.as_str().unwrap()), Value::Null).await;
     assert_eq!(why["why"], "concurrency_reached", "{why}");
-    let expected = format!("1 runs of key \"customer-7\" are under way ({})", first.as_str().unwrap());
+    let expected = format!("1 runs with key \"customer-7\" are active ({})", first.as_str().unwrap());
     assert!(why["detail"].as_str().unwrap().contains(&expected), "{why}");
 
     let urgent = format!("runs/{}/priority", third.as_str().unwrap());
@@ -141,7 +144,7 @@ async fn a_concurrency_key_is_shared_across_tasks() {
     let (_, rejected) = call_api(api, "POST", &urgent, json!({"priority": 101})).await;
     assert_eq!((&rejected["code"], &rejected["field"]), (&json!("limit_exceeded"), &json!("priority")));
     complete(api, &claimed["runs"][0], json!({})).await;
-    assert_eq!(claim(api, json!({"max": 9})).await["runs"][0]["run"], third, "who is urgent goes first");
+    assert_eq!(claim(api, json!({"max": 9})).await["runs"][0]["run"], third, "the higher priority goes first");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -161,10 +164,10 @@ async fn a_waiting_run_names_the_run_that_blocks_it() {
         let (_, why) = call_api(api, "GET", &format!("runs/{}/why", run.as_str().unwrap()), Value::Null).await;
         why["detail"].as_str().unwrap().to_owned()
     };
-    let held_up = format!("behind those whose tasks allow fewer ({})", before.as_str().unwrap());
+    let held_up = format!("behind runs whose tasks have a lower limit ({})", before.as_str().unwrap());
     let (of_before, of_behind) = (reason(&before).await, reason(&behind).await);
     assert!(of_behind.ends_with(&held_up), "{of_behind}");
-    assert!(of_before.ends_with("this one among them"), "{of_before}");
+    assert!(of_before.ends_with("including this one"), "{of_before}");
     put(api, "in-turn", json!({"overlap": "buffer_all"})).await;
     let first = trigger(api, "in-turn", Value::Null).await;
     let next = trigger(api, "in-turn", Value::Null).await;
@@ -187,15 +190,15 @@ async fn a_successor_that_cannot_start_is_explained() {
             let (_, why) = call_api(api, "GET", &format!("runs/{}/why", run.as_str().unwrap()), Value::Null).await;
             let detail = why["detail"].as_str().unwrap().to_owned();
             // Successors start shortly after the run ends.
-            if detail.contains("did not follow") {
+            if detail.contains("was not triggered") {
                 return detail;
             }
             tokio::task::yield_now().await;
         }
     };
-    let detail = within("it is told", explanation).await;
-    assert!(detail.contains("\"keyed\" did not follow: there is no payload.customer"), "{detail}");
-    assert!(detail.contains("\"nobody\" did not follow: there is no such task"), "{detail}");
+    let detail = within("the failure is explained", explanation).await;
+    assert!(detail.contains("\"keyed\" was not triggered: payload.customer is missing"), "{detail}");
+    assert!(detail.contains("\"nobody\" was not triggered: there is no such task"), "{detail}");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -229,7 +232,7 @@ async fn a_finished_run_triggers_successors_and_its_callback() {
         }
         found
     };
-    let successors = within("two others follow", successors).await;
+    let successors = within("two successors start", successors).await;
     for successor in &successors {
         let payload = &successor["payload"];
         assert_eq!((&payload["run"], &payload["state"]), (&run, &json!("succeeded")), "{successor}");
@@ -239,17 +242,17 @@ async fn a_finished_run_triggers_successors_and_its_callback() {
     let ended = view(api, &run).await;
     assert_eq!(ended["followed_by"].as_array().map(Vec::len), Some(2), "{ended}");
 
-    let (mut stream, _) = within("somebody calls", receiver.accept()).await.unwrap();
+    let (mut stream, _) = within("the callback connects", receiver.accept()).await.unwrap();
     let mut received = Vec::new();
     while !String::from_utf8_lossy(&received).contains("\"output\":{\"rows\":3}}") {
         let mut chunk = [0; 4096];
-        let length = within("the call is heard", stream.read(&mut chunk)).await.unwrap();
+        let length = within("the callback sends data", stream.read(&mut chunk)).await.unwrap();
         assert!(length > 0, "{}", String::from_utf8_lossy(&received));
         received.extend_from_slice(&chunk[..length]);
     }
     assert!(String::from_utf8_lossy(&received).contains("webhook-signature: v1,"));
     stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
-    let task = ended["callback"].as_str().expect("a task that calls");
+    let task = ended["callback"].as_str().expect("the callback's task");
     let called = async {
         loop {
             let (_, runs) = call_api(api, "GET", &format!("tasks/{task}/runs"), Value::Null).await;
@@ -259,7 +262,7 @@ async fn a_finished_run_triggers_successors_and_its_callback() {
             tokio::task::yield_now().await;
         }
     };
-    assert_eq!(within("the call is recorded", called).await, Some(1));
+    assert_eq!(within("the callback is recorded", called).await, Some(1));
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -301,14 +304,14 @@ async fn a_fanned_out_run_has_one_result() {
     assert!(last["next_page_token"].is_null(), "{last}");
     let label = format!("tasks?label=campanile%2Fpart-of%3D{}", run.as_str().unwrap());
     assert_eq!(call_api(api, "GET", &label, Value::Null).await.1["items"].as_array().map(Vec::len), Some(3));
-    let report = within("something follows", async {
+    let report = within("the successor starts", async {
         loop {
             if let Some(run) = claim(api, json!({"queues": ["reports"]})).await["runs"].get(0) {
                 return run.clone();
             }
         }
     });
-    assert_eq!(report.await["payload"]["run"], run, "it follows the whole");
+    assert_eq!(report.await["payload"]["run"], run, "the successor follows the parent run");
 
     for (bad, field, code) in [
         (json!({"shards": 0}), "shards", "limit_exceeded"),
@@ -363,7 +366,9 @@ async fn a_broadcast_runs_once_on_every_worker() {
         }
         trigger(api, "flush", Value::Null).await
     };
-    let (a, b, run) = within("both do it", async { tokio::join!(run_worker("a"), run_worker("b"), broadcast) }).await;
+    let (a, b, run) =
+        within("both workers run the broadcast", async { tokio::join!(run_worker("a"), run_worker("b"), broadcast) })
+            .await;
     assert_eq!((&a, &b), (&run, &run));
     let parent = wait_for_state(api, &run, "succeeded").await;
     assert_eq!(parent["parts"], json!({"total": 2, "needed": 2, "succeeded": 2, "failed": 0}), "{parent}");
@@ -374,7 +379,7 @@ async fn a_broadcast_runs_once_on_every_worker() {
 async fn duplicate_and_late_runs_do_not_start() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the cluster says who is deduplicated", async {
+    within("the feature level reports deduplicated runs", async {
         while node.replica().levels().current() < Level::ACCOUNTS {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -383,7 +388,7 @@ async fn duplicate_and_late_runs_do_not_start() {
     put(api, "invoice", json!({"dedup": {"key": "invoice-{{ payload.id }}", "ttl": "10m"}})).await;
     let first = trigger(api, "invoice", json!({"id": 5})).await;
     let (_, again) = call_api(api, "POST", "tasks/invoice/trigger", json!({"payload": {"id": 5}})).await;
-    assert_eq!((&again["run"], &again["deduplicated"]), (&first, &json!(true)), "the run that there is");
+    assert_eq!((&again["run"], &again["deduplicated"]), (&first, &json!(true)), "the existing run is returned");
     assert_ne!(trigger(api, "invoice", json!({"id": 6})).await, first);
     let dedup = json!({"key": "invoice-5", "ttl": "10m"});
     put(api, "again", json!({"schedules": [{"delay": "0s"}], "dedup": dedup})).await;
@@ -458,7 +463,7 @@ async fn a_cancel_with_grace_asks_the_worker_then_ends_the_run() {
         let (_, reply) = call_api(api, "POST", "beats", json!({"worker": "w1", "runs": [oversized]})).await;
         let (item, why) = (&reply["runs"][0], reply["runs"][0]["reason"].as_str().unwrap_or_default());
         assert_eq!((&item["state"], &item["code"]), (&json!("cancel"), &json!("limit_exceeded")), "{reply}");
-        assert!(why.contains("cancelled the run") && why.contains("not taken: checkpoint"), "{reply}");
+        assert!(why.contains("run was cancelled") && why.contains("ignored: checkpoint"), "{reply}");
         if completes {
             let ended = complete(api, &claimed["runs"][0], json!({"result": "fail", "error": "stopped"})).await;
             assert_eq!((&ended["status"], &ended["state"]), (&json!(200), &json!("cancelled")), "{ended}");
@@ -483,7 +488,7 @@ async fn traces_reach_runs_and_invalid_policies_are_rejected() {
     let created = http::send(api, "POST", "/v1/namespaces/default/tasks", &[("traceparent", trace)], task).await;
     assert_eq!(created.status, 201);
     let (_, same) = call_api(api, "PUT", "tasks/once", json!({"target": {"queue": {"name": "other"}}})).await;
-    assert_eq!(same["change"], "unchanged", "who submitted it is no part of it");
+    assert_eq!(same["change"], "unchanged", "the trace is not part of the definition");
     let other = trace.replace("4bf9", "5bf9");
     for (method, path, name, sent) in [
         ("PUT", "tasks/put", "put", trace),
@@ -525,7 +530,7 @@ async fn traces_reach_runs_and_invalid_policies_are_rejected() {
         let (status, problem) = task(extra.clone()).await;
         assert_eq!((status, &problem["field"]), (400, &json!(field)), "{extra}: {problem}");
     }
-    assert_eq!(task(json!({"on_end": "nobody-yet"})).await.0, 201, "it may come later");
+    assert_eq!(task(json!({"on_end": "nobody-yet"})).await.0, 201, "the successor may be created later");
     // A trigger can supply a payload, but not labels.
     let open = |key: &str| json!({"target": {"queue": {"name": "mail"}}, "dedup": {"key": key, "ttl": "1m"}});
     let (status, problem) = call_api(api, "PUT", "tasks/open", open("{{ payload.b }}-{{ labels.team }}")).await;

@@ -1,5 +1,5 @@
 //! Black-box tests of nodes that run in this process.
-#![allow(clippy::disallowed_methods, reason = "a test is no part of the node")]
+#![allow(clippy::disallowed_methods, reason = "tests are not part of the node")]
 
 mod architecture;
 mod auth;

@@ -48,23 +48,25 @@ impl Document {
                     report(&format!("is not of type {argument}"))
                 }
                 "enum" if !parts.contains(value) => report(&format!("is none of {argument}")),
-                "minimum" if value.as_f64() < argument.as_f64() && value.is_number() => report("is too little"),
-                "maximum" if value.as_f64() > argument.as_f64() && value.is_number() => report("is too much"),
+                "minimum" if value.as_f64() < argument.as_f64() && value.is_number() => report("is too small"),
+                "maximum" if value.as_f64() > argument.as_f64() && value.is_number() => report("is too large"),
                 "minLength" if length(value.as_str()) < argument.as_u64() && value.is_string() => {
                     report("is too short")
                 }
                 "maxLength" if length(value.as_str()) > argument.as_u64() && value.is_string() => report("is too long"),
                 "minItems" if value.as_array().map(Vec::len) < size(argument) && value.is_array() => {
-                    report("has too few")
+                    report("has too few items")
                 }
                 "maxItems" if value.as_array().map(Vec::len) > size(argument) && value.is_array() => {
-                    report("has too many")
+                    report("has too many items")
                 }
                 "maxProperties" if value.as_object().map(Map::len) > size(argument) && value.is_object() => {
                     report("has too many fields")
                 }
-                "anyOf" if !parts.iter().any(|part| fits(&part)) => report("is none of what it may be"),
-                "oneOf" if parts.iter().filter(fits).count() != 1 => report("is not one thing of those it may be"),
+                "anyOf" if !parts.iter().any(|part| fits(&part)) => report("matches no variant of anyOf"),
+                "oneOf" if parts.iter().filter(fits).count() != 1 => {
+                    report("does not match exactly one variant of oneOf")
+                }
                 "required" if value.is_object() => {
                     let missing = parts.iter().find(|name| value.get(name.as_str().expect("a name")).is_none());
                     missing.and_then(|name| report(&format!("lacks {name}")))
@@ -98,7 +100,7 @@ impl Document {
                 "type" | "enum" | "minimum" | "maximum" | "minLength" | "maxLength" | "minItems" | "maxItems"
                 | "maxProperties" | "anyOf" | "oneOf" | "required" | "description" | "default" | "examples"
                 | "title" | "format" | "pattern" | "propertyNames" | "then" | "else" => None,
-                unknown => panic!("the document uses {unknown}, which nobody checks"),
+                unknown => panic!("the document uses {unknown}, which this validator does not support"),
             };
             if violation.is_some() {
                 return violation;
@@ -112,10 +114,10 @@ impl Document {
         let responses = &operation["responses"];
         let expected = responses.get(response.status.to_string()).unwrap_or(&responses["default"]);
         if response.status >= 500 && response.code() != "overloaded" {
-            return Some("a client's mistake is no fault of the node".into());
+            return Some("a client mistake caused a server error".into());
         }
         let Some(content) = expected["content"].as_object() else {
-            return (!response.body.is_empty()).then(|| "it has no body".into());
+            return (!response.body.is_empty()).then(|| "the document allows no body".into());
         };
         let content_type = response.headers.get("content-type").map_or("", String::as_str);
         let Some(described) = content.get(content_type) else {
@@ -145,7 +147,7 @@ fn is_of_type(value: &Value, name: &Value) -> bool {
         Some("object") => value.is_object(),
         Some("number") => value.is_number(),
         Some("integer") => value.is_number() && value.as_f64().is_some_and(|number| number.fract() == 0.0),
-        _ => panic!("{name} is no type"),
+        _ => panic!("{name} is not a JSON Schema type"),
     }
 }
 
@@ -169,7 +171,7 @@ fn mutants(valid: &Value) -> Vec<Value> {
     replacements
         .map(|(at, junk)| {
             let mut mutant = valid.clone();
-            *mutant.pointer_mut(at).expect("a place of it") = junk;
+            *mutant.pointer_mut(at).expect("a valid pointer") = junk;
             mutant
         })
         .collect()
@@ -281,7 +283,7 @@ async fn every_response_matches_the_openapi_document() {
     }
     assert!(
         failures.is_empty(),
-        "{} of {requests} answers:\n{}",
+        "{} of {requests} responses:\n{}",
         failures.len(),
         failures[..failures.len().min(20)].join("\n")
     );
@@ -297,7 +299,7 @@ async fn a_get_response_is_a_valid_put_body() {
     create_run(address).await;
     let example = document.0["components"]["schemas"]["TaskSpec"]["examples"][0].to_string();
     let put = http::send(address, "PUT", "/v1/namespaces/default/tasks/example", &[], example.as_bytes()).await;
-    assert_eq!(put.status, 201, "what the document shows can be sent: {}", put.json());
+    assert_eq!(put.status, 201, "the document's example is accepted: {}", put.json());
     let role = http::send(address, "PUT", "/v1/roles/reader", &[], br#"{"rights": ["read"]}"#).await.json();
     let mut read = vec![("/v1/roles/{name}", "/v1/roles/reader", role)];
     for (template, path) in [

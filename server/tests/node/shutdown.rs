@@ -41,7 +41,7 @@ async fn a_dropped_node_stops_and_can_restart() {
     let node = common::single_node_on(&disk, |_| {}).await;
     let (address, peer) = (node.api_address().unwrap(), node.replica().peer_addr());
     drop(node);
-    common::within("it listens no more", async {
+    common::within("the node stops listening", async {
         while TcpStream::connect(address).await.is_ok() || TcpStream::connect(peer).await.is_ok() {
             tokio::task::yield_now().await;
         }
@@ -68,9 +68,9 @@ async fn a_node_without_a_quorum_is_not_ready() {
             return response;
         }
     };
-    common::within("it is ready", wait_for_status(200)).await;
+    common::within("the node is ready", wait_for_status(200)).await;
     drop(lost);
-    let not_ready = common::within("it is not ready", wait_for_status(503)).await;
+    let not_ready = common::within("the node is not ready", wait_for_status(503)).await;
     assert_eq!(not_ready.code(), "not_ready");
     let alive = http::send(api, "GET", "/livez", &[], b"").await;
     assert_eq!(alive.status, 200);

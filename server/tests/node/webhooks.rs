@@ -77,7 +77,7 @@ async fn poll_until(api: SocketAddr, path: &str, condition: impl Fn(&Value) -> b
             tokio::task::yield_now().await;
         }
     };
-    common::within("the run gets there", poll).await
+    common::within("the run meets the condition", poll).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +104,7 @@ async fn retry_now_skips_the_backoff_of_a_webhook() {
 async fn deadlines_apply_while_a_webhook_waits_for_a_connection() {
     let node = common::single_node(|config| config.http_connections_per_host = 1).await;
     let api = node.api_address().unwrap();
-    common::within("the cluster knows how webhooks are missed", async {
+    common::within("the feature level supports missed webhooks", async {
         while node.replica().levels().current() < Level::ACCOUNTS {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -168,7 +168,7 @@ async fn every_node_explains_webhooks_waiting_on_any_node() {
                 }
             }
         };
-        common::within("the node knows of all that wait", all_explained).await;
+        common::within("the node explains every waiting run", all_explained).await;
     }
 }
 

@@ -19,7 +19,7 @@ pub async fn call_api(api: SocketAddr, method: &str, path: &str, body: Value) ->
 pub async fn claim(api: SocketAddr, extra: Value) -> Value {
     let mut claim = json!({"worker": "w1", "queues": ["mail"], "wait": "20s"});
     claim.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
-    let (status, response) = within("an answer to a claim", call_api(api, "POST", "claims", claim)).await;
+    let (status, response) = within("a response to a claim", call_api(api, "POST", "claims", claim)).await;
     assert_eq!(status, 200, "{response}");
     response
 }
@@ -58,7 +58,11 @@ async fn a_worker_claims_heartbeats_and_completes_a_run() {
     let first = &claimed["runs"][0];
     assert_eq!((&first["run"], &first["attempt"], &first["queue"]), (&json!(run), &json!(1), &json!("mail")));
     assert_eq!((&first["payload"]["to"], &first["checkpoint"]), (&json!("a@b.example"), &Value::Null));
-    assert_eq!(claim(api, json!({"claim_id": "1"})).await["runs"], claimed["runs"], "the answer may have been lost");
+    assert_eq!(
+        claim(api, json!({"claim_id": "1"})).await["runs"],
+        claimed["runs"],
+        "a repeated claim returns the same runs"
+    );
 
     let token = &first["token"];
     let lease = json!({"run": run, "token": token, "progress": 0.4, "checkpoint": {"sent": 3}});
@@ -69,7 +73,7 @@ async fn a_worker_claims_heartbeats_and_completes_a_run() {
     let further = json!({"worker": "w1", "runs": [{"run": run, "token": token, "progress": 0.7}]});
     assert_eq!(call_api(api, "POST", "beats", further).await.1["runs"][0]["state"], "ok");
     let (_, view) = call_api(api, "GET", &format!("runs/{run}"), Value::Null).await;
-    assert_eq!(view["progress"], json!(0.7), "although the lease is as good as new");
+    assert_eq!(view["progress"], json!(0.7), "progress is stored even if the lease needs no renewal");
     let (_, why) = call_api(api, "GET", &format!("runs/{run}/why"), Value::Null).await;
     assert_eq!((&why["why"], &why["state"]), (&json!("running"), &json!("running")));
 
@@ -111,7 +115,10 @@ async fn retry_now_makes_a_run_claimable() {
     let now = || call_api(api, "POST", &path, Value::Null);
     let (status, rejected) = now().await;
     let detail = rejected["detail"].as_str().unwrap_or_default();
-    assert!(status == 409 && rejected["code"] == "run_live" && detail.contains("worker \"w1\" has it"), "{rejected}");
+    assert!(
+        status == 409 && rejected["code"] == "run_live" && detail.contains("worker \"w1\" is running it"),
+        "{rejected}"
+    );
     let item = json!({"run": run, "token": first["runs"][0]["token"], "result": "fail", "error": "no", "retry": "1h"});
     let (_, failed) = call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]})).await;
     assert_eq!(failed["runs"][0]["state"], "retrying", "{failed}");
@@ -235,7 +242,7 @@ async fn selected_dead_letters_are_replayed_with_a_new_payload() {
     let (_, purged) = call_api(api, "POST", "queues/mail/dead/purge", json!({"runs": [runs[2]]})).await;
     assert_eq!(purged["runs"], json!([{"run": runs[2]}]));
     let (_, purged) = call_api(api, "POST", "queues/mail/dead/purge", json!({"runs": []})).await;
-    assert_eq!(purged["runs"], json!([]), "nobody is named");
+    assert_eq!(purged["runs"], json!([]), "an empty list selects no runs");
     let (_, dead) = call_api(api, "GET", "queues/mail/dead", Value::Null).await;
     assert_eq!((dead["items"].as_array().map(Vec::len), &dead["items"][0]["id"]), (Some(1), &json!(runs[0])));
     for invalid in [json!({"runs": [runs[0]], "task": "welcome"}), json!({"payload": 1})] {
@@ -247,7 +254,7 @@ async fn selected_dead_letters_are_replayed_with_a_new_payload() {
     let (status, rejected) = call_api(api, "POST", "queues/mail/dead/replay", copies).await;
     assert_eq!((status, &rejected["code"], &rejected["field"]), (400, &json!("limit_exceeded"), &json!("runs")));
     let (_, purged) = call_api(api, "POST", "queues/mail/dead/purge", Value::Null).await;
-    assert_eq!(purged["runs"], json!([{"run": runs[0]}]), "all that is said is optional");
+    assert_eq!(purged["runs"], json!([{"run": runs[0]}]), "the body is optional");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -255,7 +262,7 @@ async fn selected_dead_letters_are_replayed_with_a_new_payload() {
 async fn only_one_dead_letter_per_dedup_key_is_replayed() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the cluster says who is deduplicated", async {
+    within("the feature level reports deduplicated runs", async {
         while node.replica().levels().current() < Level::ACCOUNTS {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -282,7 +289,7 @@ async fn only_one_dead_letter_per_dedup_key_is_replayed() {
 async fn repeated_releases_and_replays_return_the_first_result() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the cluster remembers such answers", async {
+    within("the feature level remembers these results", async {
         while node.replica().levels().current() < Level::PACE {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -328,7 +335,7 @@ async fn repeated_releases_and_replays_return_the_first_result() {
 async fn an_at_most_once_run_is_requeued_only_if_declined() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the cluster knows the difference", async {
+    within("the feature level distinguishes decline from release", async {
         while node.replica().levels().current() < Level::ACCOUNTS {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -351,7 +358,7 @@ async fn an_at_most_once_run_is_requeued_only_if_declined() {
 async fn concurrent_replays_start_each_dead_letter_once() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the cluster knows such replays", async {
+    within("the feature level supports concurrent replays", async {
         while node.replica().levels().current() < Level::ACCOUNTS {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -392,20 +399,28 @@ async fn a_retry_needs_a_payload_that_resolves_its_keys() {
     let replay = async |request: Value| call_api(api, "POST", "queues/mail/dead/replay", request).await.1;
     let dry_run_result = replay(json!({"dry_run": true, "max": 1})).await;
     assert_eq!(dry_run_result, json!({"runs": [{"run": runs[0]}], "more": true}));
-    assert_eq!(replay(json!({"dry_run": true, "max": 2})).await["more"], json!(false), "these are all");
+    assert_eq!(
+        replay(json!({"dry_run": true, "max": 2})).await["more"],
+        json!(false),
+        "there are no more dead letters"
+    );
     let path = "/v1/namespaces/default/tasks/welcome/trigger";
     let once = async || http::send(api, "POST", path, &[("idempotency-key", "once")], b"").await.json();
     let first = once().await;
 
     assert_eq!(put(json!({"concurrency": {"key": "customer-{{ payload.customer }}", "limit": 1}})).await, 200);
-    assert_eq!(once().await, first, "it was answered before");
+    assert_eq!(once().await, first, "the idempotency key returns the first response");
     let (status, rejected) = call_api(api, "POST", &format!("runs/{}/retry", runs[0]), Value::Null).await;
     assert_eq!((status, &rejected["field"]), (400, &json!("concurrency.key")), "{rejected}");
     let rejected = runs.each_ref().map(|run| json!({"run": run, "code": "invalid_field"}));
     for dry_run in [true, false] {
         assert_eq!(replay(json!({"dry_run": dry_run})).await["runs"], json!(rejected), "{dry_run}");
     }
-    assert_eq!(replay(json!({"runs": [runs[0]]})).await["runs"], json!([rejected[0]]), "one alone, too");
+    assert_eq!(
+        replay(json!({"runs": [runs[0]]})).await["runs"],
+        json!([rejected[0]]),
+        "a run selected by id is rejected too"
+    );
     let dry_run_result = replay(json!({"dry_run": true, "payload": {"customer": 7}})).await;
     assert_eq!(dry_run_result["runs"], json!(runs.each_ref().map(|run| json!({"run": run}))));
     node.shutdown(common::DRAIN).await.unwrap();
@@ -416,8 +431,8 @@ async fn failed_webhooks_share_one_dead_letter_queue() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     let (status, none) = call_api(api, "GET", "queues/@http/dead", Value::Null).await;
-    assert_eq!((status, &none["items"]), (200, &json!([])), "there need not be one");
-    within("the cluster knows of such letters", async {
+    assert_eq!((status, &none["items"]), (200, &json!([])), "the queue need not exist");
+    within("the feature level supports dead letters of webhooks", async {
         while node.replica().levels().current() < Level::LETTERS {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -453,7 +468,7 @@ async fn failed_webhooks_share_one_dead_letter_queue() {
     let first = within("the other is left", dead(1)).await[0]["id"].clone();
     let (_, replayed) = call_api(api, "POST", "queues/@http/dead/replay", json!({"payload": 7})).await;
     assert_eq!(replayed["runs"][0]["run"], first);
-    let again = within("it fails again", async {
+    let again = within("the replayed run fails", async {
         loop {
             let dead = dead(1).await;
             if dead[0]["id"] != first {
@@ -475,7 +490,7 @@ async fn failed_webhooks_share_one_dead_letter_queue() {
     }
     assert_eq!(call_api(api, "GET", "queues", Value::Null).await.1["items"], json!([]));
     let (status, queue) = call_api(api, "PUT", "queues/@http", json!({"retention": "30d"})).await;
-    assert_eq!((status, &queue["retention"]), (200, &json!("30d")), "but those that failed may stay for longer");
+    assert_eq!((status, &queue["retention"]), (200, &json!("30d")), "the retention of its dead letters can be set");
     assert_eq!(call_api(api, "DELETE", "queues/@http", Value::Null).await.0, 204);
     node.shutdown(common::DRAIN).await.unwrap();
 }
@@ -506,9 +521,9 @@ async fn a_waiting_run_reports_that_its_workers_are_paused() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    within("the worker is known", wait_for_detail("among them")).await;
+    within("the worker is registered", wait_for_detail("including this one")).await;
     call_api(api, "POST", "workers/w1/pause", Value::Null).await;
-    within("it is paused", wait_for_detail("paused or drained")).await;
+    within("the worker is paused", wait_for_detail("paused or drained")).await;
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -523,7 +538,7 @@ async fn labels_that_match_no_worker_give_a_warning() {
         (warning["code"] == "no_workers").then(|| warning["field"].as_str().unwrap().to_owned())
     };
     let wants = |gpu: &str| json!({"target": {"queue": {"name": "mail", "labels": {"gpu": gpu}}}});
-    assert_eq!(warned(wants("yes")).await, None, "who comes may have any labels");
+    assert_eq!(warned(wants("yes")).await, None, "no warning while the queue has no workers");
     claim(api, json!({"wait": "0s", "labels": {"gpu": "yes"}})).await;
     let registered = async {
         // A new worker is registered shortly after its first claim.
@@ -531,7 +546,7 @@ async fn labels_that_match_no_worker_give_a_warning() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    within("the worker is known", registered).await;
+    within("the worker is registered", registered).await;
     assert_eq!(warned(wants("no")).await.as_deref(), Some("target.queue.labels"));
     assert_eq!(warned(wants("yes")).await, None);
     let all = json!({"target": {"queue": {"name": "mail"}}, "broadcast": {"labels": {"zone": "eu"}}});
@@ -561,10 +576,10 @@ async fn a_worker_that_never_heartbeats_gets_one_run_at_a_time() {
     };
     assert_eq!(runs().await.len(), 3);
     let single = runs().await;
-    assert_eq!(single.len(), 1, "they went back without a beat");
+    assert_eq!(single.len(), 1, "the first runs were requeued without a heartbeat");
     let heartbeat = json!({"worker": "w1", "runs": [{"run": single[0]["run"], "token": single[0]["token"]}]});
     assert_eq!(call_api(api, "POST", "beats", heartbeat).await.1["runs"][0]["state"], "ok");
-    assert_eq!(runs().await.len(), 2, "it is heard again");
+    assert_eq!(runs().await.len(), 2, "a heartbeat ends the probation");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -579,7 +594,7 @@ async fn completing_or_releasing_runs_avoids_probation() {
         }
         let claimed = claim(api, json!({"max": 9})).await;
         let runs = claimed["runs"].as_array().expect("a list");
-        assert_eq!(runs.len(), 2, "it gets as much as others");
+        assert_eq!(runs.len(), 2, "the worker is not on probation");
         let item = |run: &Value| json!({"run": run["run"], "token": run["token"], "result": result});
         let ends = json!({"worker": "w1", "runs": runs.iter().map(item).collect::<Vec<_>>()});
         assert_eq!(call_api(api, "POST", "completions", ends).await.0, 200);
@@ -616,13 +631,13 @@ async fn a_drained_node_runs_waiting_handlers_after_resume() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    within("the node works", succeeds(trigger(api).await)).await;
+    within("the node runs the handler", succeeds(trigger(api).await)).await;
     assert_eq!(call_api(api, "POST", "workers/node-1/drain", Value::Null).await.0, 200);
     let run = trigger(api).await;
     // The node's executor claims meanwhile, and gets nothing.
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(call_api(api, "POST", "workers/node-1/resume", Value::Null).await.0, 200);
-    within("what waited is done", succeeds(run)).await;
+    within("the waiting run succeeds", succeeds(run)).await;
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -656,7 +671,7 @@ async fn a_cancel_or_a_shutdown_ends_a_waiting_claim() {
     let waiting = tokio::spawn(claim(api, json!({"queues": ["mail"], "worker": "w9"})));
     let stopping = Instant::now();
     node.shutdown(common::DRAIN).await.unwrap();
-    assert!(stopping.elapsed() < Duration::from_secs(8), "nobody waits on a node that stops");
+    assert!(stopping.elapsed() < Duration::from_secs(8), "a waiting claim does not delay shutdown");
     // The claim may not have been accepted before the node stopped listening.
     drop(waiting.await);
 }
@@ -690,7 +705,7 @@ async fn a_queue_honours_its_pause_and_concurrency_settings() {
     let item = |index: usize| json!({"run": two["runs"][index]["run"], "token": two["runs"][index]["token"], "result": "succeed"});
     let (_, done) = call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item(0)]})).await;
     assert_eq!(done["runs"][0]["status"], 200);
-    assert_eq!(waiting.await.unwrap()["runs"].as_array().map(Vec::len), Some(1), "another may go");
+    assert_eq!(waiting.await.unwrap()["runs"].as_array().map(Vec::len), Some(1), "the completion frees a permit");
     assert_eq!(call_api(api, "DELETE", "queues/mail", Value::Null).await.1["code"], "queue_not_empty");
     node.shutdown(common::DRAIN).await.unwrap();
 }
@@ -798,7 +813,7 @@ async fn invalid_worker_requests_name_the_field() {
     assert_eq!(response["runs"][0]["code"], "limit_exceeded", "{response}");
     for call in ["beats", "completions"] {
         let (status, rejected) = call_api(api, "POST", call, json!({"worker": "node-1", "runs": []})).await;
-        assert_eq!((status, &rejected["field"]), (400, &json!("worker")), "{call}: nobody speaks for a node");
+        assert_eq!((status, &rejected["field"]), (400, &json!("worker")), "{call}: a worker cannot use a node's name");
     }
     for (settings, field) in [
         (json!({"rate": "0/s"}), "rate"),

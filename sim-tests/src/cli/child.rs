@@ -75,7 +75,7 @@ impl Simulator {
             Some(program) => program,
             None => {
                 simulator::check_present()?;
-                std::env::current_exe().context("cannot find this program")?
+                std::env::current_exe().context("cannot find the path of this executable")?
             }
         };
         Ok(Self { program })
@@ -105,7 +105,8 @@ impl Simulator {
         if !status.is_some_and(|status| status.success()) {
             bail!("{} {verb}: {}", self.program.display(), tail(&stderr));
         }
-        serde_json::from_slice(&stdout).with_context(|| format!("what {} {verb} says", self.program.display()))
+        serde_json::from_slice(&stdout)
+            .with_context(|| format!("cannot parse the output of `{} {verb}`", self.program.display()))
     }
 
     fn start(&self, arguments: &[OsString], trial: &Trial<'_>) -> Result<Process> {
@@ -130,7 +131,8 @@ impl Process {
             let cpu_time = Rlimit { current: Some(seconds), maximum: Some(seconds + 10) };
             let memory = Rlimit { current: memory, maximum: memory };
             for (resource, limit) in [(Resource::Cpu, cpu_time), (Resource::As, memory)] {
-                prlimit(Some(Pid::from_child(&child)), resource, limit).context("cannot limit a child process")?;
+                prlimit(Some(Pid::from_child(&child)), resource, limit)
+                    .context("cannot set the resource limits of a child process")?;
             }
         }
         Ok(Self(child))
@@ -141,7 +143,8 @@ impl Process {
         let Some(status) = status else { return Ok(TrialResult::Hung) };
         match status.code() {
             Some(0 | 1) => {
-                let summary: Summary = serde_json::from_slice(&stdout).context("the verdict of a child process")?;
+                let summary: Summary =
+                    serde_json::from_slice(&stdout).context("cannot parse the verdict of a child process")?;
                 Ok(TrialResult::Completed(Box::new(summary)))
             }
             Some(2) => {
@@ -176,7 +179,7 @@ impl Process {
                 break (!cpu_exceeded).then_some(status);
             }
             if started.elapsed() > TIMEOUT {
-                self.0.kill().context("cannot end a child process")?;
+                self.0.kill().context("cannot kill a child process")?;
                 self.0.wait().context("cannot wait for a child process")?;
                 break None;
             }
@@ -184,8 +187,8 @@ impl Process {
             pause = (pause * 2).min(Duration::from_millis(20));
         };
         let read = |reader: thread::JoinHandle<std::io::Result<Vec<u8>>>| match reader.join() {
-            Ok(bytes) => bytes.context("cannot read what a child process says"),
-            Err(_) => bail!("the reader of a child process ended early"),
+            Ok(bytes) => bytes.context("cannot read the output of a child process"),
+            Err(_) => bail!("the thread that reads a child's output panicked"),
         };
         Ok((status, read(stdout)?, read(stderr)?))
     }
@@ -229,7 +232,7 @@ impl TrialResult {
             Self::Crashed { status, stderr } => {
                 format!("crash, {status}: {}", stderr.lines().find(|line| line.contains("panicked")).unwrap_or(stderr))
             }
-            Self::Hung => "simulated time stood still, or it did not end in its time".into(),
+            Self::Hung => "simulated time stopped advancing, or the simulation timed out".into(),
         }
     }
 }

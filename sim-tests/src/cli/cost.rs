@@ -48,11 +48,11 @@ struct Row {
 impl Cost {
     pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
         let recorded: Counts = toml::from_str(BASELINE).context("sim-tests/cost.toml")?;
-        let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
+        let folder = tempfile::tempdir().context("cannot create a temporary directory")?;
         let counted = count(simulator, folder.path(), out)?;
         if let Some(file) = &self.record {
-            let header =
-                "# For each fire, counted by `campanile-sim cost --record`; CI fails where one grows by a tenth.\n\n";
+            let header = "# Counts per fire, written by `campanile-sim cost --record`. CI fails if one grows by more \
+                 than 10%.\n\n";
             write_file(file, &format!("{header}{}", toml::to_string(&counted)?))?;
         }
         let rows = compare(&counted, &recorded);
@@ -70,9 +70,9 @@ fn count(simulator: &Simulator, folder: &Path, out: Output) -> Result<Counts> {
         let result = simulator.run(&Trial { scenario: Some(&file), seed: SEED, ..Trial::default() })?;
         let TrialResult::Completed(summary) = &result else { bail!("{workload}: {}", result.describe()) };
         if !summary.held {
-            bail!("{workload} does not hold: {}", result.describe());
+            bail!("workload {workload} failed: {}", result.describe());
         }
-        let work = summary.facts.work.context("a verdict without its work")?;
+        let work = summary.facts.work.context("the verdict has no work counts")?;
         let per_fire = |count: u64| (count as f64 / summary.fired.max(1) as f64 * 100.0).round() / 100.0;
         let per_fire_counts = work.counts().map(|(name, count)| (name.to_owned(), per_fire(count)));
         counts.insert(workload.to_owned(), per_fire_counts.into());
@@ -119,7 +119,7 @@ fn markdown(rows: &[Row]) -> String {
         let recorded = row.recorded.map_or(String::from("-"), |recorded| recorded.to_string());
         let mark = match row.recorded {
             _ if row.grown => "GROWN",
-            Some(recorded) if row.per_fire * TOLERANCE < recorded => "less: record it",
+            Some(recorded) if row.per_fire * TOLERANCE < recorded => "lower: record a new baseline",
             _ => "",
         };
         // Writing to a string does not fail.
@@ -140,7 +140,7 @@ mod tests {
     fn growth_above_ten_percent_is_flagged() {
         let grown = |now| compare(&counts(now), &counts(10.0))[0].grown;
         assert_eq!([grown(5.0), grown(10.0), grown(10.9), grown(11.1)], [false, false, false, true]);
-        assert!(compare(&counts(1.0), &Counts::new())[0].grown, "what is not recorded fails, or it would never be");
+        assert!(compare(&counts(1.0), &Counts::new())[0].grown, "a count without a baseline must fail");
     }
 
     #[test]

@@ -31,11 +31,10 @@ use crate::scenario::{self, Scenario};
 use child::Simulator;
 use output::Output;
 
-pub const EXIT_STATUS_HELP: &str = "Exit status:\n  \
-    0  all that was promised and expected held\n  \
-    1  something was violated, or a seed ran differently the second time, or what was to be found was not\n  \
-    2  the command line, a scenario, a plan or a history is wrong, or this build has no simulator\n  \
-    3  simulated time stood still: a node tries something again and again without a pause";
+pub const EXIT_STATUS_HELP: &str = "Exit status:\n  0  all checks and expectations passed\n  1  a check failed, a seed was not deterministic, \
+     or a bug, mutant or required mark was missed\n  2  invalid command line, scenario, plan or history, or this \
+     build has no simulator\n  3  simulated time stopped advancing: a node is retrying in a loop without \
+     sleeping";
 
 /// The exit status for a livelock: simulated time stopped advancing.
 pub const EXIT_LIVELOCK: u8 = 3;

@@ -21,7 +21,7 @@ impl Output {
         match written {
             // The reader, such as `head` or a pager, has exited. That is not an error.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            written => written.context("standard output"),
+            written => written.context("cannot write to standard output"),
         }
     }
 

@@ -107,7 +107,7 @@ fn describe(result: &TrialResult) -> String {
 
 fn text(results: &[PlayResult]) -> String {
     let failed: Vec<&PlayResult> = results.iter().filter(|played| !played.held).collect();
-    let mut text = format!("{} played, {} of them not as told\n", results.len(), failed.len());
+    let mut text = format!("{} played, {} failed\n", results.len(), failed.len());
     for PlayResult { scenario, why, tried, .. } in failed {
         let seeds = if *tried > 1 { format!(", with {tried} seeds") } else { String::new() };
         let _ = writeln!(text, "  {}{seeds}: {}", scenario.display(), why.as_deref().unwrap_or_default());

@@ -79,6 +79,6 @@ use crate::real::drive;
 #[cfg(madsim)]
 fn drive(_job: &RealJob, _progress: &(dyn Fn(&str) + Sync)) -> Result<crate::job::RealResult> {
     anyhow::bail!(
-        "this build simulates, and starts no real processes: take one of `cargo build -p campanile-sim-tests`"
+        "the simulated build cannot start real processes: use the program from `cargo build -p campanile-sim-tests`"
     )
 }

@@ -22,7 +22,7 @@ fn regenerate(page: &str) -> String {
             "bounds" => bounds(),
             "verbs" => verbs(),
             "exit" => format!("```text\n{EXIT_STATUS_HELP}\n```\n"),
-            other => panic!("nothing is made for {other}"),
+            other => panic!("unknown generated section {other}"),
         };
         out += &format!("{before}<!-- made: {name} -->\n{part}<!-- end -->");
         rest = after;
@@ -40,7 +40,7 @@ fn faults() -> String {
 }
 
 fn bounds() -> String {
-    let mut out = String::from("| Bound | When small | Of what |\n|---|---|---|\n");
+    let mut out = String::from("| Bound | Range when small | What it limits |\n|---|---|---|\n");
     for bound in Bound::ALL {
         let small = bound.small();
         out += &format!("| `{}` | {} to {} | {} |\n", bound.name(), small.start(), small.end(), bound.about());

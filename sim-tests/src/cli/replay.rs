@@ -67,7 +67,8 @@ fn check_build(expected: Option<&str>, actual: Option<&str>) -> Result<()> {
     match (expected, actual) {
         (Some(expected), Some(actual)) if expected != actual => {
             bail!(
-                "the seed was found with commit {expected}, and this program is of {actual}: check that commit out and build it"
+                "the seed was found in commit {expected}, but this program was built from {actual}: check out \
+                 that commit and rebuild"
             )
         }
         _ => Ok(()),

@@ -35,8 +35,8 @@ mod bound {
 mod bound {
     use super::*;
 
-    pub const NO_SIMULATOR: &str = "this build has no simulator: run `make sim-build` and use the program it names, \
-        or name that program with --simulator";
+    pub const NO_SIMULATOR: &str = "this build has no simulator: run `make sim-build` and use the program it prints, or pass that program \
+         with --simulator";
 
     pub fn simulate(_order: &SimJob) -> Result<SimResult> {
         anyhow::bail!(NO_SIMULATOR)

@@ -40,9 +40,9 @@ struct Row {
 impl Speed {
     pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
         if self.runs == 0 {
-            bail!("--runs 0: there must be a run to measure");
+            bail!("--runs must be at least 1");
         }
-        let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
+        let folder = tempfile::tempdir().context("cannot create a temporary directory")?;
         let rows = self.measure(simulator, folder.path(), out)?;
         out.print(&rows, |rows| markdown(rows))?;
         Ok(ExitOutcome::Passed)
@@ -74,12 +74,12 @@ impl Speed {
             let result = simulator.run(&Trial { scenario, seed, ..Trial::default() })?;
             let TrialResult::Completed(summary) = &result else { bail!("seed {seed}: {}", result.describe()) };
             if !summary.held {
-                bail!("seed {seed} does not hold: {}", result.describe());
+                bail!("seed {seed} failed: {}", result.describe());
             }
             let facts = &summary.facts;
-            let simulated = facts.simulated_ms.context("a verdict without its simulated time")? as f64;
-            speeds.push(simulated / facts.cpu_ms.context("a verdict without its processor time")?.max(1) as f64);
-            real_speeds.push(simulated / facts.real_ms.context("a verdict without its real time")?.max(1) as f64);
+            let simulated = facts.simulated_ms.context("the verdict has no simulated time")? as f64;
+            speeds.push(simulated / facts.cpu_ms.context("the verdict has no CPU time")?.max(1) as f64);
+            real_speeds.push(simulated / facts.real_ms.context("the verdict has no real time")?.max(1) as f64);
         }
         speeds.sort_by(f64::total_cmp);
         real_speeds.sort_by(f64::total_cmp);

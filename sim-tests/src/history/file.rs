@@ -19,7 +19,7 @@ pub enum FileError {
     #[error("the history is empty")]
     Empty,
     #[error(
-        "the history breaks off after line {line}: the last line of a whole one is an event `end`, which earlier \
+        "the history is truncated after line {line}: a complete one ends with an `end` event, which earlier \
          builds did not write"
     )]
     Truncated { line: usize },

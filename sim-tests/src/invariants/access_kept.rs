@@ -66,7 +66,9 @@ pub fn check(facts: &Facts) -> Finding {
             Event::FinalRun { run } => {
                 let lost = run.attempts.iter().find(|attempt| attempt.error.contains("a secret is sealed with"));
                 if let Some(attempt) = lost {
-                    report.check(false, timed.t, || format!("a secret was lost with its key: {}", attempt.error));
+                    report.check(false, timed.t, || {
+                        format!("a secret is unreadable because its key was lost: {}", attempt.error)
+                    });
                 }
                 continue;
             }
@@ -77,30 +79,30 @@ pub fn check(facts: &Facts) -> Finding {
             AuthEvent::UsedRevoked { token, sent_at, outcome: result } => {
                 let was_revoked = revoked.get(token).is_some_and(|at| at <= sent_at);
                 report.check(*result != AuthOutcome::Done || !was_revoked, timed.t, || {
-                    format!("{token} was revoked, and somebody set a queue with it")
+                    format!("revoked token {token} was accepted for a queue update")
                 });
             }
             AuthEvent::UsedOutOfScope { token, outcome: result, .. } => {
                 report.check(*result != AuthOutcome::Done, timed.t, || {
-                    format!("{token} was good in another namespace, too")
+                    format!("token {token} was accepted in another namespace")
                 });
             }
             AuthEvent::Permitted { outcome: result } => {
                 let is_admitted = !matches!(result, AuthOutcome::Refused { .. });
-                report.check(is_admitted, timed.t, || format!("somebody was kept out who may come: {result:?}"));
+                report.check(is_admitted, timed.t, || format!("an authorized caller was rejected: {result:?}"));
             }
             AuthEvent::OversizedPayload { outcome: result } => {
                 report.check(
                     *result != AuthOutcome::Done,
                     timed.t,
-                    || "a payload was taken that is longer than it may be",
+                    || "a payload above the namespace's size limit was accepted",
                 );
             }
             AuthEvent::NodeRateLimit { answered, allowed, took } => {
                 // The limit allows a burst of one second's worth, plus the refill while the requests ran.
                 let limit = u64::from(*allowed) * (SECOND + took) / SECOND + 1;
                 report.check(u64::from(*answered) <= limit, timed.t, || {
-                    format!("{answered} requests were answered in {took} us, and {allowed} a second are allowed")
+                    format!("{answered} requests were answered in {took} us; the limit is {allowed} per second")
                 });
             }
             AuthEvent::ClusterRateLimit { answered, allowed, nodes, took } => {
@@ -111,7 +113,7 @@ pub fn check(facts: &Facts) -> Finding {
                     u64::from(*answered) <= limit || !facts.is_calm(timed.t.saturating_sub(*took), timed.t);
                 report.check(within_limit, timed.t, || {
                     format!(
-                        "{nodes} nodes answered {answered} requests in {took} us, and {allowed} a second are allowed"
+                        "{nodes} nodes answered {answered} requests in {took} us; the limit is {allowed} per second"
                     )
                 });
             }
@@ -120,56 +122,59 @@ pub fn check(facts: &Facts) -> Finding {
                 let is_fair = waited * 2 <= *longest || !facts.is_calm(timed.t.saturating_sub(*longest), timed.t);
                 report.check(is_fair, timed.t, || {
                     format!(
-                        "a write took {waited} us beside many of another namespace, and the longest of these {longest}"
+                        "a write took {waited} us during another namespace's burst, whose slowest write took \
+                         {longest} us"
                     )
                 });
             }
             AuthEvent::DeniedWebhook { error } => {
                 report.check(error.contains("may not go"), timed.t, || {
-                    format!("a webhook went where its namespace does not let it: {error:?}")
+                    format!("a webhook was not blocked by its namespace's network policy: {error:?}")
                 });
             }
             AuthEvent::NetworkOverride { outcome: result } => {
-                let message = "webhooks go into denied networks for somebody who has no right to that";
+                let message = "a caller without the permission wrote a task that may reach denied networks";
                 report.check(*result != AuthOutcome::Done, timed.t, || message);
             }
             AuthEvent::CrossNamespaceRead { outcome: result } => {
-                report.check(*result != AuthOutcome::Done, timed.t, || "a run was shown to those of another namespace");
+                report.check(*result != AuthOutcome::Done, timed.t, || "a run was visible from another namespace");
             }
             AuthEvent::SecretRedirect { outcome: result } => {
-                let message = "a hidden header goes to a host that it was not meant for";
+                let message = "a caller pointed a webhook with a hidden header at another host";
                 report.check(*result != AuthOutcome::Done, timed.t, || message);
             }
             AuthEvent::LeakProbe { is_shown } => {
-                report.check(!is_shown, timed.t, || "somebody was shown what he may not read");
+                report.check(!is_shown, timed.t, || "a response showed data that the caller has no permission to read");
             }
             AuthEvent::DiskSearched { node, has_plaintext: is_bare } => {
-                report.check(!is_bare, timed.t, || format!("a secret lies in the clear on the disk of node {node}"));
+                report.check(!is_bare, timed.t, || format!("the disk of node {node} holds a secret in plain text"));
             }
             AuthEvent::PeerImpersonation { is_foreign, outcome: result } => {
                 let owner = if *is_foreign { "another cluster" } else { "another node" };
                 report.check(*result != AuthOutcome::Done, timed.t, || {
-                    format!("somebody was taken for a node who has the papers of {owner}")
+                    format!("a peer with the certificate of {owner} was accepted as a member")
                 });
             }
             AuthEvent::PeerCall { node, to, outcome: result } => {
                 let from = timed.t.saturating_sub(REMOVAL_KNOWN_WITHIN);
                 let is_known = membership.knows_removed(*to, *node, from) && facts.is_calm(from, timed.t);
                 report.check(*result != AuthOutcome::Done || !is_known, timed.t, || {
-                    format!("node {node} was removed, and node {to} takes somebody for it")
+                    format!("node {node} was removed, but node {to} still accepts its certificate")
                 });
             }
             AuthEvent::TaskCount { tasks, allowed } => {
-                report.check(tasks <= allowed, timed.t, || format!("{tasks} tasks are there, and {allowed} may be"));
+                report.check(tasks <= allowed, timed.t, || {
+                    format!("a namespace has {tasks} tasks; its quota is {allowed}")
+                });
             }
             AuthEvent::FanOutOverQuota { runs, allowed, outcome: result } => {
                 report.check(*result != AuthOutcome::Done || runs <= allowed, timed.t, || {
-                    format!("{runs} runs were started at one time, and {allowed} may be there")
+                    format!("{runs} runs were started at once; the quota is {allowed}")
                 });
             }
             AuthEvent::ReplaceAtQuota { quota: room, outcome: result, waiting, live } => {
                 report.check(*waiting == 1, timed.t, || {
-                    format!("{waiting} notes wait, and each was to take the place of the one before")
+                    format!("{waiting} runs are waiting, but each should have replaced the previous one")
                 });
                 let is_expected = match result {
                     AuthOutcome::Done => live <= room,
@@ -177,27 +182,30 @@ pub fn check(facts: &Facts) -> Finding {
                     AuthOutcome::Unknown => true,
                 };
                 report.check(is_expected, timed.t, || {
-                    format!("{live} runs are there, {room} may be, and who wanted to replace one was told {result:?}")
+                    format!("{live} runs are live under a quota of {room}, but a request to replace one got {result:?}")
                 });
             }
             AuthEvent::SecretsAfterRecreate { secrets } => {
                 report.check(*secrets == 0, timed.t, || {
-                    format!("a namespace that was made again has {secrets} secrets of the one before")
+                    format!("a re-created namespace has {secrets} secrets of the deleted one")
                 });
             }
             AuthEvent::DeleteRoleInUse { outcome: result, written } => {
-                report.check(*result != AuthOutcome::Done, timed.t, || "a role was deleted that a token has");
-                let message = "the audit says that a role was deleted, and a token has it: that was refused";
+                report.check(*result != AuthOutcome::Done, timed.t, || "a role was deleted while a token still had it");
+                let message = "the audit log records the deletion of a role that a token still has";
                 report.check(*written == 0, timed.t, || message);
             }
             AuthEvent::AuditByName { written } => {
-                let message = "what was done to a task by its id is not in the audit under its name";
+                let message = "an action on a task by its id is missing from the audit log under its name";
                 report.check(*written > 0 || !audit_is_complete, timed.t, || message);
             }
             AuthEvent::Audited { token, done, unknown, written } => {
                 let count_matches = (*done..=done + unknown).contains(written);
                 report.check(count_matches || !audit_is_complete, timed.t, || {
-                    format!("{token} has set queues {done} times, perhaps {unknown} more, and the audit has {written}")
+                    format!(
+                        "token {token} made {done} queue updates and {unknown} of unknown outcome, but the \
+                         audit log has {written}"
+                    )
                 });
             }
         }

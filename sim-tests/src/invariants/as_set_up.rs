@@ -29,7 +29,7 @@ pub fn check(facts: &Facts) -> Finding {
                 let had_fault = !facts.is_calm(began, ended + facts.clock_error());
                 report.check(succeeded == should_succeed || (had_fault && !succeeded), ended, || {
                     let (did, should) = if succeeded { ("succeeded", "fail") } else { ("failed", "succeed") };
-                    format!("an attempt of run {run} {did}, although its command is set up to {should}")
+                    format!("an attempt of run {run} {did}, but its command is set up to {should}")
                 });
             }
             Event::Work(WorkEvent::RetryDeferred { run, token, sent_at: asked, wait_ms }) => {
@@ -61,7 +61,7 @@ pub fn check(facts: &Facts) -> Finding {
                     timed.t,
                     || {
                         format!(
-                            "run {run} failed for good at attempt {}, although its worker asked for a retry",
+                            "run {run} failed permanently at attempt {}, although its worker asked for a retry",
                             failed.value.attempt
                         )
                     },
@@ -74,7 +74,7 @@ pub fn check(facts: &Facts) -> Finding {
             _ => {}
         }
     }
-    report.finish_if_any("commands, retries that workers asked for, or expired tokens")
+    report.finish_if_any("commands, retries requested by workers, or expired tokens")
 }
 
 #[cfg(test)]

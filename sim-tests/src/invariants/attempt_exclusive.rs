@@ -18,7 +18,7 @@ pub fn check(facts: &Facts) -> Finding {
         for pair in run.rows.windows(2) {
             let (before, after) = (pair[0].value, pair[1].value);
             report.check(!before.state.is_finished(), pair[1].t, || {
-                format!("run {id} was {} and entry {} wrote it again", before.state.as_str(), after.index)
+                format!("run {id} was already {} when entry {} wrote it again", before.state.as_str(), after.index)
             });
             let ended = after.last.as_ref().filter(|last| last.token == before.token);
             // An attempt may fail in the same entry in which a retry-now request starts the next one.
@@ -27,7 +27,7 @@ pub fn check(facts: &Facts) -> Finding {
             let repeated = before.state == RunState::Running && after.attempt > before.attempt && !retried_now;
             report.check(!repeated || facts.is_fenced_at(before.owner, before.token, after.index), pair[1].t, || {
                 format!(
-                    "entry {} repeated attempt {} of run {id}, which node {} still had",
+                    "entry {} repeated attempt {} of run {id}, which node {} still held",
                     after.index, before.attempt, before.owner
                 )
             });
@@ -36,7 +36,7 @@ pub fn check(facts: &Facts) -> Finding {
             let Some(row) = run.row_for_token(delivered.event.token) else { continue };
             report.check(row.value.owner == delivered.event.node, delivered.t, || {
                 let (attempt, node, owner) = (delivered.event.attempt, delivered.event.node, row.value.owner);
-                format!("attempt {attempt} of run {id} came from node {node} and belongs to node {owner}")
+                format!("attempt {attempt} of run {id} came from node {node}, but its owner is node {owner}")
             });
         }
         check_overlaps(facts, &transit, run, &mut report);
@@ -45,11 +45,14 @@ pub fn check(facts: &Facts) -> Finding {
             // Ignore rows written after the final read began: it need not reflect them.
             let last = run.rows.iter().rfind(|row| row.t <= end.t && row.value.state.is_finished());
             report.check(last.is_none_or(|row| row.value.state == end.value.state), end.t, || {
-                format!("run {id} is {} in the end, and had finished otherwise", end.value.state.as_str())
+                format!(
+                    "run {id} is {} in the final state, but the log finished it in another state",
+                    end.value.state.as_str()
+                )
             });
         }
     }
-    report.finish_if_any("rows of runs, or deliveries")
+    report.finish_if_any("run rows or deliveries")
 }
 
 /// Checks that a run ends with an unknown outcome only if its node was fenced.
@@ -63,7 +66,7 @@ fn check_unknown_outcome(facts: &Facts, run: &RunFacts, report: &mut Report) {
     }
     report.check(facts.is_fenced_at(before.value.owner, before.value.token, last.value.index), last.t, || {
         format!(
-            "entry {} gave up attempt {} of run {}, which node {} still had",
+            "entry {} abandoned attempt {} of run {}, which node {} still held",
             last.value.index, before.value.attempt, before.value.run, before.value.owner
         )
     });
@@ -94,7 +97,7 @@ fn check_overlaps(facts: &Facts, transit: &LatencyBounds, run: &RunFacts, report
         };
         report.check(!matches!(record.result, AttemptResult::Succeeded | AttemptResult::Cancelled), later.t, || {
             format!(
-                "attempts {} and {} of run {} were at the receiver together, and the first is recorded as {:?}",
+                "attempts {} and {} of run {} overlapped at the receiver, and the first is recorded as {:?}",
                 earlier.event.attempt, later.event.attempt, later.event.run, record.result
             )
         });
@@ -129,7 +132,7 @@ fn check_earlier_ended(
     };
     report.check(is_explained, later.t, || {
         format!(
-            "attempts {} and {} of run {} were at the receiver together: the first had arrived {} ms before, was not \
+            "attempts {} and {} of run {} overlapped at the receiver: the first arrived {} ms earlier, was not \
              answered, and is recorded as {:?}",
             earlier.event.attempt,
             later.event.attempt,

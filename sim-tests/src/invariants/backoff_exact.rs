@@ -39,7 +39,7 @@ pub fn check(facts: &Facts) -> Finding {
         }
     }
     check_jitter_spread(&mut draws, &mut report);
-    report.finish_if_any("waits for another attempt, and the definitions they are of")
+    report.finish_if_any("retry waits of tasks with known definitions")
 }
 
 /// A wait that only the jitter decided, and the ends of its range, in milliseconds.
@@ -70,8 +70,9 @@ fn check_wait(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Rep
     };
     let (min, max) = retry_after.map_or((low, high), |(min, max)| (low.max(min), high.max(max)));
     if row.value.last.as_ref().is_some_and(|record| run.hit_stale_connection(record)) {
-        report
-            .check(wait_ms == 0, row.t, || format!("run {id} waits {wait_ms} ms to leave a connection that was kept"));
+        report.check(wait_ms == 0, row.t, || {
+            format!("run {id} waits {wait_ms} ms after a stale keep-alive connection; it should retry at once")
+        });
         return None;
     }
     report.check((min..=max).contains(&wait_ms), row.t, || {
@@ -142,7 +143,7 @@ fn check_retries_on_time(facts: &Facts, waiting: &At<&RunRow>, next: Option<&At<
     report.check(seen <= until, seen, || {
         let RunRow { run, attempt, .. } = waiting.value;
         format!(
-            "run {run} was to go on after attempt {attempt} at {retry_at}, and {} ms later had not",
+            "run {run} was due for a retry after attempt {attempt} at {retry_at}, and was still waiting {} ms later",
             (seen - due) / 1000
         )
     });
@@ -171,7 +172,10 @@ fn check_retry_now(
     {
         let Some((t, _)) = request.acknowledged().filter(|(t, _)| may_begin(*t)) else { continue };
         report.check(wait_ended(t), t, || {
-            format!("run {} was to go on now, and waits until {retry_at}", waiting.value.run)
+            format!(
+                "a retry-now request for run {} was acknowledged, but the run still waits until {retry_at}",
+                waiting.value.run
+            )
         });
     }
 }
@@ -192,7 +196,11 @@ fn check_jitter_spread(draws: &mut [Draw], report: &mut Report) {
         let short = wide.iter().filter(|draw| draw.wait_ms < at(draw, 1000 - HALF_PER_MILLE)).count();
         let long = wide.iter().filter(|draw| draw.wait_ms > at(draw, HALF_PER_MILLE)).count();
         report.check(short > 0 && long > 0, last.t, || {
-            format!("of {} waits {short} are short and {long} long for their range", wide.len())
+            format!(
+                "jitter is one-sided: of {} waits, {short} are in the lower half of their range and {long} in \
+                 the upper",
+                wide.len()
+            )
         });
     }
 }

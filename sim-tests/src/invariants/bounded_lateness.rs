@@ -62,7 +62,7 @@ pub fn check(facts: &Facts) -> Finding {
             *before += 1;
             report.check(fired <= deadline, fired, || {
                 format!(
-                    "run {id} was due at {due_at} and fired {} ms after the latest allowed",
+                    "run {id} was due at {due_at} and fired {} ms after the lateness bound",
                     (fired - deadline) / 1000
                 )
             });

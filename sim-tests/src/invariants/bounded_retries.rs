@@ -109,7 +109,10 @@ fn check_records(facts: &Facts, run: &RunFacts, report: &mut Report) {
     // The final read need not reflect later deliveries.
     for delivered in run.deliveries.iter().filter(|delivered| delivered.t <= t) {
         report.check((1..=view.attempt).contains(&delivered.event.attempt), delivered.t, || {
-            format!("attempt {} of run {} arrived, which took {}", delivered.event.attempt, view.id, view.attempt)
+            format!(
+                "attempt {} of run {} arrived, but the run had only {} attempts",
+                delivered.event.attempt, view.id, view.attempt
+            )
         });
     }
     // The oldest records are dropped, so they need not begin with 1.
@@ -136,7 +139,10 @@ fn check_records(facts: &Facts, run: &RunFacts, report: &mut Report) {
             let earliest: Timestamp = pair[0].ended_at.saturating_add(delay(retry, pair[0].number).0);
             report.check(pair[1].ended_at >= earliest, t, || {
                 let (number, ended) = (pair[1].number, pair[1].ended_at);
-                format!("attempt {number} of run {} ended at {ended} and was not to start before {earliest}", view.id)
+                format!(
+                    "attempt {number} of run {} ended at {ended}, but was not due to start before {earliest}",
+                    view.id
+                )
             });
         }
     }

@@ -13,7 +13,7 @@ pub fn check(facts: &Facts) -> Finding {
             report.check(most <= limit, timed.t, || format!("{name} of node {node} held {most}, its limit is {limit}"));
         }
     }
-    report.finish_if_any("marks of how full things were")
+    report.finish_if_any("high-water marks of queues and buffers")
 }
 
 #[cfg(test)]

@@ -43,12 +43,13 @@ pub fn check(facts: &Facts) -> Finding {
             report.check(overdue <= grace + slack(before), fire.t, || {
                 let fired = before.run;
                 format!(
-                    "run {fired} was fired when {id}, which came after it, was {overdue} ms overdue: one is to fire"
+                    "run {fired} fired when the later run {id} was already {overdue} ms overdue; `fire_once` \
+                     allows only the latest"
                 )
             });
         }
     }
-    report.finish_if_any("fires of definitions that clients saw")
+    report.finish_if_any("fires of tasks with known definitions")
 }
 
 /// Returns, for each term, when its leader was first seen to lead. A re-elected leader keeps the earlier time, because

@@ -23,7 +23,7 @@ const COMMIT_DELAY: Millis = Millis::from_secs(2);
 pub fn check(facts: &Facts) -> Finding {
     let header = &facts.history.header;
     if header.source != Source::Simulated {
-        return Finding::NotApplicable { needs: "nodes whose rate is known" };
+        return Finding::NotApplicable { needs: "nodes with a known catch-up rate" };
     }
     let late = header.time(Bound::LateAfter, LATE_AFTER).0 + COMMIT_DELAY.0;
     let mut report = Report::new("catch_up_rate");
@@ -60,10 +60,13 @@ pub fn check(facts: &Facts) -> Finding {
             tokens.saturating_add(i64::try_from(refill).unwrap_or(i64::MAX)).min(capacity) - 1000 * tasks.len() as i64;
         last = entry.t;
         report.check(tokens >= 0, entry.t, || {
-            format!("entry {index} decides {} overdue tasks; {rate} a second are allowed", tasks.len())
+            format!(
+                "entry {index} decides {} overdue tasks, which exceeds the catch-up rate of {rate} per second",
+                tasks.len()
+            )
         });
     }
-    report.finish_if_any("occurrences that were overdue for long")
+    report.finish_if_any("long-overdue occurrences")
 }
 
 /// Returns whether the entry changed the task in some way other than deciding its due occurrences.

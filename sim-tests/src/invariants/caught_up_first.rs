@@ -40,11 +40,11 @@ pub fn check(facts: &Facts) -> Finding {
             });
             report.check(missing.is_none(), row.t, || {
                 let first = missing.unwrap_or_default();
-                format!("node {node} was given shards, and had yet to apply entries {first} to {last}")
+                format!("node {node} was given shards before it had applied entries {first} to {last}")
             });
         }
     }
-    report.finish_if_any("nodes that come to a cluster with a log")
+    report.finish_if_any("nodes that join or return to a cluster with a log")
 }
 
 /// Returns whether `row` marks an earlier process as up: the node had already restarted, and the next row is about the

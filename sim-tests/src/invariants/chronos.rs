@@ -54,7 +54,7 @@ const NEVER_CLOSES: i64 = i64::MAX;
 pub fn check(history: &History) -> Finding {
     let timelines = build_timelines(history);
     if timelines.is_empty() {
-        return Finding::NotApplicable { needs: "rows of tasks, or final tasks with their ledgers" };
+        return Finding::NotApplicable { needs: "task rows, or final tasks with their ledgers" };
     }
     let arrivals = Arrivals::gather(history);
     let connection_wait_ms = connection_wait(history, &timelines);
@@ -81,14 +81,14 @@ fn check_task(
     let describe = |message: String| format!("task {} ({}): {message}", timeline.id, timeline.name);
     for point in unmatched(windows, points).1 {
         let at = instant(history, points[point]);
-        let message = describe(format!("a run arrived at {at} that no occurrence asked for"));
+        let message = describe(format!("a run arrived at {at} that matches no occurrence"));
         violations.push(violation(NAME, points[point].unsigned_abs(), message));
     }
     let owed: Vec<Window> = windows.iter().copied().filter(|window| window.owed).collect();
     for window in unmatched(&owed, points).0 {
         let Window { opens, closes, .. } = owed[window];
         let (opens, by) = (instant(history, opens), instant(history, closes));
-        let message = describe(format!("no run arrived for what was due at {opens}, until {by}"));
+        let message = describe(format!("no run arrived by {by} for the occurrence due at {opens}"));
         violations.push(violation(NAME, closes.unsigned_abs(), message));
     }
 }
@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn extra_run_is_a_violation() {
         let finding = check(&minutely(|script| script.twice = Some(3)));
-        assert!(violation_text(&finding).contains("no occurrence asked for"), "{finding:?}");
+        assert!(violation_text(&finding).contains("matches no occurrence"), "{finding:?}");
     }
 
     #[test]
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn early_run_is_a_violation() {
         let finding = check(&minutely(|script| script.delivery_late_ms = -5_000));
-        assert!(violation_text(&finding).contains("no occurrence asked for"), "{finding:?}");
+        assert!(violation_text(&finding).contains("matches no occurrence"), "{finding:?}");
     }
 
     #[test]

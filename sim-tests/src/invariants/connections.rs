@@ -24,7 +24,7 @@ type Changes = Vec<(u64, bool)>;
 pub fn check(facts: &Facts) -> Finding {
     let header = &facts.history.header;
     if header.source != Source::Simulated {
-        return Finding::NotApplicable { needs: "nodes whose bounds on connections are known" };
+        return Finding::NotApplicable { needs: "nodes with known connection limits" };
     }
     let total_limit = header.bound(Bound::Connections, CONNECTIONS);
     let host_limit = header.bound(Bound::ConnectionsPerHost, CONNECTIONS_PER_HOST);
@@ -55,7 +55,7 @@ pub fn check(facts: &Facts) -> Finding {
         }
         report.check(peak.0 <= limit, peak.1, || {
             let host = host.map_or_else(String::new, |host| format!(" to {host}"));
-            format!("node {node} had {} requests open{host}; {limit} are allowed", peak.0)
+            format!("node {node} had {} requests open{host}; the limit is {limit}", peak.0)
         });
     }
     report.finish_if_any("deliveries")

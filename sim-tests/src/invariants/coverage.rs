@@ -40,20 +40,21 @@ impl Gap {
         let task = format!("task {} ({})", timeline.id, timeline.name);
         match self {
             Self::Missing { version, first, count: 1, .. } => {
-                format!("{task} has an occurrence at {first} under version {version} that is in no ledger line")
+                format!("{task} has an occurrence at {first} under version {version} that is in no ledger entry")
             }
             Self::Missing { version, first, last, count, .. } => format!(
-                "{task} has {count} occurrences from {first} to {last} under version {version} that are in no ledger line"
+                "{task} has {count} occurrences from {first} to {last} under version {version} that are in no \
+                 ledger entry"
             ),
             Self::Invented { version, at, .. } => {
-                format!("{task} has a ledger line at {at} where version {version} has no occurrence")
+                format!("{task} has a ledger entry at {at} where version {version} has no occurrence")
             }
             Self::Miscounted { version, first, last, count, expected, .. } => format!(
                 "{task} counts {count} occurrences from {first} to {last}, and version {version} has {expected}"
             ),
             Self::Twice { at, .. } => format!("{task} decided its occurrence at {at} twice"),
             Self::Due { at, due_at, expected, .. } => {
-                format!("{task} made its occurrence at {at} due at {due_at} in place of {expected}")
+                format!("{task} made its occurrence at {at} due at {due_at} instead of {expected}")
             }
             Self::Unknown { version, why, .. } => format!("{task}, version {version}: {why}"),
         }

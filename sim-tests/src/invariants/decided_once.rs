@@ -27,7 +27,7 @@ pub fn check(facts: &Facts) -> Finding {
         let Some(before) = facts.tasks.get(&task).and_then(|task| task.before(index)) else { return };
         report.check(scheduled_at > before.decided_until, t, || {
             let until = before.decided_until;
-            format!("entry {index} {verb} {scheduled_at} of task {task}, which was decided until {until}")
+            format!("entry {index} {verb} {scheduled_at} of task {task}, which was already decided until {until}")
         });
     };
     for run in facts.runs.values() {
@@ -38,10 +38,10 @@ pub fn check(facts: &Facts) -> Finding {
     }
     for timed in &facts.history.events {
         if let Event::Skipped { index, task, first, .. } = &timed.event {
-            check_undecided(timed.t, *index, *task, *first, "entered as not fired");
+            check_undecided(timed.t, *index, *task, *first, "skipped");
         }
     }
-    report.finish_if_any("rows of the log")
+    report.finish_if_any("rows written by the log")
 }
 
 #[cfg(test)]

@@ -105,7 +105,7 @@ fn check_key(key: &str, uses: &[Operation], window: &Window, violations: &mut Ve
                         && operation.invoked <= other.returned.unwrap_or(u64::MAX).saturating_add(window.at_most)
                 });
                 if !by_another {
-                    let message = describe("was refused as a mismatch, and no other request used the key".into());
+                    let message = describe("was refused as a mismatch, but no other request used the key".into());
                     violations.push(violation(NAME, t, message));
                 }
             }
@@ -115,7 +115,7 @@ fn check_key(key: &str, uses: &[Operation], window: &Window, violations: &mut Ve
                 let first = first.filter(|first| first.returned.is_some_and(|at| at <= operation.invoked));
                 if let Some(first) = first.filter(|_| STATE_ERRORS.contains(&code.as_str())) {
                     let message =
-                        describe(format!("was refused as {code}, and operation {} had used the key", first.id));
+                        describe(format!("was refused as {code}, but operation {} had already used the key", first.id));
                     violations.push(violation(NAME, t, message));
                 }
             }
@@ -123,20 +123,25 @@ fn check_key(key: &str, uses: &[Operation], window: &Window, violations: &mut Ve
                 None => {
                     let expired = accepted.as_ref().filter(|first| window.has_expired(first, operation));
                     if let Some(first) = expired.filter(|first| is_replay(first.outcome, outcome)) {
-                        let message = describe(format!("was answered as operation {}, whose time was over", first.id));
+                        let message =
+                            describe(format!("got the response of operation {}, whose key had expired", first.id));
                         violations.push(violation(NAME, t, message));
                     }
                     accepted = Some(*operation);
                 }
                 Some(first) if !same_request(first, operation) => {
-                    let message =
-                        describe(format!("was accepted, and operation {} had used the key for another", first.id));
+                    let message = describe(format!(
+                        "was accepted, but operation {} had used the key for another request",
+                        first.id
+                    ));
                     violations.push(violation(NAME, t, message));
                 }
                 Some(first) => {
                     if let Some(answer) = first.outcome.filter(|answer| !same_response(answer, outcome)) {
-                        let message =
-                            describe(format!("was answered {outcome:?}, and operation {} {answer:?}", first.id));
+                        let message = describe(format!(
+                            "was answered {outcome:?}, but operation {} was answered {answer:?}",
+                            first.id
+                        ));
                         violations.push(violation(NAME, t, message));
                     }
                 }
@@ -215,14 +220,14 @@ fn check_effect_counts(history: &History, operations: &[Operation], window: &Win
         let requested = requests.get(name).map_or(0, |requested| requested.triggers);
         if runs.len() as u64 > requested {
             let message =
-                format!("task {name:?} has {} runs by hand, and {requested} requests asked for one", runs.len());
+                format!("task {name:?} has {} manual runs, but only {requested} trigger requests", runs.len());
             violations.push(violation(NAME, end, message));
         }
     }
     for (name, created) in created {
         let requested = requests.get(name).map_or(0, |requested| requested.puts);
         if created > requested {
-            let message = format!("task {name:?} was created {created} times, and {requested} requests asked for it");
+            let message = format!("task {name:?} was created {created} times by only {requested} requests");
             violations.push(violation(NAME, end, message));
         }
     }
@@ -279,7 +284,7 @@ mod tests {
         assert!(matches!(check(&expired), Finding::Held { .. }), "the key was free again");
         let replayed =
             history_of(&[(1, 2, trigger("k"), triggered(1, 1)), (later, later + 1, trigger("k"), triggered(1, 1))]);
-        assert!(violation_text(&check(&replayed)).contains("time was over"));
+        assert!(violation_text(&check(&replayed)).contains("key had expired"));
     }
 
     #[test]
@@ -309,7 +314,7 @@ mod tests {
         let one = with_manual_runs(history_of(&operations), 1);
         assert!(matches!(check(&one), Finding::Held { .. }), "{:?}", check(&one));
         let two = with_manual_runs(history_of(&operations), 2);
-        assert!(violation_text(&check(&two)).contains("2 runs by hand"));
+        assert!(violation_text(&check(&two)).contains("2 manual runs"));
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub fn check(facts: &Facts) -> Finding {
                 let took = first.t.saturating_sub(row.t);
                 let limit = if in_final_phase { MAX_LATENCY } else { facts.lateness_bound() / BOUND_DIVISOR };
                 report.check(took <= limit, row.t, || {
-                    format!("attempt {} of run {id} was on its way for {} ms", row.value.attempt, took / 1000)
+                    format!("attempt {} of run {id} took {} ms to arrive", row.value.attempt, took / 1000)
                 });
                 arrivals.extend(in_final_phase.then_some(took));
             }
@@ -58,7 +58,7 @@ pub fn check(facts: &Facts) -> Finding {
                 let took = next.saturating_sub(answered);
                 report.check(took <= MAX_LATENCY, answered, || {
                     format!(
-                        "the answer to attempt {} of run {id} was written after {} ms",
+                        "the response to attempt {} of run {id} was committed only after {} ms",
                         row.value.attempt,
                         took / 1000
                     )
@@ -68,17 +68,21 @@ pub fn check(facts: &Facts) -> Finding {
         }
     }
     for (mut took, limit, what) in
-        [(arrivals, MEDIAN_ARRIVAL, "attempts arrived"), (commits, MEDIAN_COMMIT, "answers were written")]
+        [(arrivals, MEDIAN_ARRIVAL, "attempts arrived"), (commits, MEDIAN_COMMIT, "responses were committed")]
     {
         if took.len() >= MIN_SAMPLES {
             took.sort_unstable();
             let median = took[took.len() / 2];
             report.check(median <= limit, final_phase, || {
-                format!("half of the {what} after {} ms or more; {} are usual at most", median / 1000, limit / 1000)
+                format!(
+                    "half of the {what} after {} ms or more; the median should be at most {} ms",
+                    median / 1000,
+                    limit / 1000
+                )
             });
         }
     }
-    report.finish_if_any("attempts while nothing is wrong")
+    report.finish_if_any("attempts in a calm cluster")
 }
 
 /// Returns whether the event makes a receiver flaky. Such a receiver may hold connections at any time, so no period

@@ -25,14 +25,14 @@ pub fn check(facts: &Facts) -> Finding {
                 delivered.event.token == last.token && delivered.t <= by && delivered.answered_success()
             });
             report.check(arrived, last.t, || {
-                format!("run {id} has succeeded under token {}, which no receiver has answered so", last.token)
+                format!("run {id} succeeded under token {}, but no receiver answered that attempt with 2xx", last.token)
             });
         }
     }
     if facts.converged.is_some() {
         check_no_stuck_runs(facts, &mut report);
     }
-    report.finish_if_any("deliveries, or runs")
+    report.finish_if_any("deliveries or runs")
 }
 
 /// The last known state of a run.
@@ -84,18 +84,21 @@ fn check_committed(facts: &Facts, id: RunId, run: &RunFacts, delivered: &Deliver
         });
         report.check(is_committed, delivered.t, || {
             format!(
-                "attempt {} of run {id} under token {} arrived and was not committed before",
+                "attempt {} of run {id} arrived under token {} before any entry had committed it",
                 delivery.attempt, delivery.token
             )
         });
     } else if let Some(end) = run.final_view {
         report.check(end.value.occurrence_id == delivery.occurrence, delivered.t, || {
-            format!("run {id} arrived as of occurrence {} and is of {}", delivery.occurrence, end.value.occurrence_id)
+            format!(
+                "run {id} arrived with occurrence {}, but belongs to {}",
+                delivery.occurrence, end.value.occurrence_id
+            )
         });
     }
     let fits = (delivery.occurrence.task, delivery.occurrence.scheduled_at) == (delivery.task, delivery.scheduled_at);
     report.check(fits && delivery.signed != Some(false), delivered.t, || {
-        format!("delivery {} of run {id} contradicts itself or is wrongly signed", delivery.delivery)
+        format!("delivery {} of run {id} has inconsistent headers or a wrong signature", delivery.delivery)
     });
 }
 
@@ -103,7 +106,9 @@ fn check_no_stuck_runs(facts: &Facts, report: &mut Report) {
     let end = facts.history.end();
     for last in runs_at_end(facts) {
         let (run, state) = (last.run, last.state.as_str());
-        report.check(!last.is_stuck, end, || format!("run {run} is {state} in the end and was forgotten"));
+        report.check(!last.is_stuck, end, || {
+            format!("run {run} is stuck: it is still {state} at the end of the history")
+        });
     }
 }
 

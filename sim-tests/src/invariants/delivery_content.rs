@@ -29,7 +29,10 @@ pub fn check(facts: &Facts) -> Finding {
     for timed in &facts.history.events {
         if let Event::Stray { node, request } = &timed.event {
             let (method, path) = (&request.method, &request.path);
-            report.violated(timed.t, format!("node {node} sent {method} {path}, which does not say of what attempt"));
+            report.violated(
+                timed.t,
+                format!("node {node} sent {method} {path} without headers that identify the attempt"),
+            );
         }
     }
     for run in facts.runs.values() {
@@ -41,7 +44,7 @@ pub fn check(facts: &Facts) -> Finding {
                 report.violated(
                     delivered.t,
                     format!(
-                        "attempt {} of run {} arrived with token {}, which no entry gave out",
+                        "attempt {} of run {} arrived with token {}, which no entry issued",
                         delivered.event.attempt, delivered.event.run, delivered.event.token
                     ),
                 );
@@ -69,7 +72,7 @@ pub fn check(facts: &Facts) -> Finding {
             check_matches_spec(delivered, request, spec, secret, named, &mut report);
         }
     }
-    report.finish_if_any("requests as they came")
+    report.finish_if_any("recorded webhook requests")
 }
 
 /// Checks that a delivery names the same attempt and occurrence as the row that issued its token.
@@ -79,7 +82,7 @@ fn check_matches_row(delivered: &Delivered, row: &RunRow, report: &mut Report) {
         == (row.attempt, row.occurrence, row.occurrence.task, row.occurrence.scheduled_at);
     report.check(same, delivered.t, || {
         format!(
-            "run {} came as attempt {} of {}; the entry that gave token {} out says attempt {} of {}",
+            "run {} arrived as attempt {} of {}, but the entry that issued token {} has attempt {} of {}",
             delivery.run, delivery.attempt, delivery.occurrence, delivery.token, row.attempt, row.occurrence
         )
     });
@@ -102,12 +105,15 @@ fn check_identity_headers(delivered: &Delivered, request: &Request, report: &mut
     ];
     let agent = request.headers.get("user-agent");
     report.check(agent.is_some_and(|agent| agent.starts_with("campanile/")), delivered.t, || {
-        format!("attempt {} of run {} came from {agent:?}", delivery.attempt, delivery.run)
+        format!("attempt {} of run {} has the user agent {agent:?}", delivery.attempt, delivery.run)
     });
     for (name, value) in expected {
         let actual = request.headers.get(name);
         report.check(actual == Some(&value), delivered.t, || {
-            format!("attempt {} of run {} says {name} {actual:?} instead of {value:?}", delivery.attempt, delivery.run)
+            format!(
+                "attempt {} of run {} has header {name} {actual:?} instead of {value:?}",
+                delivery.attempt, delivery.run
+            )
         });
     }
 }
@@ -151,7 +157,9 @@ fn check_timestamp(facts: &Facts, delivered: &Delivered, from: u64, request: &Re
     let latest = facts.latest_clock(delivered.t).as_millis().saturating_add(1).div_euclid(1000);
     report.check(timestamp.is_some_and(|said| (earliest..=latest).contains(&said)), delivered.t, || {
         let (attempt, run) = (delivered.event.attempt, delivered.event.run);
-        format!("attempt {attempt} of run {run} says that it was sent at {text:?}, which was in {earliest}..={latest}")
+        format!(
+            "attempt {attempt} of run {run} has `webhook-timestamp` {text:?}, but was sent in {earliest}..={latest}"
+        )
     });
 }
 
@@ -165,8 +173,9 @@ fn check_matches_spec(
     report: &mut Report,
 ) {
     let Target::Http(target) = &spec.target else {
-        return report
-            .check(false, delivered.t, || format!("run {} was delivered and is for workers", delivered.event.run));
+        return report.check(false, delivered.t, || {
+            format!("run {} was delivered as a webhook, but its target is not HTTP", delivered.event.run)
+        });
     };
     let body = spec.payload.as_ref().map_or("", |payload| payload.as_str());
     let (attempt, run) = (delivered.event.attempt, delivered.event.run);
@@ -176,7 +185,7 @@ fn check_matches_spec(
     let expected = (target.method.as_str(), away.or_else(|| moved(SAME_HOST_REDIRECT)).unwrap_or(defined), body);
     let received = (request.method.as_str(), request.path.as_str(), request.body.as_str());
     report.check(expected == received, delivered.t, || {
-        format!("attempt {attempt} of run {run} came as {received:?} and is defined as {expected:?}")
+        format!("attempt {attempt} of run {run} arrived as {received:?}, but is defined as {expected:?}")
     });
     let custom = target.headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value));
     let custom: BTreeMap<String, &String> =
@@ -187,7 +196,7 @@ fn check_matches_spec(
         let fits =
             if *value == REDACTED { actual.is_some_and(|actual| actual != REDACTED) } else { actual == Some(*value) };
         report.check(fits, delivered.t, || {
-            format!("attempt {attempt} of run {run} has header {name} {actual:?} and is defined with {value:?}")
+            format!("attempt {attempt} of run {run} has header {name} {actual:?}, but is defined with {value:?}")
         });
     }
     if !custom.contains_key("content-type") {
@@ -199,12 +208,12 @@ fn check_matches_spec(
     }
     let actual = request.headers.get("campanile-task").map(String::as_str);
     report.check(name.is_none() || actual == name, delivered.t, || {
-        format!("attempt {attempt} of run {run} is of task {actual:?} and should be of {name:?}")
+        format!("attempt {attempt} of run {run} names task {actual:?} instead of {name:?}")
     });
     let unexpected =
         request.headers.keys().find(|name| !custom.contains_key(*name) && !DOCUMENTED_HEADERS.contains(&name.as_str()));
     report.check(unexpected.is_none(), delivered.t, || {
-        format!("attempt {attempt} of run {run} has a header {unexpected:?} that nobody asked for")
+        format!("attempt {attempt} of run {run} has the unexpected header {unexpected:?}")
     });
     let signature = request.headers.get("webhook-signature").map(String::as_str);
     let fits = match secret {
@@ -215,7 +224,7 @@ fn check_matches_spec(
         Secret::Known(secret) => signature.is_some() && signature == sign(secret, request).as_deref(),
     };
     report.check(fits, delivered.t, || {
-        format!("attempt {attempt} of run {run} is signed {signature:?}, which is not by its secret")
+        format!("attempt {attempt} of run {run} has the signature {signature:?}, which does not match its secret")
     });
 }
 

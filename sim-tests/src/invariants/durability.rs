@@ -87,7 +87,7 @@ impl AckedVersion<'_> {
             // Versions increase along the log, so this finds the earliest row with at least this version.
             let row = task.and_then(|task| task.rows.get(task.rows.partition_point(|row| row.value.version < version)));
             report.check(row.is_some_and(|row| row.t <= t), t, || {
-                format!("version {version} of task {id} was acknowledged and is not in the log")
+                format!("version {version} of task {id} was acknowledged, but is not in the log")
             });
         }
         if !facts.has_final || deletes.may_have_removed(self, first_invoked(facts, operation)) {
@@ -95,10 +95,13 @@ impl AckedVersion<'_> {
         }
         match task.and_then(|task| task.final_view) {
             Some(view) => report.check(view.version >= version, t, || {
-                format!("version {version} of task {id} was acknowledged, in the end it is at version {}", view.version)
+                format!(
+                    "version {version} of task {id} was acknowledged, but the final state has version {}",
+                    view.version
+                )
             }),
             None => report.check(may_be_gone(facts, task), t, || {
-                format!("version {version} of task {id} was acknowledged, in the end there is no such task")
+                format!("version {version} of task {id} was acknowledged, but the final state has no such task")
             }),
         }
     }
@@ -143,7 +146,7 @@ fn check_written(facts: &Facts, t: u64, operation: &Operation, id: TaskId, repor
         task.rows.get(first_later).is_some_and(|row| row.t <= t)
     });
     report.check(written, t, || {
-        format!("a change of task {id} was acknowledged, but no entry wrote the task since it was asked for")
+        format!("a change of task {id} was acknowledged, but no entry wrote the task during the request")
     });
 }
 
@@ -152,11 +155,11 @@ fn check_deleted(facts: &Facts, t: u64, id: TaskId, report: &mut Report) {
     if facts.has_log() {
         let row = task.and_then(|task| task.rows.iter().find(|row| row.value.status == TaskStatus::Deleted));
         report.check(row.is_some_and(|row| row.t <= t), t, || {
-            format!("the delete of task {id} was acknowledged and is not in the log")
+            format!("the delete of task {id} was acknowledged, but is not in the log")
         });
     }
     report.check(task.is_none_or(|task| task.final_view.is_none()), t, || {
-        format!("the delete of task {id} was acknowledged, in the end it is there")
+        format!("the delete of task {id} was acknowledged, but the final state has the task")
     });
 }
 
@@ -164,14 +167,14 @@ fn check_run_present(facts: &Facts, t: u64, id: RunId, task: TaskId, report: &mu
     let run = facts.runs.get(&id);
     if facts.has_log() {
         report.check(run.and_then(|run| run.rows.first()).is_some_and(|row| row.t <= t), t, || {
-            format!("run {id} was acknowledged and is not in the log")
+            format!("run {id} was acknowledged, but is not in the log")
         });
     }
     // Runs are removed with their task, and when retention compacts their ledger entries.
     let kept = facts.tasks.get(&task).is_some_and(|task| task.final_view.is_some() && !task.is_compacted());
     if facts.has_final && kept {
         report.check(run.is_some_and(|run| run.final_view.is_some()), t, || {
-            format!("run {id} was acknowledged, in the end there is no such run")
+            format!("run {id} was acknowledged, but the final state has no such run")
         });
     }
 }
@@ -182,7 +185,7 @@ fn check_state_kept(facts: &Facts, t: u64, id: RunId, reported: RunState, report
     let final_state = run.final_view.map(|end| end.value.state).or(run.rows.last().map(|row| row.value.state));
     report.check(final_state.is_none_or(|state| state == reported), t, || {
         let state = final_state.unwrap_or(reported).as_str();
-        format!("run {id} was acknowledged as {}, in the end it is {state}", reported.as_str())
+        format!("run {id} was acknowledged as {}, but ends up {state}", reported.as_str())
     });
 }
 

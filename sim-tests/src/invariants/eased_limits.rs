@@ -29,19 +29,21 @@ pub fn check(facts: &Facts) -> Finding {
         };
         match open_since {
             None if facts.clock_error() < HALF_AN_HOUR => {
-                report.check(*through <= 1, timed.t, || format!("{through} runs are through {gate}, which lets one"));
+                report.check(*through <= 1, timed.t, || {
+                    format!("{through} runs passed the limit of {gate}, which admits one")
+                });
             }
             Some(since)
                 if since + RELEASED_WITHIN <= *counted_at && facts.is_calm(counted_at - RELEASED_WITHIN, timed.t) =>
             {
                 report.check(through >= runs, timed.t, || {
-                    format!("{through} of {runs} runs are through {gate}, which has been open since {since} µs")
+                    format!("only {through} of {runs} runs passed the limit of {gate}, which was lifted at {since} µs")
                 });
             }
             _ => {}
         }
     }
-    report.finish_if_any("limits that are eased")
+    report.finish_if_any("limits that are raised or removed")
 }
 
 #[cfg(test)]

@@ -38,13 +38,13 @@ pub fn check(facts: &Facts) -> Finding {
                     format!("run {run} began in entry {begun}, and is first seen in event {index}-{number}")
                 });
                 report.check(before.is_none_or(|before| !before.is_finished()), timed.t, || {
-                    format!("run {run} has ended, and is {} after that", state.as_str())
+                    format!("run {run} had finished, but a later event reports it as {}", state.as_str())
                 });
             }
             Event::Work(WorkEvent::Subscribed) => gapless_since = Some(timed.t),
             Event::Work(WorkEvent::EventsMissed) => (last, gapless_since, first) = (None, None, None),
             Event::Work(WorkEvent::PositionAhead) => {
-                report.check(false, timed.t, || "a node had not come as far as the one before");
+                report.check(false, timed.t, || "a node answered while it was behind the subscriber's position");
                 (last, gapless_since, first) = (None, None, None);
             }
             _ => {}
@@ -59,11 +59,11 @@ pub fn check(facts: &Facts) -> Finding {
         let ended_earlier = |run: &RunId| work_log.ended.get(run).is_some_and(|at| facts.since_start(*at) < since);
         for (run, state) in work_log.final_states.iter().filter(|(run, _)| !ended_earlier(run)) {
             report.check(states.get(run) == Some(state), closed, || {
-                format!("run {run} is {}, and was last seen {:?}", state.as_str(), states.get(run))
+                format!("run {run} is {}, but its last event reported {:?}", state.as_str(), states.get(run))
             });
         }
     }
-    report.finish_if_any("somebody who watches")
+    report.finish_if_any("an event subscriber")
 }
 
 #[cfg(test)]

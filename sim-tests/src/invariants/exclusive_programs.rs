@@ -21,14 +21,15 @@ pub fn check(facts: &Facts) -> Finding {
             // No allowance for clock error: nodes measure leases in elapsed time.
             report.check(before.to <= after.from, after.from, || {
                 format!(
-                    "run {run} began with token {next_token} while it still ran with {first_token}, until {} µs",
+                    "run {run} started under token {next_token} while it was still running under token \
+                     {first_token}, until {} µs",
                     before.to
                 )
             });
         }
     }
     for (t, run) in &work_log.collided {
-        report.check(false, *t, || format!("two programs did run {run} at one time"));
+        report.check(false, *t, || format!("two programs executed run {run} at the same time"));
     }
     // Some runs are webhooks sent to node 1, which are blocked only while that node is a member.
     let has_left = facts.history.events.iter().any(|timed| match &timed.event {
@@ -37,24 +38,27 @@ pub fn check(facts: &Facts) -> Finding {
     });
     for (run, (state, takes_ms)) in &work_log.node_runs {
         let closed = work_log.closed.unwrap_or_default();
-        report.check(state.is_finished(), closed, || format!("run {run} is {} in the end", state.as_str()));
+        report.check(state.is_finished(), closed, || {
+            format!("run {run} is still {} at the end of the workload", state.as_str())
+        });
         let was_retried = work_log.retried_after_permanent_failure.contains(run);
-        report.check(!was_retried, closed, || format!("run {run} was refused for good, and tried again"));
+        report.check(!was_retried, closed, || format!("run {run} failed permanently, but was retried"));
         let was_executed = work_log.node_executions.contains_key(run) || work_log.process_executions.contains_key(run);
         let is_expected = was_executed || *state != RunState::Succeeded || has_left;
-        report.check(is_expected, closed, || format!("run {run} has succeeded, and nobody has done it"));
+        report.check(is_expected, closed, || format!("run {run} succeeded, but nothing executed it"));
         let spans = work_log.node_executions.get(run).into_iter().flat_map(BTreeMap::values);
         let longest = spans.map(|span| span.to.saturating_sub(span.from)).max();
         // Allow 10 %, because a node's clock may run slightly fast.
         let is_complete = *state != RunState::Succeeded || longest.is_none_or(|longest| longest >= takes_ms * 900);
-        report
-            .check(is_complete, closed, || format!("run {run} has succeeded, and was always ended before it was done"));
+        report.check(is_complete, closed, || {
+            format!("run {run} succeeded, but every execution was stopped before it finished")
+        });
     }
     // Runs with real processes request commands all the time. If none ran, nothing was tested.
     if facts.history.header.source == Source::RealProcesses && !work_log.triggered.is_empty() {
         report.check(!work_log.node_executions.is_empty(), facts.history.end(), || "no node has run a command");
     }
-    report.finish_if_any("runs that nodes do themselves")
+    report.finish_if_any("commands or handlers that nodes execute")
 }
 
 #[cfg(test)]

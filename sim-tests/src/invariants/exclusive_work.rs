@@ -25,7 +25,7 @@ pub fn check(facts: &Facts) -> Finding {
             let is_exclusive = first_token == second_token || before.to <= after.from + work_log.slack;
             report.check(is_exclusive, after.from, || {
                 let (holder, next) = (&first.first().value.worker, &second.first().value.worker);
-                format!("worker {holder} had run {run} until {} µs when worker {next} was given it", before.to)
+                format!("worker {holder} held run {run} until {} µs, but worker {next} claimed it earlier", before.to)
             });
         }
         for (token, lease) in by_token {
@@ -36,7 +36,7 @@ pub fn check(facts: &Facts) -> Finding {
             report.check(early.is_none(), t, || {
                 let until = early.map_or(0, |(_, until)| until);
                 format!(
-                    "run {run} was worker {}'s until {until} µs by token {token}, and taken away",
+                    "worker {} lost run {run} early: its lease under token {token} lasted until {until} µs",
                     lease.first().value.worker
                 )
             });
@@ -56,7 +56,10 @@ fn check_worker_processes(facts: &Facts, work_log: &WorkerRuns, report: &mut Rep
             let [before, after] = pair else { continue };
             report.check(before.token < after.token && before.to <= after.from, after.from, || {
                 let (holder, next) = (&before.worker, &after.worker);
-                format!("{holder} was at run {run} until {} µs, and {next} began with it before that", before.to)
+                format!(
+                    "worker {holder} worked on run {run} until {} µs, but worker {next} started it earlier",
+                    before.to
+                )
             });
         }
     }
@@ -64,7 +67,7 @@ fn check_worker_processes(facts: &Facts, work_log: &WorkerRuns, report: &mut Rep
         report.check(
             !work_log.process_executions.is_empty(),
             facts.history.end(),
-            || "no worker process has done anything",
+            || "no worker process has worked on a run",
         );
     }
 }
@@ -79,7 +82,10 @@ fn check_lease_lengths(work_log: &WorkerRuns, report: &mut Report) {
             let HeartbeatOutcome::Renewed { lasts_ms } = reply else { continue };
             report.check(*lasts_ms <= limit.0, claimed.t, || {
                 let worker = &claimed.value.worker;
-                format!("worker {worker} may be silent with run {run} for {lasts_ms} ms, and its queue says {limit}")
+                format!(
+                    "worker {worker} got a lease of {lasts_ms} ms on run {run}, but its queue's `lost_after` is \
+                     {limit}"
+                )
             });
         }
     }
@@ -107,7 +113,7 @@ fn check_queue_limits(work_log: &WorkerRuns, report: &mut Report) {
         for (t, change) in changes {
             held += change;
             report.check(held <= i64::from(*limit), t, || {
-                format!("workers have {held} runs of queue {queue}, and {limit} are allowed")
+                format!("workers hold {held} runs of queue {queue}; the limit is {limit}")
             });
         }
     }

@@ -61,10 +61,10 @@ pub fn check(facts: &Facts) -> Finding {
             ReplicaEvent::Digest { .. } | ReplicaEvent::Raft(_) => false,
         });
         report.check(!keeps_running, until, || {
-            format!("the disk of node {node} failed; it lacks entry {} and has not ended", missed.index)
+            format!("the disk of node {node} failed and the node lacks entry {}, but it has not stopped", missed.index)
         });
     }
-    report.finish_if_any("disks that failed under writes")
+    report.finish_if_any("disks that failed during writes")
 }
 
 /// The periods in which nodes were partitioned or paused.

@@ -41,7 +41,7 @@ pub fn check(facts: &Facts) -> Finding {
             }
         }
     }
-    report.finish_if_any("runs that stand in line")
+    report.finish_if_any("runs that wait for a limit")
 }
 
 fn leaving_run(event: &Event) -> Option<RunId> {
@@ -82,7 +82,7 @@ impl WaitQueue {
                     let first = self.run_ahead_of(moved.run, waited.map(|(_, since)| (moved.priority, since)));
                     let first = first.filter(|first| !leaving.contains(first));
                     report.check(first.is_none(), t, || {
-                        format!("run {} went, and it was the turn of run {}", moved.run, first.unwrap_or_default())
+                        format!("run {} was admitted ahead of run {}", moved.run, first.unwrap_or_default())
                     });
                 }
             }
@@ -126,10 +126,10 @@ impl WaitQueue {
         let Some((min_limit, max_limit)) = limits.filter(|_| has_changed) else { return };
         let (waiting, admitted) = (self.waiting.len(), self.admitted.len());
         report.check(waiting == 0 || admitted >= *min_limit as usize, t, || {
-            format!("{waiting} runs stand in line, where {min_limit} may go and {admitted} have")
+            format!("{waiting} runs are waiting, but only {admitted} of {min_limit} permits are in use")
         });
         report.check(!has_admitted || admitted <= max_limit as usize, t, || {
-            format!("a run went as the {admitted}th at one time, and {max_limit} may")
+            format!("a run was admitted with {admitted} permits in use; the limit is {max_limit}")
         });
     }
 }

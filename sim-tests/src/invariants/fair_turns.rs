@@ -66,7 +66,7 @@ pub fn check(facts: &Facts) -> Finding {
             let overtaking: BTreeSet<u64> = task_claims[overtaking].iter().map(|(_, run)| *run).collect();
             report.check(overtaking.len() <= 1, claimed.t, || {
                 format!(
-                    "{} runs of task {other} went before run {run} of task {}, whose turn it was",
+                    "{} runs of task {other} were claimed ahead of run {run} of task {}, whose turn it was",
                     overtaking.len(),
                     claimed.value.task
                 )

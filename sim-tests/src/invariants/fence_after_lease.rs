@@ -26,14 +26,14 @@ pub fn check(facts: &Facts) -> Finding {
             let (until, by) = last.unwrap_or((0, *node));
             report.check(until <= row.t, row.t, || {
                 format!(
-                    "entry {} fenced node {node}, which has a lease by node {by} for {} us more",
+                    "entry {} fenced node {node}, whose lease from node {by} lasts another {} us",
                     row.index,
                     until - row.t
                 )
             });
         }
     }
-    report.finish_if_any("nodes that were counted as lost")
+    report.finish_if_any("nodes that were fenced as lost")
 }
 
 #[cfg(test)]

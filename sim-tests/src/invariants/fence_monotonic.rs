@@ -32,7 +32,10 @@ pub fn check(facts: &Facts) -> Finding {
             if new {
                 let is_fresh = index_of(row.value.token) == row.value.index && issued.insert(row.value.token);
                 report.check(is_fresh, row.t, || {
-                    format!("entry {} gave out token {} of another place, or again", row.value.index, row.value.token)
+                    format!(
+                        "entry {} issued token {}, which belongs to another entry or was already issued",
+                        row.value.index, row.value.token
+                    )
                 });
             }
             (attempt, token, is_unowned) = (row.value.attempt, row.value.token, row.value.is_unowned());
@@ -47,11 +50,11 @@ pub fn check(facts: &Facts) -> Finding {
             });
             let renewed = pair[1].incarnation != pair[0].incarnation || (pair[0].up && !pair[1].up);
             report.check(!renewed || index_of(pair[1].fence) == pair[1].index, pair[1].t, || {
-                format!("node {node} was lost or restarted in entry {} and not fenced there", pair[1].index)
+                format!("node {node} was lost or restarted in entry {}, but that entry did not fence it", pair[1].index)
             });
         }
     }
-    report.finish_if_any("tokens")
+    report.finish_if_any("fencing tokens")
 }
 
 /// Checks that deliveries with higher attempt numbers have larger tokens, in whatever order they arrive.

@@ -45,7 +45,7 @@ pub fn check(facts: &Facts) -> Finding {
         report.count_check();
     }
     check_versions(facts, &fires, &mut report);
-    report.finish_if_any("fires, or acknowledged writes")
+    report.finish_if_any("fires or acknowledged writes")
 }
 
 /// Checks that a fire's task was active, and that the fire has the task's current version.
@@ -57,7 +57,7 @@ fn check_in_log(facts: &Facts, fire: &At<&RunRow>, report: &mut Report) {
     let version_now = fact.after(index).map_or(0, |row| row.version);
     let Some(before) = fact.before(index) else {
         return report.check(version <= version_now, fire.t, || {
-            format!("run {run} was fired under version {version} of task {task}, which there was not")
+            format!("run {run} was fired under version {version} of task {task}, which did not exist yet")
         });
     };
     let fits = if version == before.version {

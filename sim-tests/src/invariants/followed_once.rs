@@ -24,19 +24,22 @@ pub fn check(facts: &Facts) -> Finding {
         let ended = work_log.final_states.get(parent).filter(|state| state.is_finished());
         let is_correct = outcome.is_some_and(|(of, state)| of == *parent && ended.is_none_or(|ended| *ended == state));
         report.check(is_correct, timed.t, || {
-            format!("run {run} follows run {parent}, which is {ended:?}, and was told of {outcome:?}")
+            format!(
+                "run {run} is the successor of run {parent}, which is {ended:?}, but received the outcome \
+                 {outcome:?}"
+            )
         });
     }
-    let Some(closed) = work_log.closed else { return report.finish_if_any("errands") };
+    let Some(closed) = work_log.closed else { return report.finish_if_any("runs with successors") };
     for (run, parent) in &work_log.predecessors {
         let ended = work_log.final_states.get(parent).filter(|state| state.is_finished());
         report.check(ended.is_none() || work_log.expect_successor.contains(parent), closed, || {
-            format!("run {run} follows run {parent}, which is {ended:?}, and nothing was to follow it")
+            format!("run {run} is a successor of run {parent}, which is {ended:?} and should have none")
         });
     }
     // With a small ledger limit, runs may have been removed, so successors cannot be counted.
     if facts.history.header.bounds.contains_key(Bound::LedgerEntries.name()) {
-        return report.finish_if_any("errands");
+        return report.finish_if_any("runs with successors");
     }
     let mut successors: BTreeMap<RunId, u32> = BTreeMap::new();
     for run in work_log.predecessors.values() {
@@ -44,11 +47,12 @@ pub fn check(facts: &Facts) -> Finding {
     }
     for run in &work_log.expect_successor {
         let count = successors.remove(run).unwrap_or_default();
-        report.check(count == 1, closed, || format!("{count} runs followed run {run}, where one was to"));
+        report.check(count == 1, closed, || format!("run {run} has {count} successors instead of one"));
     }
-    report
-        .check(successors.is_empty(), closed, || format!("runs followed {successors:?}, which nothing was to follow"));
-    report.finish_if_any("errands")
+    report.check(successors.is_empty(), closed, || {
+        format!("runs that should have no successor have some: {successors:?}")
+    });
+    report.finish_if_any("runs with successors")
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ enum Step {
 pub fn check(facts: &Facts) -> Finding {
     let bounds = &facts.history.header.bounds;
     if DISPATCHER_BOUNDS.iter().any(|bound| bounds.contains_key(bound.name())) {
-        return Finding::NotApplicable { needs: "nodes that have all that waits in memory" };
+        return Finding::NotApplicable { needs: "nodes that keep all waiting attempts in memory" };
     }
     let mut report = Report::new("host_turns");
     let mut steps: BTreeMap<NodeId, Vec<(u64, Step, Attempt)>> = BTreeMap::new();
@@ -59,7 +59,7 @@ pub fn check(facts: &Facts) -> Finding {
                     let Some((urgency, other, _)) = waiting.first().copied() else { continue };
                     if waiting.len() < MAX_IN_MEMORY && facts.is_calm(t.saturating_sub(PROPAGATION), t) {
                         report.check(attempt.0 <= urgency, t, || {
-                            format!("run {} left node {node} before run {other}, which was more urgent", attempt.1)
+                            format!("node {node} sent run {} before the more urgent run {other}", attempt.1)
                         });
                     }
                 }

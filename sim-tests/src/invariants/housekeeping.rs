@@ -58,7 +58,7 @@ pub fn check(facts: &Facts) -> Finding {
         }
     }
     check_logs_purged(facts, &mut report);
-    report.finish_if_any("counts of a leader's rows")
+    report.finish_if_any("row counts of a leader")
 }
 
 /// Checks, after a long enough final phase, that each follower has purged the entries that it applied long ago, if many
@@ -86,7 +86,7 @@ fn check_logs_purged(facts: &Facts, report: &mut Report) {
             && applied >= then + LOG_KEPT
         {
             report.check(purged >= then, end, || {
-                format!("the log of node {node} begins after entry {purged} still, and was at {then} long ago")
+                format!("node {node} has purged its log only up to entry {purged}, but applied entry {then} long ago")
             });
         }
     }
@@ -124,7 +124,7 @@ impl<'f> Expectations<'f> {
         let every = self.facts.history.header.time(Bound::GcInterval, GC_INTERVAL);
         if let Some(first) = rows.first_key {
             report.check(!is_overdue(self.facts.since_start(first), every), t, || {
-                format!("an idempotency key ran out at {first} and is there at entry {}", rows.index)
+                format!("an idempotency key expired at {first}, but still exists at entry {}", rows.index)
             });
         }
         if let Some(first) = rows.first_timer {
@@ -137,7 +137,7 @@ impl<'f> Expectations<'f> {
             report.check(
                 !is_overdue(due, Millis(every.0 + behind_ms * DECISIONS_PER_SECOND / rate)) || is_held,
                 t,
-                || format!("the time index begins at {first} at entry {}", rows.index),
+                || format!("the time index still has a row for {first} at entry {}", rows.index),
             );
         }
         let present: BTreeMap<TaskId, &TaskRows> = rows.tasks.iter().map(|rows| (rows.task, rows)).collect();
@@ -146,17 +146,20 @@ impl<'f> Expectations<'f> {
             let stored = present.get(id);
             match last.value.status {
                 TaskStatus::Active | TaskStatus::Paused => report.check(stored.is_some(), t, || {
-                    format!("task {id} is {:?} and has no row at entry {}", last.value.status, rows.index)
+                    format!("task {id} is {:?}, but has no row at entry {}", last.value.status, rows.index)
                 }),
                 status => {
                     let expires_at = self.expires_at(*id, last, rows.index);
                     let is_leaked = stored.is_some() && expires_at.is_some_and(|due| is_overdue(due, Millis(0)));
                     report.check(!is_leaked, t, || {
-                        format!("task {id} is {status:?}, was to go, and has a row at entry {}", rows.index)
+                        format!("task {id} is {status:?} and has expired, but still has a row at entry {}", rows.index)
                     });
                     let removed_early = stored.is_none() && self.tables.has_recent_run(last.value, rows.index);
                     report.check(!removed_early, t, || {
-                        format!("task {id} is gone at entry {}, and a run of it has only just ended", rows.index)
+                        format!(
+                            "task {id} is gone at entry {}, although one of its runs has only just ended",
+                            rows.index
+                        )
                     });
                 }
             }
@@ -167,10 +170,7 @@ impl<'f> Expectations<'f> {
         let fired: u64 = rows.tasks.iter().map(|task| task.fired).sum();
         let allowed = fired + rows.tasks.len() as u64;
         report.check(rows.runs <= allowed, t, || {
-            format!(
-                "{} finished runs are there at entry {}, of {allowed} that a ledger may name",
-                rows.runs, rows.index
-            )
+            format!("{} finished runs exist at entry {}, but ledgers refer to at most {allowed}", rows.runs, rows.index)
         });
     }
 
@@ -212,7 +212,7 @@ impl<'f> Expectations<'f> {
         // The current version, a one-time task's last one, and one for each ledger entry.
         let allowed = 2 + stored.fired + stored.ranges;
         report.check(stored.versions <= allowed, t, || {
-            format!("task {id} has {} definitions at entry {index}, and {allowed} may be of use", stored.versions)
+            format!("task {id} has {} versions at entry {index}, but at most {allowed} can be in use", stored.versions)
         });
         self.check_compacted(t, id, last.version, index, stored.fired, report);
     }
@@ -223,7 +223,10 @@ impl<'f> Expectations<'f> {
         if let Some(gone) = self.min_compacted(t, id, version, index) {
             let fires = self.fires(id, index).count() as u64;
             report.check(entries + gone <= fires, t, || {
-                format!("task {id} has fired {fires} times and has {entries} lines of it; {gone} were to go")
+                format!(
+                    "task {id} fired {fires} times and still has {entries} ledger entries for them; {gone} \
+                     should have been compacted"
+                )
             });
         }
     }

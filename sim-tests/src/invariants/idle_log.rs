@@ -64,10 +64,12 @@ pub fn check(facts: &Facts) -> Finding {
         if facts.is_calm(from, to) && closed.is_none_or(|t| t >= to || t + TEARDOWN <= from) {
             let refused = if has_workers { useful / WORKER_NOOP_RATIO } else { 0 };
             let budget = (WINDOW / every + 1) * PER_GC_PASS + 2 * requests + SLACK + refused;
-            report.check(idle <= budget, to, || format!("{idle} entries changed nothing in ten seconds; {budget} may"));
+            report.check(idle <= budget, to, || {
+                format!("{idle} entries changed nothing in ten seconds; at most {budget} are allowed")
+            });
         }
     }
-    report.finish_if_any("ten seconds in which nothing was wrong")
+    report.finish_if_any("a calm period of ten seconds")
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ pub fn check(facts: &Facts) -> Finding {
             report.violated(timed.t, format!("after entry {}: {problem}", rows.index));
         }
     }
-    report.finish_if_any("a leader's rows, held against each other")
+    report.finish_if_any("integrity checks of a leader's rows")
 }
 
 #[cfg(test)]

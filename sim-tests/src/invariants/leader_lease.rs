@@ -21,7 +21,10 @@ pub fn check(facts: &Facts) -> Finding {
     for lease in leases.own() {
         let leader = elections.get(&lease.term).map_or(lease.node, |(_, leader)| *leader);
         report.check(leader == lease.node, lease.t, || {
-            format!("node {} has a lease by itself, of term {}, in which node {leader} leads", lease.node, lease.term)
+            format!(
+                "node {} granted itself a lease in term {}, but node {leader} leads that term",
+                lease.node, lease.term
+            )
         });
     }
     for (term, (t, leader)) in elections {
@@ -29,7 +32,8 @@ pub fn check(facts: &Facts) -> Finding {
             let until = leases.until(lease, LEASE_MARGIN);
             report.check(until <= t + SAMPLING_DELAY, t, || {
                 format!(
-                    "node {leader} leads in term {term}, and node {} has a lease by itself, of term {}, for {} us more",
+                    "node {leader} leads term {term}, but the lease that node {} granted itself in term {} \
+                     lasts another {} us",
                     lease.node,
                     lease.term,
                     until - t
@@ -37,7 +41,7 @@ pub fn check(facts: &Facts) -> Finding {
             });
         }
     }
-    report.finish_if_any("leases of leaders by themselves")
+    report.finish_if_any("leases that leaders grant themselves")
 }
 
 /// The sampling interval of nodes plus a margin, in microseconds. A leader may be seen to step down this late.

@@ -22,7 +22,7 @@ pub const NAME: &str = "ledger_balance";
 pub fn check(history: &History) -> Finding {
     let timelines = build_timelines(history);
     if timelines.is_empty() {
-        return Finding::NotApplicable { needs: "rows of tasks, or final tasks with their ledgers" };
+        return Finding::NotApplicable { needs: "task rows, or final tasks with their ledgers" };
     }
     let mut violations = Vec::new();
     let mut checked = 0;
@@ -40,7 +40,7 @@ pub fn check(history: &History) -> Finding {
         }
         if let Some(ledger) = timeline.ledger {
             let counted = tally_of_ledger(ledger);
-            compare(timeline, "its ledger's lines and folded counters", &counted, &ledger.tally, &mut violations);
+            compare(timeline, "its ledger entries and compacted counts", &counted, &ledger.tally, &mut violations);
         }
     }
     finding(checked, violations)
@@ -48,8 +48,10 @@ pub fn check(history: &History) -> Finding {
 
 fn compare(timeline: &TaskTimeline, source: &str, counted: &Tally, tally: &Tally, violations: &mut Vec<Violation>) {
     if counted != tally {
-        let message =
-            format!("task {} ({}): {source} make {counted:?}, its tally says {tally:?}", timeline.id, timeline.name);
+        let message = format!(
+            "task {} ({}): {source} add up to {counted:?}, but its tally says {tally:?}",
+            timeline.id, timeline.name
+        );
         violations.push(violation(NAME, timeline.last.t, message));
     }
 }
@@ -110,7 +112,7 @@ fn check_compacted_total(timeline: &TaskTimeline, violations: &mut Vec<Violation
     let recorded = timeline.last.tally.total() - timeline.last.tally.triggered;
     if all.len() as u64 != recorded {
         let message = format!(
-            "task {} ({}) has {} occurrences up to {}, and {recorded} are in its ledger or folded",
+            "task {} ({}) has {} occurrences up to {}, but its ledger accounts for {recorded}",
             timeline.id,
             timeline.name,
             all.len(),
@@ -134,7 +136,7 @@ mod tests {
     #[test]
     fn missing_entry_is_a_violation() {
         let history = minutely(|script| script.skip = Some(3));
-        assert!(violation_text(&check(&history)).contains("in no ledger line"), "{:?}", check(&history));
+        assert!(violation_text(&check(&history)).contains("in no ledger entry"), "{:?}", check(&history));
     }
 
     #[test]
@@ -167,10 +169,10 @@ mod tests {
     fn final_state_alone_is_enough() {
         let good = final_only(5, 0);
         assert!(matches!(check(&good), Finding::Held { .. }), "{:?}", check(&good));
-        assert!(violation_text(&check(&final_only(4, 0))).contains("in no ledger line"));
+        assert!(violation_text(&check(&final_only(4, 0))).contains("in no ledger entry"));
         // Three entries are compacted; in the second case the count has lost one.
         assert!(matches!(check(&final_only(5, 3)), Finding::Held { .. }));
-        assert!(violation_text(&check(&final_only_folded(5, 3, 2))).contains("are in its ledger or folded"));
+        assert!(violation_text(&check(&final_only_folded(5, 3, 2))).contains("its ledger accounts for"));
     }
 
     #[test]
@@ -237,6 +239,6 @@ mod tests {
     fn occurrence_delayed_by_jitter_passes_to_the_next_version() {
         let finding = check(&jittered_update(true));
         assert!(matches!(finding, Finding::Held { .. }), "{finding:?}");
-        assert!(violation_text(&check(&jittered_update(false))).contains("under version 2 that is in no ledger line"));
+        assert!(violation_text(&check(&jittered_update(false))).contains("under version 2 that is in no ledger entry"));
     }
 }

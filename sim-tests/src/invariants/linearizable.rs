@@ -49,7 +49,7 @@ pub fn check(history: &History) -> Finding {
             SearchResult::GaveUp => given_up = true,
             SearchResult::NoOrder { furthest, stuck } => {
                 let message = format!(
-                    "no order explains the answers about task {name:?}: {furthest} fit, but then not {}",
+                    "no order explains the responses about task {name:?}: {furthest} fit, but then not {}",
                     stuck.join(", nor ")
                 );
                 violations.push(violation(NAME, last_answer(operations), message));
@@ -57,7 +57,7 @@ pub fn check(history: &History) -> Finding {
         }
     }
     if violations.is_empty() && given_up {
-        return Finding::NotApplicable { needs: "fewer requests without an answer: the search was given up" };
+        return Finding::NotApplicable { needs: "fewer unanswered requests: the search gave up" };
     }
     finding(checked, violations)
 }
@@ -198,7 +198,7 @@ fn search(model: &Model, calls: &[Call], bound: usize) -> SearchResult {
 fn action_name(action: &Action) -> &'static str {
     match action {
         Action::Put { .. } => "put",
-        Action::PutInvalid { .. } => "put of what is to be refused",
+        Action::PutInvalid { .. } => "invalid put",
         Action::Batch { .. } => "batch",
         Action::Pause { .. } => "pause",
         Action::Resume { .. } => "resume",
@@ -212,7 +212,7 @@ fn action_name(action: &Action) -> &'static str {
         Action::ListRuns { .. } => "list runs",
         Action::Ledger { .. } => "ledger",
         Action::Preview { .. } | Action::PreviewSpec { .. } => "preview",
-        Action::CancelRunOf { .. } | Action::GetRunOf { .. } | Action::RetryNowOf { .. } => "of a plan",
+        Action::CancelRunOf { .. } | Action::GetRunOf { .. } | Action::RetryNowOf { .. } => "unresolved run operation",
     }
 }
 

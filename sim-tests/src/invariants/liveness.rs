@@ -16,17 +16,17 @@ pub fn check(facts: &Facts) -> Finding {
     let end = facts.history.end();
     let converged = facts.converged.is_some_and(|converged| converged >= healed);
     report.check(converged, end, || {
-        "the healed nodes did not come to one leader and equal states with nothing owed".to_owned()
+        "the healed nodes did not converge on one leader and equal states with no work outstanding".to_owned()
     });
     // With real processes, the driver decides whether to read the final state.
     if converged && facts.history.header.source == Source::Simulated {
         let why = match facts.final_read {
             Some((_, FinalRead::Complete)) => None,
             Some((_, FinalRead::Failed { error })) => Some(error.as_str()),
-            Some((_, FinalRead::Begun)) | None => Some("nobody asked for it"),
+            Some((_, FinalRead::Begun)) | None => Some("the read was never started or never finished"),
         };
         report.check(why.is_none(), end, || {
-            format!("the converged cluster did not tell its final state: {}", why.unwrap_or_default())
+            format!("cannot read the final state of the converged cluster: {}", why.unwrap_or_default())
         });
     }
     report.finish()

@@ -16,7 +16,7 @@ pub fn check(facts: &Facts) -> Finding {
         let Some(first) = facts.entry(entry.index) else { continue };
         report.check((first.term, first.time) == (entry.term, entry.time), entry.t, || {
             format!(
-                "entry {} is of term {} and {} for one node, of term {} and {} for another",
+                "entry {} has term {} and time {} on one node, but term {} and time {} on another",
                 entry.index, first.term, first.time, entry.term, entry.time
             )
         });
@@ -54,7 +54,7 @@ fn check_applied_terms(facts: &Facts, report: &mut Report) {
             let ReplicaEvent::Raft(state) = event.value else { continue };
             let Some((index, term)) = terms.range(..=state.applied).next_back() else { continue };
             report.check(state.term >= *term, event.t, || {
-                format!("node {node} is in term {} and has applied entry {index} of term {term}", state.term)
+                format!("node {node} is in term {}, but has applied entry {index} of term {term}", state.term)
             });
         }
     }

@@ -25,14 +25,14 @@ const MIN_WRITES: usize = 3;
 
 pub fn check(facts: &Facts) -> Finding {
     if facts.history.header.source != Source::Simulated {
-        return Finding::NotApplicable { needs: "which links are cut, as the simulator knows it" };
+        return Finding::NotApplicable { needs: "the simulator's record of which links are cut" };
     }
     let mut monitor = Monitor::new(facts.history);
     for timed in &facts.history.events {
         monitor.on_event(timed.t, &timed.event);
     }
-    monitor.close_periods("the history ends");
-    monitor.report.finish_if_any("a majority that was there for long enough")
+    monitor.close_periods("the history ended");
+    monitor.report.finish_if_any("a majority that was connected for long enough")
 }
 
 /// A node that has been unreachable for this many microseconds must not be elected, because voters probe a candidate
@@ -165,7 +165,7 @@ impl<'h> Monitor<'h> {
                 }
             }
             Event::Entry { .. } => {
-                self.check_log_advanced("an entry came at last");
+                self.check_log_advanced("the next entry");
                 self.writes.clear();
                 return;
             }
@@ -187,7 +187,7 @@ impl<'h> Monitor<'h> {
             None => self.founders,
         };
         if voters != self.voters {
-            self.close_periods("the members changed");
+            self.close_periods("the membership changed");
             self.leader_died_at = None;
             (self.voters, self.majorities) = (voters, majorities(voters));
         }
@@ -228,13 +228,16 @@ impl<'h> Monitor<'h> {
                 if let Some(died) = died {
                     let leaderless = self.now - died;
                     self.report.check(leaderless <= MAX_FAILOVER, died, || {
-                        format!("a leader died, nothing else was wrong, and nobody led for {} ms", leaderless / 1000)
+                        format!(
+                            "the leader of a healthy cluster died, and there was no leader for {} ms",
+                            leaderless / 1000
+                        )
                     });
                 }
                 if let Some(stopped_at) = self.leader_stopped_at.take() {
                     let leaderless = self.now - stopped_at;
                     self.report.check(leaderless <= self.lateness / HANDOVER_DIVISOR, stopped_at, || {
-                        format!("a leader ended as it was asked to, and nobody led for {} ms", leaderless / 1000)
+                        format!("a leader shut down gracefully, and there was no leader for {} ms", leaderless / 1000)
                     });
                 }
                 let others = self.voters.iter().filter(|other| **other != node);
@@ -242,7 +245,7 @@ impl<'h> Monitor<'h> {
                 let unreachable_for = since.map_or(0, |since| self.now.saturating_sub(since));
                 self.report.check(unreachable_for < MAX_UNREACHABLE, self.now, || {
                     let ms = unreachable_for / 1000;
-                    format!("node {node} was elected in term {term}, and no other could reach it for {ms} ms")
+                    format!("node {node} was elected in term {term}, although no other node had reached it for {ms} ms")
                 });
             }
         }
@@ -293,7 +296,7 @@ impl<'h> Monitor<'h> {
     fn reevaluate(&mut self) {
         let available: Vec<bool> = self.majorities.iter().map(|majority| self.is_available(&majority.nodes)).collect();
         if self.majorities.iter().zip(&available).any(|(majority, available)| majority.since.is_some() && !available) {
-            self.check_log_advanced("it fell apart");
+            self.check_log_advanced("the majority broke up");
         }
         let serves = |node: &NodeId| {
             let reaches = |nodes| self.draining.contains(node) && self.is_connected(*node, nodes);
@@ -330,8 +333,10 @@ impl<'h> Monitor<'h> {
                 && now - first > bound
                 && writes.count() + 1 >= MIN_WRITES
             {
-                let message =
-                    format!("{:?} was there, and the log stood still under writes until {until}", majority.nodes);
+                let message = format!(
+                    "majority {:?} was available, but the log did not advance under writes until {until}",
+                    majority.nodes
+                );
                 self.report.violated(*first, message);
                 return;
             }
@@ -355,7 +360,7 @@ fn check_leaderless(report: &mut Report, majority: &Majority, from: u64, now: u6
     report.check(now - from <= bound, from.saturating_add(bound), || {
         let nodes: Vec<String> = majority.nodes.iter().map(ToString::to_string).collect();
         format!(
-            "nodes {} were up and heard each other for {} ms, and nobody that could serve them led",
+            "nodes {} were up and connected for {} ms without a leader that could serve them",
             nodes.join(", "),
             (now - from) / 1000
         )

@@ -19,13 +19,13 @@ type Instrument = (&'static str, fn(&Event) -> bool);
 
 /// The kinds of events that every simulation records, whatever its faults.
 const INSTRUMENTS: [Instrument; 7] = [
-    ("entries of the log", |event| matches!(event, Event::Entry { .. })),
-    ("what nodes applied", |event| matches!(event, Event::Apply { .. })),
-    ("digests of their states", |event| matches!(event, Event::Digest { .. })),
-    ("rows of a leader", |event| matches!(event, Event::Rows(_))),
-    ("Raft's states", |event| matches!(event, Event::Raft(_))),
+    ("log entries", |event| matches!(event, Event::Entry { .. })),
+    ("applied entries", |event| matches!(event, Event::Apply { .. })),
+    ("state digests", |event| matches!(event, Event::Digest { .. })),
+    ("row counts of a leader", |event| matches!(event, Event::Rows(_))),
+    ("Raft states", |event| matches!(event, Event::Raft(_))),
     ("leases", |event| matches!(event, Event::Lease { .. })),
-    ("the end of the faults", |event| matches!(event, Event::Healed { .. })),
+    ("end of the faults", |event| matches!(event, Event::Healed { .. })),
 ];
 
 /// The minimum number of checks for each checker.
@@ -92,12 +92,12 @@ pub fn check(facts: &Facts, findings: &[(&'static str, Finding)]) -> Finding {
     if is_simulated {
         let is_missing = |is_kind: fn(&Event) -> bool| !facts.history.events.iter().any(|timed| is_kind(&timed.event));
         let missing = INSTRUMENTS.iter().filter(|(_, is_kind)| is_missing(*is_kind));
-        violations.extend(missing.map(|(kind, _)| violation(format!("the history does not tell {kind}"))));
+        violations.extend(missing.map(|(kind, _)| violation(format!("the history records no {kind}"))));
     }
     if facts.final_phase.is_none() {
         return match violations.is_empty() {
             true if is_simulated => Finding::Held { checked: INSTRUMENTS.len() as u64 },
-            true => Finding::NotApplicable { needs: "a closing round" },
+            true => Finding::NotApplicable { needs: "a final phase" },
             false => Finding::Violated(violations),
         };
     }
@@ -111,7 +111,7 @@ pub fn check(facts: &Facts, findings: &[(&'static str, Finding)]) -> Finding {
             Some((_, Finding::NotApplicable { .. })) | None => 0,
         };
         if checked < *minimum {
-            let what = format!("{name} looked at {checked} things where there are {minimum} at least");
+            let what = format!("{name} made only {checked} checks; at least {minimum} are expected");
             violations.push(violation(what));
         }
     }
@@ -191,7 +191,7 @@ mod tests {
     fn findings_with(checks: impl Fn(&str) -> Option<u64>) -> Vec<(&'static str, Finding)> {
         let finding = |checked| match checked {
             Some(checked) => Finding::Held { checked },
-            None => Finding::NotApplicable { needs: "eyes" },
+            None => Finding::NotApplicable { needs: "input" },
         };
         MIN_CHECKS.iter().map(|(name, _)| (*name, finding(checks(name)))).collect()
     }
@@ -214,7 +214,7 @@ mod tests {
         assert!(matches!(check(&busy), Finding::Held { .. }));
         assert!(has_one_violation(&check(&findings_with(|name| (name != "dedup").then_some(1_000_000)))));
         assert!(has_one_violation(&check(&findings_with(|name| Some(if name == "dedup" { 1 } else { 1_000_000 })))));
-        assert!(has_one_violation(&check(&busy[1..])), "one is not there");
+        assert!(has_one_violation(&check(&busy[1..])), "a checker's finding is missing");
         // A checker that found a violation had enough input.
         let mut found = busy;
         found[0].1 = Finding::Violated(Vec::new());

@@ -17,24 +17,26 @@ pub fn check(facts: &Facts) -> Finding {
             report.violated(timed.t, problem);
         }
     }
-    report.finish_if_any("a namespace other than the default one")
+    report.finish_if_any("a namespace other than the default")
 }
 
 fn problems(emptied: &NamespaceDeletion) -> Vec<String> {
     let NamespaceDeletion { tasks, unforced: asked, forced, left, leaked_events: told } = emptied;
     let mut problems = Vec::new();
     if *tasks > 0 && asked != "namespace_not_empty" {
-        problems.push(format!("a namespace with {tasks} tasks was to be deleted, and the answer was {asked}"));
+        problems
+            .push(format!("deleting a namespace with {tasks} tasks returned {asked} instead of namespace_not_empty"));
     }
     if forced != "deleted" && !(*tasks == 0 && asked == "deleted") {
-        problems.push(format!("a namespace was to be deleted with all that is in it, and the answer was {forced}"));
+        problems.push(format!("a forced delete of a namespace returned {forced}"));
     }
     if *left != (0, 0) {
-        problems.push(format!("of a namespace that is gone {} tasks and {} live runs are left", left.0, left.1));
+        problems.push(format!("a deleted namespace still has {} tasks and {} live runs", left.0, left.1));
     }
     if *told > 0 {
-        problems
-            .push(format!("{told} events of a namespace that is gone were told as those of the next one of its name"));
+        problems.push(format!(
+            "{told} events of a deleted namespace reached subscribers of a new namespace with the same name"
+        ));
     }
     problems
 }

@@ -17,24 +17,30 @@ pub fn check(facts: &Facts) -> Finding {
             let (row, at) = (fire.value, facts.latest_clock(fire.t));
             due = Some(row.due_at);
             report.check(row.fired_at >= row.due_at, fire.t, || {
-                format!("run {id} was due at {} and is stamped {}", row.due_at, row.fired_at)
+                format!("run {id} was due at {}, but its fired_at is {}", row.due_at, row.fired_at)
             });
             report.check(row.due_at >= row.occurrence.scheduled_at, fire.t, || {
-                format!("run {id} was scheduled for {} and due at {}", row.occurrence.scheduled_at, row.due_at)
+                format!(
+                    "run {id} was scheduled for {}, but was due earlier, at {}",
+                    row.occurrence.scheduled_at, row.due_at
+                )
             });
             report.check(at >= row.due_at, fire.t, || {
-                format!("run {id} was due at {} and fired when no clock could show more than {at}", row.due_at)
+                format!("run {id} was due at {}, but fired when no clock could be past {at}", row.due_at)
             });
             if let Some(entry) = facts.entry(row.index) {
                 report.check(entry.time == row.fired_at, fire.t, || {
-                    format!("run {id} is stamped {}, its entry {} {}", row.fired_at, row.index, entry.time)
+                    format!(
+                        "run {id} has fired_at {}, but its entry {} has timestamp {}",
+                        row.fired_at, row.index, entry.time
+                    )
                 });
             }
         } else if let Some(view) = run.final_view.map(|view| view.value) {
             due = Some(view.due_at);
             report.check(view.fired_at >= view.due_at && view.due_at >= view.scheduled_at, 0, || {
                 format!(
-                    "run {id} was scheduled for {}, due at {} and is stamped {}",
+                    "run {id} has its times out of order: scheduled_at {}, due_at {}, fired_at {}",
                     view.scheduled_at, view.due_at, view.fired_at
                 )
             });
@@ -43,7 +49,7 @@ pub fn check(facts: &Facts) -> Finding {
             let due: Timestamp = due.unwrap_or(delivered.event.scheduled_at).max(delivered.event.scheduled_at);
             let at = facts.latest_clock(delivered.t);
             report.check(at >= due, delivered.t, || {
-                format!("run {id} was due at {due} and arrived when no clock could show more than {at}")
+                format!("run {id} was due at {due}, but was delivered when no clock could be past {at}")
             });
         }
     }

@@ -29,19 +29,22 @@ pub fn check(facts: &Facts) -> Finding {
                 match what {
                     NodeEvent::Crashed { how } => match injected_panic_component(how) {
                         Some(component) => panicked.push((*node, component, timed.t)),
-                        None => report.violated(timed.t, format!("node {node} broke: {how}")),
+                        None => report.violated(timed.t, format!("node {node} crashed: {how}")),
                     },
                     NodeEvent::Stopped { reason } => {
                         // The plan downgrades nodes only before the feature level is raised.
                         report.check(!reason.contains("feature level"), timed.t, || {
-                            format!("the cluster went on without node {node}: {reason}")
+                            format!("node {node} stopped because of the cluster's feature level: {reason}")
                         });
                         for (_, component, t) in panicked.extract_if(.., |(panicked_node, ..)| panicked_node == node) {
                             // The reason must name the panic. Another component may report that this one has stopped,
                             // but that can take much longer.
                             let is_named = reason.contains(&format!("{component} panicked"));
                             report.check(is_named && timed.t <= t + STOP_TIMEOUT, timed.t, || {
-                                format!("{component} of node {node} panicked, and the node ended so: {reason}")
+                                format!(
+                                    "{component} of node {node} panicked, but the node stopped late or for \
+                                     another reason: {reason}"
+                                )
                             });
                         }
                     }
@@ -53,7 +56,7 @@ pub fn check(facts: &Facts) -> Finding {
             }
             Event::ObservationFailed { node, what, error } => {
                 report.check(!facts.is_healthy(timed.t, timed.t), timed.t, || {
-                    format!("nothing was wrong, and node {node} did not tell {what}: {error}")
+                    format!("node {node} failed to report {what} while the cluster was healthy: {error}")
                 })
             }
             _ => {}
@@ -61,10 +64,10 @@ pub fn check(facts: &Facts) -> Finding {
     }
     for (node, component, t) in panicked {
         report.check(t + STOP_TIMEOUT > facts.history.end(), t, || {
-            format!("{component} of node {node} panicked, and the node went on without it")
+            format!("{component} of node {node} panicked, but the node kept running")
         });
     }
-    report.finish_if_any("what became of nodes")
+    report.finish_if_any("node lifecycle events")
 }
 
 /// Returns the component named in a panic message, if the panic was injected.

@@ -20,10 +20,13 @@ pub fn check(facts: &Facts) -> Finding {
     for pair in entries.windows(2) {
         let (before, after) = (pair[0], pair[1]);
         report.check(after.term >= before.term, after.t, || {
-            format!("entry {} of term {} follows one of term {}", after.index, after.term, before.term)
+            format!("entry {} of term {} follows an entry of term {}", after.index, after.term, before.term)
         });
         report.check(after.time >= before.time, after.t, || {
-            format!("entry {} is stamped {}, the one before it {}", after.index, after.time, before.time)
+            format!(
+                "entry {} has timestamp {}, earlier than the previous entry's {}",
+                after.index, after.time, before.time
+            )
         });
     }
     for (id, run) in &facts.runs {
@@ -35,7 +38,8 @@ pub fn check(facts: &Facts) -> Finding {
             let fence = facts.fence_before(before.owner, after.index);
             report.check(before.token >= fence && before.owner.0 != 0, pair[1].t, || {
                 format!(
-                    "entry {} took run {id} to {} by attempt {} of node {} under token {}, fenced at {fence}",
+                    "entry {} moved run {id} to {} on the outcome of attempt {} from node {} with token {}, but \
+                     the node's fence is {fence}",
                     after.index,
                     after.state.as_str(),
                     before.attempt,

@@ -28,7 +28,7 @@ const PAUSED_LEDGER_LAG: Millis = Millis::from_secs(5);
 pub fn check(history: &History) -> Finding {
     let timelines = build_timelines(history);
     if timelines.is_empty() {
-        return Finding::NotApplicable { needs: "rows of tasks, or final tasks with their ledgers" };
+        return Finding::NotApplicable { needs: "task rows, or final tasks with their ledgers" };
     }
     let mut violations = Vec::new();
     let mut checked = 0;
@@ -146,7 +146,7 @@ fn check_acknowledged_writes(history: &History, timelines: &[TaskTimeline], viol
         checked += 1;
         if matches!(task.change, Change::Created | Change::Updated) && !written.contains(&(task.id, task.version)) {
             let message = format!(
-                "operation {} was told that task {} ({name}) has version {}, and no entry wrote it",
+                "operation {} was acknowledged for task {} ({name}) at version {}, but no entry wrote it",
                 operation.id, task.id, task.version
             );
             violations.push(violation(NAME, operation.returned.unwrap_or(operation.invoked), message));
@@ -163,10 +163,8 @@ fn check_final_reasons(timeline: &TaskTimeline, violations: &mut Vec<Violation>)
         if let DecisionKind::Skipped(reason) = decision.kind
             && let Some(why) = policy_mismatch(spec, reason)
         {
-            let message = format!(
-                "task {} ({}) has lapsed {} as {reason:?}, but {why}",
-                timeline.id, timeline.name, decision.first
-            );
+            let message =
+                format!("task {} ({}) skipped {} as {reason:?}, but {why}", timeline.id, timeline.name, decision.first);
             violations.push(violation(NAME, decision.t, message));
         }
     }
@@ -272,7 +270,8 @@ impl<'h> ReasonChecker<'h> {
         for skip in &entry.skips {
             if let Some(why) = self.refute_reason(skip, entry.time) {
                 let SkippedRange { task, last, reason, t, .. } = skip;
-                let message = format!("entry {} lapsed task {task} up to {last} as {reason:?}, but {why}", entry.index);
+                let message =
+                    format!("entry {} skipped task {task} up to {last} as {reason:?}, but {why}", entry.index);
                 violations.push(violation(NAME, *t, message));
             }
         }
@@ -305,9 +304,9 @@ impl<'h> ReasonChecker<'h> {
                     Millis(time.since(due).0 + self.history.header.clock_error_ms.unsigned_abs())
                 });
                 match skip.reason {
-                    Reason::Overlap => (live == 0).then(|| "no run of it was live".into()),
+                    Reason::Overlap => (live == 0).then(|| "the task had no live run".into()),
                     Reason::BufferFull => (live < buffered).then(|| format!("only {live} runs were live")),
-                    Reason::Paused => (!self.paused.contains(&skip.task)).then(|| "it was not paused".into()),
+                    Reason::Paused => (!self.paused.contains(&skip.task)).then(|| "the task was not paused".into()),
                     // Only the worker workload uses deduplication keys, and `shared_keys` checks them.
                     Reason::Deduplicated | Reason::NotStarted | Reason::Replaced => None,
                     Reason::BeyondWindow => refute_overdue(overdue, spec.catch_up.window, "window"),
@@ -336,7 +335,7 @@ impl<'h> ReasonChecker<'h> {
         let until = time.saturating_add(error).saturating_sub(spec.catch_up.grace);
         let expected = coverage::expected(timeline, position, spec, until).ok()?;
         let later = expected.iter().any(|expected| expected.at > skip.last && expected.at <= until);
-        (!later).then(|| "no later one was overdue by more than the grace".into())
+        (!later).then(|| "no later occurrence was overdue by more than the grace period".into())
     }
 }
 
@@ -367,7 +366,7 @@ mod tests {
 
     #[test]
     fn lost_fire_is_a_violation() {
-        assert!(violation_text(&check(&minutely(|script| script.skip = Some(2)))).contains("in no ledger line"));
+        assert!(violation_text(&check(&minutely(|script| script.skip = Some(2)))).contains("in no ledger entry"));
     }
 
     #[test]
@@ -386,7 +385,7 @@ mod tests {
             script.idle_s = 600;
             script.broken = true;
         });
-        assert!(matches!(check(&unhealed), Finding::Held { .. }), "while faults last nothing is owed");
+        assert!(matches!(check(&unhealed), Finding::Held { .. }), "no decision is required while a fault is active");
     }
 
     #[test]
@@ -418,7 +417,7 @@ mod tests {
         assert!(violation_text(&check_skip(Skip, 10, Reason::PolicySkip)).contains("within the grace"));
         assert!(violation_text(&check_skip(FireOnce, 11, Reason::PolicySkip)).contains("its policies are"));
         assert!(matches!(check_skip(FireOnce, 71, Reason::Coalesced), Finding::Held { .. }));
-        assert!(violation_text(&check_skip(FireOnce, 69, Reason::Coalesced)).contains("no later one"));
+        assert!(violation_text(&check_skip(FireOnce, 69, Reason::Coalesced)).contains("no later occurrence"));
         assert!(violation_text(&check_skip(FireOnce, 11, Reason::Paused)).contains("not paused"));
         assert!(violation_text(&check_skip(FireOnce, 11, Reason::Overlap)).contains("its policies are"));
     }
@@ -433,13 +432,13 @@ mod tests {
             }))
         };
         assert!(matches!(overlap(true), Finding::Held { .. }), "{:?}", overlap(true));
-        assert!(violation_text(&overlap(false)).contains("no run of it was live"));
+        assert!(violation_text(&overlap(false)).contains("had no live run"));
     }
 
     #[test]
     fn final_state_alone_is_enough() {
         assert!(matches!(check(&final_only(5, 0)), Finding::Held { .. }));
-        assert!(violation_text(&check(&final_only(4, 0))).contains("in no ledger line"));
+        assert!(violation_text(&check(&final_only(4, 0))).contains("in no ledger entry"));
         let mut missed = final_only(5, 0);
         for timed in &mut missed.events {
             if let Event::FinalLedger { ledger } = &mut timed.event {
@@ -453,7 +452,7 @@ mod tests {
     #[test]
     fn task_created_finished_has_no_occurrences() {
         let mut empty_ledger = final_only_folded(0, 0, 0);
-        assert!(violation_text(&check(&empty_ledger)).contains("in no ledger line"));
+        assert!(violation_text(&check(&empty_ledger)).contains("in no ledger entry"));
         for timed in &mut empty_ledger.events {
             if let Event::FinalTask { task } = &mut timed.event {
                 task.state = TaskStatus::Finished;

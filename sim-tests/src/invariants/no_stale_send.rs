@@ -23,10 +23,13 @@ pub fn check(facts: &Facts) -> Finding {
                 report.check(covered, delivered.t, || {
                     let last = leases.granted_to(node, delivered.t).map(|lease| leases.until(lease, 0)).max();
                     let detail = last.map_or_else(
-                        || "it never had a lease".into(),
+                        || "the node never had a lease".into(),
                         |until| format!("its last lease ended {} us after that", until as i64 - started as i64),
                     );
-                    format!("attempt {attempt} of run {id} was begun by node {node} at {started} us at the earliest, and {detail}")
+                    format!(
+                        "node {node} sent attempt {attempt} of run {id} without a usable lease: the send \
+                         started at {started} us at the earliest, and {detail}"
+                    )
                 });
             }
             let Some(rows) = facts.fences.get(&node) else { continue };
@@ -44,7 +47,7 @@ pub fn check(facts: &Facts) -> Finding {
             });
         }
     }
-    report.finish_if_any("deliveries, and rows of nodes")
+    report.finish_if_any("deliveries and node rows")
 }
 
 #[cfg(test)]

@@ -36,7 +36,8 @@ pub fn check(facts: &Facts) -> Finding {
                 delivered.t,
                 || {
                     format!(
-                        "attempt {} of run {id} came from node {node} {} ms after that node knew that it was over ({})",
+                        "attempt {} of run {id} came from node {node} {} ms after that node applied the attempt's \
+                     end ({})",
                         delivered.event.attempt,
                         (delivered.t - applied_at) / 1000,
                         end.value.state.as_str()
@@ -45,7 +46,7 @@ pub fn check(facts: &Facts) -> Finding {
             );
         }
     }
-    report.finish_if_any("deliveries, and rows of runs")
+    report.finish_if_any("deliveries and run rows")
 }
 
 /// The log indexes that a node applied, in increasing order, each with the time at which it was first reached.

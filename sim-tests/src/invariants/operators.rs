@@ -31,7 +31,7 @@ pub fn check(facts: &Facts) -> Finding {
         timeline.check_giving_up(*t, *change, &mut report);
     }
     timeline.check_final_membership(&mut report);
-    report.finish_if_any("changes that operators asked for")
+    report.finish_if_any("membership or leadership changes requested by operators")
 }
 
 /// One request by an operator. Retries of the same change share `change`.
@@ -120,18 +120,24 @@ impl<'h> MembershipTimeline<'h> {
                 // Skip the check if the history ends before the change has to be visible.
                 if self.visible_by(t) <= self.facts.history.end() {
                     report.check(self.is_observed(call, t), t, || {
-                        format!("node {} said that it did {}, and nothing shows it", call.node, call.request)
+                        format!(
+                            "node {} reported success for the request to {}, but the change was never observed",
+                            call.node, call.request
+                        )
                     });
                 }
             }
             Some((t, answer)) => report.check(self.failure_cause(call, t).is_some(), t, || {
-                format!("nothing was wrong, and node {} did not {}: {answer}", call.node, call.request)
+                format!("node {} failed to {} in a healthy cluster: {answer}", call.node, call.request)
             }),
             None => {
                 let end = call.sent_at.saturating_add(2 * self.facts.lateness_bound());
                 if end <= self.facts.history.end() {
                     report.check(self.failure_cause(call, end).is_some(), end, || {
-                        format!("nothing was wrong, and node {} never answered to {}", call.node, call.request)
+                        format!(
+                            "node {} never responded to the request to {} in a healthy cluster",
+                            call.node, call.request
+                        )
                     });
                 }
             }
@@ -166,13 +172,13 @@ impl<'h> MembershipTimeline<'h> {
         let members = self.voters_at(call.sent_at);
         let is_voter = |id: NodeId| members.contains(&id) && self.voters_at(end).contains(&id);
         if !self.facts.is_healthy(call.sent_at, end) {
-            return Some("something was wrong");
+            return Some("the cluster was unhealthy");
         }
         if self.calls.iter().any(|other| self.is_concurrent(other, call, end)) {
-            return Some("another change was made");
+            return Some("another change was in progress");
         }
         if !is_voter(call.node) || !self.was_up(call.node, call.sent_at, end) {
-            return Some("the node that was asked is no member, or not there");
+            return Some("the node that received the request is not a voter, or was down");
         }
         let impossible = match call.request {
             ClusterChange::AddNode { id } => {
@@ -182,7 +188,7 @@ impl<'h> MembershipTimeline<'h> {
             ClusterChange::RemoveNode { id } => !members.contains(&id) || members.len() == 1,
             ClusterChange::TransferLeader { to } => !is_voter(to) || !self.was_up(to, call.sent_at, end),
         };
-        impossible.then_some("it could not be done")
+        impossible.then_some("the change was impossible")
     }
 
     /// Returns whether `other` belongs to a different change and was close enough in time to interfere with `call`.
@@ -201,7 +207,7 @@ impl<'h> MembershipTimeline<'h> {
         let excused =
             self.failure_cause(&Call { sent_at: first.sent_at, response: last.response, ..**last }, end).is_some();
         report.check(excused || tries.iter().any(|call| call.is_done()), t, || {
-            format!("nothing was wrong, and {} was tried {} times in vain", last.request, tries.len())
+            format!("the request to {} failed {} times in a healthy cluster", last.request, tries.len())
         });
     }
 
@@ -213,7 +219,7 @@ impl<'h> MembershipTimeline<'h> {
         let last_reports: BTreeMap<NodeId, _> = self.members.iter().map(|seen| (seen.1.node, seen)).collect();
         let Some(last) = latest(last_reports.into_values()) else { return };
         report.check(!last.joint, converged, || {
-            format!("the last change of members, entry {}, was left half made: two majorities are needed", last.index)
+            format!("the last membership change, entry {}, was left in joint consensus", last.index)
         });
         let mut calls_by_node: BTreeMap<NodeId, Vec<&Call>> = BTreeMap::new();
         for call in self.calls.iter().filter(|call| call.may_have_happened()) {
@@ -231,9 +237,9 @@ impl<'h> MembershipTimeline<'h> {
             let calls = calls_by_node.get(&id).map_or(&[][..], Vec::as_slice);
             let Some(is_member) = self.should_be_member(id, calls) else { continue };
             report.check(last.voters.contains(&id) == is_member, converged, || {
-                let expectation = if is_member { "is to be" } else { "is not to be" };
+                let expectation = if is_member { "should be" } else { "should not be" };
                 format!(
-                    "node {id} {expectation} a member by what operators were told, and entry {} has it otherwise",
+                    "according to the responses, node {id} {expectation} a member, but entry {} disagrees",
                     last.index
                 )
             });

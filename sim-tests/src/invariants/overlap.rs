@@ -31,7 +31,7 @@ pub fn check(facts: &Facts) -> Finding {
     // does not hold for all runs.
     let default = limits::TRACKED_RUNS as u64;
     if facts.history.header.bound(Bound::TrackedRuns, default) < default {
-        return Finding::NotApplicable { needs: "the usual number of live runs that a task lists" };
+        return Finding::NotApplicable { needs: "the default limit on a task's tracked live runs" };
     }
     let mut replay = Replay::new(facts);
     for timed in &facts.history.events {
@@ -40,7 +40,7 @@ pub fn check(facts: &Facts) -> Finding {
     replay.end_entry();
     let Replay { mut report, exclusive, .. } = replay;
     receiver::check(facts, &exclusive, &mut report);
-    report.finish_if_any("rows of runs")
+    report.finish_if_any("run rows")
 }
 
 /// Returns how many runs may wait under `buffer_all`.
@@ -121,7 +121,7 @@ impl<'h> Replay<'h> {
                 if before == RunState::Pending && state == RunState::Running {
                     let (run, t, index) = (row.run, self.t, self.index);
                     self.report.check(first == Some(run), t, || {
-                        format!("entry {index} started run {run} although run {} came before it", display_run(first))
+                        format!("entry {index} started run {run} although run {} was ahead of it", display_run(first))
                     });
                 }
             }
@@ -139,8 +139,8 @@ impl<'h> Replay<'h> {
             let live = model.before.len();
             self.report.check(actual == expected, t, || {
                 format!(
-                    "entry {index} fired run {run} of {} under {policy:?} with {live} runs live, {waiting} of them \
-                     waiting: it {actual}, and it should have been that it {expected}",
+                    "entry {index} fired run {run} of {} under {policy:?} with {live} runs live, {waiting} of \
+                     them waiting: the run {actual}, but the policy says that it {expected}",
                     row.occurrence.task
                 )
             });
@@ -170,8 +170,8 @@ impl<'h> Replay<'h> {
         let (index, live) = (self.index, model.before.len());
         self.report.check(expected == Decision::Dropped(reason) && count == 1, self.t, || {
             format!(
-                "entry {index} dropped {count} occurrences of {task} as {reason:?} under {policy:?} with {live} runs live: the \
-                 occurrence {expected}"
+                "entry {index} dropped {count} occurrences of {task} as {reason:?} under {policy:?} with {live} \
+                 runs live, but the policy says that the occurrence {expected}"
             )
         });
     }
@@ -227,11 +227,11 @@ impl<'h> Replay<'h> {
         let cancelled = std::mem::take(&mut model.cancelled);
         for run in must_cancel {
             report
-                .check(cancelled.contains(run), t, || format!("{} in entry {index}, and run {run} stayed live", why()));
+                .check(cancelled.contains(run), t, || format!("{} in entry {index}, but run {run} stayed live", why()));
         }
         for run in cancelled.iter().filter(|run| !must_cancel.contains(run)) {
             report.check(requests.was_cancel_requested(*run, t), t, || {
-                format!("entry {index} cancelled run {run} and no client had asked for it: {}", why())
+                format!("entry {index} cancelled run {run} although no client requested it: {}", why())
             });
         }
     }
@@ -244,12 +244,12 @@ impl<'h> Replay<'h> {
                 model.cancelled.clear();
             }
             Self::check_cancellations(&mut self.report, &self.requests, model, &[], (t, index), &|| {
-                format!("task {task} was left")
+                format!("the entry changed task {task} without writing its row")
             });
             if let Some(first) = model.live.first() {
                 let run = first.run;
                 self.report.check(first.state != RunState::Pending, t, || {
-                    format!("entry {index} left run {run} of {task} waiting, and no run is live before it")
+                    format!("entry {index} left run {run} of {task} waiting with no live run ahead of it")
                 });
             }
             model.next_step();

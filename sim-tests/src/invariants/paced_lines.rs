@@ -38,14 +38,17 @@ pub fn check(facts: &Facts) -> Finding {
                 if let Some(bucket) = buckets.get_mut(moved.queue.as_str()) {
                     let is_allowed = bucket.take(moved.at);
                     report.check(is_allowed, timed.t, || {
-                        format!("run {} went to a worker, and queue {} allows {}", moved.run, moved.queue, bucket.rate)
+                        format!(
+                            "run {} went to a worker although queue {} had reached its rate of {}",
+                            moved.run, moved.queue, bucket.rate
+                        )
                     });
                 }
             }
             _ => {}
         }
     }
-    report.finish_if_any("runs that wait for a rate")
+    report.finish_if_any("rate-limited runs")
 }
 
 /// A token bucket that models a queue's rate limit.
@@ -89,11 +92,11 @@ impl WaitQueue {
                 if let (Some(since), Some((released_at, at))) = (waiting_since, self.last_release) {
                     let interval = moved.at.since(at);
                     report.check(interval.0 + SLOT_TOLERANCE.0 >= REORDER_SPACING.0, t, || {
-                        format!("run {run} went {interval} after the one before it")
+                        format!("run {run} was released only {interval} after the previous run")
                     });
                     let eligible_at = since.max(released_at + REORDER_SPACING.0 * 1000);
                     report.check(t <= eligible_at + RELEASE_TIMEOUT || !facts.is_calm(eligible_at, t), t, || {
-                        format!("run {run} waited for {} µs after the next time had come", t - eligible_at)
+                        format!("run {run} waited {} µs beyond its rate slot", t - eligible_at)
                     });
                 }
                 self.last_release = (!self.reserved.contains(&run)).then_some((t, moved.at));

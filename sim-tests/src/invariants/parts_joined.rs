@@ -34,25 +34,32 @@ pub fn check(facts: &Facts) -> Finding {
             let claims = worker_runs.runs.get(part).into_iter().flat_map(|by_token| by_token.values());
             let mut claimant = claims.flat_map(|lease| &lease.claims).map(|claim| &claim.value.worker);
             let other = claimant.find(|claimant| *claimant != worker);
-            report.check(other.is_none(), closed, || format!("run {part} was for {worker}, and {other:?} had it"));
+            report.check(other.is_none(), closed, || {
+                format!("run {part} was assigned to {worker}, but {other:?} claimed it")
+            });
             let is_in_wing = |label: &String| parse_node_worker(worker).is_some_and(|node| zone(node) == label);
             report.check(by_wing.as_ref().is_none_or(is_in_wing), closed, || {
-                format!("run {run} was for nodes of the wing {by_wing:?}, and {worker} has a part of it")
+                format!(
+                    "run {run} was restricted to nodes with the wing label {by_wing:?}, but {worker} has a part \
+                     of it"
+                )
             });
         }
-        report.check(state.is_finished(), closed, || format!("run {run} is {} in the end", state.as_str()));
+        report.check(state.is_finished(), closed, || format!("run {run} is still {} at the end", state.as_str()));
         let mut indices: Vec<u32> = ends.iter().map(|(index, _)| *index).collect();
         indices.sort_unstable();
         let are_distinct =
             indices.windows(2).all(|pair| pair[0] < pair[1]) && indices.iter().all(|index| *index < parts.total);
-        report.check(are_distinct, closed, || format!("run {run} has the parts {indices:?}, of {}", parts.total));
+        report.check(are_distinct, closed, || {
+            format!("run {run} has duplicate or out-of-range parts: {indices:?} of {}", parts.total)
+        });
         if *state == RunState::Cancelled {
             continue;
         }
         let fired = facts.entry(index_of(Token(run.0))).map(|entry| entry.t);
         let must_reach_nodes = *by_nodes && fired.is_some_and(|t| facts.is_calm(t, t + REGISTRATION_DELAY));
         report.check(!must_reach_nodes || parts.total > 0, closed, || {
-            format!("run {run} was for all nodes, and reached none")
+            format!("run {run} was for all nodes, but reached none")
         });
         let is_worker_broadcast =
             !meant.is_empty() && !by_nodes && by_wing.is_none() && ends.len() == parts.total as usize;
@@ -70,7 +77,7 @@ pub fn check(facts: &Facts) -> Finding {
                 });
                 let has_part = meant.iter().any(|(_, assignee)| assignee == worker);
                 report.check(has_part || is_paused, closed, || {
-                    format!("run {run} was for every worker, and {worker} has no part of it")
+                    format!("run {run} was for every worker, but {worker} has no part of it")
                 });
             }
         }
@@ -83,16 +90,16 @@ pub fn check(facts: &Facts) -> Finding {
         let succeeded = ends.iter().filter(|(_, state)| *state == RunState::Succeeded).count();
         let counts_match = (ends.len(), succeeded) == (parts.total as usize, parts.succeeded as usize);
         report.check(counts_match || !parts_are_retained, closed, || {
-            format!("run {run} counts {parts:?}, and its parts are {ends:?}")
+            format!("run {run} counts {parts:?}, but its parts are {ends:?}")
         });
     }
     for timed in &facts.history.events {
         let Event::Work(WorkEvent::RetriedChild { run, parts }) = &timed.event else { continue };
         report.check(parts.succeeded <= 1, timed.t, || {
-            format!("one part of run {run} was done, and then again by hand, and it counts {parts:?}")
+            format!("a part of run {run} that was repeated manually counts more than once: {parts:?}")
         });
     }
-    report.finish_if_any("runs that are done in parts")
+    report.finish_if_any("fan-out runs")
 }
 
 #[cfg(test)]

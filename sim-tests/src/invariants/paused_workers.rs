@@ -15,11 +15,11 @@ pub fn check(facts: &Facts) -> Finding {
             // Use the time of the grant: a response to an earlier claim may arrive during the pause.
             let granted_at = facts.entry(index_of(token)).map(|entry| entry.t);
             if granted_at.is_some_and(|t| pause.from < t && t < pause.to) {
-                report.violated(lease.first().t, format!("worker {worker} was paused, and was given run {run}"));
+                report.violated(lease.first().t, format!("worker {worker} was given run {run} while it was paused"));
             }
         }
     }
-    report.finish_if_any("pauses of workers")
+    report.finish_if_any("paused workers")
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub fn check(facts: &Facts) -> Finding {
             _ => {}
         }
     }
-    report.finish_if_any("what commands did to rows")
+    report.finish_if_any("postcondition results of applied commands")
 }
 
 #[cfg(test)]

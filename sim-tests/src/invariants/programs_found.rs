@@ -30,10 +30,13 @@ pub fn check(facts: &Facts) -> Finding {
         let Event::Work(WorkEvent::ExternalRun { run, unrunnable_at: unable, .. }) = &timed.event else { continue };
         let node = unable.iter().find_map(|at| capable_node(facts, facts.since_start(*at)));
         report.check(node.is_none() || !is_checkable, timed.t, || {
-            format!("no node could do run {run}, and node {} has the program and was there", node.unwrap_or_default())
+            format!(
+                "run {run} failed as unrunnable although node {} had the program and was up",
+                node.unwrap_or_default()
+            )
         });
     }
-    report.finish_if_any("runs that nodes do themselves")
+    report.finish_if_any("runs executed by nodes")
 }
 
 /// Returns a node that has the program and was up and registered at `t`.

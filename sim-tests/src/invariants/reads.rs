@@ -27,7 +27,7 @@ use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     if !facts.has_log() {
-        return Finding::NotApplicable { needs: "what the log did" };
+        return Finding::NotApplicable { needs: "the log" };
     }
     let mut report = Report::new("reads");
     let tables = Tables::new(facts);
@@ -63,7 +63,7 @@ struct CompletedRead<'a, 'f, 'h> {
 type CheckResult = Result<(), String>;
 
 fn check_equal<T: PartialEq + std::fmt::Debug>(what: &str, actual: &T, expected: &T) -> CheckResult {
-    if actual == expected { Ok(()) } else { Err(format!("{what} is {actual:?} and was {expected:?}")) }
+    if actual == expected { Ok(()) } else { Err(format!("{what} is {actual:?}, expected {expected:?}")) }
 }
 
 /// Succeeds if the response matches the state after any of these entries. Otherwise reports the mismatch with the last
@@ -73,7 +73,7 @@ fn check_any_state(
     mut check_state: impl FnMut(u64) -> CheckResult,
 ) -> CheckResult {
     let mut tried = 0;
-    let mut mismatch = String::from("there is no state");
+    let mut mismatch = String::from("no entry: there is no state to compare");
     for index in indexes {
         match check_state(index) {
             Ok(()) => return Ok(()),
@@ -81,7 +81,7 @@ fn check_any_state(
         }
         tried += 1;
     }
-    Err(format!("none of {tried} states between question and answer explains it; after {mismatch}"))
+    Err(format!("the response matches none of the {tried} states during the request; after {mismatch}"))
 }
 
 /// The timelines of all tasks, built on first use.
@@ -128,7 +128,7 @@ impl<'h> ReadChecker<'_, '_, 'h> {
             (Action::PreviewSpec { spec, count, after }, Outcome::Preview { items }) => {
                 previews::check_spec_preview(read, spec, (*count, *after), items)
             }
-            (action, _) if action.is_read() => Err("was answered with what it did not ask for".into()),
+            (action, _) if action.is_read() => Err("the response is of the wrong kind for the request".into()),
             _ => return None,
         })
     }

@@ -47,13 +47,13 @@ pub fn check(facts: &Facts) -> Finding {
             Event::Work(WorkEvent::Explained { run, queue, why }) => {
                 let Some(settings) = queue_settings.get(queue) else { continue };
                 report.check(is_plausible(*why, settings), timed.t, || {
-                    format!("run {run} is said to be {why:?} in queue {queue}, which has {settings:?}")
+                    format!("run {run} is explained as {why:?}, but queue {queue} has {settings:?}")
                 });
             }
             _ => {}
         }
     }
-    report.finish_if_any("records of attempts")
+    report.finish_if_any("attempt records")
 }
 
 /// Returns whether `why` is possible for a run without limit keys of its own, in a queue with these settings.
@@ -81,7 +81,7 @@ fn check_error_text(
     let required_words = match result {
         AttemptResult::Succeeded | AttemptResult::Cancelled | AttemptResult::OutcomeUnknown => {
             report
-                .check(error.is_empty(), t, || format!("attempt {number} is {result:?} and gives a reason: {error:?}"));
+                .check(error.is_empty(), t, || format!("attempt {number} is {result:?}, but has an error: {error:?}"));
             return;
         }
         AttemptResult::Failed | AttemptResult::TimedOut => match (status, spec) {
@@ -94,17 +94,20 @@ fn check_error_text(
         },
     };
     report.check(!error.is_empty() && error.len() <= limits::ERROR_BYTES, t, || {
-        format!("attempt {number} is {result:?} and its reason has {} bytes: {error:?}", error.len())
+        format!("attempt {number} is {result:?}, but its error is empty or too long ({} bytes): {error:?}", error.len())
     });
     report.check(error.starts_with(TIMEOUT_PREFIX) == (result == AttemptResult::TimedOut), t, || {
-        format!("attempt {number} is {result:?} because of {error:?}")
+        format!("attempt {number} is {result:?}, which contradicts its error {error:?}")
     });
     report.check(required_words.iter().all(|word| error.contains(word)), t, || {
-        format!("attempt {number} is {result:?} {status:?} and its reason does not say {required_words:?}: {error:?}")
+        format!(
+            "attempt {number} is {result:?} {status:?}, but its error does not mention {required_words:?}: \
+             {error:?}"
+        )
     });
     if status.is_none() && was_reset(facts, run, spec, record) {
         report.check(error.to_ascii_lowercase().contains("connection"), t, || {
-            format!("the receiver ended the connection of attempt {number}, and the reason is {error:?}")
+            format!("the receiver reset the connection of attempt {number}, but the error is {error:?}")
         });
     }
 }

@@ -88,13 +88,19 @@ pub fn check(facts: &Facts) -> Finding {
     let checker = RefusalChecker { facts, tables: Tables::new(facts), keys: first_key_uses(facts) };
     for operation in &facts.operations {
         if let Some((t, _)) = operation.acknowledged().filter(|_| definition::must_be_refused(operation.action)) {
-            report.violated(t, format!("operation {} was taken: {:?}", operation.id, operation.action));
+            report.violated(
+                t,
+                format!(
+                    "operation {} should have been refused, but was accepted: {:?}",
+                    operation.id, operation.action
+                ),
+            );
         }
         let Some((t, status, code)) = operation.refused() else { continue };
         let why = checker.check_refusal(operation, t, status, code);
         report.check(why.is_ok(), t, || {
             let why = why.as_ref().err().map_or("", String::as_str);
-            format!("operation {} ({:?}) was refused as {status} {code}: {why}", operation.id, operation.action)
+            format!("operation {} ({:?}) was refused with {status} {code}, but {why}", operation.id, operation.action)
         });
     }
     check_worker_requests(facts, &mut report);
@@ -109,7 +115,9 @@ fn check_worker_requests(facts: &Facts, report: &mut Report) {
             Event::Work(WorkEvent::ConcurrencyLimit { .. }) => has_queues = true,
             Event::Work(WorkEvent::Refused { worker, code }) => {
                 let concerns_one_item = code == "limit_exceeded" || (code == "queue_not_found" && has_queues);
-                report.check(!concerns_one_item, timed.t, || format!("worker {worker} was refused as a whole: {code}"));
+                report.check(!concerns_one_item, timed.t, || {
+                    format!("the whole request of worker {worker} was refused with {code}")
+                });
             }
             _ => {}
         }
@@ -151,18 +159,20 @@ fn ensure(holds: bool, why: impl FnOnce() -> String) -> CheckResult {
 impl RefusalChecker<'_, '_> {
     fn check_refusal(&self, operation: &Operation, t: u64, status: u16, code: &str) -> CheckResult {
         let known = STATUS.iter().chain(&FAILURE_STATUS).find(|(known, _)| *known == code);
-        let Some((_, expected_status)) = known else { return Err("nothing that was asked is refused so".into()) };
-        ensure(*expected_status == status, || format!("its status is {expected_status}"))?;
+        let Some((_, expected_status)) = known else {
+            return Err("no request of the simulator justifies that code".into());
+        };
+        ensure(*expected_status == status, || format!("the status of that code is {expected_status}"))?;
         let action = operation.action;
         match code {
             "invalid_field" | "limit_exceeded" | "invalid_schedule" | "unknown_time_zone" | "never_occurs" => {
                 return definition::check_refusal(action, code, self.clock_range(operation, t));
             }
             // The `dedup` checker verifies which request used the key. This one only requires a key.
-            "idempotency_mismatch" => return ensure(key_of(action).is_some(), || "it has no key".into()),
+            "the request has no idempotency key" => return ensure(key_of(action).is_some(), || "it has no key".into()),
             RATE_LIMITED => {
                 let is_bounded = self.is_lowered(Bound::RequestsPerCaller);
-                return ensure(is_bounded, || "callers may ask as fast as they like".into());
+                return ensure(is_bounded, || "no request rate limit is set".into());
             }
             _ => {}
         }
@@ -183,7 +193,7 @@ impl RefusalChecker<'_, '_> {
                 let name = action.task_name().filter(|name| writes && !name.is_empty());
                 let changes = name.map_or(0, |name| self.tables.count_changes(name, window));
                 ensure(changes >= CONFLICT_TRIES, || {
-                    format!("{changes} changes came meanwhile, and it is tried {CONFLICT_TRIES} times")
+                    format!("the task changed only {changes} times, and the leader tries {CONFLICT_TRIES} times")
                 })
             }
             // A deposed leader that has not noticed yet may respond from an arbitrarily old state.
@@ -195,14 +205,14 @@ impl RefusalChecker<'_, '_> {
                 Action::CancelRun { run } | Action::GetRun { run } | Action::RetryNow { run } => {
                     self.check_run_state(action, *run, code, window)
                 }
-                _ => Err("it is not about a run".into()),
+                _ => Err("the request is not about a run".into()),
             },
             "run_live" => self.check_run_live(action, window),
             "invalid_page_token" => self.check_page_token(action, window),
             "quota_exceeded" => self.check_key_quota(action, t),
             "no_leader" if self.was_removed(operation.node, t) => Ok(()),
             "overloaded" if self.is_lowered(Bound::ApiLane) || self.was_buffer_full(action, window) => Ok(()),
-            _ => ensure(self.is_disturbed(operation, t), || "nothing was wrong, nor had been for a while".into()),
+            _ => ensure(self.is_disturbed(operation, t), || "there was no recent fault".into()),
         }
     }
 
@@ -240,7 +250,7 @@ impl RefusalChecker<'_, '_> {
     fn check_task_state(&self, action: &Action, code: &str, window: Window) -> CheckResult {
         // Creating an unnamed task cannot conflict with an existing task.
         let Some(name) = action.task_name().filter(|name| !name.is_empty()) else {
-            return Err("it is about no task that was there".into());
+            return Err("the request names no task".into());
         };
         let (create_only, may_create, if_version) = preconditions(action);
         let justifies = |named: NameBinding| match code {
@@ -258,38 +268,42 @@ impl RefusalChecker<'_, '_> {
         ensure(states.iter().any(|named| justifies(*named)), || {
             let versions: Vec<_> =
                 states.iter().map(|named| named.task().map(|task| (task.version, task.status))).collect();
-            format!("meanwhile {name:?} was {versions:?}, which is no reason")
+            format!("during the request, task {name:?} was {versions:?}")
         })
     }
 
     fn check_catching_up(&self, action: &Action, window: Window, t: u64) -> CheckResult {
         let settles =
             matches!(action, Action::Put { .. } | Action::Pause { .. } | Action::Resume { .. } | Action::Delete { .. });
-        let Some(name) = action.task_name().filter(|_| settles) else { return Err("it settles nothing".into()) };
+        let Some(name) = action.task_name().filter(|_| settles) else {
+            return Err("the request does not need to decide overdue occurrences".into());
+        };
         let now = self.facts.latest_clock(t);
         let overdue =
             |named: NameBinding| named.task().and_then(|task| task.next).is_some_and(|next| next.due_at <= now);
-        ensure(self.tables.bindings_in(name, window).any(overdue), || format!("nothing of {name:?} was overdue"))?;
+        ensure(self.tables.bindings_in(name, window).any(overdue), || {
+            format!("task {name:?} had no overdue occurrence")
+        })?;
         ensure(self.is_lowered(Bound::CatchUpPerEntry) || self.facts.history.end() > MIN_CATCH_UP_HISTORY, || {
-            format!("no task comes to {} occurrences in so short a time", limits::CATCH_UP_PER_ENTRY)
+            format!("no task can have {} occurrences in so short a history", limits::CATCH_UP_PER_ENTRY)
         })
     }
 
     fn check_run_state(&self, action: &Action, id: RunId, code: &str, window: Window) -> CheckResult {
         let Some(run) = self.facts.runs.get(&id) else {
-            return ensure(code == "run_not_found", || "nobody has seen that run".into());
+            return ensure(code == "run_not_found", || "the run is not in the history".into());
         };
         let ended = run.rows.iter().any(|row| row.value.state.is_finished() && row.value.index <= window.last);
         if code == "run_finished" {
             let changes = matches!(action, Action::CancelRun { .. } | Action::RetryNow { .. });
             return ensure(changes && ended, || "the run had not ended".into());
         }
-        ensure(ended && run.final_view.is_none(), || "the run was there".into())
+        ensure(ended && run.final_view.is_none(), || "the run still existed".into())
     }
 
     /// Checks that, at some point in the window, the run was live and not waiting for a retry.
     fn check_run_live(&self, action: &Action, window: Window) -> CheckResult {
-        let Action::RetryNow { run } = action else { return Err("it may be live".into()) };
+        let Action::RetryNow { run } = action else { return Err("the request allows a live run".into()) };
         let rows = self.facts.runs.get(run).map_or(&[][..], |run| &run.rows[..]);
         let rows_until = |index: u64| rows.partition_point(|row| row.value.index <= index);
         let (first, end) = (rows_until(window.first).saturating_sub(1), rows_until(window.last.max(window.first)));
@@ -299,26 +313,26 @@ impl RefusalChecker<'_, '_> {
             let has_begun = position.checked_sub(1).is_some_and(|before| row.attempt > rows[before].value.attempt);
             has_begun || (!row.state.is_finished() && row.state != RunState::Retrying)
         };
-        ensure((first..end).any(was_active), || "it waited for its next attempt".into())
+        ensure((first..end).any(was_active), || "the run was waiting for a retry or had ended".into())
     }
 
     /// Checks that the name has referred to more than one task since the previous page.
     fn check_page_token(&self, action: &Action, window: Window) -> CheckResult {
         let Some((name, follows)) = action.task_name().zip(action.page().and_then(|page| page.follows)) else {
-            return Err("it goes on with no list of a task".into());
+            return Err("the request does not continue a list of one task".into());
         };
         let before = self.facts.operations.iter().find(|operation| operation.id == follows);
         let first = before.map_or(0, |before| self.tables.window(before.invoked, before.invoked).first);
         let meanings = self.tables.bindings_in(name, Window { first, ..window });
         let tasks: BTreeSet<TaskId> = meanings.filter_map(NameBinding::task).map(|row| row.task).collect();
-        ensure(tasks.len() > 1, || format!("{name:?} has been the same task since the page before"))
+        ensure(tasks.len() > 1, || format!("{name:?} has been the same task since the previous page"))
     }
 
     fn check_key_quota(&self, action: &Action, t: u64) -> CheckResult {
         let limit = self.facts.history.header.bound(Bound::IdempotencyKeys, limits::IDEMPOTENCY_KEYS);
         let used = self.keys.values().filter(|first| **first <= t).count() as u64;
-        ensure(key_of(action).is_some(), || "it has no key".into())?;
-        ensure(used >= limit, || format!("{used} keys had been used, and {limit} are remembered"))
+        ensure(key_of(action).is_some(), || "the request has no idempotency key".into())?;
+        ensure(used >= limit, || format!("only {used} idempotency keys had been used, and the limit is {limit}"))
     }
 
     /// Returns whether the task's buffer of waiting runs was full at some point in the window.

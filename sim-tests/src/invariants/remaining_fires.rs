@@ -27,10 +27,10 @@ pub fn check(facts: &Facts) -> Finding {
         let limit = spec.remaining.map_or(usize::MAX, |remaining| remaining as usize);
         let beyond = at.get(limit);
         report.check(beyond.is_none(), beyond.copied().unwrap_or_default(), || {
-            format!("version {version} of task {task} fired {} times, {limit} remained", at.len())
+            format!("version {version} of task {task} fired {} times, but its limit is {limit}", at.len())
         });
     }
-    report.finish_if_any("fires of definitions that clients saw")
+    report.finish_if_any("fires of tasks with known definitions")
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub fn check(facts: &Facts) -> Finding {
             }
         }
     }
-    report.finish_if_any("what nodes wrote")
+    report.finish_if_any("hashes of applied entries, or state digests")
 }
 
 #[cfg(test)]

@@ -11,11 +11,11 @@ pub fn check(facts: &Facts) -> Finding {
     for timed in &facts.history.events {
         if let Event::Work(WorkEvent::Restored { runs }) = &timed.event {
             report.check(*runs == 0, timed.t, || {
-                format!("a task was written back, and what had been decided of it has fired {runs} times more")
+                format!("a restored task fired {runs} runs for occurrences that were already decided")
             });
         }
     }
-    report.finish_if_any("tasks that were written back")
+    report.finish_if_any("restored tasks")
 }
 
 #[cfg(test)]

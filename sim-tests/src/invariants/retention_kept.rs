@@ -38,7 +38,7 @@ pub fn check(facts: &Facts) -> Finding {
         runs.sort_by_key(|(_, run)| ledger_key(run));
         check_task(facts, ledger, &runs, retention, &mut report);
     }
-    report.finish_if_any("ledgers in the end, and fires of definitions that clients saw")
+    report.finish_if_any("final ledgers, and fires of tasks with known definitions")
 }
 
 /// Returns the run's sort key in the ledger.
@@ -96,13 +96,13 @@ fn check_task(
         report.check(is_in_ledger, ledger.t, || {
             let Retention { runs, age } = retention;
             format!(
-                "run {id} of {scheduled_at}, after which {newer_runs} came, is gone from the ledger of task {}, which keeps \
-                 {runs} or {age}",
+                "run {id}, scheduled at {scheduled_at} and with {newer_runs} newer runs, is missing from the \
+                 ledger of task {}, which retains {runs} runs or {age}",
                 ledger.value.task_id
             )
         });
         report.check(!is_in_ledger || run.final_view.is_some(), ledger.t, || {
-            format!("run {id} stands in the ledger of task {} and is not listed", ledger.value.task_id)
+            format!("run {id} is in the ledger of task {}, but not in its run list", ledger.value.task_id)
         });
     }
 }

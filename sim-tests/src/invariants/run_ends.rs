@@ -59,11 +59,11 @@ pub fn check(facts: &Facts) -> Finding {
             }
             let last = view.value.attempts.last().map(|record| record.result);
             report.check(last.is_none_or(|last| state_fits_result(last, view.value.state)), view.t, || {
-                format!("run {} is {} and its last attempt {last:?}", view.value.id, view.value.state.as_str())
+                format!("run {} is {}, but its last attempt is {last:?}", view.value.id, view.value.state.as_str())
             });
         }
     }
-    report.finish_if_any("rows of runs with how attempts ended, or runs in the end")
+    report.finish_if_any("run rows with attempt records, or final runs")
 }
 
 /// Returns whether a run may be in `state` after its last attempt ended with `last`.
@@ -83,7 +83,7 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
     let may_count = stamp.is_some_and(|stamp| may_have_elapsed(facts, LEVEL_RAISE_WAIT, old, stamp));
     if old.is_unowned() && new.state == RunState::Running && !(may_count && new.attempt > attempt) {
         report.check(new.attempt == attempt && new.last == old.last, t, || {
-            format!("entry {} counted attempt {attempt} of run {id}, which nobody had", new.index)
+            format!("entry {} counted attempt {attempt} of run {id}, which had no owner", new.index)
         });
         return;
     }
@@ -92,7 +92,10 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
             && stamp.is_none_or(|stamp| stamp == record.ended_at)
     });
     report.check(own_record.is_some(), t, || {
-        format!("entry {} ended attempt {attempt} of run {id} and recorded {:?}", new.index, new.last)
+        format!(
+            "entry {} ended attempt {attempt} of run {id}, but its record does not match: {:?}",
+            new.index, new.last
+        )
     });
     let Some(record) = own_record else { return };
     check_recorded_status(run, record, t, report);
@@ -116,12 +119,15 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
         AttemptResult::Cancelled => Some(RunState::Cancelled),
         AttemptResult::OutcomeUnknown => {
             report.check(facts.is_fenced_at(old.owner, old.token, new.index), t, || {
-                format!("entry {} gave attempt {attempt} of run {id} up, which node {} still had", new.index, old.owner)
+                format!(
+                    "entry {} abandoned attempt {attempt} of run {id}, which node {} still owned",
+                    new.index, old.owner
+                )
             });
             let spec = facts.spec(old.occurrence.task, old.version);
             let is_late = spec.zip(stamp).is_none_or(|(spec, stamp)| may_be_past_deadline(facts, spec, old, stamp));
             report.check(!old.is_unowned() || is_late || may_count, t, || {
-                format!("entry {} gave up run {id} for attempt {attempt}, which nobody had", new.index)
+                format!("entry {} abandoned run {id} because of attempt {attempt}, which had no owner", new.index)
             });
             // The `bounded_retries` checker verifies the limit on attempts.
             let may_end = is_late || spec.is_none_or(|spec| is_last_attempt(spec, record));
@@ -151,7 +157,7 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
         let measured = if facts.is_link_healthy(before.t, t) { timeout } else { timeout - timeout / DRIFT_DIVISOR };
         report.check(t >= before.t.saturating_add(measured), t, || {
             format!(
-                "attempt {attempt} of run {id} timed out after {} ms; its time-out is {}",
+                "attempt {attempt} of run {id} timed out after only {} ms; its timeout is {}",
                 (t - before.t) / 1000,
                 spec.timeout
             )
@@ -250,7 +256,7 @@ fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, r
             report.check(allowed.is_none_or(|allowed| elapsed <= allowed), after.t, || {
                 let deadline = spec.deadline.unwrap_or_default();
                 format!(
-                    "attempt {} of run {} started {elapsed} after its fire, beyond {deadline}",
+                    "attempt {} of run {} started {elapsed} after the run fired, beyond its deadline of {deadline}",
                     new.attempt, new.run
                 )
             });
@@ -258,7 +264,7 @@ fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, r
         RunState::Failed => {
             report.check(may_be_past_deadline(facts, spec, old, stamp) && new.last == old.last, after.t, || {
                 format!(
-                    "run {} failed {elapsed} after its fire, while it waited; its deadline is {:?}",
+                    "run {} failed during its backoff, {elapsed} after it fired; its deadline is {:?}",
                     new.run, spec.deadline
                 )
             });
@@ -273,18 +279,18 @@ fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, r
 fn check_recorded_status(run: &RunFacts, record: &AttemptRecord, t: u64, report: &mut Report) {
     let Some(status) = record.status else {
         report.check(record.result != AttemptResult::Succeeded, t, || {
-            format!("attempt {} of a run succeeded without an answer", record.number)
+            format!("attempt {} of a run succeeded without a response", record.number)
         });
         return;
     };
     let success = (200..300).contains(&status);
     report.check(success == (record.result == AttemptResult::Succeeded), t, || {
-        format!("attempt {} was answered {status} and recorded as {:?}", record.number, record.result)
+        format!("attempt {} got status {status}, but is recorded as {:?}", record.number, record.result)
     });
     let mut sent = responses(run, record.token).filter(|(at, _)| *at <= t);
     report.check(sent.any(|(_, answered)| answered == status), t, || {
         format!(
-            "attempt {} with token {} is recorded with status {status}, which no receiver gave",
+            "attempt {} with token {} is recorded with status {status}, which the receiver never sent",
             record.number, record.token
         )
     });
@@ -314,7 +320,7 @@ fn check_no_ignored_response(
     let response = responses(run, before.value.token).find(|(at, _)| *at < until && *at + RESPONSE_LATENCY < after.t);
     report.check(response.is_none(), after.t, || {
         let (attempt, id) = (before.value.attempt, before.value.run);
-        format!("attempt {attempt} of run {id} was answered {response:?} in time and counts as not answered")
+        format!("attempt {attempt} of run {id} got the response {response:?} in time, but is recorded as unanswered")
     });
 }
 
@@ -330,7 +336,7 @@ fn check_410_pauses(facts: &Facts, after: &At<&RunRow>, report: &mut Report) {
     let mut in_entry = task.rows.iter().filter(|row| row.value.index == *index);
     let paused = in_entry.any(|row| row.value.status != TaskStatus::Active || row.value.version != *version);
     report.check(paused, after.t, || {
-        format!("run {run} was answered 410 and entry {index} left its task {} active", occurrence.task)
+        format!("run {run} got status 410, but entry {index} left its task {} active", occurrence.task)
     });
 }
 
@@ -353,7 +359,10 @@ fn check_attempt_duration(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, en
         let RunRow { run, attempt, .. } = began.value;
         let (lasted, timeout) = ((last_seen - began.t) / 1000, spec.timeout);
         let deadline = spec.deadline.unwrap_or_default();
-        format!("attempt {attempt} of run {run} lasted {lasted} ms by the log; its time-out is {timeout}, its deadline {deadline}")
+        format!(
+            "attempt {attempt} of run {run} lasted {lasted} ms according to the log; its timeout is {timeout} \
+             and its deadline {deadline}"
+        )
     });
 }
 
@@ -377,7 +386,8 @@ fn check_connection_wait(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, end
         if facts.is_calm(began.t, latest) {
             report.check(seen <= latest, seen, || {
                 format!(
-                    "attempt {attempt} of run {id} waited until {until}, and {} ms longer",
+                    "attempt {attempt} of run {id} could wait for a connection until {until}, but waited {} ms \
+                     longer",
                     (seen - latest + CALM_SLACK) / 1000
                 )
             });

@@ -17,7 +17,10 @@ pub fn check(facts: &Facts) -> Finding {
         if let Some(fire) = run.rows.first() {
             let (state, attempt, index) = (fire.value.state, fire.value.attempt, fire.value.index);
             report.check(index == id.place().index(), fire.t, || {
-                format!("run {id} is named after entry {} and first seen in entry {index}", id.place().index())
+                format!(
+                    "the id of run {id} refers to entry {}, but the run first appears in entry {index}",
+                    id.place().index()
+                )
             });
             let is_valid_start = match state {
                 RunState::Pending => attempt == 0,
@@ -33,8 +36,9 @@ pub fn check(facts: &Facts) -> Finding {
         }
         for pair in run.rows.windows(2) {
             let (before, after) = (pair[0].value, pair[1].value);
-            report
-                .check(same_run(before, after), pair[1].t, || format!("run {id} was changed by entry {}", after.index));
+            report.check(same_run(before, after), pair[1].t, || {
+                format!("an immutable field of run {id} was changed by entry {}", after.index)
+            });
             report.check(before.state.is_finished() || is_valid_transition(before, after), pair[1].t, || {
                 format!(
                     "entry {} took run {id} from {} in attempt {} to {} in attempt {}",
@@ -48,7 +52,7 @@ pub fn check(facts: &Facts) -> Finding {
         }
         if let Some(At { t, value: view }) = run.final_view {
             report.check(view.finished_at.is_some() == view.state.is_finished(), t, || {
-                format!("run {id} is {} and finished at {:?}", view.state.as_str(), view.finished_at)
+                format!("run {id} is {}, but its finished_at is {:?}", view.state.as_str(), view.finished_at)
             });
             if view.state == RunState::Succeeded {
                 let last = view.attempts.last();
@@ -60,7 +64,7 @@ pub fn check(facts: &Facts) -> Finding {
             }
         }
     }
-    report.finish_if_any("rows of runs, or final runs")
+    report.finish_if_any("run rows, or final runs")
 }
 
 fn check_timestamps(facts: &Facts, row: &At<&RunRow>, report: &mut Report) {
@@ -71,7 +75,7 @@ fn check_timestamps(facts: &Facts, row: &At<&RunRow>, report: &mut Report) {
     });
     if let (Some(finished_at), Some(entry)) = (finished_at, facts.entry(*index)) {
         report.check(*finished_at == entry.time, row.t, || {
-            format!("run {run} finished at {finished_at} in entry {index} of {}", entry.time)
+            format!("run {run} has finished_at {finished_at}, but entry {index} has timestamp {}", entry.time)
         });
     }
 }

@@ -17,7 +17,7 @@ const RESPONSE_TIMEOUT: u64 = 150_000;
 const CAPACITY_CODES: [&str; 2] = ["quota_exceeded", "overloaded"];
 
 pub fn check(facts: &Facts) -> Finding {
-    let Some(final_phase) = facts.final_phase else { return Finding::NotApplicable { needs: "a closing round" } };
+    let Some(final_phase) = facts.final_phase else { return Finding::NotApplicable { needs: "a final phase" } };
     let mut report = Report::new(NAME);
     let end = facts.history.end();
     let remaining_nodes = facts.history.events.iter().find_map(|timed| match &timed.event {
@@ -46,7 +46,7 @@ pub fn check(facts: &Facts) -> Finding {
             _ => {}
         }
     }
-    report.finish_if_any("requests in the closing round")
+    report.finish_if_any("requests in the final phase")
 }
 
 #[cfg(test)]

@@ -34,11 +34,14 @@ pub fn check(facts: &Facts) -> Finding {
             let is_held = before.status == TaskStatus::Paused
                 && facts.spec(*id, before.version).is_some_and(|spec| spec.is_one_shot());
             report.check(!is_change || is_automatic || is_held || next.due_at > time, change[1].t, || {
-                format!("task {id} was changed at {time}, and {} was due at {}", next.scheduled_at, next.due_at)
+                format!(
+                    "task {id} was changed at {time} before its occurrence {}, due at {}, was decided",
+                    next.scheduled_at, next.due_at
+                )
             });
         }
     }
-    report.finish_if_any("rows of tasks that had an occurrence to come")
+    report.finish_if_any("rows of tasks with an upcoming occurrence")
 }
 
 #[cfg(test)]

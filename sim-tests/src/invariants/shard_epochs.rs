@@ -21,11 +21,14 @@ pub fn check(facts: &Facts) -> Finding {
         let before = *owners.get(&shard).unwrap_or(&now);
         report.check(now == before || now.0 > before.0, row.t, || {
             let (now, before) = ((now.1, now.0), (before.1, before.0));
-            format!("shard {} went from node {} (epoch {}) to {} ({})", shard.0, before.0, before.1, now.0, now.1)
+            format!(
+                "shard {} went from node {} (epoch {}) to node {} (epoch {}) without a later epoch",
+                shard.0, before.0, before.1, now.0, now.1
+            )
         });
         owners.insert(shard, now);
     }
-    report.finish_if_any("attempts that were handed out")
+    report.finish_if_any("started attempts")
 }
 
 #[cfg(test)]

@@ -93,11 +93,14 @@ pub fn check(facts: &Facts) -> Finding {
                 || lowered_weight.is_some() && stays_at_old_level
         };
         report.check(up.iter().all(is_fair) && shards.keys().all(|node| up.contains(node)), timed.t, || {
-            format!("at entry {} nodes {up:?} are up, and shards belong to {:?}", rows.index, rows.shards)
+            format!(
+                "shards are unbalanced at entry {}: nodes {up:?} are up, and the shard counts are {:?}",
+                rows.index, rows.shards
+            )
         });
     }
     check_unreachable_node_is_fenced(facts, &mut report);
-    report.finish_if_any("a leader's rows in a quiet time")
+    report.finish_if_any("samples of the leader's rows in a stable period")
 }
 
 /// Checks that a node that can send but not receive loses its shards. Applies only if that is the history's only fault.
@@ -122,7 +125,7 @@ fn check_unreachable_node_is_fenced(facts: &Facts, report: &mut Report) {
             .and_then(|rows| rows.iter().rfind(|row| row.t <= deadline))
             .is_some_and(|row| row.up);
         report.check(!is_up, deadline, || {
-            format!("node {node} has not received the log for long, and still has its shards")
+            format!("node {node} has been unreachable for longer than the lateness bound, but still has its shards")
         });
     }
 }

@@ -24,7 +24,9 @@ pub fn check(facts: &Facts) -> Finding {
     for (run, posted) in &worker_runs.keyed_triggers {
         for posted in posted {
             let first = *run_by_key.entry(posted.number).or_insert(*run);
-            report.check(first == *run, posted.t, || format!("letter {} is run {first} and run {run}", posted.number));
+            report.check(first == *run, posted.t, || {
+                format!("deduplication key {} yielded both run {first} and run {run}", posted.number)
+            });
         }
     }
     // Runs get their rate slots in log order. A run that never started used no slot.
@@ -42,14 +44,14 @@ pub fn check(facts: &Facts) -> Finding {
                 break;
             }
             report.check(started_at + facts.clock_error() + 1000 >= requested_at + min_gap, started_at, || {
-                format!("letter {run} left less than {min_gap} µs after letter {earlier} was ordered")
+                format!("rate-limited run {run} started less than {min_gap} µs after run {earlier} was requested")
             });
         }
     }
     check_expiring_keys(facts, &mut report);
     check_replacing_keys(facts, &mut report);
     check_repeated_requests(facts, &mut report);
-    report.finish_if_any("letters")
+    report.finish_if_any("runs with shared keys")
 }
 
 /// Checks deduplication keys with a time to live. While the key is held, a trigger returns the existing run and is
@@ -71,18 +73,26 @@ fn check_expiring_keys(facts: &Facts, report: &mut Report) {
             _ => continue,
         };
         let is_same_run = last.get(&is_extended).is_some_and(|(before, _)| *before == run);
-        report.check(deduplicated || !is_same_run, timed.t, || format!("ticket {run} was sold a second time"));
+        report.check(deduplicated || !is_same_run, timed.t, || {
+            format!("run {run} was returned a second time without being marked as deduplicated")
+        });
         let Some(created_at) = stamps.get(&run.place().index()).copied() else { continue };
         // A request is applied no earlier than the last entry applied before it was sent.
         let applied_before = seen.partition_point(|(t, _)| *t <= requested_at);
         let triggered_at = seen[..applied_before].last().map_or(created_at, |(_, time)| (*time).max(created_at));
         match last.get(&is_extended) {
             Some((before, until)) if *before != run => report.check(created_at >= *until, timed.t, || {
-                format!("ticket {run} was sold at {created_at}, and ticket {before} was good until {until}")
+                format!(
+                    "run {run} was created at {created_at}, although run {before} held the deduplication key \
+                     until {until}"
+                )
             }),
             Some(_) if !is_extended => {
                 report.check(triggered_at < created_at.saturating_add(DEDUP_TTL), timed.t, || {
-                    format!("ticket {run} was sold at {created_at}, and still good at {triggered_at}")
+                    format!(
+                        "run {run} was created at {created_at}, and still held its deduplication key at \
+                     {triggered_at}, after it should have expired"
+                    )
                 })
             }
             _ => {}
@@ -109,10 +119,13 @@ fn check_replacing_keys(facts: &Facts, report: &mut Report) {
         let (successor, next) = later.next().map(|(successor, (next, ..))| (*successor, *next)).unzip();
         let must_be_replaced = next.is_some_and(|next| next < at.saturating_add(DEDUP_TTL));
         report.check(*replaced_by == successor.filter(|_| must_be_replaced), facts.history.end(), || {
-            format!("seat {run} says that {replaced_by:?} took its place; the next one was {successor:?}")
+            format!("run {run} has replaced_by {replaced_by:?}, but the next run with its key was {successor:?}")
         });
         report.check((*state == RunState::Cancelled) == must_be_replaced, facts.history.end(), || {
-            format!("seat {run}, reserved at {at}, is {}; the next one was reserved at {next:?}", state.as_str())
+            format!(
+                "run {run}, created at {at}, is {}, but the next run with its key was created at {next:?}",
+                state.as_str()
+            )
         });
     }
 }
@@ -129,7 +142,10 @@ fn check_repeated_requests(facts: &Facts, report: &mut Report) {
                 let Some((first, next)) = first.zip(next) else { continue };
                 let until = first.saturating_add(Millis(*lasts_ms));
                 report.check(run == told || next >= until, timed.t, || {
-                    format!("who had run {run} asked for it again and got run {told} at {next}, before {until}")
+                    format!(
+                        "a repeat of the request for run {run} created run {told} at {next}, but should have \
+                         been deduplicated until {until}"
+                    )
                 });
             }
             _ => {}

@@ -43,11 +43,12 @@ pub fn check(facts: &Facts) -> Finding {
                 ReplicaEvent::StartOrStop => same_process = false,
                 ReplicaEvent::Apply { index, hash } => {
                     report.check(!same_process || index > snapshot, observation.t, || {
-                        format!("node {node} took in a snapshot of entry {snapshot} and then applied entry {index}")
+                        format!("node {node} installed a snapshot at entry {snapshot} and then applied entry {index}")
                     });
                     report.check(hashes.get(&index).is_none_or(|reference| *reference == hash), observation.t, || {
                         format!(
-                            "node {node}, with the snapshot of entry {snapshot}, wrote other rows for entry {index}"
+                            "after installing a snapshot at entry {snapshot}, node {node} wrote different rows \
+                             for entry {index}"
                         )
                     });
                 }
@@ -57,7 +58,8 @@ pub fn check(facts: &Facts) -> Finding {
                         observation.t,
                         || {
                             format!(
-                                "node {node}, with the snapshot of entry {snapshot}, has another state at entry {index}"
+                                "after installing a snapshot at entry {snapshot}, node {node} has a different state \
+                             at entry {index}"
                             )
                         },
                     );
@@ -66,7 +68,7 @@ pub fn check(facts: &Facts) -> Finding {
             }
         }
     }
-    report.finish_if_any("a node that took in a snapshot")
+    report.finish_if_any("a node that installed a snapshot")
 }
 
 struct Install {

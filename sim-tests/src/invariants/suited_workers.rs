@@ -18,18 +18,18 @@ pub fn check(facts: &Facts) -> Finding {
         if claimed.value.task == LABELED_TASK {
             let worker = &claimed.value.worker;
             report.check(worker_runs.labelled_workers.contains(worker.as_str()), claimed.t, || {
-                format!("worker {worker} has no lathe, and was given run {run}")
+                format!("worker {worker} was given run {run}, but lacks the required label")
             });
         }
     }
     for timed in &facts.history.events {
         if let Event::Work(WorkEvent::ZoneAttempt { run, node }) = &timed.event {
             report.check(zone(*node) == EAST, timed.t, || {
-                format!("node {node} stood sentry in the other wing, for run {run}")
+                format!("node {node} executed run {run}, but lacks the required label")
             });
         }
     }
-    report.finish_if_any("runs that want a lathe, or a wing")
+    report.finish_if_any("runs with label selectors")
 }
 
 #[cfg(test)]

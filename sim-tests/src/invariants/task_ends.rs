@@ -40,7 +40,7 @@ pub fn check(facts: &Facts) -> Finding {
     }
     replay.finish_entry(&mut report);
     check_final_state(facts, &replay, &mut report);
-    report.finish_if_any("rows of tasks")
+    report.finish_if_any("task rows")
 }
 
 /// For each task name, the intervals during which certain client requests may have taken effect.
@@ -100,7 +100,7 @@ impl<'h> Replay<'_, 'h> {
     /// Reports the pauses that the finished entry should have made but did not.
     fn finish_entry(&mut self, report: &mut Report) {
         for (t, task, why) in std::mem::take(&mut self.pending_pauses) {
-            report.violated(t, format!("task {task} stays active, and {why}"));
+            report.violated(t, format!("task {task} is still active although {why}"));
         }
     }
 
@@ -139,7 +139,10 @@ impl<'h> Replay<'_, 'h> {
                 self.pending_pauses.push((
                     t,
                     id,
-                    format!("entry {} recorded failure {failures} in a row ({limit:?} pause it) or a 410", row.index),
+                    format!(
+                        "entry {} recorded a 410 or consecutive failure {failures} (pause_on_failure is {limit:?})",
+                        row.index
+                    ),
                 ));
             }
         }
@@ -189,7 +192,8 @@ impl<'h> Replay<'_, 'h> {
         let expected_remaining = task.initial_remaining.map(|initial| i64::from(initial) - i64::from(task.fires));
         report.check(row.remaining.map(i64::from) == expected_remaining, t, || {
             format!(
-                "entry {} leaves task {} with {:?} fires remaining; of {:?} its version {} had {} fires",
+                "entry {} left task {} with {:?} fires remaining, but it started with {:?} and version {} has \
+                 fired {} times",
                 row.index, row.task, row.remaining, task.initial_remaining, row.version, task.fires
             )
         });
@@ -210,7 +214,8 @@ impl<'h> Replay<'_, 'h> {
             let may_pause_on_failure = spec.is_none() && task.failures > 0;
             report.check(stopped || by_client || may_pause_on_failure, t, || {
                 format!(
-                    "entry {} paused task {}, of which {} runs in a row had failed, and no client asked for it",
+                    "entry {} paused task {} after {} consecutive failures, although neither its policy nor a \
+                     client required it",
                     row.index, row.task, task.failures
                 )
             });

@@ -139,7 +139,7 @@ pub fn spec() -> TaskSpec {
 pub fn webhook(spec: &mut TaskSpec) -> &mut HttpTarget {
     match &mut spec.target {
         Target::Http(target) => target,
-        target => panic!("it is no webhook: {target:?}"),
+        target => panic!("expected an HTTP target, got {target:?}"),
     }
 }
 
@@ -336,15 +336,15 @@ impl Script {
                 Event::Entry { index: entry_index, time, .. } if *entry_index == index => Some(*time),
                 _ => None,
             });
-            stamps.next_back().expect("an entry of a task's row")
+            stamps.next_back().expect("every task row should have an entry")
         };
         let rows = self.history.events.iter().filter_map(|timed| match &timed.event {
             Event::Task(row) if row.name == name => Some(row),
             _ => None,
         });
         let rows: Vec<&TaskRow> = rows.collect();
-        let last = rows.last().expect("a row of the task");
-        let of_version = rows.iter().find(|row| row.version == last.version).expect("its own");
+        let last = rows.last().expect("the task should have a row");
+        let of_version = rows.iter().find(|row| row.version == last.version).expect("the last row has this version");
         TaskView {
             id: last.task,
             namespace: "default".into(),
@@ -809,8 +809,8 @@ fn finding(name: &str, script: Script) -> Finding {
 #[track_caller]
 pub fn accepts(name: &str, script: Script) {
     match finding(name, script) {
-        Finding::Held { checked } => assert!(checked > 0, "{name} looked at nothing"),
-        other => panic!("{name} does not accept: {other:?}"),
+        Finding::Held { checked } => assert!(checked > 0, "{name} checked nothing"),
+        other => panic!("{name} should have passed: {other:?}"),
     }
 }
 
@@ -818,7 +818,7 @@ pub fn accepts(name: &str, script: Script) {
 #[track_caller]
 pub fn permits(name: &str, script: Script) {
     let found = finding(name, script);
-    assert!(!matches!(found, Finding::Violated(_)), "{name} does not permit: {found:?}");
+    assert!(!matches!(found, Finding::Violated(_)), "{name} should have found no violation: {found:?}");
 }
 
 /// Asserts that the checker found a violation.
@@ -828,7 +828,7 @@ pub fn refuses(name: &str, script: Script) {
         Finding::Violated(violations) => {
             assert!(violations.iter().all(|violation| violation.invariant == name), "{violations:?}");
         }
-        other => panic!("{name} does not refuse: {other:?}"),
+        other => panic!("{name} should have found a violation: {other:?}"),
     }
 }
 

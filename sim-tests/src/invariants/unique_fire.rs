@@ -20,7 +20,7 @@ pub fn check(facts: &Facts) -> Finding {
             .check(first == run, t, || format!("occurrence {occurrence} fired twice, as run {first} and as run {run}"));
         let first_occurrence = *occurrence_of.entry(run).or_insert(occurrence);
         report.check(first_occurrence == occurrence, t, || {
-            format!("run {run} is of occurrence {first_occurrence} and of {occurrence}")
+            format!("run {run} belongs to both occurrence {first_occurrence} and occurrence {occurrence}")
         });
     }
     for (id, run) in &facts.runs {

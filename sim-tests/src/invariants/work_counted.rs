@@ -28,16 +28,19 @@ pub fn check(facts: &Facts) -> Finding {
         for lease in by_token.values() {
             let At { t, value: claim } = lease.first();
             report.check((least + 1..=most + 1).contains(&claim.attempt), t, || {
-                format!("run {run} was claimed for attempt {}, after {least} to {most} that count", claim.attempt)
+                format!(
+                    "run {run} was claimed as attempt {}, but {least} to {most} earlier attempts count",
+                    claim.attempt
+                )
             });
             report.check(!is_started || claim.task != SINGLE_TASK, t, || {
                 format!(
-                    "run {run} is to be done at most once, and worker {} got it when another had begun",
+                    "run {run} is at-most-once, but worker {} got it after another worker had started it",
                     claim.worker
                 )
             });
             report.check(before.is_none_or(|before| before.value.sent_at < t), t, || {
-                format!("token {} of run {run} is lower than that of a claim before it", claim.token)
+                format!("token {} of run {run} is lower than the token of an earlier claim", claim.token)
             });
             let (certainly_counts, may_count) = attempt_counts(lease);
             (least, most) = (claim.attempt - u32::from(!certainly_counts), claim.attempt - u32::from(!may_count));
@@ -49,7 +52,7 @@ pub fn check(facts: &Facts) -> Finding {
     for timed in &facts.history.events {
         let Event::Work(WorkEvent::CancelNotified { run, lasts_ms }) = &timed.event else { continue };
         report.check(*lasts_ms <= GRACE.0, timed.t, || {
-            format!("run {run} was to end within {GRACE}, and its worker was told that it has {lasts_ms} ms for that")
+            format!("cancelled run {run} must stop within {GRACE}, but its worker was given {lasts_ms} ms")
         });
     }
     report.finish_if_any("workers")
@@ -85,7 +88,10 @@ fn check_repeated_claims(facts: &Facts, worker_runs: &WorkerRuns, report: &mut R
         let (Some(since), Some(last)) = (facts.entry_time(token.index()), lease.claims.last()) else { continue };
         let until = facts.since_start(since) + repeat_window_ms * 1000 + 2 * facts.clock_error();
         report.check(last.value.sent_at <= until, last.t, || {
-            format!("worker {} was given run {run} again, which it had not begun for so long", last.value.worker)
+            format!(
+                "a repeated claim of worker {} returned run {run}, although the time to start it had passed",
+                last.value.worker
+            )
         });
     }
     // The responses to each claim of each worker, by the time of the request.
@@ -112,7 +118,7 @@ fn check_repeated_claims(facts: &Facts, worker_runs: &WorkerRuns, report: &mut R
             }
             for (t, again, _) in second {
                 report.check(first.iter().any(|(_, claimed, _)| claimed.token == again.token), *t, || {
-                    format!("worker {worker} asked for claim {claim} again and was given run {} instead", again.run)
+                    format!("worker {worker} repeated claim {claim} and was given a different run, {}", again.run)
                 });
             }
         }

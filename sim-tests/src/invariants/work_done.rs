@@ -32,17 +32,20 @@ pub fn check(facts: &Facts) -> Finding {
             let is_stale = next.is_some_and(|next| completion.sent_at > next);
             let is_repeated = lease.completions.iter().any(is_earlier_duplicate);
             report.check(!is_stale || is_repeated, completion.t, || {
-                format!("run {run} was another worker's when what token {token} said of it was accepted")
+                format!(
+                    "a completion of run {run} with token {token} was accepted after another worker had claimed \
+                     the run"
+                )
             });
             let is_last = completion.result != WorkResult::Succeed || next.is_none();
             report.check(is_last, completion.t, || {
-                format!("run {run} has succeeded by token {token}, and was claimed again")
+                format!("run {run} succeeded with token {token}, but was claimed again")
             });
         }
         let mut results = accepted().filter(|completion| !completion.is_release()).map(|completion| completion.result);
         let first = results.next();
         report.check(results.all(|other| Some(other) == first), lease.first().t, || {
-            format!("run {run} has succeeded and failed by the one token {token}")
+            format!("run {run} both succeeded and failed with token {token}")
         });
     }
     check_repeated_releases(facts, &worker_runs, &mut report);
@@ -52,7 +55,10 @@ pub fn check(facts: &Facts) -> Finding {
             worker_runs.process_executions.get(&late.run).is_some_and(|served| served.iter().any(is_next));
         report.check(!late.accepted || !was_reassigned, late.sent_at, || {
             let LateCompletion { run, token, .. } = late;
-            format!("run {run} was another worker's when one that had lost it said by token {token} that it had failed")
+            format!(
+                "a late failure of run {run} with token {token} was accepted after another worker had started \
+                 the run"
+            )
         });
     }
     match worker_runs.closed {
@@ -61,7 +67,10 @@ pub fn check(facts: &Facts) -> Finding {
         None => {
             let has_converged = facts.healed.is_some_and(|healed| facts.converged >= Some(healed));
             if has_converged && !worker_runs.triggered.is_empty() {
-                report.violated(facts.history.end(), "nobody told what became of the runs that were ordered");
+                report.violated(
+                    facts.history.end(),
+                    "the cluster converged, but the workload did not record the final states of its runs",
+                );
             }
         }
     }
@@ -87,7 +96,7 @@ fn check_repeated_releases(facts: &Facts, worker_runs: &WorkerRuns, report: &mut
             let released_by_other =
                 next.filter(is_release).any(|next| next.may_have_applied() && next.sent_at < again.t);
             report.check(!is_lost || !was_accepted || released_by_other, again.t, || {
-                format!("run {run} was given back by token {token}, and who said so again was told that it was lost")
+                format!("run {run} was released with token {token}, but repeating the release returned lease_lost")
             });
         }
     }
@@ -103,28 +112,28 @@ fn check_final_state(facts: &Facts, worker_runs: &WorkerRuns, closed: u64, repor
         let is_fan_out = worker_runs.fan_outs.iter().any(|joined| joined.run == *run);
         let exists =
             is_fan_out || worker_runs.final_states.contains_key(run) || worker_runs.node_runs.contains_key(run);
-        report.check(exists, closed, || format!("run {run} was ordered and is nowhere"));
+        report.check(exists, closed, || format!("run {run} was triggered, but is missing from the final state"));
     }
     for (run, state, is_dead) in &worker_runs.webhooks {
         let has_failed = matches!(state, RunState::Failed | RunState::TimedOut);
         report.check(has_failed == *is_dead, closed, || {
-            let article = if *is_dead { "a" } else { "no" };
-            format!("run {run}, a webhook, is {} and {article} dead letter", state.as_str())
+            let article = if *is_dead { "a" } else { "not a" };
+            format!("webhook run {run} is {}, but is {article} dead letter", state.as_str())
         });
     }
     for (task, is_dead) in &worker_runs.failing_webhooks {
-        report.check(*is_dead, closed, || format!("what task {task} sent once failed for good, and is no dead letter"));
+        report.check(*is_dead, closed, || {
+            format!("the webhook of one-time task {task} failed permanently, but left no dead letter")
+        });
     }
     for (run, state, attempt) in &worker_runs.callbacks {
         let is_given_up = matches!(state, RunState::Failed | RunState::TimedOut);
         report.check(!is_given_up || *attempt >= MIN_CALLBACK_ATTEMPTS, closed, || {
-            format!("run {run}, a call that has a day to be answered, was given up at attempt {attempt}")
+            format!("callback run {run} must be retried for a day, but was abandoned at attempt {attempt}")
         });
     }
     for (run, state) in &worker_runs.final_states {
-        report.check(state.is_finished(), closed, || {
-            format!("run {run} is {} when all others have left", state.as_str())
-        });
+        report.check(state.is_finished(), closed, || format!("run {run} is still {} at the end", state.as_str()));
         let completions = worker_runs
             .runs
             .get(run)
@@ -136,7 +145,7 @@ fn check_final_state(facts: &Facts, worker_runs: &WorkerRuns, closed: u64, repor
         let is_started =
             worker_runs.runs.get(run).is_some_and(|by_token| by_token.values().any(WorkerLease::is_started));
         let is_missed = *state == RunState::Missed && is_started;
-        report.check(!is_missed, closed, || format!("run {run} is missed, and a worker had begun it"));
+        report.check(!is_missed, closed, || format!("run {run} is missed, although a worker had started it"));
         let has_failed = matches!(state, RunState::Failed | RunState::TimedOut);
         // A part assigned to one worker fails unstarted if that worker has gone.
         let is_idle = |lease: &WorkerLease| {
@@ -145,7 +154,7 @@ fn check_final_state(facts: &Facts, worker_runs: &WorkerRuns, closed: u64, repor
         let failed_unstarted =
             has_failed && worker_runs.runs.get(run).is_some_and(|by_token| by_token.values().all(is_idle));
         report.check(!failed_unstarted, closed, || {
-            format!("run {run} is {}, and no worker had begun it", state.as_str())
+            format!("run {run} is {}, although no worker had started it", state.as_str())
         });
         // The trigger got no response and was repeated after its idempotency key had expired, so the new run replaced
         // this one without the client knowing its id.
@@ -157,7 +166,7 @@ fn check_final_state(facts: &Facts, worker_runs: &WorkerRuns, closed: u64, repor
             _ => !succeeded.iter().any(|completion| completion.is_accepted()),
         };
         report.check(is_consistent, closed, || {
-            format!("run {run} is {}, and its workers were told otherwise", state.as_str())
+            format!("run {run} is {}, which contradicts the responses to its workers", state.as_str())
         });
     }
 }

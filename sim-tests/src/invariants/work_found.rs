@@ -71,11 +71,14 @@ pub fn check(facts: &Facts) -> Finding {
             let is_late =
                 to >= from + CLAIM_TIMEOUT || to >= from + TRUSTED_CLAIM_TIMEOUT && is_trusted(worker, *claim);
             if is_late && !is_paused && facts.is_calm(from, to) {
-                report.violated(to, format!("run {run} was there for {} µs while worker {worker} asked", to - from));
+                report.violated(
+                    to,
+                    format!("run {run} was claimable for {} µs while worker {worker} had a claim pending", to - from),
+                );
             }
         }
     }
-    report.finish_if_any("runs that any worker may have")
+    report.finish_if_any("runs that any worker may claim")
 }
 
 #[cfg(test)]

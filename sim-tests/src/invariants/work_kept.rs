@@ -40,7 +40,8 @@ fn check_checkpoints(run: RunId, by_token: &BTreeMap<Token, WorkerLease>, report
                 claimed.checkpoint == last || claimed.checkpoint.is_some_and(|given| possible.contains(&given));
             report.check(is_expected, *t, || {
                 format!(
-                    "run {run} was claimed by token {token} with checkpoint {:?}, and {last:?} was left",
+                    "run {run} was claimed with token {token} and checkpoint {:?}, but the last stored \
+                     checkpoint is {last:?}",
                     claimed.checkpoint
                 )
             });
@@ -74,14 +75,17 @@ fn check_output(
     let first = accepted.next();
     for other in accepted {
         report.check(first.is_some_and(|first| first.output == other.output), other.t, || {
-            format!("run {run} has succeeded, and then with output {:?}", other.output)
+            format!(
+                "run {run} had succeeded, but a completion with the different output {:?} was accepted",
+                other.output
+            )
         });
     }
     for again in succeeded() {
         let is_refused = matches!(again.response, CompletionOutcome::Refused { code } if code == "run_finished");
         let is_repeated = first.is_some_and(|first| first.t <= again.sent_at && first.output == again.output);
         report.check(!is_refused || !is_repeated, again.t, || {
-            format!("run {run} has succeeded with output {:?}, and who said so again was refused", again.output)
+            format!("run {run} succeeded with output {:?}, but repeating that completion was refused", again.output)
         });
     }
     if let Some((t, final_output)) = final_output {
@@ -90,7 +94,7 @@ fn check_output(
             None => succeeded().any(|completion| completion.may_have_applied() && completion.output == final_output),
         };
         report.check(is_consistent, t, || {
-            format!("run {run} has output {final_output:?} in the end, which is not its worker's")
+            format!("run {run} has the final output {final_output:?}, which is not what its worker sent")
         });
     }
 }

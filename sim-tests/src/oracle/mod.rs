@@ -39,7 +39,7 @@ pub fn due_at(spec: &TaskSpec, anchors: Anchors, at: Timestamp) -> Timestamp {
 
 /// A schedule that the oracle cannot parse, although the product may accept it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the oracle cannot read {0}")]
+#[error("the oracle cannot parse {0}")]
 pub struct ParseError(String);
 
 /// Returns the stable hash of a named task.
@@ -196,7 +196,11 @@ mod tests {
         assert_eq!(found, ["2026-01-01T00:05:00Z", "2026-01-01T00:15:00Z"]);
         let late = spec(serde_json::json!([{ "at": "2025-01-01T00:00:00Z" }, { "every": "10m" }]));
         let found = list_occurrences(&late, "2026-01-01T00:00:00Z", "2024-01-01T00:00:00Z", "2026-01-01T00:10:00Z");
-        assert_eq!(found, ["2025-01-01T00:00:00Z", "2026-01-01T00:10:00Z"], "only `at` lies before its version");
+        assert_eq!(
+            found,
+            ["2025-01-01T00:00:00Z", "2026-01-01T00:10:00Z"],
+            "only an `at` schedule can occur before its version was written"
+        );
     }
 
     #[test]

@@ -142,7 +142,7 @@ mod tests {
     fn days_follow_the_zone_and_hours_do_not() {
         let daily = list_occurrences("R/2026-03-28T02:30:00+01:00[Europe/Berlin]/P1D", "2026-03-30T12:00:00Z");
         let hours: Vec<_> = daily.iter().map(|at| &at[11..16]).collect();
-        assert_eq!(hours, ["01:30", "01:30", "00:30"], "in the gap it is 03:30+02:00");
+        assert_eq!(hours, ["01:30", "01:30", "00:30"], "a time in the gap becomes 03:30+02:00");
         let hourly = list_occurrences("R3/2026-03-28T02:30:00+01:00[Europe/Berlin]/PT24H", "2026-03-30T12:00:00Z");
         assert!(hourly.iter().all(|at| &at[11..16] == "01:30"));
     }

@@ -16,28 +16,34 @@ pub(super) fn check(step: &Step) {
             let namespace_exists =
                 |grant: &Grant| grant.namespace.as_ref().is_none_or(|name| old.namespace(name).is_some());
             step.require_all([
-                ("it is new, and as was said", (token(old, name), token(new, name)) == (None, Some(expected))),
                 (
-                    "its roles and namespaces are there",
+                    "the token is new and matches the command",
+                    (token(old, name), token(new, name)) == (None, Some(expected)),
+                ),
+                (
+                    "the token's roles and namespaces exist",
                     given.grants.iter().all(|grant| has_role(old, grant) && namespace_exists(grant)),
                 ),
             ]);
         }
         Command::RevokeToken { name } => {
-            step.require_all([("it was there, and is gone", token(old, name).is_some() && token(new, name).is_none())]);
+            step.require_all([(
+                "the token existed and is deleted",
+                token(old, name).is_some() && token(new, name).is_none(),
+            )]);
         }
         Command::UseTokens { names } => {
             let used = |name: &str| token(old, name).map(|token| AccessToken { used_at: Some(step.time), ..token });
             let are_used = names.iter().all(|name| token(new, name) == used(name));
             let existing = names.iter().filter(|name| token(old, name).is_some()).count();
-            step.require_all([("those that are there were used now", are_used && step.reply_counts(existing))]);
+            step.require_all([("every existing token is marked as used now", are_used && step.reply_counts(existing))]);
         }
         Command::PutRole { name, role: given } => {
-            step.require_all([("it is as was said", role(new, name).as_ref() == Some(given))]);
+            step.require_all([("the role matches the command", role(new, name).as_ref() == Some(given))]);
         }
         Command::DeleteRole { name } => step.require_all([
-            ("it was there, and is gone", role(old, name).is_some() && role(new, name).is_none()),
-            ("no token has it", !is_granted(old, name)),
+            ("the role existed and is deleted", role(old, name).is_some() && role(new, name).is_none()),
+            ("no token holds the role", !is_granted(old, name)),
         ]),
         Command::PutSecret { namespace, name, secret: given, instead_of } => {
             let before = secret(old, namespace, name);
@@ -45,13 +51,16 @@ pub(super) fn check(step: &Step) {
                 instead_of.is_none() || before.as_ref().map(|stored| &stored.value) == instead_of.as_ref();
             let expected = if is_unchanged { Some(Secret::clone(given)) } else { before };
             step.require_all([
-                ("it is as was said, unless another came first", secret(new, namespace, name) == expected),
-                ("its namespace is open", old.is_open(namespace)),
+                (
+                    "the secret matches the command, unless a concurrent write came first",
+                    secret(new, namespace, name) == expected,
+                ),
+                ("the namespace is open", old.is_open(namespace)),
             ]);
         }
         Command::DeleteSecret { namespace, name } => {
             let is_deleted = secret(old, namespace, name).is_some() && secret(new, namespace, name).is_none();
-            step.require_all([("it was there, and is gone", is_deleted)]);
+            step.require_all([("the secret existed and is deleted", is_deleted)]);
         }
         Command::SealTask { task, version, sealed } => check_reencrypted(step, (*task, *version), sealed),
         _ => {}
@@ -86,7 +95,7 @@ fn check_reencrypted(step: &Step, (task, version): (TaskId, u32), sealed: &[(Str
         }
     }
     step.require_all([(
-        "just those secrets are replaced",
+        "exactly the listed secrets are replaced",
         step.spec(task, version) == Some(&expected) && step.reply_counts(done),
     )]);
 }

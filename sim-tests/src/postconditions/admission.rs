@@ -49,13 +49,19 @@ fn check_admission(step: &Step, (run, flow): (&Run, &RunPolicyState), is_admitte
     }
     step.require_of_run(
         run,
-        [("where nobody waits, it goes just if there is room", is_admitted == (has_permit && has_rate_slot))],
+        [(
+            "with empty wait queues, the run is admitted exactly when the limits have capacity",
+            is_admitted == (has_permit && has_rate_slot),
+        )],
     );
     if let Some((rate, (next, spacing))) = rate.zip(next) {
         let expected = if is_admitted { next.max(now) + spacing } else { next };
         step.require_of_run(
             run,
-            [("it takes one time if it goes", next_rate_slot(step.new_rows(), namespace, rate) == expected)],
+            [(
+                "the run takes one rate slot exactly when it is admitted",
+                next_rate_slot(step.new_rows(), namespace, rate) == expected,
+            )],
         );
     }
 }

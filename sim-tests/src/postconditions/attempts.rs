@@ -16,14 +16,14 @@ pub(super) fn check(step: &Step) {
             }
         }
         (Command::Attempts { lines }, Reply::Lines { done }) => {
-            step.require(*done as usize <= lines.len(), || format!("{done} of {} lines took effect", lines.len()));
+            step.require(*done as usize <= lines.len(), || format!("{done} of {} items took effect", lines.len()));
             // A wait queue's timer may expire too early, or for a run that has left. Such an item may write rows
             // without being counted.
             let has_changed = !step.written.runs.is_empty() || !step.written.ended.is_empty();
             let is_in_wait_queue =
                 |item: &AttemptItem| step.before.runs.get(&item.run).is_some_and(Run::waits_for_limit);
             let is_counted = if *done > 0 { has_changed } else { !has_changed || lines.iter().any(is_in_wait_queue) };
-            step.require_all([("it answers that lines took effect just if some did", is_counted)]);
+            step.require_all([("the reply counts items if and only if some took effect", is_counted)]);
             // Child runs are cancelled with their parent, and a successor may replace another run.
             let may_cancel_others =
                 lines.iter().any(|item| matches!(item.action, AttemptAction::Parts | AttemptAction::Follow));
@@ -42,7 +42,9 @@ fn check_outcome(step: &Step, item: &OutcomeItem, before: Option<&Run>, is_accep
     let is_fenced = |run: &Run| step.before.nodes.get(&run.owner).is_some_and(|node| run.token < node.fence);
     let is_current = |run: &&Run| run.state == RunState::Running && run.token == item.token;
     let current = before.filter(is_current).filter(|run| run.owner != NodeId::default() && !is_fenced(run));
-    step.require(is_accepted == current.is_some(), || format!("accepted: {is_accepted}, of {item:?} for {before:?}"));
+    step.require(is_accepted == current.is_some(), || {
+        format!("accepted is {is_accepted} for {item:?}, but the run was {before:?}")
+    });
     if let Some(before) = current {
         check_attempt_ended(step, before, item.result, (item.status, &item.error));
     }
@@ -51,7 +53,7 @@ fn check_outcome(step: &Step, item: &OutcomeItem, before: Option<&Run>, is_accep
 /// Checks that a run's current attempt ended with this outcome, status and error.
 pub(super) fn check_attempt_ended(step: &Step, before: &Run, outcome: Outcome, reported: (Option<i32>, &str)) {
     let Some(run) = step.first_write(before.id) else {
-        return step.require(false, || format!("nothing has come of {outcome:?} for run {}", before.id));
+        return step.require(false, || format!("{outcome:?} had no effect on run {}", before.id));
     };
     let (result, state) = match outcome {
         Outcome::Succeeded => (AttemptResult::Succeeded, RunState::Succeeded),
@@ -72,8 +74,11 @@ pub(super) fn check_attempt_ended(step: &Step, before: &Run, outcome: Outcome, r
     step.require_of_run(
         run,
         [
-            ("it is what its attempt's end makes of it", (run.state, run.retry_at) == (state, retry_at)),
-            ("its attempt is on record as it has ended", record == Some((result, reported))),
+            (
+                "the state and retry time follow from the attempt's outcome",
+                (run.state, run.retry_at) == (state, retry_at),
+            ),
+            ("the attempt's record matches its outcome", record == Some((result, reported))),
         ],
     );
 }
@@ -83,7 +88,7 @@ fn check_decision(step: &Step, item: &AttemptItem, before: &Run, run: &Run) {
     if let Some(lease) = before.lease() {
         return match token_matches && lease.until <= step.time {
             true => check_expired_lease(step, item.action, (before, lease), run),
-            false => step.require_of_run(run, [("a lease holds until it has ended", run == before)]),
+            false => step.require_of_run(run, [("a lease is unchanged until it expires", run == before)]),
         };
     }
     if let AttemptAction::TimeOut { retry_after } = item.action {
@@ -94,7 +99,7 @@ fn check_decision(step: &Step, item: &AttemptItem, before: &Run, run: &Run) {
             true => (run.state, run.attempt) == (state, before.attempt + 1),
             false => run.attempts == before.attempts,
         };
-        return step.require_of_run(run, [("to have waited for a lost node is an attempt", holds)]);
+        return step.require_of_run(run, [("waiting for a lost node counts as an attempt", holds)]);
     }
     if let Some(at) = before.retry_at.filter(|_| before.state == RunState::Retrying) {
         let has_left_retrying = run.state != RunState::Retrying;
@@ -102,12 +107,16 @@ fn check_decision(step: &Step, item: &AttemptItem, before: &Run, run: &Run) {
             AttemptAction::Retry => {
                 step.require_of_run(
                     run,
-                    [("it is retried when it is due", has_left_retrying == (token_matches && at <= step.time))],
+                    [(
+                        "the run is retried exactly when the retry is due",
+                        has_left_retrying == (token_matches && at <= step.time),
+                    )],
                 );
             }
-            AttemptAction::Expire => {
-                step.require_of_run(run, [("it is given up", run.state.is_finished() == token_matches)])
-            }
+            AttemptAction::Expire => step.require_of_run(
+                run,
+                [("the run expires exactly when the token matches", run.state.is_finished() == token_matches)],
+            ),
             _ => {}
         }
     }
@@ -122,26 +131,27 @@ fn check_expired_lease(step: &Step, action: AttemptAction, (before, lease): (&Ru
             let hit_deadline = before.ends_by().is_some_and(|deadline| deadline <= lease.times_out);
             let error = run.attempts.last().map_or("", |last| &last.error);
             check_attempt_ended(step, before, outcome, (None, error));
-            ("it says which time was up", error.contains(if hit_deadline { "deadline" } else { "timeout" }))
+            (
+                "the error names the limit that expired",
+                error.contains(if hit_deadline { "deadline" } else { "timeout" }),
+            )
         }
         AttemptAction::Return | AttemptAction::Repeat | AttemptAction::GiveUp if cancel_deadline(before).is_some() => {
-            ("a cancel holds against what was decided before it", run.state == RunState::Cancelled)
+            ("a cancellation overrides an earlier decision", run.state == RunState::Cancelled)
         }
-        AttemptAction::Return if lease.confirmed => {
-            ("what was begun does not go back as if it were not", run == before)
-        }
+        AttemptAction::Return if lease.confirmed => ("a started run is not requeued as unstarted", run == before),
         AttemptAction::Return => {
             // From its second return on, a run waits before it can be claimed again.
             let is_requeued =
                 run.is_in_queue() || (run.returns() > 1 && !run.state.is_finished() && run.lease().is_none());
-            ("it goes back", is_requeued && run.attempt + 1 == before.attempt)
+            ("the run is requeued", is_requeued && run.attempt + 1 == before.attempt)
         }
         AttemptAction::Extend => {
-            ("its lease is renewed", run.lease().is_some_and(|renewed| renewed.renewed_at == step.time))
+            ("the lease is renewed", run.lease().is_some_and(|renewed| renewed.renewed_at == step.time))
         }
-        AttemptAction::Repeat => ("it waits for its next attempt", is_unknown && run.state == RunState::Pending),
-        AttemptAction::GiveUp => ("it has failed", is_unknown && run.state == RunState::Failed),
-        AttemptAction::Cancel => ("it is cancelled", run.state == RunState::Cancelled),
+        AttemptAction::Repeat => ("the run waits for its next attempt", is_unknown && run.state == RunState::Pending),
+        AttemptAction::GiveUp => ("the run has failed", is_unknown && run.state == RunState::Failed),
+        AttemptAction::Cancel => ("the run is cancelled", run.state == RunState::Cancelled),
         AttemptAction::Retry | AttemptAction::Expire | AttemptAction::Follow | AttemptAction::Parts => return,
     };
     step.require_of_run(run, [condition]);

@@ -18,7 +18,7 @@ pub(super) fn check(step: &Step) {
         rows.filter_map(|(key, _)| Some((key, step.new_rows().get(NAMES, key)?))).collect();
     let expected = match step.command {
         Command::Audit { rows } => {
-            step.require_all([("all are counted", step.reply_counts(rows.len()))]);
+            step.require_all([("the reply counts every row", step.reply_counts(rows.len()))]);
             rows.clone()
         }
         _ => expected_row(step).into_iter().flat_map(|row| with_secrets_used(step, row)).collect(),
@@ -27,13 +27,13 @@ pub(super) fn check(step: &Step) {
         keys::parse_audit_time(key) == Some(step.time) && *row == with_names(step, expected.clone())
     };
     let is_complete = new.len() == expected.len() && new.iter().zip(&expected).all(is_expected);
-    step.require(is_complete, || format!("the audit has got {new:?} for {expected:?}"));
+    step.require(is_complete, || format!("the audit log got {new:?}, expected {expected:?}"));
     let removed = step.written.stored.removed(NAMES, &prefix);
     match step.command {
         Command::TrimAudit { before, kept: capacity, max_rows } => {
             check_trim(step, &removed, (*before, *capacity as usize, *max_rows))
         }
-        _ => step.require_all([("the audit loses nothing", removed.is_empty())]),
+        _ => step.require_all([("no audit row is removed", removed.is_empty())]),
     }
 }
 
@@ -111,5 +111,5 @@ fn check_trim(step: &Step, removed: &[&[u8]], (before, capacity, max_rows): (Tim
         }
         _ => matches_removed(&all.iter().map(|(key, _)| *key).collect::<Vec<_>>(), 0),
     };
-    step.require_all([("just what is old or too much goes", holds && step.reply_counts(removed.len()))]);
+    step.require_all([("exactly the expired or excess rows are removed", holds && step.reply_counts(removed.len()))]);
 }

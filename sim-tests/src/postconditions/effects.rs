@@ -20,7 +20,7 @@ pub(super) fn check(step: &Step) {
         let next = step.task(*task).filter(|task| task.version == *version).and_then(|task| task.next);
         let armed = next.map(|next| Hint::TaskArmed(*task, next.due_at.max(*wake_at).max(step.time)));
         let is_armed = step.written.effects == Vec::from_iter(armed) && step.reply_counts(next.iter().len());
-        step.require_all([("its timer rings then, if it is as it was", is_armed)]);
+        step.require_all([("the timer is re-armed if the task is unchanged", is_armed)]);
     }
     for (id, rows) in &step.written.runs {
         if let Some(run) = rows.last() {
@@ -65,15 +65,18 @@ fn check_run_effects(step: &Step, before: Option<&Run>, run: &Run) {
     step.require_of_run(
         run,
         [
-            ("who follows events is told last what it has come to", is_change_announced),
-            ("its node is told to deliver it", is_dispatched),
-            ("a timer rings for its retry", has_retry_timer),
-            ("a timer rings when it is too late", has_deadline_timer),
-            ("workers are called for it", wakes_workers),
-            ("a timer rings when its lease ends", has_lease_timer),
-            ("its worker is told of a cancel", !was_leased || announces(&is_revoked, Hint::WorkCancelled(run.id))),
-            ("its end is told", announces(&|run| run.state.is_finished(), Hint::RunEnded(run.id))),
-            ("a timer rings for what follows it", announces(&Run::is_on_end_due, timer_at(step.time))),
+            ("the last event for subscribers has the run's new state", is_change_announced),
+            ("the dispatcher is notified of the attempt", is_dispatched),
+            ("a timer is armed for the retry", has_retry_timer),
+            ("a timer is armed for the deadline", has_deadline_timer),
+            ("waiting workers are woken", wakes_workers),
+            ("a timer is armed for the lease's expiry", has_lease_timer),
+            (
+                "the worker is notified of a cancellation",
+                !was_leased || announces(&is_revoked, Hint::WorkCancelled(run.id)),
+            ),
+            ("the end of the run is announced", announces(&|run| run.state.is_finished(), Hint::RunEnded(run.id))),
+            ("a timer is armed for the successors", announces(&Run::is_on_end_due, timer_at(step.time))),
         ],
     );
 }
@@ -97,14 +100,14 @@ fn check_task_effects(step: &Step, before: Option<&TaskState>, task: &TaskState)
         (TaskStatus::Finished | TaskStatus::Deleted, _) => effects.contains(&Hint::TaskDisarmed(task.id)),
     };
     step.require(is_announced, || {
-        format!("the timer of task {} is at {armed:?}, and it is {:?}", task.id, timer_state(task))
+        format!("the timer of task {} is armed for {armed:?}, but the task is {:?}", task.id, timer_state(task))
     });
     let limit = |task: &TaskState| {
         task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|concurrency| concurrency.limit)
     };
     if before.and_then(limit).is_some_and(|old| limit(task).is_none_or(|new| new > old)) {
         step.require(effects.contains(&Hint::LimitRaised), || {
-            format!("nobody hears that task {} lets more go", task.id)
+            format!("no effect announces the raised concurrency limit of task {}", task.id)
         });
     }
 }

@@ -14,9 +14,9 @@ pub(super) fn check(step: &Step) {
         let expires_at = step.time.saturating_add(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
         let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: step.reply.clone() };
         step.require_all([
-            ("its answer is remembered", step.new_rows().get(IDEM, &key) == Some(row)),
+            ("the reply is stored under the idempotency key", step.new_rows().get(IDEM, &key) == Some(row)),
             (
-                "there was room for its key",
+                "the namespace had capacity for the key",
                 step.old_rows().bytes(IDEM, &key).is_some() || !is_full(step, namespace, None),
             ),
         ]);
@@ -34,15 +34,15 @@ pub(super) fn check(step: &Step) {
             let count_matches =
                 removed.len() == expired.len().min(*max_keys as usize) && step.reply_counts(removed.len());
             step.require_all([(
-                "just the keys go that have run out",
+                "exactly the expired keys are removed",
                 count_matches && removed.iter().all(|key| expired.contains(key)),
             )]);
         }
         Command::DeleteNamespace { namespace, .. } | Command::FinishNamespace { namespace, .. } => {
             let are_own = removed.iter().all(|key| keys::parse_key_namespace(key) == Some(namespace));
-            step.require_all([("only its own keys go", are_own)]);
+            step.require_all([("only the namespace's own keys are removed", are_own)]);
         }
-        _ => step.require_all([("no key goes", removed.is_empty())]),
+        _ => step.require_all([("no key is removed", removed.is_empty())]),
     }
 }
 
@@ -51,7 +51,7 @@ pub(super) fn check_repeated(step: &Step, row: &IdempotencyRow) {
     let is_same =
         idempotency_of(step.command).is_some_and(|(_, idempotency)| idempotency.fingerprint == row.fingerprint);
     let holds = is_same && *step.reply == row.reply && step.written.is_audit_only();
-    step.require_all([("it is answered as before, and not done again", holds)]);
+    step.require_all([("the command gets the stored reply and has no effect", holds)]);
 }
 
 /// Returns a command's namespace and `Idempotency-Key`.
@@ -115,7 +115,7 @@ fn check_dedup_key(step: &Step, run: &Run) {
     let holds_key = step.new_rows().get(IDEM, &key).is_some_and(is_held);
     step.require_of_run(
         run,
-        [("its dedup key was free, or was left to it", was_free), ("it has its dedup key", holds_key)],
+        [("the dedup key was free or was handed over", was_free), ("the run holds its dedup key", holds_key)],
     );
 }
 
@@ -123,7 +123,7 @@ fn check_deduplicated(step: &Step, earlier: &RunReply) {
     let Some((name, _)) = step.target_task() else { return };
     let (task, namespace) = (step.find_task(&name), &name.namespace);
     let Some(dedup) = task.and_then(|task| task.flow.as_ref()?.dedup.as_ref()) else {
-        return step.require_all([("its task has a dedup key", false)]);
+        return step.require_all([("the task has a dedup key", false)]);
     };
     let rows =
         step.old_rows().rows::<IdempotencyRow>(IDEM, &keys::ttl_key(PARTITION, TtlKeyKind::Dedup, namespace, ""));
@@ -133,7 +133,7 @@ fn check_deduplicated(step: &Step, earlier: &RunReply) {
         step.new_rows().get::<IdempotencyRow>(IDEM, key).is_some_and(|row| row.expires_at == until)
     });
     step.require_all([(
-        "that run has the key, for as long as the mode says",
+        "the returned run holds the key for as long as the dedup mode requires",
         expiry_matches && step.written.runs.is_empty(),
     )]);
 }

@@ -14,7 +14,7 @@ pub(super) fn check(step: &Step) {
         Reply::Task(reply) => check_task_reply(step, reply),
         Reply::Run(reply) => {
             let Some(run) = step.run(reply.run) else { return };
-            step.require_of_run(run, [("it is answered with its occurrence", reply.occurrence == run.occurrence())]);
+            step.require_of_run(run, [("the reply has the run's occurrence", reply.occurrence == run.occurrence())]);
             match step.before.runs.get(&run.id) {
                 Some(before) => check_changed(step, before, run),
                 None => check_started(step, run),
@@ -35,24 +35,26 @@ fn check_task_reply(step: &Step, reply: &TaskReply) {
         TaskChange::Deleted => task.status == TaskStatus::Deleted && task.next.is_none(),
     };
     let fields_match = (reply.version, reply.status, reply.next) == (task.version, task.status, task.next);
-    step.require(change_matches && fields_match, || format!("it answers {reply:?} of {task:?}"));
+    step.require(change_matches && fields_match, || format!("the reply {reply:?} does not match {task:?}"));
     if let Some(before) = step.before.tasks.get(&task.id) {
         let if_version = step.target_task().and_then(|(_, version)| version);
         step.require_all([
             (
-                "nothing was due that it would overtake",
+                "the change overtakes no due occurrence",
                 before.is_held(step.level) || before.next.is_none_or(|next| next.due_at > step.time),
             ),
-            ("it had the version that was asked for", if_version.is_none_or(|version| version == before.version)),
+            ("the task had the required version", if_version.is_none_or(|version| version == before.version)),
         ]);
     }
     if let Command::PutTask(put) = step.command {
         let may_be_new =
             matches!(put.mode, PutMode::Create | PutMode::Upsert) && put.task.name.parse::<TaskId>().is_err();
         let is_allowed = if reply.change == TaskChange::Created { may_be_new } else { put.mode != PutMode::Create };
-        step.require_all([("it is made, or changed, only if that was meant", is_allowed)]);
+        step.require_all([("the put's mode allows this create or update", is_allowed)]);
         let is_stored = step.spec(task.id, task.version) == Some(&put.spec);
-        step.require(is_stored, || format!("version {} of task {} is not what was put", task.version, task.id));
+        step.require(is_stored, || {
+            format!("version {} of task {} differs from the definition that was put", task.version, task.id)
+        });
     }
 }
 
@@ -79,21 +81,18 @@ fn check_started(step: &Step, run: &Run) {
     step.require_of_run(
         run,
         [
-            ("it is its task's next by hand", run.origin == Origin::Manual(triggers)),
-            ("its task has counted it", step.task(run.task).is_some_and(|task| task.triggers == triggers)),
-            ("it is due now", (run.scheduled_at, run.due_at) == (step.time, step.time)),
-            ("it says in whose place it has come", run.retry_of == retry_of),
+            ("the run has its task's next manual trigger number", run.origin == Origin::Manual(triggers)),
+            ("the task has counted the trigger", step.task(run.task).is_some_and(|task| task.triggers == triggers)),
+            ("the run is due now", (run.scheduled_at, run.due_at) == (step.time, step.time)),
+            ("the run names the run that it retries", run.retry_of == retry_of),
             (
-                "that one has ended",
+                "the retried run has finished",
                 retry_of
                     .and_then(|original| step.before.runs.get(&original))
                     .is_none_or(|original| original.state.is_finished()),
             ),
-            ("it has the payload that it was given", payload_matches),
-            (
-                "it has the keys and the trace that it was given",
-                context.is_none_or(|context| has_context(run, context)),
-            ),
+            ("the run has the given payload", payload_matches),
+            ("the run has the given keys and trace", context.is_none_or(|context| has_context(run, context))),
         ],
     );
 }
@@ -113,11 +112,11 @@ fn has_context(run: &Run, given: &RunContext) -> bool {
 fn check_changed(step: &Step, before: &Run, run: &Run) {
     let is_cancelled = run.state == RunState::Cancelled;
     let condition = match step.command {
-        Command::CancelRun { .. } => ("it is cancelled", is_cancelled),
+        Command::CancelRun { .. } => ("the run is cancelled", is_cancelled),
         Command::StopRun { within, .. }
             if step.level >= Level::V16 && *within > Millis(0) && cancel_deadline(before).is_some() =>
         {
-            ("a repeated request keeps the grace", run == before)
+            ("a repeated request keeps the grace period", run == before)
         }
         Command::StopRun { within, .. } => {
             let may_wait = *within > Millis(0) && cancel_deadline(before).is_none();
@@ -125,17 +124,20 @@ fn check_changed(step: &Step, before: &Run, run: &Run) {
             let has_parts =
                 before.shards().is_some() && before.state == RunState::Running && !before.has_pending_parts();
             match may_wait && (before.lease().is_some() || has_parts) {
-                true => ("its worker, or its parts, have the time that they were given", has_grace),
-                false => ("it is cancelled", is_cancelled),
+                true => ("the worker or child runs get the requested grace period", has_grace),
+                false => ("the run is cancelled", is_cancelled),
             }
         }
         Command::PrioritizeRun { priority, .. } => {
-            ("it has that priority", run.priority().is_none_or(|actual| actual == *priority))
+            ("the run has the requested priority", run.priority().is_none_or(|actual| actual == *priority))
         }
         Command::RetryNow { .. } => {
             let deadline = step.spec(run.task, run.version).and_then(|spec| spec.deadline);
             let is_in_time = deadline.is_none_or(|deadline| step.time <= run.fired_at.saturating_add(deadline));
-            ("it goes on if it is in time", before.state == RunState::Retrying && (run != before) == is_in_time)
+            (
+                "the run is retried unless its deadline has passed",
+                before.state == RunState::Retrying && (run != before) == is_in_time,
+            )
         }
         _ => return,
     };

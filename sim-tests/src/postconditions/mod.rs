@@ -215,7 +215,9 @@ impl Step<'_> {
     /// Checks conditions, each given as a description and whether it holds.
     fn require_all<const N: usize>(&self, conditions: [(&str, bool); N]) {
         for (condition, holds) in conditions {
-            self.require(holds, || format!("not so: {condition}; {:?} is answered {:?}", self.command, self.reply));
+            self.require(holds, || {
+                format!("violated: {condition}; command {:?}, reply {:?}", self.command, self.reply)
+            });
         }
     }
 
@@ -268,7 +270,7 @@ impl Step<'_> {
     /// Checks conditions about a run, each given as a description and whether it holds.
     fn require_of_run<const N: usize>(&self, run: &Run, conditions: [(&str, bool); N]) {
         for (condition, holds) in conditions {
-            self.require(holds, || format!("not so of run {}: {condition}; it is {run:?}", run.id));
+            self.require(holds, || format!("violated for run {}: {condition}; the run is {run:?}", run.id));
         }
     }
 

@@ -20,39 +20,47 @@ pub(super) fn check(step: &Step) {
         (Command::DeleteNamespace { namespace, force, max_keys }, Reply::Namespace(change)) => {
             let may_delete =
                 namespace != DEFAULT_NAMESPACE && old.namespace(namespace).is_some_and(|row| *force || is_empty(&row));
-            step.require_all([("it may go", may_delete)]);
+            step.require_all([("the namespace may be deleted", may_delete)]);
             check_deleted(step, namespace, *change, *max_keys);
         }
         (Command::FinishNamespace { namespace, max_keys }, Reply::Namespace(change)) => {
             match old.namespace(namespace).is_some_and(|row| row.closing) {
                 true => check_deleted(step, namespace, *change, *max_keys),
-                false => step.require_all([("it is left alone", step.written.is_audit_only())]),
+                false => {
+                    step.require_all([("a namespace that is not closing is unchanged", step.written.is_audit_only())])
+                }
             }
         }
         (Command::SetQuota { namespace, quota }, _) => {
             let expected = open(namespace).map(|(_, networks)| (*quota, networks));
-            step.require_all([("it has that quota", expected.is_some() && settings(new, namespace) == expected)]);
+            step.require_all([(
+                "the namespace has the requested quota",
+                expected.is_some() && settings(new, namespace) == expected,
+            )]);
         }
         (Command::SetNetworks { namespace, networks }, _) => {
             let expected = open(namespace).map(|(quota, _)| (quota, NetworkRules::clone(networks)));
-            step.require_all([("it has those rules", expected.is_some() && settings(new, namespace) == expected)]);
+            step.require_all([(
+                "the namespace has the requested network rules",
+                expected.is_some() && settings(new, namespace) == expected,
+            )]);
         }
         (Command::PutTask(put), Reply::Task(reply)) if reply.change != TaskChange::Unchanged => {
             let is_accepted = reply.change != TaskChange::Created || old.is_open(&put.task.namespace);
             step.require_all([(
-                "its namespace takes it",
+                "the namespace accepts the task and its payload",
                 is_accepted && !is_too_long(old, &put.task.namespace, &put.spec.payload),
             )]);
         }
         (Command::StartRun(start), _) => {
             step.require_all([(
-                "its namespace takes its payload",
+                "the payload is within the namespace's quota",
                 !is_too_long(old, &start.namespace, &start.payload),
             )]);
         }
         (Command::RetryRun(retry), _) => {
             step.require_all([(
-                "its namespace takes its payload",
+                "the payload is within the namespace's quota",
                 !is_too_long(old, &retry.namespace, &retry.payload),
             )]);
         }
@@ -75,14 +83,14 @@ fn check_quota(step: &Step) {
     for task in step.written.tasks.iter().filter(|task| !step.before.tasks.contains_key(&task.id)) {
         let fits = |row: Namespace| row.quota().tasks.is_none_or(|limit| row.counts.tasks <= limit);
         step.require_all([(
-            "there is room for its tasks",
+            "the namespace is within its task quota",
             step.new_rows().namespace(&task.namespace).is_some_and(fits),
         )]);
     }
     for run in step.new_runs().filter(|run| run.origin != Origin::Schedule) {
         let row = step.task(run.task).and_then(|task| step.new_rows().namespace(&task.namespace));
         let fits = |row: Namespace| row.quota().live_runs.is_none_or(|limit| row.counts.live_runs <= limit);
-        step.require_of_run(run, [("there is room for it", row.is_some_and(fits))]);
+        step.require_of_run(run, [("the namespace is within its live-run quota", row.is_some_and(fits))]);
     }
 }
 
@@ -96,7 +104,7 @@ fn check_created(step: &Step, name: &str, change: NamespaceChange) {
         Some(old) => change == NamespaceChange::Unchanged && !old.closing && new == Some(old),
         None => change == NamespaceChange::Created && new.as_ref().is_some_and(is_new),
     };
-    step.require_all([("it is there, and new if it says so", holds)]);
+    step.require_all([("the namespace exists, and is new if the reply says so", holds)]);
 }
 
 fn check_deleted(step: &Step, name: &str, change: NamespaceChange, max_keys: u32) {
@@ -105,16 +113,16 @@ fn check_deleted(step: &Step, name: &str, change: NamespaceChange, max_keys: u32
     let exceeds_batch = keys(old).max(old.count(Subspace::Worker, name)) > max_keys as usize;
     if exceeds_batch || old.namespace(name).is_some_and(|row| !is_empty(&row)) {
         let is_closed = change == NamespaceChange::Closing && new.namespace(name).is_some_and(|row| row.closing);
-        return step.require_all([("it is closed, and stays until it is empty", is_closed)]);
+        return step.require_all([("the namespace is closing, and remains until it is empty", is_closed)]);
     }
     let kinds = [Subspace::Queue, Subspace::Worker, Subspace::Claim, Subspace::Secret];
     let is_own = |key: &[u8]| keys::parse_subspace_key(key).is_some_and(|(namespace, _)| namespace == name);
     let mut tokens = access::tokens(old);
     tokens.iter_mut().for_each(|token| token.grants.retain(|grant| grant.namespace.as_deref() != Some(name)));
     step.require_all([
-        ("it is gone", change == NamespaceChange::Deleted && new.namespace(name).is_none()),
-        ("nothing of it is left", keys(new) == 0 && kinds.iter().all(|kind| new.count(*kind, name) == 0)),
-        ("nothing of others has gone", step.written.stored.removed(NAMES, &[]).into_iter().all(is_own)),
-        ("nobody has a role in it, and all have their others", access::tokens(new) == tokens),
+        ("the namespace is deleted", change == NamespaceChange::Deleted && new.namespace(name).is_none()),
+        ("none of the namespace's rows remain", keys(new) == 0 && kinds.iter().all(|kind| new.count(*kind, name) == 0)),
+        ("no row of another namespace is removed", step.written.stored.removed(NAMES, &[]).into_iter().all(is_own)),
+        ("tokens lose their grants in the namespace, and keep all others", access::tokens(new) == tokens),
     ]);
 }

@@ -32,11 +32,14 @@ pub(super) fn check(step: &Step) {
         Command::MoveShards { shards } => (step.written.nodes.is_empty(), shards),
         Command::NodeRemoved { node } => {
             let is_remembered = |new: &NodeState| old(node).map_or(!new.up && is_fenced_now(new), |old| old == new);
-            return step.require_all([("its id is remembered", node_row(step, *node).is_some_and(is_remembered))]);
+            return step.require_all([(
+                "the removed node's id is remembered",
+                node_row(step, *node).is_some_and(is_remembered),
+            )]);
         }
         _ => return,
     };
-    step.require_all([("its node is as was said, and fenced if it has to be", holds)]);
+    step.require_all([("the node's row matches the command, and is fenced if required", holds)]);
     check_shard_moves(step, shards);
 }
 
@@ -65,8 +68,14 @@ fn check_shard_moves(step: &Step, listed: &[(ShardId, NodeId)]) {
     let has_runs = step.before.runs.values().any(|run| !run.state.is_finished());
     let recovers_unowned = effects.iter().any(|effect| matches!(effect, Hint::NodeFenced(NodeId(0), _)));
     step.require_all([
-        ("shards move as listed, and else only from who is not up", (0..).zip(old.iter().zip(&new)).all(is_valid_move)),
-        ("it is told if they have", effects.contains(&Hint::ShardsMoved) == (old != new)),
-        ("attempts that nobody had are looked for", recovers_unowned == (is_adopted && has_runs)),
+        (
+            "shards move as listed, and otherwise only away from nodes that are not up",
+            (0..).zip(old.iter().zip(&new)).all(is_valid_move),
+        ),
+        (
+            "an effect announces the move exactly when shards moved",
+            effects.contains(&Hint::ShardsMoved) == (old != new),
+        ),
+        ("attempts without an owner are recovered", recovers_unowned == (is_adopted && has_runs)),
     ]);
 }

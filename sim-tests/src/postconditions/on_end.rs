@@ -30,7 +30,7 @@ fn check_successors(step: &Step, run: &Run) {
     let Some((task, spec)) = step.task(run.task).zip(step.spec(run.task, run.version)) else { return };
     let after = step.new_rows().ended_run(run.id).and_then(|run| Some(run.flow.as_ref()?.followed.clone()));
     let Some(OnEndState::Done { runs, callback }) = after else {
-        return step.require_of_run(run, [("it says what has followed it", false)]);
+        return step.require_of_run(run, [("the run records its successors", false)]);
     };
     let next = match run.state {
         RunState::Succeeded => &spec.on_success,
@@ -61,14 +61,14 @@ fn check_successors(step: &Step, run: &Run) {
     step.require_of_run(
         run,
         [
-            ("it names the runs that it has brought about", started.iter().map(|run| run.id).eq(runs)),
+            ("the run lists the successors that it started", started.iter().map(|run| run.id).eq(runs)),
             (
-                "they are of the tasks that follow it",
+                "every successor belongs to a task that the definition names",
                 started.iter().all(|successor| expected.iter().any(|task| task.id == successor.task)),
             ),
-            ("none of those is left out", expected.iter().all(has_run)),
-            ("they have its outcome and its trace", started.iter().all(has_outcome_and_trace)),
-            ("who wants to know is called", has_callback),
+            ("every named task gets a successor", expected.iter().all(has_run)),
+            ("successors have the run's outcome and trace", started.iter().all(has_outcome_and_trace)),
+            ("the callback is created", has_callback),
         ],
     );
 }
@@ -105,9 +105,12 @@ fn check_child_counts(step: &Step, (before, parent): (&Run, &Run), processed: &[
     step.require_of_run(
         parent,
         [
-            ("it counts how its parts have ended", (new_counts.succeeded, new_counts.failed) == expected),
-            ("it ends with the last of them", parent.state.is_finished() == is_over),
-            ("it succeeds if enough have", (parent.state == RunState::Succeeded) == (is_over && expected.0 >= needed)),
+            ("the parent counts the results of its child runs", (new_counts.succeeded, new_counts.failed) == expected),
+            ("the parent ends with its last child run", parent.state.is_finished() == is_over),
+            (
+                "the parent succeeds if and only if enough child runs did",
+                (parent.state == RunState::Succeeded) == (is_over && expected.0 >= needed),
+            ),
         ],
     );
 }
@@ -138,5 +141,8 @@ fn check_broadcast(step: &Step, parent: &Run) {
         (Some((0, _)), _) => expected.is_empty() || (quota.tasks, quota.live_runs) != (None, None),
         _ => step.new_rows().has_run_blob(parent.id, RunBlob::Workers, &Json::from_names(&expected)),
     };
-    step.require_of_run(parent, [("it is for all workers that are meant, and fails only without any", holds)]);
+    step.require_of_run(
+        parent,
+        [("the broadcast targets every matching worker, and fails only without workers or under a quota", holds)],
+    );
 }

@@ -20,11 +20,17 @@ pub(super) fn check(step: &Step) {
         (Command::PutQueue { namespace, queue, settings }, _) => {
             let existing = old.queue(namespace, queue).unwrap_or_else(|| Queue::new(step.time, *settings));
             let is_set = new.queue(namespace, queue) == Some(Queue { settings: *settings, ..existing });
-            step.require_all([("it has these settings", is_set), ("its namespace is open", old.is_open(namespace))]);
+            step.require_all([
+                ("the queue has the requested settings", is_set),
+                ("the namespace is open", old.is_open(namespace)),
+            ]);
         }
         (Command::DeleteQueue { namespace, queue }, _) => {
             let is_deleted = old.queue(namespace, queue).is_some() && new.queue(namespace, queue).is_none();
-            step.require_all([("it was empty, and is gone", is_deleted && !is_in_use(step, namespace, queue))]);
+            step.require_all([(
+                "the queue was empty and is deleted",
+                is_deleted && !is_in_use(step, namespace, queue),
+            )]);
         }
         (Command::PutTask(put), Reply::Task(reply)) if reply.change != TaskChange::Unchanged => {
             let has_queue = |route: QueueBinding| {
@@ -39,7 +45,7 @@ pub(super) fn check(step: &Step) {
                     && (!is_new_internal || step.written.effects.iter().any(wakes))
             };
             step.require_all([(
-                "its queue is there, and nodes hear of one of theirs",
+                "the task's queue exists, and nodes are notified of a new internal queue",
                 QueueBinding::of(&put.task.namespace, &put.spec).is_none_or(has_queue),
             )]);
         }
@@ -54,7 +60,7 @@ pub(super) fn check(step: &Step) {
         private.chain([name]).for_each(|name| check_wakeups(step, namespace, name));
         let is_leftover =
             parse_private_queue(name).is_some() && new.queue(namespace, name).is_some_and(|row| row.waiting == 0);
-        step.require(!is_leftover, || format!("queue {name} stays, and nothing waits there for its worker"));
+        step.require(!is_leftover, || format!("the private queue {name} is empty but was not removed"));
     }
 }
 
@@ -95,7 +101,7 @@ fn check_wakeups(step: &Step, namespace: &str, name: &str) {
         };
         let is_woken =
             !has_claimable(&new) || old.as_ref().is_some_and(has_claimable) || step.written.effects.iter().any(wakes);
-        step.require(is_woken, || format!("nobody with the labels {labels:?} is called to queue {name}"));
+        step.require(is_woken, || format!("no worker with the labels {labels:?} is woken for queue {name}"));
     }
 }
 
@@ -106,15 +112,21 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     let taken = check_leases(step, claim);
     let repeated = worker.zip(claim.id.as_ref()).map(|(row, id)| still_held(step, claim, row, id)).unwrap_or_default();
     if !repeated.is_empty() {
-        return step.require_all([("it is answered as before", returned == repeated && taken.is_empty())]);
+        return step.require_all([(
+            "a repeated claim returns the same runs and takes no others",
+            returned == repeated && taken.is_empty(),
+        )]);
     }
-    step.require_all([("it is told of what it takes", taken.values().sum::<u64>() == returned.len() as u64)]);
+    step.require_all([(
+        "the reply lists every run that the claim takes",
+        taken.values().sum::<u64>() == returned.len() as u64,
+    )]);
     for (queue, count) in &taken {
         let is_charged = old.queue(namespace, queue).zip(new.queue(namespace, queue)).is_some_and(|(old, new)| {
             let charged = old.settings.rate.map_or(old.bucket, |rate| old.bucket.filled(rate, step.time).take(*count));
             *count <= old.allows(step.time) && new.bucket == charged
         });
-        step.require_all([("it takes what the limits allow, and counts against them", is_charged)]);
+        step.require_all([("the claim stays within the queue's limits and is charged to them", is_charged)]);
     }
     if !returned.is_empty() {
         let is_this_claim = |(slot, row): (usize, ClaimRow)| {
@@ -122,7 +134,7 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
             let id_matches = id.is_some_and(|id| id == claim.id.as_deref().unwrap_or_default());
             id_matches && row.runs == returned && row.since.as_deref() == Some(&step.time)
         };
-        step.require_all([("it is remembered", claims(new, claim).any(is_this_claim))]);
+        step.require_all([("the claim is remembered", claims(new, claim).any(is_this_claim))]);
     }
     if worker.is_some_and(|row| row.order != WorkerOrder::Work) {
         return;
@@ -133,7 +145,7 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     let is_suspect = worker.is_some_and(|row| row.is_weak(step.time));
     let is_overdue = is_suspect && claims(old, claim).any(|(_, row)| row.runs.into_iter().any(holds));
     let max_runs = if is_overdue { claim.max.min(1) } else { claim.max } as usize;
-    step.require_all([("a weak worker that has runs gets one more at most", returned.len() <= max_runs)]);
+    step.require_all([("a suspect worker that holds runs gets at most one more", returned.len() <= max_runs)]);
     if returned.len() < max_runs {
         let is_accessible =
             |name: &&String| parse_private_queue(name).is_none_or(|(_, worker)| worker == claim.worker.name);
@@ -141,8 +153,8 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
         let left: Vec<Queue> = rows.filter(|row| waiting_for(row, &claim.about.labels) > 0).collect();
         let again_in = left.iter().filter_map(|row| row.opens_in(step.time)).min();
         step.require_all([
-            ("it leaves nothing that it may have", left.iter().all(|row| row.allows(step.time) == 0)),
-            ("it hears when a rate allows more", reply.again_in == again_in),
+            ("the claim leaves no run that it may take", left.iter().all(|row| row.allows(step.time) == 0)),
+            ("the reply says when a rate allows more", reply.again_in == again_in),
         ]);
     }
 }
@@ -160,9 +172,12 @@ fn check_leases<'s>(step: &'s Step, claim: &Claim) -> BTreeMap<&'s str, u64> {
         step.require_of_run(
             run,
             [
-                ("its lease is as long as its worker and its queue say", Some(lease.period) == expected_period),
                 (
-                    "it waits so long for its first beat",
+                    "the lease period follows from the claim and the queue's settings",
+                    Some(lease.period) == expected_period,
+                ),
+                (
+                    "the lease lasts until the first heartbeat is due",
                     lease.duration() == initial_period.min(lease.times_out.since(step.time)),
                 ),
             ],

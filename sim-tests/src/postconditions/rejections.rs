@@ -10,10 +10,10 @@ use campanile_store::keys::{NAMESPACES, Subspace, TtlKeyKind};
 use super::{Step, access, keys, namespaces, queues, retention};
 
 pub(super) fn check(step: &Step, code: Code) {
-    step.require(step.written.is_audit_only(), || "it is refused, and has written rows".to_owned());
+    step.require(step.written.is_audit_only(), || "the command was rejected but wrote rows".to_owned());
     let causes = [run_cause, task_cause, namespace_cause, access_cause];
     let has_cause = causes.iter().find_map(|cause| cause(step, code)).unwrap_or(true);
-    step.require(has_cause, || format!("it is refused with {code:?} without a cause: {:?}", step.command));
+    step.require(has_cause, || format!("the command was rejected with {code:?} without a cause: {:?}", step.command));
 }
 
 /// Returns whether a rejection about a run is justified, or `None` for any other rejection. The next three functions do

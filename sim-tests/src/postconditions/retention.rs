@@ -21,12 +21,12 @@ pub(super) fn check(step: &Step) {
     match step.command {
         Command::TrimLedger { task, before, max_lines } => {
             let done = step.before.tasks.get(task).map_or(0, |task| check_trim(step, task, *before, *max_lines));
-            step.require_all([("it counts the lines that have gone", step.reply_counts(done))]);
+            step.require_all([("the reply counts the removed ledger entries", step.reply_counts(done))]);
         }
         Command::ExpireTask { task, max_lines } => check_expiry(step, *task, *max_lines),
         _ => {
             let keeps = step.written.removed_tasks.is_empty() && step.written.stored.removed(LEDGER, &[]).is_empty();
-            step.require_all([("no task goes, and no line of a ledger", keeps)]);
+            step.require_all([("no task or ledger entry is removed", keeps)]);
         }
     }
     for (before, task) in
@@ -45,7 +45,10 @@ fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
         let is_due = excess.any(|entries| entries.is_multiple_of(knob!(TrimEvery, TRIM_NOTICE_EVERY)));
         let is_announced = effects.contains(&Hint::TrimDue(task.id));
         step.require(is_announced == is_due, || {
-            format!("task {} keeps {retained} of {} lines; told: {is_announced}", task.id, task.lines)
+            format!(
+                "task {} retains {retained} of {} ledger entries; trim announced: {is_announced}",
+                task.id, task.lines
+            )
         });
     }
     let is_removable = |task: &TaskState| {
@@ -53,7 +56,7 @@ fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
     };
     if is_removable(task) && (before.status != task.status || !is_removable(before)) {
         let is_armed = effects.contains(&Hint::ExpiryArmed(task.id, next_expiry_check(step, task)));
-        step.require(is_armed, || format!("no timer takes {task:?} away"));
+        step.require(is_armed, || format!("no timer is armed to remove {task:?}"));
     }
 }
 
@@ -82,7 +85,8 @@ fn check_expiry(step: &Step, id: TaskId, max_lines: u32) {
     let due = step.before.tasks.get(&id).and_then(|task| Some((task, removable_at(task)?)));
     let Some((task, _)) = due.filter(|(_, at)| *at <= step.time) else {
         let waits = step.written.is_audit_only() && due.is_none_or(|(_, at)| is_armed(at));
-        return step.require_all([("it stays until its time, when a timer rings", waits)]);
+        return step
+            .require_all([("the task remains until it is due for removal, with a timer armed for then", waits)]);
     };
     let done = check_trim(step, task, Timestamp::from_millis(i64::MAX), max_lines);
     let has_entries = !step.new_rows().keys(LEDGER, &keys::task_key(id)).is_empty();
@@ -92,7 +96,7 @@ fn check_expiry(step: &Step, id: TaskId, max_lines: u32) {
         (false, true) => is_armed(next_expiry_check(step, task)),
         (is_removed, is_needed) => is_removed && !is_needed,
     };
-    step.require_all([("it goes if nothing of it is needed, and is looked at again if not", holds)]);
+    step.require_all([("the task is removed if nothing of it is needed, and otherwise checked again later", holds)]);
 }
 
 /// Returns whether a run was live, still had successors to start, or was retained as a dead letter.
@@ -128,7 +132,7 @@ fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) 
     let scanned = removable.iter().filter(|(index, _)| *index < max_lines as usize + task.live.len()).count();
     let are_oldest = removable.iter().take(removed.len()).map(|(_, (key, _))| *key).eq(removed.iter().copied());
     let count_matches = (scanned.min(max_lines as usize)..=max_lines as usize).contains(&removed.len());
-    step.require_all([("the oldest lines go that are not needed", are_oldest && count_matches)]);
+    step.require_all([("the oldest unneeded ledger entries are removed", are_oldest && count_matches)]);
     removed.len()
 }
 
@@ -150,10 +154,10 @@ fn check_dead_letters(step: &Step) {
             run,
             [
                 (
-                    "it is a dead letter if it has failed for good",
+                    "the run is a dead letter exactly when it failed permanently",
                     is_dead_letter(new_rows, namespace(run), run) == has_failed,
                 ),
-                ("its checkpoint has gone", new_rows.run_blob(run.id, RunBlob::Checkpoint).is_none()),
+                ("the checkpoint is removed", new_rows.run_blob(run.id, RunBlob::Checkpoint).is_none()),
             ],
         );
     }
@@ -164,7 +168,7 @@ fn check_dead_letters(step: &Step) {
         let failed =
             own.filter(|run| matches!(run.state, RunState::Failed | RunState::TimedOut) && run.shards().is_none());
         resolved = failed.map(|run| run.id).collect();
-        step.require_all([("it counts those that had failed for good", step.reply_counts(resolved.len()))]);
+        step.require_all([("the reply counts the permanently failed runs", step.reply_counts(resolved.len()))]);
     } else if let Reply::Run(reply) = step.reply
         && let Some(new) = step.new_runs().find(|run| run.id == reply.run)
         && let Some(old) = new.retry_of.and_then(|run| old_rows.ended_run(run))
@@ -176,7 +180,7 @@ fn check_dead_letters(step: &Step) {
             new_rows.has_run_blob(old.id, RunBlob::Replay, &Json::from_value(&new.id.to_string().into()));
         step.require_all([
             ("only a dead letter is replayed", was_dead_letter || !is_replayed),
-            ("it knows its successor", links_to_retry || !was_dead_letter),
+            ("the dead letter names the run that retries it", links_to_retry || !was_dead_letter),
         ]);
         resolved.push(old.id);
     }
@@ -185,5 +189,5 @@ fn check_dead_letters(step: &Step) {
     let is_unlisted = |run: Run| !is_dead_letter(new_rows, namespace(&run), &run);
     let holds = removed.into_iter().filter_map(keys::parse_dead_letter_key).all(had_cause)
         && resolved.iter().filter_map(|run| old_rows.ended_run(*run)).all(is_unlisted);
-    step.require_all([("just what is settled or gone is no dead letter any more", holds)]);
+    step.require_all([("exactly the resolved or removed runs stop being dead letters", holds)]);
 }

@@ -30,7 +30,7 @@ fn check_children_cancelled(step: &Step, parent: &Run) {
         let will_fire = parts.clone().any(|part| step.task(TaskId(part)).is_some_and(|task| task.next.is_some()));
         let runs = step.before.runs.values().filter(|run| parts.contains(&run.task.0));
         let have_ended = runs.filter_map(|run| step.run(run.id)).all(|run| run.state.is_finished());
-        step.require_of_run(parent, [("its parts are taken back", !will_fire && have_ended)]);
+        step.require_of_run(parent, [("the child runs are cancelled", !will_fire && have_ended)]);
     }
 }
 
@@ -42,32 +42,38 @@ fn check_row(step: &Step, run: &Run) {
     step.require_of_run(
         run,
         [
-            ("it says when it has ended, and no sooner", run.finished_at == has_ended.then_some(step.time)),
-            ("each attempt but the current one is on record", run.attempt == ended_attempts + u32::from(is_running)),
-            ("a retry has its time", run.state != RunState::Retrying || run.retry_at.is_some()),
-            ("only what waits has a time to go on", !(is_running || has_ended) || run.retry_at.is_none()),
-            ("only what is pending is in a queue", !run.is_in_queue() || run.state == RunState::Pending),
-            ("only what is pending stands in line", !run.waits_for_limit() || run.state == RunState::Pending),
+            ("the finish time is set exactly when the run ends", run.finished_at == has_ended.then_some(step.time)),
+            ("every attempt except the current one is recorded", run.attempt == ended_attempts + u32::from(is_running)),
+            ("a retrying run has a retry time", run.state != RunState::Retrying || run.retry_at.is_some()),
+            ("only a waiting run has a retry time", !(is_running || has_ended) || run.retry_at.is_none()),
+            ("only a pending run is in a queue", !run.is_in_queue() || run.state == RunState::Pending),
+            ("only a pending run is in a wait queue", !run.waits_for_limit() || run.state == RunState::Pending),
             (
-                "what goes has a place of its key",
+                "an admitted run holds a permit of its concurrency key",
                 !is_admitted || limited.is_none_or(|flow| flow.gate == Admission::Through),
             ),
-            ("a worker has what runs in a queue", !is_running || run.work.is_none() || run.lease().is_some()),
+            ("a running queue run has a lease", !is_running || run.work.is_none() || run.lease().is_some()),
         ],
     );
     if let Some((parts, (total, _))) = run.parts().zip(run.shards()).filter(|_| !has_ended) {
         let listed: u32 = parts.tasks.iter().map(|(_, count)| count).sum();
         let is_counted = parts.made == listed || (super::cancel_deadline(run).is_some() && parts.made < listed);
-        step.require_of_run(run, [("it counts the parts that it has", is_counted && listed <= total)]);
+        step.require_of_run(run, [("the run counts the child tasks that it lists", is_counted && listed <= total)]);
     }
     let Some(lease) = run.lease() else { return };
     step.require_of_run(
         run,
         [
-            ("its lease ends with its time", lease.until <= lease.times_out.saturating_add(LEASE_CLOCK_MARGIN)),
-            ("its time ends with its deadline", run.ends_by().is_none_or(|deadline| lease.times_out <= deadline)),
             (
-                "it ends when a cancel says",
+                "the lease ends by the attempt's timeout",
+                lease.until <= lease.times_out.saturating_add(LEASE_CLOCK_MARGIN),
+            ),
+            (
+                "the attempt times out by the run's deadline",
+                run.ends_by().is_none_or(|deadline| lease.times_out <= deadline),
+            ),
+            (
+                "the attempt times out by the end of a cancellation's grace period",
                 super::cancel_deadline(run).is_none_or(|deadline| lease.times_out <= deadline),
             ),
         ],
@@ -79,9 +85,9 @@ fn check_new_run(step: &Step, run: &Run) {
     step.require_of_run(
         run,
         [
-            ("it is named after its entry", run.id.place().index() == step.index),
-            ("it has fired now", run.fired_at == step.time),
-            ("it is of its task's version", task.is_some_and(|task| task.version == run.version)),
+            ("the run's id has the index of its log entry", run.id.place().index() == step.index),
+            ("the run fired at the entry's time", run.fired_at == step.time),
+            ("the run has its task's current version", task.is_some_and(|task| task.version == run.version)),
         ],
     );
     if let Some(spec) = step.spec(run.task, run.version) {
@@ -98,16 +104,16 @@ fn check_against_spec(step: &Step, run: &Run, spec: &TaskSpec) {
     step.require_of_run(
         run,
         [
-            ("it is done in parts if its task says so", run.shards().is_some() == is_fan_out),
+            ("the run fans out exactly when its task does", run.shards().is_some() == is_fan_out),
             (
-                "it has its task's queue",
+                "the run has its task's queue",
                 route.map(|route| route.queue.clone()) == spec.target.queue().filter(|_| !is_fan_out),
             ),
-            ("it has its task's priority", run.priority().is_none_or(|priority| priority == spec.priority)),
-            ("it has its task's deadline", route.is_none_or(|route| route.deadline == spec.deadline)),
-            ("it is for its task's worker", route.is_none_or(|route| route.worker == spec.for_worker)),
-            ("it begins by when its task says", flow.start_by == spec.start_by),
-            ("it has the keys that its task names", keys == expected_keys),
+            ("the run has its task's priority", run.priority().is_none_or(|priority| priority == spec.priority)),
+            ("the run has its task's deadline", route.is_none_or(|route| route.deadline == spec.deadline)),
+            ("the run is assigned to its task's worker", route.is_none_or(|route| route.worker == spec.for_worker)),
+            ("the run has its task's `start_by`", flow.start_by == spec.start_by),
+            ("the run has the keys that its task names", keys == expected_keys),
         ],
     );
 }
@@ -129,12 +135,15 @@ fn check_transition(step: &Step, before: &Run, run: &Run) {
     step.require_of_run(
         run,
         [
-            ("what has ended stays as it is", !before.state.is_finished()),
-            ("it is what it was fired as", fixed(before) == fixed(run)),
-            ("a new attempt has a new token", !is_new_attempt || run.token.index() == step.index),
-            ("an attempt that is over is on record", !is_over || is_recorded),
-            ("an attempt ends when the log says so", record.is_none_or(|record| record.ended_at == step.time)),
-            ("what has begun stays so", !before.work.as_ref().is_some_and(|work| work.begun) || run.has_begun()),
+            ("a finished run never changes", !before.state.is_finished()),
+            ("the fields set at the fire never change", fixed(before) == fixed(run)),
+            ("a new attempt has a new fencing token", !is_new_attempt || run.token.index() == step.index),
+            ("an ended attempt is recorded", !is_over || is_recorded),
+            ("an attempt ends at the entry's time", record.is_none_or(|record| record.ended_at == step.time)),
+            (
+                "a started run stays marked as started",
+                !before.work.as_ref().is_some_and(|work| work.begun) || run.has_begun(),
+            ),
         ],
     );
 }

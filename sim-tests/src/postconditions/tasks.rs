@@ -17,7 +17,9 @@ pub(super) fn check(step: &Step) {
         let Some(before) = before else { continue };
         let fixed = |task: &'_ TaskState| (task.namespace.clone(), task.name.clone(), task.created_at, task.spread);
         let is_monotonic = task.decided_until >= before.decided_until && task.triggers >= before.triggers;
-        step.require(fixed(before) == fixed(task) && is_monotonic, || format!("{before:?} has become {task:?}"));
+        step.require(fixed(before) == fixed(task) && is_monotonic, || {
+            format!("a fixed field changed or a counter went back, from {before:?} to {task:?}")
+        });
         moved += u32::from(before.next != task.next);
     }
     for ((task, version), spec) in &step.written.specs {
@@ -27,7 +29,7 @@ pub(super) fn check(step: &Step) {
     }
     check_nothing_due(step);
     if let (Command::Fire { lines }, Reply::Lines { done }) = (step.command, step.reply) {
-        step.require(*done == moved, || format!("it answers that {done} lines took effect, and {moved} did"));
+        step.require(*done == moved, || format!("the reply counts {done} items, but {moved} took effect"));
         lines.iter().for_each(|item| check_fire(step, item));
     }
 }
@@ -41,7 +43,7 @@ fn check_nothing_due(step: &Step) {
     };
     if let Some(before) = step.before.tasks.get(&reply.id).filter(|_| reply.change != TaskChange::Unchanged) {
         step.require_all([(
-            "what was due is decided first",
+            "due occurrences are decided first",
             before.is_held(step.level) || before.next.is_none_or(|next| next.due_at > step.time),
         )]);
     }
@@ -56,7 +58,9 @@ fn check_new_version(step: &Step, before: Option<&TaskState>, task: &TaskState) 
         let grace = spec.catch_up.grace;
         policies == (spec.remaining, spec.overlap, spec.pause_on_failure, spec.retention, spec.on_finish, grace)
     });
-    step.require(is_next && is_fresh && matches_spec, || format!("the new version is not what was put: {task:?}"));
+    step.require(is_next && is_fresh && matches_spec, || {
+        format!("the new version does not match the definition that was put: {task:?}")
+    });
 }
 
 /// Checks that a child task of a fan-out inherits its parent's policies.
@@ -77,12 +81,18 @@ fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     step.require_of_run(
         run,
         [
-            ("its parts have its policies", policies(spec) == policies(parent)),
-            ("its parts begin and end by when it says", deadlines_match),
-            ("its parts have its payload", run.own_payload || spec.payload == parent.payload),
-            ("its parts have its trace", spec.carried.as_ref().and_then(|context| context.trace.as_ref()) == trace),
-            ("its parts know how many they are", run.shards().is_some_and(|(total, _)| total == part.total)),
-            ("each worker has a part of a broadcast", spec.for_worker.is_some() == parent.broadcast.is_some()),
+            ("child tasks have the parent's policies", policies(spec) == policies(parent)),
+            ("child tasks have the parent's `start_by` and deadline", deadlines_match),
+            ("child tasks have the parent's payload", run.own_payload || spec.payload == parent.payload),
+            (
+                "child tasks have the parent's trace",
+                spec.carried.as_ref().and_then(|context| context.trace.as_ref()) == trace,
+            ),
+            ("child tasks have the total of the fan-out", run.shards().is_some_and(|(total, _)| total == part.total)),
+            (
+                "exactly the child tasks of a broadcast are assigned to a worker",
+                spec.for_worker.is_some() == parent.broadcast.is_some(),
+            ),
         ],
     );
 }
@@ -93,6 +103,6 @@ fn check_fire(step: &Step, item: &FireItem) {
     let is_due = before.next.is_some_and(|next| next.scheduled_at == item.scheduled_at && next.due_at <= step.time);
     if is_due && (before.status, before.version, item.decision) == (TaskStatus::Active, item.version, Decision::Fire) {
         let is_decided = step.task(item.task).is_some_and(|task| task.decided_until >= item.scheduled_at);
-        step.require(is_decided, || format!("nothing has come of {item:?}"));
+        step.require(is_decided, || format!("{item:?} had no effect"));
     }
 }

@@ -168,7 +168,7 @@ fn violations(before: Run, Applied { command, reply, run, effects, others }: App
     let details = effects.into_iter().map(Detail::Hint).chain(others).chain([Detail::CommandEnd]).map(Row::Detail);
     let rows = run.map(|run| Row::Run(Box::new(run))).into_iter().chain(details).collect();
     let result = tracker.check_entry(INDEX, &Entry { time: NOW, commands: vec![command] }, &[reply], rows);
-    assert!(result.held > 0 || !result.violations.is_empty(), "nothing was judged");
+    assert!(result.held > 0 || !result.violations.is_empty(), "no postcondition was checked");
     result.violations
 }
 
@@ -187,27 +187,31 @@ fn with_run_changed(mut applied: Applied, change: impl FnOnce(&mut Run)) -> Appl
 fn a_claim_leases_the_runs_in_its_reply() {
     assert_eq!(violations(waiting(), claim()), [""; 0]);
     assert_violates(
-        "is told that it has it",
+        "includes the leased run",
         waiting(),
         Applied { reply: Reply::Claimed(ClaimReply::default()), ..claim() },
     );
-    assert_violates("is told of", waiting(), Applied { run: None, ..claim() });
-    assert_violates("it has its time", waiting(), with_run_changed(claim(), |run| lease(run).times_out = after(61)));
-    assert_violates("on record", waiting(), with_run_changed(claim(), |run| run.attempt = 2));
-    assert_violates("what it was fired as", waiting(), with_run_changed(claim(), |run| run.version = 2));
-    assert_violates("it is remembered", waiting(), Applied { others: Vec::new(), ..claim() });
+    assert_violates("lists every run", waiting(), Applied { run: None, ..claim() });
     assert_violates(
-        "its queue say",
+        "attempt's timeout follows",
+        waiting(),
+        with_run_changed(claim(), |run| lease(run).times_out = after(61)),
+    );
+    assert_violates("is recorded", waiting(), with_run_changed(claim(), |run| run.attempt = 2));
+    assert_violates("set at the fire", waiting(), with_run_changed(claim(), |run| run.version = 2));
+    assert_violates("the claim is remembered", waiting(), Applied { others: Vec::new(), ..claim() });
+    assert_violates(
+        "the queue's settings",
         waiting(),
         with_run_changed(claim(), |run| lease(run).period = Millis::from_secs(2)),
     );
     let nothing = Applied { reply: Reply::Claimed(ClaimReply::default()), run: None, ..claim() };
-    assert_violates("leaves nothing that it may have", waiting(), nothing);
+    assert_violates("leaves no run", waiting(), nothing);
 }
 
 #[test]
 fn a_missing_effect_is_a_violation() {
-    for (omitted, condition) in [(0, "who follows events"), (1, "when its lease ends")] {
+    for (omitted, condition) in [(0, "event for subscribers"), (1, "the lease's expiry")] {
         let mut applied = claim();
         applied.effects.remove(omitted);
         assert_violates(condition, waiting(), applied);
@@ -225,7 +229,7 @@ fn a_heartbeat_renews_only_its_own_attempt() {
     assert_violates("is lost", leased(false), heartbeat(own, HeartbeatReply::Lost));
     assert_violates("is Ended", succeeded(), heartbeat(other, ended));
     assert_violates(
-        "it has begun",
+        "the lease is confirmed",
         leased(false),
         with_run_changed(heartbeat(own, renewed), |run| lease(run).confirmed = false),
     );
@@ -235,14 +239,14 @@ fn a_heartbeat_renews_only_its_own_attempt() {
 fn a_completion_ends_its_own_attempt() {
     let own = leased(true).token;
     assert_eq!(violations(leased(true), complete(own)), [""; 0]);
-    assert_violates("only its own worker", leased(true), complete(Token::at(position(7))));
-    assert_violates("its worker is heard", leased(true), Applied { run: None, ..complete(own) });
+    assert_violates("only the lease holder", leased(true), complete(Token::at(position(7))));
+    assert_violates("completion takes effect", leased(true), Applied { run: None, ..complete(own) });
     assert_violates(
-        "as it has ended",
+        "matches its outcome",
         leased(true),
         with_run_changed(complete(own), |run| run.attempts[0].error = "oh".into()),
     );
-    assert_violates("stays as it is", succeeded(), complete(own));
+    assert_violates("a finished run never changes", succeeded(), complete(own));
 }
 
 #[test]
@@ -264,17 +268,17 @@ fn a_lease_holds_until_it_expires() {
         run
     };
     assert_eq!(violations(expired(false), returned()), [""; 0]);
-    assert_violates("until it has ended", leased(false), returned());
-    assert_violates("what was begun", expired(true), returned());
+    assert_violates("until it expires", leased(false), returned());
+    assert_violates("a started run is not requeued", expired(true), returned());
     let flow = Trailing(Some(Box::new(RunPolicyState { cancelled_by: Some(after(60)), ..RunPolicyState::default() })));
-    assert_violates("a cancel holds", Run { flow, ..expired(false) }, returned());
+    assert_violates("a cancellation overrides", Run { flow, ..expired(false) }, returned());
 }
 
 #[test]
 fn a_rejected_command_must_write_nothing() {
     let rejected = || Applied { reply: Reply::Rejected(Rejection::new(Code::Conflict, "no")), ..claim() };
     assert_eq!(violations(waiting(), Applied { run: None, others: Vec::new(), ..rejected() }), [""; 0]);
-    assert_violates("it is refused", waiting(), rejected());
+    assert_violates("rejected but wrote rows", waiting(), rejected());
 }
 
 #[test]

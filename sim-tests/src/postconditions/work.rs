@@ -27,7 +27,7 @@ pub(super) fn check(step: &Step) {
         (Command::Beat(heartbeat), Reply::Beaten { lines: replies }) => {
             let is_seen =
                 worker(step, &heartbeat.worker).is_some_and(|row| step.time.since(row.heard_at) < LAST_SEEN_PRECISION);
-            step.require(is_seen, || format!("worker {} is not written down as heard", heartbeat.worker.name));
+            step.require(is_seen, || format!("worker {} is not recorded as seen", heartbeat.worker.name));
             for (index, item, before) in step.unique_items(&heartbeat.lines, |item| item.run) {
                 replies
                     .get(index)
@@ -45,14 +45,18 @@ pub(super) fn check(step: &Step) {
             let are_seen = step.written.workers.values().flatten().all(|row| row.heard_at == step.time);
             // A worker may be listed twice.
             let is_counted = (step.written.workers.len()..=workers.len()).contains(&(*done as usize));
-            step.require(are_seen && is_counted, || format!("{done} were heard: {:?}", step.written.workers));
+            step.require(are_seen && is_counted, || {
+                format!("the reply counts {done} workers as seen, but the rows are {:?}", step.written.workers)
+            });
         }
         (Command::ForgetWorkers { workers }, _) => workers.iter().for_each(|name| check_forgotten(step, name)),
         (Command::OrderWorker { worker: name, order }, _) => {
             let is_new = step.before.workers.get(name).is_some_and(|row| row.order != *order);
             let is_announced = !is_new || step.written.effects.contains(&Hint::WorkerModeSet);
             let holds = worker(step, name).is_some_and(|row| row.order == *order);
-            step.require(holds && is_announced, || format!("worker {} does not hear of {order:?}", name.name));
+            step.require(holds && is_announced, || {
+                format!("the mode {order:?} of worker {} is not stored or not announced", name.name)
+            });
         }
         _ => {}
     }
@@ -69,7 +73,7 @@ fn check_forgotten(step: &Step, name: &WorkerName) {
     let is_over = silent >= knob!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER);
     let is_forgotten = worker(step, name).is_none();
     step.require(is_forgotten == is_over, || {
-        format!("worker {}, silent for {silent}: forgotten: {is_forgotten}", name.name)
+        format!("worker {} was silent for {silent}, but forgotten is {is_forgotten}", name.name)
     });
 }
 
@@ -92,7 +96,7 @@ fn check_claim(step: &Step, claim: &Claim, runs: &[LeasedRun]) {
             && info_matches
             && claim.about.queues.iter().all(|queue| row.about.queues.contains(queue))
     });
-    step.require(is_registered, || format!("worker {} is not written down as it says it is", claim.worker.name));
+    step.require(is_registered, || format!("the row of worker {} does not match its claim", claim.worker.name));
     if let Some(row) = worker(step, &claim.worker) {
         // Queues that the worker has named recently count too.
         let named =
@@ -104,7 +108,7 @@ fn check_claim(step: &Step, claim: &Claim, runs: &[LeasedRun]) {
             .map(|queue| (queue.settings.lost_after(), queue.settings.weak_after()))
             .reduce(|a, b| (a.0.min(b.0), a.1.min(b.1)));
         let holds = shortest.is_none_or(|shortest| shortest == (row.lost_after(), row.weak_after()));
-        step.require_all([("its worker may be silent as long as all its queues allow", holds)]);
+        step.require_all([("the worker's silence limits are the shortest of its queues", holds)]);
     }
     let mut taken = 0;
     for (id, rows) in &step.written.runs {
@@ -113,17 +117,17 @@ fn check_claim(step: &Step, claim: &Claim, runs: &[LeasedRun]) {
             taken += 1;
             step.require_of_run(
                 run,
-                [("its worker is told that it has it", runs.iter().any(|claimed| claimed.run == run.id))],
+                [("the reply includes the leased run", runs.iter().any(|claimed| claimed.run == run.id))],
             );
             check_lease(step, claim, before, (run, lease));
         }
     }
-    step.require(taken <= claim.max, || format!("{taken} runs are taken, and {} were wanted", claim.max));
+    step.require(taken <= claim.max, || format!("the claim took {taken} runs, but its maximum is {}", claim.max));
     for claimed in runs {
         let run = step.run(claimed.run).filter(|run| (run.task, run.version) == (claimed.task, claimed.version));
         let lease = run.and_then(|run| lease_of(run, &claim.worker, claimed.token));
         let holds = lease.is_some_and(|lease| lease.worker == claim.worker.name && lease.renewed_at == step.time);
-        step.require(holds, || format!("worker {} is told of {claimed:?}, and it is {run:?}", claim.worker.name));
+        step.require(holds, || format!("worker {} was given {claimed:?}, but the run is {run:?}", claim.worker.name));
     }
 }
 
@@ -135,17 +139,23 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, (run, lease): (&Run, &L
     step.require_of_run(
         run,
         [
-            ("it has waited since its lease says", work.stage == QueueStage::Waiting { since: lease.waited_since }),
-            ("it is of a queue that was asked for", claim.queues.iter().any(|queue| *queue == route.queue_name())),
-            ("it goes to who suits it", labels_match(&route.labels, &claim.about.labels)),
-            ("it goes to whom it is for", route.worker.as_ref().is_none_or(|worker| *worker == claim.worker.name)),
-            ("it goes to who may work", is_at_work),
-            ("its lease is no longer than was asked for", lease.period <= claim.lease),
             (
-                "it has its time",
+                "the lease records since when the run waited",
+                work.stage == QueueStage::Waiting { since: lease.waited_since },
+            ),
+            ("the run is from a requested queue", claim.queues.iter().any(|queue| *queue == route.queue_name())),
+            ("the worker's labels match the run", labels_match(&route.labels, &claim.about.labels)),
+            (
+                "an assigned run goes to its worker",
+                route.worker.as_ref().is_none_or(|worker| *worker == claim.worker.name),
+            ),
+            ("the worker is neither paused nor draining", is_at_work),
+            ("the lease is no longer than requested", lease.period <= claim.lease),
+            (
+                "the attempt's timeout follows from the task's timeout and deadline",
                 lease.times_out == run.ends_by().map_or(timeout_at, |deadline| deadline.min(timeout_at)),
             ),
-            ("only a node has begun when it has claimed", lease.confirmed == route.queue.starts_with('@')),
+            ("only a node's claim starts the run at once", lease.confirmed == route.queue.starts_with('@')),
         ],
     );
 }
@@ -160,18 +170,23 @@ fn check_heartbeat(
         HeartbeatReply::Leased(remaining) | HeartbeatReply::ToStop(remaining) => remaining,
         HeartbeatReply::Ended(state) => {
             let holds = before.is_some_and(|run| (run.state, run.token) == (state, item.token) && state.is_finished());
-            return step.require(holds, || format!("attempt {} is {reply:?} of {before:?}", item.token));
+            return step.require(holds, || {
+                format!("attempt {} is {reply:?} in the reply, but the run was {before:?}", item.token)
+            });
         }
         HeartbeatReply::Lost => {
             let holds = before.is_none_or(|run| !is_lease_holder(run, caller, item.token))
                 && step.first_write(item.run).is_none();
-            return step.require(holds, || format!("attempt {} is lost of {before:?}", item.token));
+            return step
+                .require(holds, || format!("attempt {} is lost in the reply, but the run was {before:?}", item.token));
         }
     };
     let old_lease = before.and_then(|run| lease_of(run, caller, item.token));
     let Some((old_lease, (run, lease))) = old_lease.zip(step.run(item.run).and_then(|run| Some((run, run.lease()?))))
     else {
-        return step.require(false, || format!("attempt {} is {reply:?} of {before:?}", item.token));
+        return step.require(false, || {
+            format!("attempt {} is {reply:?} in the reply, but the run was {before:?}", item.token)
+        });
     };
     let until = step.time.saturating_add(remaining).min(old_lease.times_out).saturating_add(LEASE_CLOCK_MARGIN);
     let has_checkpoint = |checkpoint| {
@@ -182,15 +197,15 @@ fn check_heartbeat(
         run,
         [
             (
-                "a beat gives a whole lease, within its time",
+                "a heartbeat grants a full lease period, up to the attempt's timeout",
                 remaining == old_lease.period.min(old_lease.times_out.since(step.time)),
             ),
-            ("it lasts as long as was answered", (lease.renewed_at, lease.until) == (step.time, until)),
-            ("it has begun", lease.confirmed),
-            ("it is as far as was said last", lease.progress == item.progress.or(old_lease.progress)),
-            ("it has the checkpoint that was left", item.checkpoint.as_ref().is_none_or(has_checkpoint)),
+            ("the lease lasts as long as the reply says", (lease.renewed_at, lease.until) == (step.time, until)),
+            ("the lease is confirmed", lease.confirmed),
+            ("the run has the last reported progress", lease.progress == item.progress.or(old_lease.progress)),
+            ("the checkpoint is stored", item.checkpoint.as_ref().is_none_or(has_checkpoint)),
             (
-                "its worker hears of a cancel",
+                "the reply reports a cancellation exactly when there is one",
                 matches!(reply, HeartbeatReply::ToStop(_)) == cancel_deadline(run).is_some(),
             ),
         ],
@@ -200,12 +215,15 @@ fn check_heartbeat(
 fn check_completion(step: &Step, (caller, item): (&WorkerName, &CompleteItem), before: &Run, reply: CompleteReply) {
     let Some(lease) = lease_of(before, caller, item.token) else {
         let is_untouched = before.lease().is_none() || step.first_write(item.run).is_none();
-        return step.require_of_run(before, [("only its own worker ends its attempt", is_untouched)]);
+        return step.require_of_run(before, [("only the lease holder ends an attempt", is_untouched)]);
     };
     let Some(run) = step.first_write(item.run) else {
-        return step.require_of_run(before, [("its worker is heard", !is_lease_holder(before, caller, item.token))]);
+        return step.require_of_run(
+            before,
+            [("the lease holder's completion takes effect", !is_lease_holder(before, caller, item.token))],
+        );
     };
-    step.require_of_run(run, [("its worker is told what has come of it", reply == CompleteReply::Taken(run.state))]);
+    step.require_of_run(run, [("the reply has the run's new state", reply == CompleteReply::Taken(run.state))]);
     let is_requeued = run.attempt + 1 == before.attempt
         && run.work.as_ref().is_some_and(|work| work.stage == QueueStage::Waiting { since: lease.waited_since });
     match &item.result {
@@ -213,14 +231,14 @@ fn check_completion(step: &Step, (caller, item): (&WorkerName, &CompleteItem), b
             check_attempt_ended(step, before, Outcome::Succeeded, (None, ""));
             let is_stored =
                 output.as_ref().is_none_or(|output| step.new_rows().has_run_blob(run.id, RunBlob::Output, output));
-            step.require_of_run(run, [("its output is kept", is_stored)]);
+            step.require_of_run(run, [("the output is stored", is_stored)]);
         }
         Completion::Failed { retry: RetryAsked::Elsewhere, .. } if has_other_candidate(step, before) => {
             let refused = run.work.as_ref().map(|work| excluded_nodes(&work.route.labels));
             step.require_of_run(
                 run,
                 [(
-                    "it waits for a node that has not refused it",
+                    "the run waits for a node that has not refused it",
                     is_requeued && refused == Some(refusing_nodes(before)),
                 )],
             );
@@ -232,12 +250,14 @@ fn check_completion(step: &Step, (caller, item): (&WorkerName, &CompleteItem), b
             let has_begun = item.result == Completion::Released && lease.confirmed && before.node().is_none();
             let is_once = step.spec(run.task, run.version).is_some_and(|spec| spec.delivery == Delivery::AtMostOnce);
             let condition = match (cancel_deadline(before), has_begun && is_once) {
-                (Some(_), _) => ("given back, it is cancelled", run.state == RunState::Cancelled),
-                (None, true) => ("nobody begins with it a second time", run.state == RunState::Failed),
+                (Some(_), _) => {
+                    ("a released run with a pending cancellation is cancelled", run.state == RunState::Cancelled)
+                }
+                (None, true) => ("a started at-most-once run is not started again", run.state == RunState::Failed),
                 (None, false) => {
                     let is_begun = |run: &Run| run.work.as_ref().is_some_and(|work| work.begun);
                     (
-                        "it has its place in the queue again",
+                        "the run regains its position in the queue",
                         is_requeued && is_begun(run) == (has_begun || is_begun(before)),
                     )
                 }

@@ -79,13 +79,13 @@ impl Capabilities {
             return self.no_disks.clone();
         }
         let why = match faults::by_name(kind).map(|kind| kind.group) {
-            Some("network") => "messages between real processes can only be cut off whole",
-            Some("disk") if kind != "wipe_disk" => "a real disk cannot be told to fail",
-            Some("process") if kind == "rolling_upgrade" => "all real processes are of the same build",
-            Some("process") if kind == "panic" => "no part of a real build panics on purpose",
+            Some("network") => "a link between real processes can only be cut completely",
+            Some("disk") if kind != "wipe_disk" => "a real disk cannot be made to fail",
+            Some("process") if kind == "rolling_upgrade" => "all real processes run the same build",
+            Some("process") if kind == "panic" => "a real build cannot be made to panic",
             Some("clock") => "real processes share the clock of this machine",
-            Some("disk" | "membership") => "the members of a cluster of real processes stay the same",
-            _ => "nobody knows how to do it to real processes",
+            Some("disk" | "membership") => "the membership of a cluster of real processes is fixed",
+            _ => "not implemented for real processes",
         };
         Some(why.to_owned())
     }
@@ -118,7 +118,7 @@ impl Capabilities {
             if let Some(why) = why {
                 self.record_omitted(kind, why);
             } else if matches!(kind, "power_cut" | "power_cut_all") {
-                self.record_omitted(kind, "done as a kill: what the process wrote stays in the kernel's hands".into());
+                self.record_omitted(kind, "injected as a kill: the kernel keeps the unsynced writes".into());
             }
             is_supported
         });
@@ -163,7 +163,7 @@ mod tests {
                 .any(|is_supported| *is_supported == kind.name);
             let reason = supported.unsupported_reason(kind.name);
             assert_eq!(is_supported, reason.is_none(), "{}: {reason:?}", kind.name);
-            assert!(reason.is_none_or(|why| !why.contains("nobody knows")), "{}", kind.name);
+            assert!(reason.is_none_or(|why| !why.contains("not implemented")), "{}", kind.name);
         }
     }
 

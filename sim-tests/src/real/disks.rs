@@ -24,9 +24,10 @@ impl Disks {
     pub fn mount(data_dirs: &[PathBuf]) -> Result<Self, String> {
         unmount_stale();
         let mut disks = Self { mounted: Vec::new() };
-        let no_disk = |error: String| format!("no disks of the nodes' own here: {error}");
+        let no_disk = |error: String| format!("cannot give the nodes their own disks on this machine: {error}");
         for data_dir in data_dirs {
-            fs::create_dir_all(data_dir).map_err(|error| no_disk(format!("making {}: {error}", data_dir.display())))?;
+            fs::create_dir_all(data_dir)
+                .map_err(|error| no_disk(format!("creating {}: {error}", data_dir.display())))?;
             let options = format!("size={SIZE},mode=0755");
             let name = format!("{MOUNT_PREFIX}{}", std::process::id());
             run(Command::new("mount").args(["-t", "tmpfs", "-o", &options, &name]).arg(data_dir)).map_err(no_disk)?;

@@ -176,7 +176,7 @@ impl Machines {
 
     /// Copies the nodes' logs into a directory.
     pub fn copy_logs(&self, directory: &Path) -> Result<()> {
-        fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
+        fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
         for node in self.all() {
             let log = &self.cluster.node(node).log;
             let destination = directory.join(format!("node-{node}.log"));

@@ -64,14 +64,17 @@ const SEED_SALT: u64 = 0x5245_414c;
 /// Runs a scenario against a cluster of real processes, and reports its progress to `progress`. On SIGINT, SIGTERM or
 /// SIGHUP it cleans up and returns an error.
 pub fn drive(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResult> {
-    ensure!(job.scenario.span.0 > 0, "the span is empty");
-    ensure!(job.scenario.pace == TimeScale::Normal, "real processes have no coarse pace: their time is everybody's");
+    ensure!(job.scenario.span.0 > 0, "`span` must be longer than 0");
+    ensure!(
+        job.scenario.pace == TimeScale::Normal,
+        "`pace = \"coarse\"` works only in the simulator; remove it to run real processes"
+    );
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         tokio::select! {
             // Install the signal handlers before creating anything that needs cleanup.
             biased;
-            signal = stop_signal() => bail!("ended by {}", signal?),
+            signal = stop_signal() => bail!("interrupted by {}", signal?),
             result = run(job, progress) => result,
         }
     })
@@ -121,7 +124,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
     let faults = plan.faults.clone();
     let mut nemesis = Nemesis::new(machines, &sandbox, monitor, receiver.clone(), recorder.clone(), faults, rng);
     let all: Vec<NodeId> = apis.keys().copied().collect();
-    ensure!(nemesis.converge(&all, START_TIMEOUT, progress).await?, "the nodes did not agree at the start");
+    ensure!(nemesis.converge(&all, START_TIMEOUT, progress).await?, "the nodes did not converge at the start");
     recorder.record(Event::Converged);
 
     let nodes = u64::from(scenario.nodes);
@@ -144,7 +147,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
     if nemesis.converge(&healed, CONVERGE_TIMEOUT, progress).await? {
         if let Some((workload, pool)) = workload {
             progress("waiting for the workers");
-            ensure!(timeout(WORKERS_TIMEOUT, workload).await.is_ok(), "the workers did not come to an end");
+            ensure!(timeout(WORKERS_TIMEOUT, workload).await.is_ok(), "the workers did not finish in time");
             pool.await??;
         }
         // Wait long enough for every due fire to appear and for every client to time out.
@@ -162,7 +165,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
     nemesis.machines.record_panics()?;
     nemesis.machines.record_logs(recorder.now() / 1_000_000)?;
     for kind in nemesis.omitted() {
-        capabilities.record_omitted(kind, "there was no node to strike".into());
+        capabilities.record_omitted(kind, "no matching node was running".into());
     }
     if let Some(logs) = &job.logs {
         nemesis.machines.copy_logs(logs)?;

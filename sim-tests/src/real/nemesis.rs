@@ -139,7 +139,7 @@ impl<'s> Nemesis<'s> {
                 self.record_digests(nodes).await;
                 return Ok(true);
             }
-            self.run_until(self.time_after(POLL_INTERVAL), "until all agree", progress).await?;
+            self.run_until(self.time_after(POLL_INTERVAL), "waiting for convergence", progress).await?;
         }
         Ok(false)
     }
@@ -164,9 +164,9 @@ impl<'s> Nemesis<'s> {
             if now >= self.last_progress_us + PROGRESS_INTERVAL_US {
                 self.last_progress_us = now;
                 let (nodes, leader) = (self.machines.running().len(), self.leader());
-                let leader = leader.map_or_else(|| "no leader".into(), |leader| format!("node {leader} leads"));
+                let leader = leader.map_or_else(|| "no leader".into(), |leader| format!("leader is node {leader}"));
                 progress(&format!(
-                    "{} s {phase}: {nodes} nodes run, {leader}, {} faults",
+                    "{} s {phase}: {nodes} nodes running, {leader}, {} active faults",
                     now / PROGRESS_INTERVAL_US,
                     self.active.len()
                 ));
@@ -311,7 +311,12 @@ impl<'s> Nemesis<'s> {
             }
             Fault::ReceiverHangs | Fault::ReceiverAnswers { .. } | Fault::ReceiverSlow { .. } => {}
             Fault::ReceiverGone | Fault::ReceiverMoody { .. } => {}
-            other => return Err(anyhow!("{} cannot be done to real processes and was not left out", other.name())),
+            other => {
+                return Err(anyhow!(
+                    "fault {} cannot be injected into real processes and should have been removed from the plan",
+                    other.name()
+                ));
+            }
         }
         Ok(Some(active))
     }
@@ -431,7 +436,7 @@ impl<'s> Nemesis<'s> {
     }
 
     fn restore(&mut self, from: NodeId, to: NodeId) -> Result<()> {
-        let network = self.sandbox.network().map_err(|why| anyhow!("no link to mend: {why}"))?;
+        let network = self.sandbox.network().map_err(|why| anyhow!("no link to restore: {why}"))?;
         let Some(count) = self.cuts.get_mut(&(from, to)) else { return Ok(()) };
         *count -= 1;
         if *count == 0 {

@@ -39,19 +39,19 @@ impl Network {
             let network = Self::reserve(u8::try_from(nodes)?)?;
             network.set_up().map(|()| network)
         };
-        build().map_err(|error: anyhow::Error| format!("no network namespaces here: {error:#}"))
+        build().map_err(|error: anyhow::Error| format!("cannot create network namespaces on this machine: {error:#}"))
     }
 
     fn reserve(nodes: u8) -> Result<Self> {
-        fs::create_dir_all(LOCK_DIR).with_context(|| format!("making {LOCK_DIR}"))?;
+        fs::create_dir_all(LOCK_DIR).with_context(|| format!("creating {LOCK_DIR}"))?;
         for number in 0..MAX_NETWORKS {
             let path = Path::new(LOCK_DIR).join(number.to_string());
-            let lock = File::create(&path).with_context(|| format!("making {}", path.display()))?;
+            let lock = File::create(&path).with_context(|| format!("creating {}", path.display()))?;
             if lock.try_lock().is_ok() {
                 return Ok(Self { number, nodes, lock });
             }
         }
-        anyhow::bail!("all {MAX_NETWORKS} of them are in use; see {LOCK_DIR}")
+        anyhow::bail!("all {MAX_NETWORKS} network numbers are in use; see the lock files in {LOCK_DIR}")
     }
 
     fn set_up(&self) -> Result<()> {

@@ -24,7 +24,7 @@ const SNAPSHOT_ARGS: [&str; 4] = ["--snapshot-log-bytes", "1MiB", "--snapshot-in
 
 /// Subdirectories next to the nodes' data directories.
 const LOCK_DIR: &str = "locks";
-const WORKER_LOG_DIR: &str = "smiths";
+const WORKER_LOG_DIR: &str = "workers";
 
 /// A resource of the sandbox, or the reason why it is unavailable.
 type Resource<T> = Result<T, String>;
@@ -38,12 +38,13 @@ pub struct Sandbox {
 
 impl Sandbox {
     pub fn prepare(scenario: &Scenario) -> Result<Self> {
-        let directory = tempfile::Builder::new().prefix("campanile-real-").tempdir().context("making a directory")?;
+        let directory =
+            tempfile::Builder::new().prefix("campanile-real-").tempdir().context("creating a temporary directory")?;
         let kinds = capabilities::fault_kinds(scenario);
         let needs = |group: &[&str]| kinds.iter().any(|kind| group.contains(&kind.as_str()));
         let unused = || "no fault of the scenario needs it".to_owned();
         for folder in [LOCK_DIR, WORKER_LOG_DIR] {
-            fs::create_dir(directory.path().join(folder)).with_context(|| format!("making {folder}"))?;
+            fs::create_dir(directory.path().join(folder)).with_context(|| format!("creating {folder}"))?;
         }
         let network = if needs(&capabilities::NEED_NETWORK) { Network::build(scenario.nodes) } else { Err(unused()) };
         let data_dirs: Vec<PathBuf> =
@@ -79,12 +80,12 @@ impl Sandbox {
         let collisions = match fs::read_to_string(self.lock_dir().join(COLLISIONS_FILE)) {
             // No command reported a collision.
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-            result => result.context("reading what commands complained of")?,
+            result => result.context("reading the collisions that commands reported")?,
         };
         for run in collisions.lines() {
             recorder.record(Event::Work(WorkEvent::Collided { run: run.parse()? }));
         }
-        for lock in fs::read_dir(self.lock_dir()).context("reading the locks of commands")? {
+        for lock in fs::read_dir(self.lock_dir()).context("reading the lock files of commands")? {
             let lock = lock?;
             // A command that could not lock its file leaves it empty.
             let has_run = lock.metadata().is_ok_and(|file| file.len() > 0);

@@ -44,7 +44,7 @@ pub async fn run(
     recorder: Recorder,
 ) -> Result<()> {
     let launcher = Arc::new(Launcher::start().context("starting the launcher")?);
-    let program = std::env::current_exe().context("looking for this program")?;
+    let program = std::env::current_exe().context("locating the current executable")?;
     let workers: Vec<_> = (1..=WORKERS)
         .map(|number| {
             let name = format!("smith-{number}");
@@ -83,7 +83,7 @@ impl ManagedWorker {
                 break;
             }
             if let Some(status) = self.exit_status()? {
-                bail!("worker {} has ended by itself: {}", self.name, describe_exit(status));
+                bail!("worker {} exited unexpectedly: {}", self.name, describe_exit(status));
             }
             let since = self.recorder.now();
             self.inject_fault(kill_next)?;
@@ -100,10 +100,15 @@ impl ManagedWorker {
         let signalled_at = Instant::now();
         loop {
             if let Some(status) = self.exit_status()? {
-                ensure!(status.success(), "worker {} was told to stop: {}", self.name, describe_exit(status));
+                ensure!(
+                    status.success(),
+                    "worker {} did not exit cleanly after SIGTERM: {}",
+                    self.name,
+                    describe_exit(status)
+                );
                 return Ok(());
             }
-            ensure!(signalled_at.elapsed() < EXIT_TIMEOUT, "worker {} does not end when it is told to", self.name);
+            ensure!(signalled_at.elapsed() < EXIT_TIMEOUT, "worker {} did not exit in time after SIGTERM", self.name);
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -124,7 +129,7 @@ impl ManagedWorker {
     }
 
     fn process(&mut self) -> Result<&mut Child> {
-        self.process.as_mut().with_context(|| format!("worker {} does not run", self.name))
+        self.process.as_mut().with_context(|| format!("worker {} is not running", self.name))
     }
 
     fn signal(&mut self, signal: Signal) -> Result<()> {
@@ -205,7 +210,7 @@ pub fn copy_logs(folder: &Path, directory: &Path) -> Result<()> {
     for log in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
         let log = log?;
         let destination = directory.join(log.file_name());
-        fs::copy(log.path(), &destination).with_context(|| format!("making {}", destination.display()))?;
+        fs::copy(log.path(), &destination).with_context(|| format!("creating {}", destination.display()))?;
     }
     Ok(())
 }
@@ -224,7 +229,7 @@ mod tests {
             let step = LogLine::Step { run, token: Token(token), at: now + after };
             text += &(serde_json::to_string(&step).unwrap() + "\n");
         }
-        fs::write(folder.path().join("smith-1.jsonl"), text + r#"{"line":"blow","ru"#).unwrap();
+        fs::write(folder.path().join("smith-1.jsonl"), text + r#"{"line":"step","ru"#).unwrap();
         fs::write(folder.path().join("smith-1.log"), "no node answers").unwrap();
         record_logs(folder.path(), &recorder).unwrap();
         let events = recorder.take();

@@ -1,6 +1,6 @@
 'use strict';
-// Draws the timeline. Only what is in view is drawn, and of marks that share a pixel the worst, so that a year of
-// occurrences moves as easily as a minute.
+// Draws the timeline. It draws only the visible range, and only the worst mark on each pixel, so that a year of
+// occurrences scrolls as smoothly as a minute.
 const data = JSON.parse(document.getElementById('data').textContent);
 const el = id => document.getElementById(id);
 const SVG = 'http://www.w3.org/2000/svg';
@@ -19,7 +19,7 @@ function make(name, attributes, parent, text) {
   return node;
 }
 
-// What has marks: lanes of the upper part by node, of the lower part by task.
+// Lanes with marks: one per node in the upper part, one per task in the lower part.
 function fireClass(fire) {
   if (fire.late_ms > data.bound_ms || fire.late_ms < 0) return 'bad';
   return fire.late_ms > 1500 ? 'late' : 'good';
@@ -55,7 +55,7 @@ for (const fault of [...data.faults].sort((a, b) => a.from - b.from)) {
   fault.row = row;
 }
 
-// Where everything stands, from top to bottom.
+// The vertical layout, from top to bottom.
 const FAULT = 20, NODE = 34, TASK = 22, TOP = 30;
 const layout = { faults: TOP, nodes: TOP + rows.length * FAULT + 8 };
 layout.operations = layout.nodes + data.nodes.length * NODE + 10;
@@ -82,7 +82,7 @@ function bar(parent, from, to, y, height, cls, tip) {
   return [left, right];
 }
 
-// One line for each pixel and lane: the worst of those that meet there, and how many they are.
+// Draws one line per pixel and lane: the worst mark there, with the number of marks.
 function ticks(parent, items, top, height, laneOf) {
   const bins = new Map();
   for (const item of items) {
@@ -157,7 +157,7 @@ function draw() {
   ticks(group, marks, mark => layout.tasks + mark.lane * TASK, TASK, mark => mark.lane);
 
   for (const m of data.messages) {
-    // So many arrows say something only from near.
+    // This many arrows are readable only when zoomed in.
     if (view.to - view.from > 8e6 || !inView(m.t, m.t)) continue;
     const y1 = nodeY(m.from) + NODE / 2, y2 = nodeY(m.to) + NODE / 2;
     const end = m.dropped ? (y1 + y2) / 2 : y2, slant = m.dropped ? 4 : 8;
@@ -263,7 +263,7 @@ if (data.violations.length > 200) el('violations').append(`and ${data.violations
 const legend = [
   ['line', 'good', 'fired, delivered or done'], ['line', 'late', 'fired later than 1.5 s, or refused by the receiver'],
   ['line', 'bad', 'missed, early, or later than the bound'], ['line', 'quiet', 'skipped, paused or refused'],
-  ['line', 'unknown', 'outcome unknown'], ['rect', 'up', 'up'], ['rect', 'leads', 'believes to lead'],
+  ['line', 'unknown', 'outcome unknown'], ['rect', 'up', 'up'], ['rect', 'leads', 'acts as leader'],
   ['rect', 'paused', 'paused'], ['rect', 'down', 'down'], ['rect', 'band', 'fault'],
 ];
 for (const [shape, cls, text] of legend) {

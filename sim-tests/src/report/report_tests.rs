@@ -71,12 +71,12 @@ fn text_lists_each_checker_and_ends_with_the_replay_command() {
         "VIOLATED  unique_fire        2 times",
         "at 1.500 s: fired twice",
         "-         lease_exclusivity  needs the log",
-        "60.0 s simulated in 0.20 s, 300 times as fast",
+        "60.0 s simulated in 0.20 s, 300x real time",
         "VIOLATED: unique_fire, first unique_fire at 1.500 s.",
     ] {
         assert!(text.contains(line), "{line}\n{text}");
     }
-    assert_eq!(text.lines().last().unwrap(), "Again:  campanile-sim replay --seed 7");
+    assert_eq!(text.lines().last().unwrap(), "Replay: campanile-sim replay --seed 7");
 }
 
 #[test]

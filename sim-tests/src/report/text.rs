@@ -26,7 +26,7 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
     };
     writeln!(out, "{}{seed}{planted}: {} nodes, {source}", summary.scenario, summary.nodes)?;
     if summary.facts.pace == Some(TimeScale::Coarse) {
-        writeln!(out, "Coarse pace: heartbeats, elections and leases a thousand times slower than the product's own.")?;
+        writeln!(out, "Coarse pace: heartbeats, elections and leases are 1000 times slower than in production.")?;
     }
     writeln!(out)?;
     let width = summary.findings.iter().map(|line| line.name.len()).max().unwrap_or(0);
@@ -49,7 +49,7 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
         }
     }
     if summary.findings.is_empty() {
-        writeln!(out, "  nothing was judged")?;
+        writeln!(out, "  no checks ran")?;
     }
     writeln!(out)?;
     let late = summary.worst_lateness_ms.map_or_else(String::new, |ms| format!(", the worst {ms} ms late"));
@@ -75,7 +75,7 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
     }
     let time = match (summary.facts.simulated_ms, summary.facts.real_ms) {
         (Some(simulated), Some(real)) => {
-            let speed = summary.speed().map_or_else(String::new, |speed| format!(", {speed:.0} times as fast"));
+            let speed = summary.speed().map_or_else(String::new, |speed| format!(", {speed:.0}x real time"));
             format!("{:.1} s simulated in {:.2} s{speed}", seconds(simulated), seconds(real))
         }
         _ => format!("{:.1} s observed", seconds(summary.observed_ms)),
@@ -95,7 +95,7 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
         first.invariant,
         first.t as f64 / 1e6
     )?;
-    summary.facts.replay.as_ref().map_or(Ok(()), |replay| writeln!(out, "Again:  {replay}"))
+    summary.facts.replay.as_ref().map_or(Ok(()), |replay| writeln!(out, "Replay: {replay}"))
 }
 
 fn outcomes(counts: &Outcomes) -> String {

@@ -275,7 +275,7 @@ fn lanes(history: &History, end: u64) -> Vec<Lane> {
             Event::Node { node, what } => {
                 let (kind, label) = match what {
                     // If the failure killed the process, a later event records that.
-                    NodeEvent::Crashed { how } => ("up", format!("broke: {how}")),
+                    NodeEvent::Crashed { how } => ("up", format!("failed: {how}")),
                     NodeEvent::Started | NodeEvent::Resumed | NodeEvent::Leads { .. } => ("up", "up".to_string()),
                     NodeEvent::Paused => ("paused", "paused".into()),
                     NodeEvent::Killed => ("down", "killed".into()),

@@ -33,7 +33,9 @@ fn require(condition: bool, path: &[&str], message: impl FnOnce() -> String) -> 
 fn unknown_name<'c>(what: &str, given: &str, known: impl IntoIterator<Item = &'c str> + Clone) -> String {
     match nearest(given, known.clone()) {
         Some(near) => format!("unknown {what} {given:?}; did you mean {near:?}?"),
-        None => format!("unknown {what} {given:?}; known are {}", known.into_iter().collect::<Vec<_>>().join(", ")),
+        None => {
+            format!("unknown {what} {given:?}; expected one of {}", known.into_iter().collect::<Vec<_>>().join(", "))
+        }
     }
 }
 
@@ -46,8 +48,8 @@ pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
     };
     let name = match table.get("fault") {
         Some(toml::Value::String(name)) => name,
-        Some(_) => return Err(error_at(Some("fault"), "`fault` is the name of a fault".into())),
-        None => return Err(error_at(None, "this fault has no `fault` that names it".into())),
+        Some(_) => return Err(error_at(Some("fault"), "`fault` must be a string that names a fault".into())),
+        None => return Err(error_at(None, "this entry needs a `fault` key that names the fault".into())),
     };
     let kind = faults::by_name(name).ok_or_else(|| {
         error_at(Some("fault"), unknown_name("fault", name, faults::KINDS.iter().map(|kind| kind.name)))
@@ -63,7 +65,7 @@ pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
     }
     for field in kind.fields.iter().chain(&["at"]) {
         if !table.contains_key(*field) && !faults::OPTIONAL_FIELDS.contains(field) {
-            return Err(error_at(None, format!("the fault {name} lacks `{field}`")));
+            return Err(error_at(None, format!("the fault {name} needs `{field}`")));
         }
     }
     if let Some(node) = table.get("node") {
@@ -73,7 +75,12 @@ pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
             toml::Value::Integer(id) => return Err(error_at(Some("node"), format!("there is no node {id}"))),
             toml::Value::String(role) if roles.contains(&role.as_str()) => {}
             toml::Value::String(role) => return Err(error_at(Some("node"), unknown_name("role", role, roles))),
-            _ => return Err(error_at(Some("node"), "`node` is a node's id, or leader, follower or any".into())),
+            _ => {
+                return Err(error_at(
+                    Some("node"),
+                    "`node` must be a node id, or one of leader, follower and any".into(),
+                ));
+            }
         }
     }
     // Parse the durations one by one first, so that an error points at its field.
@@ -91,16 +98,16 @@ pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
 pub fn validate(scenario: &Scenario) -> Result {
     let Scenario { nodes, span, .. } = scenario;
     require(*nodes == NODES_FROM_SEED || (1..=7).contains(nodes), &["nodes"], || {
-        format!("{nodes} nodes; a scenario has 1 to 7, or \"drawn\"")
+        format!("`nodes` is {nodes}; use 1 to 7, or \"drawn\"")
     })?;
     let is_explicit = !scenario.faults.is_empty() || !scenario.workload.operations.is_empty();
     require(*nodes != NODES_FROM_SEED || !is_explicit, &["nodes"], || {
-        "faults and operations written by hand need to know how many nodes there are".into()
+        "explicit faults and operations need a fixed number of nodes; set `nodes` to 1 to 7".into()
     })?;
-    require(span.0 > 0, &["span"], || "the span is empty".into())?;
-    require(span.0 <= Millis::from_days(3660).0, &["span"], || format!("the span is {span}; ten years are the most"))?;
+    require(span.0 > 0, &["span"], || "`span` must be longer than 0".into())?;
+    require(span.0 <= Millis::from_days(3660).0, &["span"], || format!("`span` is {span}; the maximum is ten years"))?;
     require(!scenario.closing || scenario.pace == TimeScale::Normal, &["closing"], || {
-        "there is no closing round at coarse pace".into()
+        "`closing` cannot be combined with `pace = \"coarse\"`".into()
     })?;
     check_workload(scenario)?;
     for (i, planned) in scenario.faults.iter().enumerate() {
@@ -127,7 +134,9 @@ fn check_bounds(scenario: &Scenario) -> Result {
             ));
         };
         let min = *bound.small().start();
-        require(*amount >= min, &path, || format!("{amount} is less than {min}, the least with which promises hold"))?;
+        require(*amount >= min, &path, || {
+            format!("{amount} is less than {min}, the smallest value for which the guarantees hold")
+        })?;
     }
     Ok(())
 }
@@ -141,23 +150,23 @@ fn check_workload(scenario: &Scenario) -> Result {
         && !workload.workshop
         && !workload.porter;
     require(!is_empty, &["workload"], || {
-        "the workload is empty: no tasks, no clients, no operations, no workshop, no porter".into()
+        "the workload is empty; set `tasks`, `clients`, `operations`, `workshop` or `porter`".into()
     })?;
     require(!workload.workshop || scenario.pace == TimeScale::Normal, &path("workshop"), || {
-        "workers are not as patient as nodes at coarse pace".into()
+        "`workshop` cannot be combined with `pace = \"coarse\"`, because worker timeouts are not scaled".into()
     })?;
     require((workload.clients == 0) == (workload.operations_per_second == 0), &["workload"], || {
-        "`clients` and `operations_per_second` belong together: one of them is 0".into()
+        "`clients` and `operations_per_second` must be set together, but one of them is 0".into()
     })?;
-    require(workload.clients <= 1000, &path("clients"), || "more than 1000 clients".into())?;
+    require(workload.clients <= 1000, &path("clients"), || "`clients` must be at most 1000".into())?;
     require(workload.operations_per_second <= 10_000, &path("operations_per_second"), || {
-        "more than 10000 a second".into()
+        "`operations_per_second` must be at most 10000".into()
     })?;
     require(workload.operations.is_empty() || workload.clients == 0, &path("operations"), || {
-        "operations written by hand exclude drawn ones: leave out `clients`".into()
+        "explicit operations cannot be combined with generated ones; remove `clients`".into()
     })?;
     require(workload.operations.is_empty() || scenario.swarm.is_none(), &path("operations"), || {
-        "operations written by hand exclude a swarm: write the faults out as well".into()
+        "explicit operations cannot be combined with a swarm; list the faults under [[faults]]".into()
     })?;
     for (name, spec) in &workload.tasks {
         check_task(scenario, name, spec).map_err(|message| {
@@ -215,12 +224,12 @@ fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
         return Err(("at", format!("begins at {}, and the span ends at {span}", planned.at)));
     }
     if planned.duration == Some(Millis(0)) {
-        return Err(("for", "lasts no time".into()));
+        return Err(("for", "`for` must be longer than 0".into()));
     }
     let positive = |field, value: Millis| if value.0 > 0 { Ok(()) } else { Err((field, "must not be 0".into())) };
     let per_mille = |value: u32| match value {
         1..=1000 => Ok(()),
-        _ => Err(("per_mille", format!("{value} of a thousand; 1 to 1000 mean something"))),
+        _ => Err(("per_mille", format!("`per_mille` is {value}; use 1 to 1000"))),
     };
     planned.fault.every().map_or(Ok(()), |every| positive("every", every))?;
     match &planned.fault {
@@ -238,17 +247,17 @@ fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
             return Err(("part", unknown_name("part", part, faults::COMPONENTS)));
         }
         Kind::LoseNode { .. } if planned.duration.is_some() => {
-            return Err(("for", "a lost node never comes back; one that does is killed".into()));
+            return Err(("for", "a lost node never comes back; remove `for`, or use the fault kill".into()));
         }
         Kind::Delay { min, max } if min > max => return Err(("min", format!("{min} is more than max, {max}"))),
         Kind::Delay { max, .. } => positive("max", *max)?,
         Kind::SlowDisk { sync, .. } => positive("sync", *sync)?,
-        Kind::ClockJump { by_ms: 0, .. } => return Err(("by_ms", "a jump by 0 is none".into())),
+        Kind::ClockJump { by_ms: 0, .. } => return Err(("by_ms", "must not be 0".into())),
         Kind::ClockDrift { ppm, .. } if *ppm == 0 || ppm.abs() > 500_000 => {
-            return Err(("ppm", format!("{ppm} of a million; at most 500000 either way, and not 0")));
+            return Err(("ppm", format!("`ppm` is {ppm}; use -500000 to 500000, except 0")));
         }
         Kind::ReceiverAnswers { status } if !(200..=599).contains(status) => {
-            return Err(("status", format!("{status} is not the HTTP status of an answer")));
+            return Err(("status", format!("{status} is not a valid response status; use 200 to 599")));
         }
         Kind::ReceiverSlow { by } => positive("by", *by)?,
         _ => {}
@@ -290,7 +299,14 @@ fn check_node(scenario: &Scenario, field: &'static str, node: NodeId) -> FieldRe
 fn check_side(scenario: &Scenario, field: &'static str, side: &[NodeId]) -> FieldResult {
     side.iter().try_for_each(|node| check_node(scenario, field, *node))?;
     if side.is_empty() || side.len() >= scenario.nodes as usize {
-        return Err((field, format!("has {} of {} nodes; a side is some of them", side.len(), scenario.nodes)));
+        return Err((
+            field,
+            format!(
+                "has {} of {} nodes; a side needs at least one node and must leave out at least one",
+                side.len(),
+                scenario.nodes
+            ),
+        ));
     }
     Ok(())
 }
@@ -303,8 +319,10 @@ fn check_lost_nodes(scenario: &Scenario) -> Result {
     match losses.nth(max_lost) {
         None => Ok(()),
         Some((i, _)) => {
-            let message =
-                format!("lose_node: of {} nodes {max_lost} can be lost; the rest is no majority", scenario.nodes);
+            let message = format!(
+                "lose_node: a cluster of {} nodes can lose at most {max_lost} and keep a majority",
+                scenario.nodes
+            );
             Err(ValidationError::new(["faults", &i.to_string(), "fault"], message))
         }
     }
@@ -316,7 +334,7 @@ fn check_swarm(scenario: &Scenario) -> Result {
         let message = match faults::by_name(name) {
             None => unknown_name("fault", name, generate::KINDS),
             Some(_) if generate::KINDS.contains(&name.as_str()) => continue,
-            Some(_) => format!("{name} is never drawn; write it under [[faults]]"),
+            Some(_) => format!("a swarm cannot generate {name}; list it under [[faults]]"),
         };
         return Err(ValidationError::new(["swarm", "kinds", &i.to_string()], message));
     }
@@ -334,7 +352,7 @@ fn check_expectations(scenario: &Scenario) -> Result {
     }
     if let Some(lateness) = expect.max_lateness {
         require(lateness.0 >= 1, &["expect", "max_lateness"], || {
-            "can never be met: a fire takes a commit, and no clock here is finer than 1ms".into()
+            "can never be met: a fire needs a commit, and clocks have a resolution of 1ms".into()
         })?;
     }
     let ends = |planned: &PlannedFault| planned.duration.is_some_and(|lasts| planned.at.0 + lasts.0 < scenario.span.0);
@@ -350,14 +368,14 @@ fn check_expectations(scenario: &Scenario) -> Result {
             return Err(ValidationError::new(
                 ["expect", name],
                 format!(
-                    "can never be met: {what} begins at {error_at} and never ends, so nothing is delivered any more"
+                    "can never be met: {what} begins at {error_at} and never ends, so no later webhook is delivered"
                 ),
             ));
         }
     }
     match endless_failure.filter(|_| expect.all_succeed) {
         Some(fault) => {
-            let message = format!("can never be met: the receiver refuses everything from {} on", fault.at);
+            let message = format!("can never be met: the receiver rejects every request from {} on", fault.at);
             Err(ValidationError::new(["expect", "all_succeed"], message))
         }
         None => Ok(()),

@@ -108,7 +108,7 @@ pub struct Swarm {
 fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let names = Vec::deserialize(deserializer)?;
     if names.is_empty() {
-        return Err(serde::de::Error::custom("no kind is named; for all of them leave `kinds` out"));
+        return Err(serde::de::Error::custom("`kinds` is empty; name at least one kind, or omit `kinds` to allow all"));
     }
     Ok(names)
 }
@@ -215,7 +215,7 @@ mod size {
         match NumberOrWord::deserialize(deserializer)? {
             // Reject a literal 0, which would otherwise mean `"drawn"`.
             NumberOrWord::Number(NODES_FROM_SEED) => {
-                Err(serde::de::Error::custom("0 nodes; a scenario has 1 to 7, or \"drawn\""))
+                Err(serde::de::Error::custom("`nodes` is 0; use 1 to 7, or \"drawn\""))
             }
             NumberOrWord::Number(nodes) => Ok(nodes),
             NumberOrWord::Word(Word::Drawn) => Ok(NODES_FROM_SEED),

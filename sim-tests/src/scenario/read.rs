@@ -12,7 +12,7 @@ use campanile_timer::crontab::{self, Job};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
-use super::check::{self, ValidationError as At};
+use super::check::{self, ValidationError};
 use super::{Expect, Scenario, Swarm, TimeScale, Workload, nearest};
 use crate::plan::{Bounds, PlannedOperation};
 
@@ -35,7 +35,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
     let document = DeTable::parse(text).map_err(|error| source.error(&error))?;
     let document = document.into_inner();
     let parsed: File = toml::from_str(text).map_err(|error| source.error(&error))?;
-    let locate = |at: At| source.at(position(&document, &at.path), at.message);
+    let locate = |error: ValidationError| source.at(position(&document, &error.path), error.message);
 
     let faults = parsed
         .faults
@@ -48,14 +48,16 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
     let folder = file.parent().unwrap_or(Path::new(""));
     let mut add = |name: String, spec: TaskSpec, key: &str| match tasks.insert(name.clone(), spec) {
         None => Ok(()),
-        Some(_) => Err(locate(At::new(["workload", key], format!("the task {name:?} is defined twice")))),
+        Some(_) => Err(locate(ValidationError::new(["workload", key], format!("the task {name:?} is defined twice")))),
     };
     if let Some(path) = crontab {
-        let entries = read_crontab(&folder.join(path), |message| locate(At::new(["workload", "crontab"], message)))?;
+        let entries =
+            read_crontab(&folder.join(path), |message| locate(ValidationError::new(["workload", "crontab"], message)))?;
         entries.into_iter().try_for_each(|(name, spec)| add(name, spec, "crontab"))?;
     }
     if let Some(path) = tasks_dir {
-        let dir_tasks = read_tasks(&folder.join(path), |message| locate(At::new(["workload", "tasks_dir"], message)))?;
+        let dir_tasks =
+            read_tasks(&folder.join(path), |message| locate(ValidationError::new(["workload", "tasks_dir"], message)))?;
         dir_tasks.into_iter().try_for_each(|(name, spec)| add(name, spec, "tasks_dir"))?;
     }
 

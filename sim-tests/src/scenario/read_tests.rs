@@ -18,43 +18,43 @@ fn errors_give_their_position_and_cause() {
     for (text, position, expected) in [
         ("nodes = 3\nsapn = \"60s\"\n".into(), "2:1", "did you mean `span`?"),
         ("nodes = [".into(), "1:10", ""),
-        (format!("nodes = 8\n{TASK}"), "1:1", "8 nodes; a scenario has 1 to 7"),
-        (format!("nodes = 0\n{TASK}"), "1:9", "0 nodes; a scenario has 1 to 7"),
+        (format!("nodes = 8\n{TASK}"), "1:1", "`nodes` is 8; use 1 to 7"),
+        (format!("nodes = 0\n{TASK}"), "1:9", "`nodes` is 0; use 1 to 7"),
         (format!("nodes = \"some\"\n{TASK}"), "1:9", "a number of nodes"),
-        (format!("nodes = \"drawn\"\n{gone}{TASK}"), "1:1", "need to know how many nodes"),
-        (format!("span = \"10 parsecs\"\n{TASK}"), "1:8", "not a span of time"),
-        (format!("span = \"0s\"\n{TASK}"), "1:1", "the span is empty"),
+        (format!("nodes = \"drawn\"\n{gone}{TASK}"), "1:1", "need a fixed number of nodes"),
+        (format!("span = \"10 parsecs\"\n{TASK}"), "1:8", "not a duration"),
+        (format!("span = \"0s\"\n{TASK}"), "1:1", "`span` must be longer than 0"),
         (format!("pace = \"corse\"\n{TASK}"), "1:8", "did you mean `coarse`?"),
         (format!("start = \"yesterday\"\n{TASK}"), "1:9", "not an RFC 3339 instant"),
         (String::new(), "1:1", "the workload is empty"),
-        ("nodes = 3\n[workload]\nclients = 3\n".into(), "2:2", "belong together"),
+        ("nodes = 3\n[workload]\nclients = 3\n".into(), "2:2", "must be set together"),
         (format!("{TASK}overlap = \"skipp\"\n"), "4:11", "did you mean `skip`?"),
         (format!("{TASK}overlapp = \"skip\"\n"), "4:1", "did you mean `overlap`?"),
         (TASK.replace("every = \"1s\"", "cron = \"61 * * * *\""), "1:17", "61"),
         (TASK.replace("every = \"1s\"", "cron = \"0 0 31 2 *\""), "1:17", "task \"a\""),
-        (TASK.replace("tasks.a", "tasks.t0"), "1:17", "has the form of a task's id"),
+        (TASK.replace("tasks.a", "tasks.t0"), "1:17", "has the form of a task id"),
         (TASK.replace("http://r/", "ftp://r/"), "1:17", "not an http or https URL"),
         (format!("{TASK}[bounds]\nplan = 3\n"), "5:1", "did you mean \"plans\"?"),
         (format!("{TASK}[bounds]\npage_items = 0\n"), "5:1", "0 is less than 1"),
         (fault("at = \"1s\"\nfault = \"partitoin\"\nside = [1]"), "6:1", "did you mean \"partition\"?"),
-        (fault("at = \"1s\"\nfault = \"earthquake\""), "6:1", "known are partition, one_way"),
+        (fault("at = \"1s\"\nfault = \"earthquake\""), "6:1", "expected one of partition, one_way"),
         (fault("at = \"1s\"\nfault = \"kill\"\nnode = 1\nfro = \"1s\""), "8:1", "did you mean \"for\"?"),
         (fault("at = \"1s\"\nfault = \"add_node\"\nnode = 1"), "7:1", "unknown field of the fault add_node"),
-        (fault("at = \"1s\"\nfault = \"kill\""), "4:1", "lacks `node`"),
-        (fault("fault = \"kill\"\nnode = 1"), "4:1", "lacks `at`"),
+        (fault("at = \"1s\"\nfault = \"kill\""), "4:1", "needs `node`"),
+        (fault("fault = \"kill\"\nnode = 1"), "4:1", "needs `at`"),
         (fault("at = \"1s\"\nfault = \"kill\"\nnode = 4"), "7:1", "there is no node 4; the nodes are 1 to 3"),
         (fault("at = \"1s\"\nfault = \"kill\"\nnode = \"laeder\""), "7:1", "did you mean \"leader\"?"),
         (fault("at = \"1s\"\nfault = \"kill\"\nnode = -1"), "7:1", "there is no node -1"),
         (fault("at = \"1s\"\nfault = \"panic\"\nnode = 1\npart = \"the cook\""), "8:1", "unknown part \"the cook\""),
         (fault("at = \"60s\"\nfault = \"kill\"\nnode = 1"), "5:1", "begins at 1m, and the span ends at 1m"),
-        (fault("at = \"1x\"\nfault = \"kill\"\nnode = 1"), "5:1", "not a span of time"),
-        (fault("at = \"1s\"\nfor = \"0s\"\nfault = \"kill\"\nnode = 1"), "6:1", "lasts no time"),
+        (fault("at = \"1x\"\nfault = \"kill\"\nnode = 1"), "5:1", "not a duration"),
+        (fault("at = \"1s\"\nfor = \"0s\"\nfault = \"kill\"\nnode = 1"), "6:1", "`for` must be longer than 0"),
         (fault("at = \"1s\"\nfault = \"partition\"\nside = [1, 2, 3]"), "7:1", "3 of 3 nodes"),
         (fault("at = \"1s\"\nfault = \"partition\"\nside = \"all\""), "4:1", ""),
         (fault("at = \"1s\"\nfault = \"one_way\"\nfrom = [1]\nto = [1]"), "8:1", "on both sides"),
         (fault("at = \"1s\"\nfault = \"loss\"\nper_mille = 1001"), "7:1", "1 to 1000"),
         (fault("at = \"1s\"\nfault = \"delay\"\nmin = \"2s\"\nmax = \"1s\""), "7:1", "more than max"),
-        (fault("at = \"1s\"\nfault = \"receiver_answers\"\nstatus = 42"), "7:1", "not the HTTP status"),
+        (fault("at = \"1s\"\nfault = \"receiver_answers\"\nstatus = 42"), "7:1", "not a valid response status"),
         (fault("at = \"1s\"\nfault = \"rolling_upgrade\"\nevery = \"0s\""), "7:1", "must not be 0"),
         (fault("at = \"1s\"\nfault = \"receiver_moody\"\nper_mille = 0"), "7:1", "1 to 1000"),
         (fault("at = \"1s\"\nfor = \"9s\"\nfault = \"lose_node\"\nnode = 1"), "6:1", "never comes back"),
@@ -64,12 +64,12 @@ fn errors_give_their_position_and_cause() {
                 "at = \"1s\"\nfault = \"lose_node\"\nnode = 1\n[[faults]]\nat = \"2s\"\nfault = \"lose_node\"\nnode = 2",
             ),
             "10:1",
-            "of 3 nodes 1 can be lost",
+            "3 nodes can lose at most 1",
         ),
         (format!("{TASK}[swarm]\nkinds = [\"kill\", \"paus\"]\n"), "5:18", "did you mean \"pause\"?"),
-        (format!("{TASK}[swarm]\nkinds = []\n"), "5:9", "no kind is named"),
+        (format!("{TASK}[swarm]\nkinds = []\n"), "5:9", "`kinds` is empty"),
         (format!("{TASK}[swarm]\nevery = \"0s\"\n"), "5:1", "must not be 0"),
-        (format!("pace = \"coarse\"\nclosing = true\n{TASK}"), "2:1", "no closing round at coarse pace"),
+        (format!("pace = \"coarse\"\nclosing = true\n{TASK}"), "2:1", "`closing` cannot be combined"),
         (expect("max_lateness = \"0s\""), "5:1", "can never be met"),
         (expect("max_latness = \"1s\""), "5:1", "did you mean `max_lateness`?"),
         (format!("{gone}{}", expect("no_missed = true")), "8:1", "receiver_gone begins at 10s and never ends"),
@@ -130,7 +130,7 @@ fn explicit_operations_become_the_plan() {
     assert_eq!((plan.operations.len(), plan.operations[0].node), (1, 2));
     assert_eq!(read_text(&scenario.text().unwrap()).unwrap(), scenario);
     let swarm = format!("{text}[swarm]\n");
-    assert!(read_text(&swarm).unwrap_err().contains("exclude a swarm"));
+    assert!(read_text(&swarm).unwrap_err().contains("cannot be combined with a swarm"));
 }
 
 #[test]
@@ -174,11 +174,11 @@ fn every_example_scenario_is_valid() {
         let file = entry.unwrap().path();
         if file.extension().is_some_and(|extension| extension == "toml") {
             let scenario = read(&file).unwrap_or_else(|error| panic!("{error}"));
-            assert!(!scenario.about.is_empty(), "{} says nothing about itself", file.display());
+            assert!(!scenario.about.is_empty(), "{} has no `about`", file.display());
             assert_eq!(Some(scenario.name.as_str()), file.file_stem().and_then(|stem| stem.to_str()));
             names.push(scenario.name);
         }
     }
-    assert_eq!(names.len(), 15, "thirteen examples, the default, and what speed is measured with: {names:?}");
+    assert_eq!(names.len(), 15, "expected thirteen examples, the default and the speed benchmark: {names:?}");
     assert_eq!(read_text(super::super::DEFAULT).unwrap().name, "default");
 }

@@ -163,7 +163,7 @@ impl Clients {
     async fn resolve(&self, client: u32, node: NodeId, planned: Action) -> Result<Action, String> {
         let action = if planned.task_name() == Some(UNNAMED) {
             let id = self.ids().unnamed.get(&client).cloned();
-            planned.with_task(id.ok_or("the client has heard of no task without a name")?)
+            planned.with_task(id.ok_or("the client has not created an unnamed task yet")?)
         } else {
             planned
         };
@@ -189,7 +189,7 @@ impl Clients {
     async fn retrying_run_of(&self, node: NodeId, name: &str) -> Result<RunId, String> {
         let address = self.nodes.get(&node).map_or("", String::as_str);
         let cluster = async { connect(address, &self.namespace)?.cluster().await };
-        let level = cluster.await.map_err(|error: Error| format!("the cluster did not tell its level: {error}"))?.level;
+        let level = cluster.await.map_err(|error: Error| format!("cannot read the feature level: {error}"))?.level;
         if level < Level::RETRY_NOW {
             return Err(format!("the cluster is at level {level}"));
         }
@@ -200,7 +200,7 @@ impl Clients {
         let newest = RunQuery { state, limit: Some(1), ..RunQuery::default() };
         let address = self.nodes.get(&node).map_or("", String::as_str);
         let list = async { connect(address, &self.namespace)?.list_runs(name, &newest).await };
-        let page = list.await.map_err(|error: Error| format!("its runs were not listed: {error}"))?;
+        let page = list.await.map_err(|error: Error| format!("cannot list the task's runs: {error}"))?;
         page.items.first().map(|run| run.id).ok_or_else(|| "the task has no such run".to_owned())
     }
 

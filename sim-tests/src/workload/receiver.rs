@@ -117,7 +117,7 @@ impl Receiver {
         }
         let reaction = self.pick_reaction(request.uri().path());
         if self.state().mode() == Mode::Down {
-            return Err("nobody is there".into());
+            return Err("the receiver is down".into());
         }
         let number = {
             let mut state = self.state();
@@ -130,7 +130,7 @@ impl Receiver {
         let request = Box::new(capture_request(&head, &body));
         let Some(mut delivery) = parse_delivery(&head.headers, number, from) else {
             self.recorder.record(Event::Stray { node: from, request });
-            return Err("a webhook without our headers".into());
+            return Err("the webhook lacks Campanile's headers".into());
         };
         delivery.request = Some(request);
         self.recorder.record(Event::Deliver(delivery));
@@ -138,7 +138,7 @@ impl Receiver {
             Reaction::Hang => std::future::pending().await,
             Reaction::Reset => {
                 self.recorder.record(Event::Reset { delivery: number });
-                Err("the receiver ends the connection".into())
+                Err("the receiver closes the connection".into())
             }
             Reaction::LargeHead => {
                 self.recorder.record(Event::Answer { delivery: number, status: 200, retry_after: None });

@@ -169,7 +169,7 @@ pub async fn run(
     window.end();
     for handle in workers.into_iter().chain([subscriber]) {
         // Propagate panics, so that the workload is not reported as complete.
-        handle.await.expect("nobody here panics");
+        handle.await.expect("a worker or the event subscriber panicked");
     }
     if paused.is_ok() && record_final_state(&mut nodes, &probes, &one_shots, &recorder).await.is_ok() {
         recorder.record(Event::Work(WorkEvent::Finished));

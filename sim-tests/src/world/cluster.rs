@@ -39,7 +39,7 @@ const EXEC_CONCURRENCY: usize = 2;
 
 /// Returns the token file that makes the workloads' master token an admin.
 fn master_token_file() -> FileTokens {
-    let (name, hash) = read_token(auth::MASTER_KEY).expect("it is a token");
+    let (name, hash) = read_token(auth::MASTER_KEY).expect("the master token is well-formed");
     let grants = vec![Grant { role: "admin".into(), ..Grant::default() }];
     FileTokens::new([(name.to_owned(), FileToken { hash: Some(hash), grants, ..FileToken::default() })].into())
 }
@@ -61,7 +61,7 @@ fn test_issuers() -> Issuers {
     };
     let issuers = Issuers::default();
     issuers.replace([("desk".to_owned(), issuer)].into());
-    issuers.learn("desk", "desk.json", auth::ISSUER_KEYS).expect("it has a key");
+    issuers.learn("desk", "desk.json", auth::ISSUER_KEYS).expect("the issuer's key set is valid");
     issuers
 }
 

@@ -94,7 +94,7 @@ impl Keyring {
         let step = by_node.values().map(|keys| keys.step).min().unwrap_or(0);
         let keys = by_node.entry(node).or_insert_with(|| NodeKeys {
             tls: Tls::new(tls_identity(node, step)),
-            vault: Vault::new(vault_keys(step, *oldest)).expect("they are keys"),
+            vault: Vault::new(vault_keys(step, *oldest)).expect("the generated keys are valid"),
             step,
         });
         (keys.tls.clone(), keys.vault.clone())
@@ -106,7 +106,7 @@ impl Keyring {
         let Some((node, keys)) = by_node.iter_mut().min_by_key(|(node, keys)| (keys.step, **node)) else { return };
         keys.step += 1;
         keys.tls.replace(tls_identity(*node, keys.step));
-        keys.vault.replace(vault_keys(keys.step, *oldest)).expect("they are keys");
+        keys.vault.replace(vault_keys(keys.step, *oldest)).expect("the generated keys are valid");
     }
 
     /// Returns the active encryption key if all nodes use the same one and older keys still exist.
@@ -126,7 +126,7 @@ impl Keyring {
                 let Inner { by_node, oldest } = &mut *self.lock();
                 *oldest = new;
                 for keys in by_node.values() {
-                    keys.vault.replace(vault_keys(keys.step, new)).expect("they are keys");
+                    keys.vault.replace(vault_keys(keys.step, new)).expect("the generated keys are valid");
                 }
                 return;
             }

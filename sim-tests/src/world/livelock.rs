@@ -41,7 +41,8 @@ pub fn start() {
                 last = (second, cpu_used);
             } else if cpu_used.saturating_sub(last.1) > MAX_CPU_PER_SECOND {
                 eprintln!(
-                    "error: simulated time stands still at second {second}: a node tries something without a pause"
+                    "error: livelock: simulated time is stuck at second {second}, because a node is looping \
+                     without sleeping"
                 );
                 std::process::exit(i32::from(EXIT_LIVELOCK));
             }

@@ -76,7 +76,7 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
     // The command line has already rejected unknown bug names.
     sim::plant(job.planted.as_deref().and_then(Bug::by_name));
     for (bound, amount) in &plan.bounds {
-        sim::set_bound(Bound::by_name(bound).expect("a scenario names bounds that there are"), *amount);
+        sim::set_bound(Bound::by_name(bound).expect("the scenario's bounds were validated"), *amount);
     }
     let bounds = plan.bounds.clone();
     let clock_error_ms = generate::clock_error_ms(&plan.faults, scenario.nodes);
@@ -254,9 +254,11 @@ impl World {
         if converged && namespace != DEFAULT_NAMESPACE {
             let event = match delete_namespace(&nemesis, &reader, namespace).await {
                 Ok(deletion) => Event::NamespaceDeleted(deletion),
-                Err(error) => {
-                    Event::ObservationFailed { node: NodeId(0), what: "how its namespace went".into(), error }
-                }
+                Err(error) => Event::ObservationFailed {
+                    node: NodeId(0),
+                    what: "the result of deleting the clients' namespace".into(),
+                    error,
+                },
             };
             events.push(Timed { t, event });
         }
@@ -312,7 +314,7 @@ async fn create_namespace(nemesis: &mut Nemesis, machine: &NodeHandle, name: &'s
     }
     recorder.record(Event::ObservationFailed {
         node: NodeId(0),
-        what: "that the clients have a namespace".into(),
+        what: "the creation of the clients' namespace".into(),
         error,
     });
 }
@@ -335,7 +337,8 @@ fn wall_ms() -> i64 {
 
 fn start_receiver(recorder: Recorder) -> Receiver {
     let receiver = Receiver::new(receiver::OTHER_ADDRESS, recorder);
-    let machine = Handle::current().create_node().name("receiver").ip("10.0.9.1".parse().expect("an address")).build();
+    let machine =
+        Handle::current().create_node().name("receiver").ip("10.0.9.1".parse().expect("a valid IP address")).build();
     for address in [receiver::ADDRESS, receiver::OTHER_ADDRESS] {
         machine.spawn(receiver::serve(address, receiver.clone()));
     }
@@ -351,7 +354,7 @@ struct ClientMachine {
 impl ClientMachine {
     fn start(recorder: &Recorder, namespace: &str) -> Self {
         let machine =
-            Handle::current().create_node().name("clients").ip("10.0.8.1".parse().expect("an address")).build();
+            Handle::current().create_node().name("clients").ip("10.0.8.1".parse().expect("a valid IP address")).build();
         Self { machine, clients: Clients::new(recorder.clone(), namespace, BTreeMap::new()) }
     }
 
@@ -372,8 +375,11 @@ struct ChurnMachine {
 
 impl ChurnMachine {
     fn start(founders: u32, recorder: &Recorder) -> Self {
-        let machine =
-            Handle::current().create_node().name("neighbour").ip("10.0.8.2".parse().expect("an address")).build();
+        let machine = Handle::current()
+            .create_node()
+            .name("neighbour")
+            .ip("10.0.8.2".parse().expect("a valid IP address"))
+            .build();
         let stop = Arc::<AtomicBool>::default();
         let nodes = api_addresses(founders).collect();
         Self { task: machine.spawn(namespace_churn::run(nodes, stop.clone(), recorder.clone())), stop }
@@ -388,7 +394,8 @@ impl ChurnMachine {
             }
             nemesis.wait(RETRY_DELAY).await;
         }
-        let (what, error) = ("how the neighbour's namespace went".to_owned(), "it is still there".to_owned());
+        let (what, error) =
+            ("the deletion of the churn workload's namespace".to_owned(), "the namespace still exists".to_owned());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
@@ -401,7 +408,7 @@ struct AuthMachine {
 impl AuthMachine {
     fn start(founders: u32, mut rng: SmallRng, keyring: &Keyring, recorder: &Recorder) -> Self {
         let machine =
-            Handle::current().create_node().name("porter").ip("10.0.8.4".parse().expect("an address")).build();
+            Handle::current().create_node().name("porter").ip("10.0.8.4".parse().expect("a valid IP address")).build();
         let stop = Arc::<AtomicBool>::default();
         let [rotation_rng, impersonation_rng] = std::array::from_fn(|_| SmallRng::from_rng(&mut rng));
         machine.spawn(auth::run(api_addresses(founders).collect(), stop.clone(), rng, recorder.clone()));
@@ -420,8 +427,11 @@ struct WorkerMachine {
 impl WorkerMachine {
     /// Starts the workload against the initial nodes and their possible replacements.
     fn start(founders: u32, rng: SmallRng, recorder: &Recorder) -> Self {
-        let machine =
-            Handle::current().create_node().name("workshop").ip("10.0.8.3".parse().expect("an address")).build();
+        let machine = Handle::current()
+            .create_node()
+            .name("workshop")
+            .ip("10.0.8.3".parse().expect("a valid IP address"))
+            .build();
         let window = Arc::<ActiveWindow>::default();
         let workload = workers::run(api_addresses(founders).collect(), None, window.clone(), rng, recorder.clone());
         Self { task: machine.spawn(workload), window }
@@ -436,7 +446,8 @@ impl WorkerMachine {
             nemesis.wait(RETRY_DELAY).await;
         }
         self.task.abort();
-        let (what, error) = ("how the workshop went".to_owned(), "it is still open".to_owned());
+        let (what, error) =
+            ("the result of the worker workload".to_owned(), "the workload is still running".to_owned());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }

@@ -25,7 +25,7 @@ const OPERATOR: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 7, 1));
 /// The delay before a node that exited on its own is restarted.
 const RESTART_DELAY: Duration = Duration::from_millis(1500);
 /// The reason recorded for a fault that found no node to affect.
-const NO_TARGET: &str = "there was no node to strike";
+const NO_TARGET: &str = "no matching node was running";
 
 /// A scheduled action of the nemesis. A `usize` is the fault's index in the plan.
 enum Step {

@@ -8,7 +8,7 @@ use crate::history::Timed;
 pub fn trace_hash(events: &[Timed], messages: u64) -> u64 {
     let mut hasher = Xxh3::new();
     for event in events {
-        hasher.update(&serde_json::to_vec(event).expect("events are plain data, which has a JSON form"));
+        hasher.update(&serde_json::to_vec(event).expect("events always serialize to JSON"));
     }
     hasher.update(&messages.to_be_bytes());
     hasher.digest()

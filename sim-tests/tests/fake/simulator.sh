@@ -1,6 +1,6 @@
 #!/bin/sh
-# Stands in for a build with the simulator, so that the verbs that start processes can be tested in any build. Says what
-# `run --json` would say; what becomes of a seed depends on the planted bug and on words in the scenario file.
+# A fake simulator, so that the commands that start child processes can be tested in any build. It prints what
+# `run --json` would print. A seed's result depends on the planted bug and on words in the scenario file.
 set -eu
 
 case "$1" in

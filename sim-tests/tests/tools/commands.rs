@@ -91,7 +91,11 @@ fn sweep_reports_failing_seeds_with_replay_commands() {
 fn sweep_fails_on_missed_marks_only_when_required() {
     let output = sim(&["sweep", "--seeds", "4", "--jobs", "2"]);
     assert_eq!(output.code, Some(0), "{}", output.stderr);
-    assert!(output.stdout.contains("4 seeds") && output.stdout.contains("never: hit_by_seed_5"), "{}", output.stdout);
+    assert!(
+        output.stdout.contains("4 seeds") && output.stdout.contains("never hit: hit_by_seed_5"),
+        "{}",
+        output.stdout
+    );
     assert_eq!(sim(&["sweep", "--seeds", "4", "--require-marks"]).code, Some(1));
     assert_eq!(sim(&["sweep", "--seeds", "3..6", "--require-marks"]).code, Some(0));
 }
@@ -221,7 +225,7 @@ fn child_exits_when_its_parent_is_killed() {
         std::thread::sleep(Duration::from_millis(50));
         !is_alive()
     });
-    assert!(ended, "process {id}");
+    assert!(ended, "process {id} outlived its parent");
 }
 
 #[test]

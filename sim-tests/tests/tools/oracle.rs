@@ -51,7 +51,7 @@ fn assert_agree(spec: &TaskSpec, at: i64, until: i64) -> Result<(), TestCaseErro
         let only_oracle: Vec<_> = oracle.iter().filter(|at| product.binary_search(at).is_err()).take(3).collect();
         prop_assert!(
             only_product.is_empty() && only_oracle.is_empty(),
-            "{:?}: only the product has {only_product:?}, only we have {only_oracle:?}",
+            "{:?}: only the product has {only_product:?}, only the oracle has {only_oracle:?}",
             spec.schedules
         );
     }

@@ -76,7 +76,7 @@ fn failed_checks(verdict: &Value) -> Vec<&str> {
 #[test]
 fn real_processes_pass_and_tampered_histories_fail() {
     let Some(binary) = campanile_binary() else {
-        println!("skipped: no program campanile beside the tests, and CAMPANILE_BINARY names none");
+        println!("skipped: campanile is not built next to campanile-sim, and CAMPANILE_BINARY is not set");
         return;
     };
     let folder = tempfile::tempdir().unwrap();
@@ -111,7 +111,7 @@ fn assert_failover_in_each_fault(history: &str) {
             "node" if event["what"]["is"] == "leads" => {
                 failed_over |= active_fault.as_ref().is_some_and(|fault| fault["nodes"][0] != event["node"]);
             }
-            "fault_ends" => assert!(failed_over, "nobody followed the leader struck by {active_fault:?}"),
+            "fault_ends" => assert!(failed_over, "no other node became the leader during {active_fault:?}"),
             _ => {}
         }
     }
@@ -136,7 +136,7 @@ fn assert_no_process_is_left() {
         // Most entries are not processes, or are not readable.
         let Ok(environment) = std::fs::read(process.path().join("environ")) else { continue };
         let marked = environment.split(|byte| *byte == 0).any(|variable| variable == mark.as_bytes());
-        assert!(!marked, "{} is left", process.path().display());
+        assert!(!marked, "{} is still running", process.path().display());
     }
 }
 

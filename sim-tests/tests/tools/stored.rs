@@ -23,7 +23,7 @@ fn check_applies_the_scenarios_expectations() {
     let expectations =
         verdict["findings"].as_array().unwrap().iter().find(|line| line["name"] == "expectations").unwrap();
     assert_eq!(expectations["violations"].as_array().unwrap().len(), 1);
-    assert!(std::fs::read_to_string(junit).unwrap().contains("7200 ms late; 5000 ms are allowed"));
+    assert!(std::fs::read_to_string(junit).unwrap().contains("7200 ms late; the limit is 5000 ms"));
     let (_, text, _) = sim(&["check", HISTORY, "--scenario", SCENARIO]);
     assert!(text.contains("the worst 7200 ms late") && text.contains("isolate 1"), "{text}");
     assert!(text.contains("campanile-sim replay --seed 17"), "{text}");
@@ -50,8 +50,8 @@ fn invalid_history_gives_a_one_line_error() {
     for (text, expected) in [
         (String::new(), "the history is empty"),
         ("{}\n".into(), "line 1 of the history"),
-        (format!("{header}\n"), "breaks off after line 1"),
-        (format!("{header}\n{{\"t\": 1, \"event\": \"converged\"}}\n"), "breaks off after line 2"),
+        (format!("{header}\n"), "is truncated after line 1"),
+        (format!("{header}\n{{\"t\": 1, \"event\": \"converged\"}}\n"), "is truncated after line 2"),
         (header.replace("\"format\": 1", "\"format\": 99"), "has format 99; this build reads format 1"),
         (
             format!("{header}\n{{\"t\": 1, \"event\": \"earthquake\"}}\n"),

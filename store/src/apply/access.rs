@@ -238,10 +238,16 @@ impl Apply<'_> {
     pub fn create_token(&mut self, name: &str, token: &AccessToken) -> ApplyResult {
         let key = self.token_key(name);
         if tables::token(&self.read(), &key)?.is_some() {
-            return reject(Code::TokenExists, format!("there is a token {name:?} already"));
+            return reject(
+                Code::TokenExists,
+                format!("token {name:?} already exists; revoke it or choose another name"),
+            );
         }
         if self.cached.access.tokens >= limits::TOKENS {
-            return reject(Code::LimitExceeded, format!("there are {} tokens already", limits::TOKENS));
+            return reject(
+                Code::LimitExceeded,
+                format!("the limit of {} tokens is reached; revoke one first", limits::TOKENS),
+            );
         }
         for grant in &token.grants {
             if built_in_role(&grant.role).is_none() && self.role(&grant.role)?.is_none() {
@@ -279,7 +285,7 @@ impl Apply<'_> {
         }
         if row.retired.len() > limits::RETIRED_SECRETS {
             let message = format!(
-                "{} secrets of this token are retired already; give it another name in the nodes' files",
+                "this token already has {} retired secrets, which is the limit; rename it in the nodes' token files",
                 limits::RETIRED_SECRETS
             );
             return reject(Code::LimitExceeded, message);
@@ -315,7 +321,10 @@ impl Apply<'_> {
         }
         let is_new = existing.is_none();
         if is_new && tables::scan_names(&self.read(), &prefix).count() >= limits::SECRETS {
-            return reject(Code::LimitExceeded, format!("there are {} secrets already", limits::SECRETS));
+            return reject(
+                Code::LimitExceeded,
+                format!("the namespace has reached its limit of {} secrets; delete one first", limits::SECRETS),
+            );
         }
         tables::put_secret(self.overlay, key, secret);
         Ok(Reply::Done)
@@ -370,7 +379,10 @@ impl Apply<'_> {
     pub fn put_role(&mut self, name: &str, role: &Role) -> ApplyResult {
         let prefix = keys::subspace_prefix(self.partition, Subspace::Role);
         if self.role(name)?.is_none() && tables::scan_names(&self.read(), &prefix).count() >= limits::ROLES {
-            return reject(Code::LimitExceeded, format!("there are {} roles already", limits::ROLES));
+            return reject(
+                Code::LimitExceeded,
+                format!("the limit of {} roles is reached; delete one first", limits::ROLES),
+            );
         }
         let key = self.role_key(name);
         tables::put_role(self.overlay, key, role);
@@ -384,7 +396,10 @@ impl Apply<'_> {
         for (key, token) in self.tokens()? {
             if token.grants.iter().any(|grant| grant.role == name) {
                 let token_name = keys::parse_subspace_key(&key).map_or("", |(_, name)| name);
-                return reject(Code::RoleInUse, format!("token {token_name:?} has the role {name:?}"));
+                return reject(
+                    Code::RoleInUse,
+                    format!("token {token_name:?} has the role {name:?}; revoke the token first"),
+                );
             }
         }
         let key = self.role_key(name);

@@ -49,7 +49,7 @@ fn audit_records_callers_changes_and_rejections() {
     ];
     assert_eq!(audit(&m), expected.map(|(by, did, to, code)| (by.into(), did.into(), to.into(), code)), "newest first");
     m.run(as_actor("token:ci", pause(&"ü".repeat(9999))));
-    assert_eq!(audit(&m)[0].2.len(), limits::NAME_BYTES, "no row is as long as somebody likes");
+    assert_eq!(audit(&m)[0].2.len(), limits::NAME_BYTES, "overlong names are truncated");
     let trim = |kept| Command::TrimAudit { before: Timestamp::MIN, kept, max_rows: 9 };
     // The first two rows of `token:ci` predate the token, so they are in the bucket of unknown tokens.
     for done in [2, 1, 0] {
@@ -107,7 +107,7 @@ fn busy_actor_does_not_evict_rows_of_others() {
     while m.run(trim(12, 9)) != (Reply::Lines { done: 0 }) {}
     let all = rows_by_actor(&m);
     assert_eq!((all["token:quiet"], all.values().sum::<usize>()), (3, 12), "{all:?}");
-    assert!(all["token:loud"] >= 4 && all["nobody"] >= 4, "an equal share is everybody's: {all:?}");
+    assert!(all["token:loud"] >= 4 && all["nobody"] >= 4, "each actor keeps an equal part: {all:?}");
     // Rows that are too old are removed regardless.
     m.now = at(60);
     m.run(audit_rows("token:loud", 1));
@@ -148,7 +148,7 @@ fn self_revoking_tokens_share_audit_buckets() {
     m.run_all(commands.collect());
     let rows = m.view().list_audit(&AuditQuery { max: 999, ..AuditQuery::default() }).unwrap().items;
     let buckets: BTreeSet<u64> = rows.iter().map(|(_, row)| row.by.audit_bucket()).collect();
-    assert!(rows.len() == 200 && buckets.len() <= 64, "{} rows, {} shares", rows.len(), buckets.len());
+    assert!(rows.len() == 200 && buckets.len() <= 64, "{} rows, {} buckets", rows.len(), buckets.len());
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
@@ -251,7 +251,7 @@ fn secrets_in_a_definition_are_resealed() {
     let id = m.create("a", spec, None);
     let seal =
         |old: &str| Command::SealTask { task: id, version: 1, sealed: vec![(old.into(), "sealed:new:y".into())] };
-    assert_eq!(m.run(seal("sealed:old:z")), Reply::Lines { done: 0 }, "another one has come in its place");
+    assert_eq!(m.run(seal("sealed:old:z")), Reply::Lines { done: 0 }, "the value has changed since it was read");
     assert_eq!(m.run(seal("sealed:old:x")), Reply::Lines { done: 1 });
     let (specs, more) = m.view().all_specs(None, 9).unwrap();
     let secrets =
@@ -308,9 +308,9 @@ fn audit_records_the_id_of_a_created_task() {
     let put = m.prepared_put("", manual_task(), PutMode::Create, None);
     let unprepared = PutTask { prepared: None, ..put.clone() };
     assert_eq!(code(&m.run(as_actor("token:ci", Command::PutTask(Box::new(unprepared))))), Some(Code::Conflict));
-    assert_eq!(audit(&m), [], "it is prepared again");
+    assert_eq!(audit(&m), [], "a conflict is not audited");
     let Reply::Task(created) = m.run(as_actor("token:ci", Command::PutTask(Box::new(put)))) else {
-        panic!("it is made")
+        panic!("the task was not created")
     };
     let page = m.view().list_audit(&AuditQuery { max: 9, ..AuditQuery::default() }).unwrap();
     let expected = AuditRow {
@@ -393,7 +393,7 @@ fn tokens_roles_and_secrets_are_limited() {
     }
     assert_eq!([m.run(role("n0".into())), m.run(secret("n0".into()))], [Reply::Done, Reply::Done]);
     m.run(Command::RevokeToken { name: "n0".into() });
-    assert_eq!(m.run(create("more".into())), Reply::Done, "one has made room");
+    assert_eq!(m.run(create("more".into())), Reply::Done, "revoking a token frees a slot");
 }
 
 #[test]

@@ -126,7 +126,13 @@ impl Apply<'_> {
     pub fn retry_now(&mut self, namespace: &str, id: RunId) -> ApplyResult {
         let (run, _) = self.unfinished_run(namespace, id)?;
         if run.state != RunState::Retrying {
-            return reject(Code::RunLive, format!("run {id} is {}, and waits for no retry", run.state.as_str()));
+            return reject(
+                Code::RunLive,
+                format!(
+                    "run {id} is {}; only a run that is waiting for a retry can be retried now",
+                    run.state.as_str()
+                ),
+            );
         }
         let reply = Reply::Run(RunReply { run: id, occurrence: run.occurrence() });
         let spec = tables::spec(&self.read(), run.task, run.version)?;
@@ -176,12 +182,12 @@ mod tests {
         let run = m.trigger("a");
         let token = m.get_run(run).token;
         for action in [AttemptAction::Repeat, AttemptAction::GiveUp, AttemptAction::Retry, AttemptAction::Expire] {
-            assert!(!m.attempt(run, token, action), "{action:?} of an attempt that runs");
+            assert!(!m.attempt(run, token, action), "{action:?} on a running attempt");
         }
         let shards = (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(2))).collect();
         m.run(Command::NodeLost { node: NodeId(1), shards });
         assert!(m.attempt(run, token, AttemptAction::Repeat));
-        assert!(!m.attempt(run, token, AttemptAction::Repeat), "the token is old by now");
+        assert!(!m.attempt(run, token, AttemptAction::Repeat), "the token is stale");
         let repeated = m.get_run(run);
         assert_eq!((repeated.attempt, repeated.owner, repeated.epoch), (2, NodeId(2), 2));
         assert_eq!(repeated.attempts[0].result, AttemptResult::OutcomeUnknown);
@@ -196,7 +202,7 @@ mod tests {
         let run = m.trigger("a");
         let before = m.get_run(run);
         let timed_out = AttemptAction::TimeOut { retry_after: None };
-        for _ in ["while its node is there", "when that is lost"] {
+        for _ in ["while its node is up", "after its node is lost"] {
             for action in [AttemptAction::Return, AttemptAction::Extend, AttemptAction::Cancel, timed_out] {
                 assert!(!m.attempt(run, before.token, action), "{action:?}");
             }
@@ -256,7 +262,7 @@ mod tests {
         let run = m.trigger("a");
         let token = m.get_run(run).token;
         let mut m = m.with_node();
-        assert!(!m.attempt(run, token, AttemptAction::Return), "builds before would do nothing");
+        assert!(!m.attempt(run, token, AttemptAction::Return), "older builds ignore this action");
         assert!(m.attempt(run, token, AttemptAction::Repeat));
         assert_eq!(m.get_run(run).attempt, 2);
     }
@@ -286,7 +292,7 @@ mod tests {
         let mut m = Machine::new();
         m.create("a", manual_task(), None);
         let run = m.trigger("a");
-        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "it is under way");
+        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "the run is running");
         m.outcome(run, Outcome::Retry { after: Millis::from_hours(2), timed_out: false });
         let waiting = m.get_run(run);
         m.now = at(5);
@@ -295,13 +301,13 @@ mod tests {
         let retried = m.get_run(run);
         assert_eq!((retried.state, retried.attempt, retried.retry_at), (RunState::Running, 2, None));
         assert!(m.effects.contains(&Effect::AttemptReady { run: Box::new(retried.clone()) }), "{:?}", m.effects);
-        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "once is enough");
+        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "the retry has already started");
         // The back-off timer still expires.
         m.now = at(7200);
         assert!(!m.attempt(run, waiting.token, AttemptAction::Retry));
         assert_eq!(m.get_run(run), retried);
         assert!(m.outcome(run, Outcome::Succeeded));
-        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunFinished), "no other run comes in its place");
+        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunFinished), "a finished run is not restarted");
         assert_eq!(m.view().counts().unwrap().live_runs, 0);
     }
 
@@ -318,10 +324,10 @@ mod tests {
         m.now = at(7);
         assert_eq!(code(&retry_now(&mut m, runs[0])), None);
         assert_eq!((m.get_run(runs[0]).state, m.get_run(runs[0]).attempt), (RunState::Running, 2));
-        assert!(!m.attempt(runs[0], waiting[0].token, AttemptAction::Retry), "once is enough");
+        assert!(!m.attempt(runs[0], waiting[0].token, AttemptAction::Retry), "the retry has already started");
         m.now = at(8);
         assert_eq!(code(&retry_now(&mut m, runs[1])), None);
-        assert_eq!(m.get_run(runs[1]), waiting[1], "nothing begins after its deadline");
+        assert_eq!(m.get_run(runs[1]), waiting[1], "no attempt starts after the deadline");
         assert!(m.attempt(runs[1], waiting[1].token, AttemptAction::Expire));
     }
 
@@ -330,7 +336,7 @@ mod tests {
         let mut m = Machine::new();
         m.create("a", queue_task(), None);
         let run = m.trigger("a");
-        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "it waits for a worker, and not for its time");
+        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "the run waits for a worker, not for a retry");
         let first = m.claim(claim_of("w", None, 1));
         let prepared = Some(Outcome::Retry { after: Millis::from_hours(2), timed_out: false });
         let failed = Completion::Failed { error: "why".into(), retry: RetryAsked::Auto, prepared };
@@ -360,7 +366,7 @@ mod tests {
         let rate_limited = m.get_run(run);
         assert_eq!((rate_limited.state, rate_limited.waits_for_rate()), (RunState::Pending, true));
         assert!(m.effects.contains(&Effect::RunTimerArmed { run, token: rate_limited.token, wake_at: at(60) }));
-        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "it does not wait for a retry any more");
+        assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "the run no longer waits for a retry");
         m.now = at(60);
         assert!(m.attempt(run, rate_limited.token, AttemptAction::Retry));
         assert_eq!(m.get_run(run).attempt, 2);
@@ -384,7 +390,7 @@ mod tests {
             assert!(m.effects.contains(&Effect::RunTimerArmed { run: waiting, token, wake_at }), "{:?}", m.effects);
             m.now = wake_at;
             let running_token = m.get_run(running).token;
-            assert!(!m.attempt(running, running_token, AttemptAction::Expire), "it is under way");
+            assert!(!m.attempt(running, running_token, AttemptAction::Expire), "the run is running");
             assert!(m.attempt(waiting, token, AttemptAction::Expire));
             let missed = u64::from(state == RunState::Missed);
             assert_eq!((m.get_run(waiting).state, m.task(id).tally.not_started), (state, missed));

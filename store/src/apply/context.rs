@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(armed_at(&m), Some(wake_time(5)));
         m.now = wake_time(5);
         m.decide(id, Decision::Lapse { last: at(7), count: 5, reason: Reason::Paused }, next(100));
-        assert_eq!(armed_at(&m), Some(wake_time(100)), "there is nothing before that");
+        assert_eq!(armed_at(&m), Some(wake_time(100)), "no occurrence is due earlier");
     }
 
     #[test]
@@ -369,15 +369,15 @@ mod tests {
         let spec = TaskSpec { schedules: vec![Schedule::Every(spacing); schedules], ..recurring() };
         let id = m.create("a", spec, due(at(0).saturating_add(spacing)));
         m.pause("a");
-        let (mut gaps, mut wake_time) = (Vec::new(), armed_at(&m).expect("it is armed"));
+        let (mut gaps, mut wake_time) = (Vec::new(), armed_at(&m).expect("the timer is armed"));
         while wake_time < at(7200) {
             m.now = wake_time;
-            let first = m.task(id).next.expect("there is one").scheduled_at;
+            let first = m.task(id).next.expect("the task has a next occurrence").scheduled_at;
             let further = wake_time.since(first).0 / spacing.0;
             let last = first.saturating_add(Millis(further * spacing.0));
             let skip = Decision::Lapse { last, count: further + 1, reason: Reason::Paused };
             m.decide(id, skip, due(last.saturating_add(spacing)));
-            let after = armed_at(&m).expect("it is armed again");
+            let after = armed_at(&m).expect("the timer is armed again");
             gaps.push(after.since(wake_time).0 / 1000);
             wake_time = after;
         }
@@ -396,7 +396,7 @@ mod tests {
         assert_eq!(wake_gaps_while_paused(Level::PACE, often, 2).iter().max(), Some(&40));
         assert_eq!(wake_gaps_while_paused(Level::PACE, Millis::from_mins(1), 2).iter().max(), Some(&2560));
         let before = wake_gaps_while_paused(Level::PATIENCE, often, 1);
-        assert!(before.iter().all(|secs| *secs == 5), "as builds before this level have it");
+        assert!(before.iter().all(|secs| *secs == 5), "the interval is fixed at older levels");
     }
 
     #[test]
@@ -409,7 +409,7 @@ mod tests {
         m.decide(id, skip(1800), next(1860));
         assert!(armed_at(&m).is_some_and(|wake_time| wake_time <= at(7205)));
         m.decide(id, skip(7200), next(7260));
-        assert!(armed_at(&m).is_some_and(|wake_time| wake_time > at(7300)), "all is decided");
+        assert!(armed_at(&m).is_some_and(|wake_time| wake_time > at(7300)), "the backlog is cleared");
     }
 
     #[test]
@@ -447,10 +447,10 @@ mod tests {
             assert_eq!(reply, Reply::Lines { done: u32::from(armed_at(&m).is_some()) });
             armed_at(&m)
         };
-        assert_eq!(postpone(0, id, 2, 90), None, "of another version");
-        assert_eq!(postpone(0, by_hand, 1, 90), None, "nothing is due");
+        assert_eq!(postpone(0, id, 2, 90), None, "wrong version");
+        assert_eq!(postpone(0, by_hand, 1, 90), None, "no next occurrence");
         assert_eq!(postpone(0, id, 1, 90), Some(at(90)));
-        assert_eq!(postpone(0, id, 1, 30), Some(at(60)), "nothing is due before");
-        assert_eq!(postpone(70, id, 1, 65), Some(at(70)), "that has passed");
+        assert_eq!(postpone(0, id, 1, 30), Some(at(60)), "not before the due time");
+        assert_eq!(postpone(70, id, 1, 65), Some(at(70)), "not in the past");
     }
 }

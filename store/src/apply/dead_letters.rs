@@ -252,7 +252,7 @@ mod tests {
         };
         m.now = at(60).saturating_add(FINISHED_KEPT);
         assert_eq!([purged, deleted, kept].map(|(task, _)| expire(&mut m, task)), [true, true, false]);
-        assert!(matches!(m.effects[..], [Effect::ExpiryArmed { .. }]), "it is looked at again");
+        assert!(matches!(m.effects[..], [Effect::ExpiryArmed { .. }]), "expiry is checked again later");
         assert_eq!(dead_webhooks(&m), [kept.1]);
         m.now = at(60).saturating_add(Millis::from_days(3));
         assert!(expire(&mut m, kept.0));
@@ -287,7 +287,11 @@ mod tests {
             })
             .collect();
         let trim = |m: &mut Machine| m.run(Command::TrimLedger { task, before: at(9999), max_lines: 9 });
-        assert_eq!(trim(&mut m), Reply::Lines { done: 2 }, "one that has succeeded, and the oldest of too many");
+        assert_eq!(
+            trim(&mut m),
+            Reply::Lines { done: 2 },
+            "the successful run, and the oldest dead letter over the limit"
+        );
         let exists = [0, 1, 2].map(|nth| m.view().run(runs[nth]).unwrap().is_some());
         assert_eq!((exists, trim(&mut m)), ([false, false, true], Reply::Lines { done: 0 }));
         m.now = at(0).saturating_add(Millis::from_days(3));

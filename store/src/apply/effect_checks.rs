@@ -20,17 +20,17 @@ pub fn check_effects(before: &View, after: &View, effects: &[Effect]) {
     }
     check_queues(before, after, effects);
     let is_reported = before.shards().unwrap() == after.shards().unwrap() || effects.contains(&Effect::ShardsMoved);
-    assert!(is_reported, "shards move in silence");
+    assert!(is_reported, "shards moved without a ShardsMoved effect");
     for NodeState { id, fence, .. } in after.nodes().unwrap() {
         let is_fenced = before.nodes().unwrap().into_iter().any(|node| node.id == id && node.fence != fence);
         let is_reported = !is_fenced || effects.contains(&Effect::NodeFenced { node: id, fence });
-        assert!(is_reported, "node {id} is fenced in silence");
+        assert!(is_reported, "node {id} was fenced without a NodeFenced effect");
     }
     let mode = |view: &View| view.worker(&worker("w1")).unwrap().map(|row| row.order);
     let is_same = mode(before).is_none_or(|before| Some(before) == mode(after));
     assert!(
         is_same || effects.contains(&Effect::WorkerModeChanged { worker: worker("w1") }),
-        "no worker hears its order"
+        "the worker's mode changed without an effect"
     );
 }
 
@@ -51,7 +51,10 @@ fn check_timers(before: &View, after: &View, effects: &[Effect]) {
     let timers_before: BTreeMap<TimerKey, TimerRow> = all(before).into_iter().map(|row| (row.key, row)).collect();
     let armed: Vec<TimerRow> = effects.iter().filter_map(armed_timer).collect();
     for row in all(after) {
-        assert!(timers_before.get(&row.key) == Some(&row) || armed.contains(&row), "nobody arms {row:?}");
+        assert!(
+            timers_before.get(&row.key) == Some(&row) || armed.contains(&row),
+            "no effect reports the timer {row:?}"
+        );
     }
 }
 
@@ -62,20 +65,26 @@ fn check_run(before: Option<&Run>, run: &Run, effects: &[Effect]) {
             Effect::RunChanged(change) if change.run == id => Some((change.task, change.state, change.attempt)),
             _ => None,
         });
-        assert_eq!(reported, Some((run.task, run.state, run.attempt)), "what is told last of run {id}");
+        assert_eq!(reported, Some((run.task, run.state, run.attempt)), "the last RunChanged effect of run {id}");
     }
     let needs_delivery = run.state == RunState::Running && run.work.is_none() && run.shards().is_none();
     if needs_delivery && before.is_none_or(|before| before.token != run.token) {
-        assert!(effects.contains(&Effect::AttemptReady { run: Box::new(run.clone()) }), "nobody delivers {run:?}");
+        assert!(
+            effects.contains(&Effect::AttemptReady { run: Box::new(run.clone()) }),
+            "no AttemptReady effect for {run:?}"
+        );
     }
     if run.state.is_finished() {
         let ended = Effect::RunEnded { run: id, token: run.token, owner: run.owner };
-        assert!(effects.contains(&ended), "run {id} ends in silence");
+        assert!(effects.contains(&ended), "run {id} ended without a RunEnded effect");
         let was_leased = before.is_some_and(|before| before.lease().is_some());
         let was_cancelled = run.attempts.last().is_some_and(|last| last.result == AttemptResult::Cancelled);
         let is_reported =
             effects.iter().any(|effect| matches!(effect, Effect::WorkCancelled { run, .. } if *run == id));
-        assert!(!was_leased || !was_cancelled || is_reported, "the worker of run {id} goes on with it");
+        assert!(
+            !was_leased || !was_cancelled || is_reported,
+            "leased run {id} was cancelled without a WorkCancelled effect"
+        );
     }
 }
 
@@ -95,7 +104,7 @@ fn check_queues(before: &View, after: &View, effects: &[Effect]) {
                 _ => false,
             };
             let is_reported = is_claimable(before) || !is_claimable(after) || effects.iter().any(is_signal);
-            assert!(is_reported, "nobody with the labels {labels:?} is called to queue {queue:?}");
+            assert!(is_reported, "no QueueReady effect of queue {queue:?} for workers with labels {labels:?}");
         }
     }
 }

@@ -93,7 +93,7 @@ fn recoder_for(family: Family, key: &[u8]) -> Recode {
         (keys::IDEM_EXPIRY, _) => |bytes| Some(bytes.to_vec()),
         (keys::NODES, _) => recode::<NodeState>,
         (keys::NAMESPACES, _) => recode::<Namespace>,
-        (family, _) => panic!("family {} is not known here", family.0),
+        (family, _) => panic!("no decoder for column family {}", family.0),
     }
 }
 

@@ -44,7 +44,7 @@ impl Apply<'_> {
         let scheduled_at = item.scheduled_at;
         assert!(
             scheduled_at > task.decided_until || planted!(SkipCompareAndSet),
-            "task {} is decided until {} and {scheduled_at} comes after",
+            "task {} is already decided until {}, so {scheduled_at} cannot be decided",
             task.id,
             task.decided_until
         );

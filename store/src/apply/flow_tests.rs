@@ -25,7 +25,7 @@ fn runs_with_one_key_start_by_priority_and_age() {
     m.create("a", limited(1), None);
     m.create("b", TaskSpec { priority: 5, ..limited(1) }, None);
     let runs = [m.trigger("a"), m.trigger("a"), m.trigger("b"), m.trigger("b")];
-    assert_eq!(m.get_run(runs[0]).token, Token(runs[0].0), "who finds room begins at once, and is not let in");
+    assert_eq!(m.get_run(runs[0]).token, Token(runs[0].0), "a run with a free permit starts without queueing");
     let mut order = Vec::new();
     for _ in runs {
         let live = m.view().live_runs(None, usize::MAX).unwrap();
@@ -71,7 +71,7 @@ fn back_off_releases_the_permit_and_a_raised_limit_admits_runs() {
     m.outcome(runs[0], Outcome::Retry { after: Millis::from_secs(9), timed_out: false });
     assert_eq!(m.ready_attempts(), [runs[1]]);
     m.put("a", limited(3), None);
-    assert_eq!(m.ready_attempts(), [runs[2], runs[3]], "the new limit holds for those who wait");
+    assert_eq!(m.ready_attempts(), [runs[2], runs[3]], "the new limit applies to waiting runs");
     let late = m.trigger("a");
     assert!(m.ready_attempts().is_empty());
     for (run, next) in [(runs[1], vec![runs[4]]), (runs[2], vec![late]), (runs[3], vec![])] {
@@ -82,7 +82,7 @@ fn back_off_releases_the_permit_and_a_raised_limit_admits_runs() {
     let more = [m.trigger("a"), m.trigger("a"), m.trigger("a")];
     m.put("a", other, None);
     m.outcome(late, Outcome::Succeeded);
-    assert_eq!(m.ready_attempts(), [more[1]], "that of another key does not");
+    assert_eq!(m.ready_attempts(), [more[1]], "the limit of another key does not apply");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn removing_a_limit_admits_all_waiting_runs() {
     m.create("b", limited(1), None);
     let waiting = m.trigger("b");
     m.outcome(runs[1], Outcome::Retry { after: Millis::from_secs(5), timed_out: false });
-    assert!(m.ready_attempts().is_empty(), "two are under way");
+    assert!(m.ready_attempts().is_empty(), "two runs hold permits");
     m.now = at(5);
     let token = m.get_run(runs[1]).token;
     assert!(m.attempt(runs[1], token, AttemptAction::Retry));
@@ -116,13 +116,13 @@ fn run_without_a_limit_overtakes_waiting_runs() {
     m.create("b", limited(1), None);
     let (first, waiting, free) = (m.trigger("b"), m.trigger("b"), m.trigger("a"));
     m.put("a", manual_task(), None);
-    assert!(m.ready_attempts().is_empty(), "one stands before it who has to wait");
+    assert!(m.ready_attempts().is_empty(), "a blocked run is ahead of it");
     let tokens = [waiting, free].map(|run| m.get_run(run).token);
     assert!(!m.attempt(waiting, tokens[0], AttemptAction::Retry));
     assert!(m.attempt(free, tokens[1], AttemptAction::Retry));
     assert_eq!(m.ready_attempts(), [free]);
     m.outcome(first, Outcome::Succeeded);
-    assert!(m.ready_attempts().is_empty(), "it counts while it is under way");
+    assert!(m.ready_attempts().is_empty(), "the unlimited run counts against the key while it runs");
     m.outcome(free, Outcome::Succeeded);
     assert_eq!(m.ready_attempts(), [waiting]);
 }
@@ -183,10 +183,10 @@ fn only_one_retry_with_a_dedup_key_is_live_at_a_time() {
         let retry = RetryRun { namespace: "default".into(), run, payload: None, idempotency: None };
         m.run(Command::RetryRun(Box::new(retry)))
     });
-    let Reply::Run(again) = first else { panic!("who has ended keeps nobody from it: {first:?}") };
+    let Reply::Run(again) = first else { panic!("a finished holder must not block a retry: {first:?}") };
     assert_eq!(m.get_run(again.run).retry_of, Some(failed[0]));
-    assert_eq!(second, Reply::Deduplicated(again), "another one is live, and has the key");
-    assert_eq!(dead(&m), failed[1..], "it was not started");
+    assert_eq!(second, Reply::Deduplicated(again), "a live run holds the key");
+    assert_eq!(dead(&m), failed[1..], "the second run was not retried");
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn run_is_not_replaced_by_one_over_quota() {
         assert_eq!(m.run(Command::SetQuota { namespace: "default".into(), quota }), Reply::Done);
         let reply = m.run(Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None }));
         let actual = (code(&reply), m.get_run(waiting).state);
-        assert_eq!(actual, (rejection, state), "{live_runs} are allowed at level {level}");
+        assert_eq!(actual, (rejection, state), "quota of {live_runs} live runs at level {level}");
     }
 }
 
@@ -251,10 +251,10 @@ fn run_is_not_replaced_by_one_whose_buffer_is_full() {
         Command::StartRun(Box::new(StartRun { namespace, what, payload: None, carried, idempotency: None }))
     };
     m.run_all((0..=limits::BUFFERED_RUNS).map(|number| start("a", &format!("a{number}"))).collect());
-    let Reply::Run(waiting) = m.run(start("b", "b")) else { panic!("it starts") };
+    let Reply::Run(waiting) = m.run(start("b", "b")) else { panic!("the run did not start") };
     assert_eq!(code(&m.run(start("a", "b"))), Some(Code::Overloaded));
     assert_eq!(m.get_run(waiting.run).state, RunState::Pending, "both would be lost");
-    assert_eq!(code(&m.run(start("a", "a5"))), None, "one of the buffer makes room for it");
+    assert_eq!(code(&m.run(start("a", "a5"))), None, "replacing a buffered run frees a slot in the buffer");
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn dedup_key_is_held_by_one_run() {
         m.create("a", with_rate_and_dedup(mode), None);
         m.trigger("first");
         let earlier = m.trigger("a");
-        assert_eq!(m.get_run(earlier).state, RunState::Pending, "it waits for its time");
+        assert_eq!(m.get_run(earlier).state, RunState::Pending, "the run waits for a rate slot");
         m.now = at(50);
         let next = m.trigger("a");
         assert_eq!(next != earlier, is_replaced);
@@ -350,10 +350,14 @@ fn one_entry_admits_a_bounded_number_across_raised_limits() {
     m.run_all(puts.into());
     assert_eq!(m.ready_attempts().len(), super::MAX_ADMITTED_PER_ENTRY as usize);
     let remaining = u64::from(2 * each - super::MAX_ADMITTED_PER_ENTRY);
-    assert_eq!(m.view().concurrency_wait_queue("default", "b").unwrap().waiting, remaining, "they go when others end");
+    assert_eq!(
+        m.view().concurrency_wait_queue("default", "b").unwrap().waiting,
+        remaining,
+        "the rest start when other runs end"
+    );
     // They also start when the leader checks one of them again.
     let live = m.view().live_runs(None, usize::MAX).unwrap();
-    let waiting = live.iter().find(|run| run.waits_for_limit()).expect("somebody waits");
+    let waiting = live.iter().find(|run| run.waits_for_limit()).expect("a run is waiting");
     assert!(m.attempt(waiting.id, waiting.token, AttemptAction::Retry));
     assert_eq!(
         (m.ready_attempts().len() as u64, m.view().concurrency_wait_queue("default", "b").unwrap().waiting),

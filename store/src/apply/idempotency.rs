@@ -55,7 +55,7 @@ impl Apply<'_> {
                 if row.fingerprint != *fingerprint {
                     return reject(
                         Code::IdempotencyMismatch,
-                        format!("idempotency key {key:?} was used for another request"),
+                        format!("idempotency key {key:?} was used for another request; use a new key"),
                     );
                 }
                 sometimes!(ResponseReplayed);
@@ -66,7 +66,13 @@ impl Apply<'_> {
             Some(_) => Ok(None),
             None if self.idempotency_key_count(namespace) >= limit => {
                 sometimes!(KeysFull);
-                reject(Code::QuotaExceeded, format!("{limit} idempotency keys are remembered already"))
+                reject(
+                    Code::QuotaExceeded,
+                    format!(
+                        "the namespace has reached its limit of {limit} idempotency keys; try again when some have \
+                     expired"
+                    ),
+                )
             }
             None => Ok(None),
         }
@@ -184,7 +190,7 @@ mod tests {
         m.create("a", with_keys(), None);
         m.run(trigger(None));
         set_key_counts(&mut m, RunKeyCounts { rates: limit, dedups: limit }, 2 * limit);
-        assert_eq!(code(&m.run(trigger(None))), None, "its keys are there");
+        assert_eq!(code(&m.run(trigger(None))), None, "existing keys need no quota");
     }
 
     #[test]

@@ -26,8 +26,12 @@ fn lease_expires_by_log_time_and_heartbeats_renew_it() {
     let run = m.get_run(runs[0]);
     assert_eq!((run.attempt, run.attempts[0].result), (2, AttemptResult::OutcomeUnknown));
     let checkpoint = Some(Json::from_value(&"half way".into()));
-    assert_eq!(m.view().run_blob(runs[0], RunBlob::Checkpoint).unwrap(), checkpoint, "for the next one");
-    assert_eq!(m.complete("w", lease_of(&first[0]), SUCCEEDED), CompleteReply::Lost, "it is another's");
+    assert_eq!(
+        m.view().run_blob(runs[0], RunBlob::Checkpoint).unwrap(),
+        checkpoint,
+        "the checkpoint is kept for the next attempt"
+    );
+    assert_eq!(m.complete("w", lease_of(&first[0]), SUCCEEDED), CompleteReply::Lost, "another worker holds the run");
     assert_eq!(m.complete("x", lease_of(&second[0]), SUCCEEDED), CompleteReply::Taken(RunState::Succeeded));
     assert_eq!(m.view().run_blob(runs[0], RunBlob::Checkpoint).unwrap(), None);
     assert_eq!((queue(&m).waiting, queue(&m).leased), (0, 0), "each attempt has left its queue");
@@ -69,7 +73,7 @@ fn at_most_once_run_fails_if_released_after_starting() {
         if sent_heartbeat {
             m.heartbeat("w", lease_of(&claimed[0]), None);
         }
-        for _ in ["said once", "said again"] {
+        for _ in ["first request", "repeated request"] {
             let reply = m.complete("w", lease_of(&claimed[0]), result.clone());
             assert_eq!(reply, CompleteReply::Taken(state), "{delivery:?} {sent_heartbeat} {result:?}");
         }
@@ -133,12 +137,16 @@ fn repeated_release_gets_the_same_reply_until_the_next_release() {
         assert_eq!(release(&mut m, "w", &first), CompleteReply::Taken(RunState::Pending));
         assert_eq!(release(&mut m, "w", &first), again, "at level {level}");
         let second = m.claim(claim_of("x", None, 1));
-        assert_eq!(release(&mut m, "w", &first), again, "although another one has it");
+        assert_eq!(release(&mut m, "w", &first), again, "even though another worker holds the run");
         let held_by_x = m.get_run(run).lease().is_some_and(|lease| lease.worker == "x");
-        assert!(held_by_x, "and keeps it");
-        assert_eq!(m.complete("w", lease_of(&first[0]), SUCCEEDED), CompleteReply::Lost, "it has said something else");
+        assert!(held_by_x, "the other worker keeps the run");
+        assert_eq!(
+            m.complete("w", lease_of(&first[0]), SUCCEEDED),
+            CompleteReply::Lost,
+            "the worker reported a different result before"
+        );
         release(&mut m, "x", &second);
-        assert_eq!(release(&mut m, "w", &first), CompleteReply::Lost, "one is remembered");
+        assert_eq!(release(&mut m, "w", &first), CompleteReply::Lost, "only the last release is remembered");
         assert_eq!(release(&mut m, "x", &second), again);
     }
 }
@@ -166,7 +174,7 @@ fn failed_attempt_is_retried_and_the_retry_times_out() {
     let unprepared = Completion::Failed { error: String::new(), retry: Default::default(), prepared: None };
     let lines = vec![CompleteItem { run, token: first[0].token, result: unprepared }];
     let complete = Command::Complete(Box::new(Complete { worker: worker("w"), lines }));
-    assert_eq!(code(&m.run(complete)), Some(Code::Conflict), "the leader has not said what follows");
+    assert_eq!(code(&m.run(complete)), Some(Code::Conflict), "the leader has not prepared the outcome");
     assert_eq!(
         m.complete("w", lease_of(&first[0]), retryable_failure.clone()),
         CompleteReply::Taken(RunState::Retrying)
@@ -180,7 +188,7 @@ fn failed_attempt_is_retried_and_the_retry_times_out() {
     assert!(m.attempt(run, first[0].token, AttemptAction::Retry));
     let second = m.claim(claim_of("w", None, 1));
     let reply = m.complete("w", lease_of(&first[0]), retryable_failure.clone());
-    assert_eq!(reply, CompleteReply::Taken(RunState::Retrying), "as the first time");
+    assert_eq!(reply, CompleteReply::Taken(RunState::Retrying), "same reply as the first time");
     m.heartbeat("w", lease_of(&second[0]), None);
     m.now = at(14);
     assert!(m.attempt(run, second[0].token, AttemptAction::TimeOut { retry_after: None }));
@@ -190,7 +198,7 @@ fn failed_attempt_is_retried_and_the_retry_times_out() {
     assert_eq!(
         m.complete("w", lease_of(&first[0]), retryable_failure),
         CompleteReply::Taken(RunState::Retrying),
-        "even now"
+        "same reply after the run has ended"
     );
 }
 
@@ -325,7 +333,7 @@ fn a_worker_may_end_a_cancelled_run_by_itself() {
         assert_eq!(m.complete("w", (run, token), result.clone()), CompleteReply::Taken(state), "{result:?}");
         assert_eq!((m.get_run(run).state, queue(&m).waiting, queue(&m).leased), (state, 0, 0));
         if result == Completion::Released {
-            assert_eq!(m.complete("w", (run, token), result), CompleteReply::Taken(state), "said again");
+            assert_eq!(m.complete("w", (run, token), result), CompleteReply::Taken(state), "repeated request");
         }
     }
 }
@@ -355,7 +363,7 @@ fn cancelled_run_ends_after_its_grace_period() {
     }
     let expected = [RunState::Running, RunState::Running, RunState::Cancelled];
     assert_eq!(states(&m), expected, "a repeated request keeps the grace; a request without a grace does not wait");
-    assert_eq!(m.view().check_integrity().unwrap(), [""; 0], "something ends the lease in time");
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0], "each lease has a timer");
     m.now = at(10);
     assert!(!m.attempt(runs[0], claimed[0].token, AttemptAction::Cancel));
     m.now = at(11);
@@ -376,7 +384,7 @@ fn claims_need_prompt_confirmation_except_from_nodes() {
         })
     };
     m.claim(Claim { lease: Millis::from_secs(2), ..claim_of("w", None, 1) });
-    assert_eq!(ends(&m), Some(at(3)), "its lease is shorter than that");
+    assert_eq!(ends(&m), Some(at(3)), "the lease is shorter than the confirmation timeout");
     m.claim(claim_from(&[EXEC_QUEUE], 1));
     assert_eq!(ends(&m), Some(at(31)));
 }
@@ -402,7 +410,11 @@ fn leases_that_are_renewed_together_end_together() {
         (wake_at, ending, stored_progress.collect::<Vec<_>>())
     };
     assert_eq!(heartbeat(2, [Some(500), None]), (at(33), runs.clone(), vec![Some(500), None]));
-    assert_eq!(heartbeat(4, [None, Some(7)]), (at(35), runs.clone(), vec![Some(500), Some(7)]), "it is not forgotten");
+    assert_eq!(
+        heartbeat(4, [None, Some(7)]),
+        (at(35), runs.clone(), vec![Some(500), Some(7)]),
+        "earlier progress is kept"
+    );
 }
 
 #[test]

@@ -47,12 +47,12 @@ impl Apply<'_> {
                 Some(LedgerRow::Range { last: previous_last, count: previous_count, .. }) => {
                     assert!(
                         previous_last < first,
-                        "line {key:?} reaches {previous_last} and is to be extended from {first}"
+                        "ledger entry {key:?} ends at {previous_last} and cannot be extended from {first}"
                     );
                     let row = LedgerRow::Range { last, count: previous_count + count, reason, version };
                     tables::put_ledger_row(self.overlay, key, &row);
                 }
-                row => panic!("open line {key:?} is {row:?}"),
+                row => panic!("open ledger entry {key:?} is not a range: {row:?}"),
             }
             return Ok(());
         }

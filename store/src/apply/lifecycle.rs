@@ -137,7 +137,10 @@ impl Apply<'_> {
         let origin = Origin::Manual(task.triggers + 1);
         let start = self.apply_overlap(&mut task, origin)?;
         if let OverlapDecision::Skip(_) = start {
-            return reject(Code::Overloaded, "the task's buffer of waiting runs is full");
+            return reject(
+                Code::Overloaded,
+                "the task's buffer of waiting runs is full; try again when some have finished",
+            );
         }
         task.triggers += 1;
         let now = (self.time, self.time);
@@ -194,14 +197,17 @@ impl Apply<'_> {
         let task = run.as_ref().map(|run| tables::required_task(&self.read(), run.task)).transpose()?;
         let is_visible = |task: &TaskState| task.namespace == namespace && task.status != TaskStatus::Deleted;
         let (Some(run), Some(task)) = (run, task.filter(is_visible)) else {
-            return reject(Code::RunNotFound, format!("there is no run {id}, or its task is gone"));
+            return reject(Code::RunNotFound, format!("there is no run {id}, or its task was deleted"));
         };
         // Checked after the namespace, so that other namespaces do not learn that the run exists.
         if is_live {
             return reject(Code::RunLive, format!("run {id} has not finished"));
         }
         if is_replay && !self.is_dead_letter(&run, namespace)? {
-            return reject(Code::NoDeadLetter, format!("run {id} is no dead letter any more"));
+            return reject(
+                Code::NoDeadLetter,
+                format!("run {id} is not a dead letter; it may have been replayed or purged"),
+            );
         }
         let task = self.refresh_part(task)?;
         input.retry_of = Some(id);
@@ -256,7 +262,7 @@ impl Apply<'_> {
         let has_children = run.shards().is_some() && self.level() >= Level::V16;
         let is_sent = run.state == RunState::Running && run.work.is_none() && !has_children;
         if is_sent && self.cached.globals.level >= Level::ACCOUNTS {
-            return reject(Code::RunLive, format!("run {id} is running: its priority would change nothing any more"));
+            return reject(Code::RunLive, format!("run {id} is already running, so its priority has no effect"));
         }
         let reply = RunReply { run: id, occurrence: run.occurrence() };
         if has_children {
@@ -300,7 +306,7 @@ impl Apply<'_> {
             return reject(Code::RunNotFound, format!("there is no run {id}"));
         };
         if run.state.is_finished() {
-            return reject(Code::RunFinished, format!("run {id} is {} already", run.state.as_str()));
+            return reject(Code::RunFinished, format!("run {id} has already finished ({})", run.state.as_str()));
         }
         Ok((run, task))
     }
@@ -345,7 +351,7 @@ mod tests {
         m.now = at(60);
         let fire = m.fire_item(id, Decision::Fire, next(120));
         assert_eq!(m.run(Command::Fire { lines: vec![fire] }), Reply::Lines { done: 0 }, "no fire after a pause");
-        assert_eq!(code(&m.resume("a")), Some(Code::Conflict), "what lapsed is entered first");
+        assert_eq!(code(&m.resume("a")), Some(Code::Conflict), "the skipped occurrence must be recorded first");
         m.decide(id, Decision::Lapse { last: at(60), count: 1, reason: Reason::Paused }, next(120));
         assert!(matches!(m.resume("a"), Reply::Task(TaskReply { change: TaskChange::Resumed, .. })));
         assert!(m.fire(id, next(180)).is_some());
@@ -491,8 +497,8 @@ mod tests {
             let mut m = Machine::new();
             let put = PutTask { begins: TaskStatus::Paused, ..m.prepared_put("a", spec, PutMode::Create, None) };
             m.run(Command::PutTask(Box::new(put)));
-            let id = m.view().find_task(&named("a")).unwrap().expect("it is there").id;
-            assert_eq!(m.task(id).status, TaskStatus::Paused, "as it was asked for");
+            let id = m.view().find_task(&named("a")).unwrap().expect("the task exists").id;
+            assert_eq!(m.task(id).status, TaskStatus::Paused, "the task is created paused");
             m.resume("a");
             let expiry = Effect::ExpiryArmed { task: id, wake_at: at(0).saturating_add(FINISHED_KEPT) };
             assert_eq!((m.task(id).status, m.effects.contains(&expiry)), (status, expires));
@@ -508,22 +514,22 @@ mod tests {
         let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
         let carried = RunContext::default();
         let start = StartRun { namespace, what, payload: payload.clone(), carried, idempotency: None };
-        let Reply::Run(first) = m.run(Command::StartRun(Box::new(start))) else { panic!("it starts") };
+        let Reply::Run(first) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run did not start") };
         m.outcome(first.run, Outcome::Failed);
         let retry = |m: &mut Machine, namespace: &str, payload: Option<Json>| {
             let (namespace, run) = (namespace.to_owned(), first.run);
             m.run(Command::RetryRun(Box::new(RetryRun { namespace, run, payload, idempotency: None })))
         };
-        assert_eq!(code(&retry(&mut m, "other", None)), Some(Code::RunNotFound), "it is of another namespace");
-        let Reply::Run(second) = retry(&mut m, "default", None) else { panic!("it starts") };
+        assert_eq!(code(&retry(&mut m, "other", None)), Some(Code::RunNotFound), "the run is in another namespace");
+        let Reply::Run(second) = retry(&mut m, "default", None) else { panic!("the retry did not start") };
         let run = m.get_run(second.run);
         assert_eq!((run.own_payload, run.retry_of, run.origin), (true, Some(first.run), Origin::Manual(2)));
         assert_eq!(m.view().run_blob(run.id, RunBlob::Payload).unwrap(), payload);
         let other = Some(Json::from_value(&"other".into()));
-        let Reply::Run(third) = retry(&mut m, "default", other.clone()) else { panic!("it starts") };
-        assert_eq!(m.view().run_blob(third.run, RunBlob::Payload).unwrap(), other, "unless it is given something else");
+        let Reply::Run(third) = retry(&mut m, "default", other.clone()) else { panic!("the retry did not start") };
+        assert_eq!(m.view().run_blob(third.run, RunBlob::Payload).unwrap(), other, "a new payload takes precedence");
         m.delete("a", true);
-        assert_eq!(code(&retry(&mut m, "default", None)), Some(Code::RunNotFound), "its task is gone");
+        assert_eq!(code(&retry(&mut m, "default", None)), Some(Code::RunNotFound), "the task was deleted");
     }
 
     #[test]
@@ -550,7 +556,9 @@ mod tests {
             let put = m.prepared(task.clone(), manual_task(), PutMode::Create, None);
             m.run(Command::PutTask(Box::new(put)));
             let trigger = TriggerTask { task: task.clone(), idempotency: None };
-            let Reply::Run(RunReply { run, .. }) = m.run(Command::TriggerTask(trigger)) else { panic!("it starts") };
+            let Reply::Run(RunReply { run, .. }) = m.run(Command::TriggerTask(trigger)) else {
+                panic!("the run did not start")
+            };
             m.run(Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true }));
             let commands = [
                 Command::CancelRun { namespace: namespace(), run },

@@ -395,7 +395,13 @@ impl Apply<'_> {
             let used = *used.count_mut(kind);
             if is_new && used >= limit {
                 sometimes!(RunKeysFull);
-                return reject(Code::QuotaExceeded, format!("{limit} keys of `{field}` are taken already"));
+                return reject(
+                    Code::QuotaExceeded,
+                    format!(
+                        "the namespace has reached its limit of {limit} `{field}` keys; try again when some have \
+                     expired"
+                    ),
+                );
             }
             probe_fill!("keys of runs", if is_new { used as usize + 1 } else { 0 }, limit as usize);
         }

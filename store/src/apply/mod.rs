@@ -159,7 +159,11 @@ impl Applier {
         let last = batch.applied;
         assert!(last.is_none_or(|last| index > last), "entry {index} comes after {last:?}");
         let before = batch.cached.globals.time;
-        assert!(entry.time >= before, "entry {index} is stamped {}, the one before it {before}", entry.time);
+        assert!(
+            entry.time >= before,
+            "entry {index} has time {}, earlier than the previous entry's {before}",
+            entry.time
+        );
         batch.applied = Some(index);
         batch.cached.globals.time = entry.time;
         let PendingBatch { database, cached, overlay, effects, .. } = batch;

@@ -88,7 +88,7 @@ impl Apply<'_> {
 
     fn change_namespace(&mut self, name: &str, change: impl FnOnce(&mut Namespace)) -> ApplyResult {
         self.check_namespace_open(name)?;
-        let namespace = self.cached.namespaces.get_mut(name).expect("it is there");
+        let namespace = self.cached.namespaces.get_mut(name).expect("the namespace was just checked");
         change(&mut namespace.row);
         namespace.changed = true;
         Ok(Reply::Done)
@@ -98,7 +98,7 @@ impl Apply<'_> {
     pub fn update_counts(&mut self, name: &str, change: impl Fn(&mut Counts)) {
         change(&mut self.cached.globals.counts);
         // A namespace is not removed while it has anything that is counted.
-        let namespace = self.cached.namespaces.get_mut(name).expect("what is counted has a namespace");
+        let namespace = self.cached.namespaces.get_mut(name).expect("a namespace with counted rows exists");
         change(&mut namespace.row.counts);
         namespace.changed = true;
     }
@@ -109,7 +109,10 @@ impl Apply<'_> {
             return Ok(Reply::Namespace(NamespaceChange::Unchanged));
         }
         if self.cached.namespaces.len() >= limits::NAMESPACES {
-            return reject(Code::LimitExceeded, format!("there are {} namespaces already", limits::NAMESPACES));
+            return reject(
+                Code::LimitExceeded,
+                format!("the limit of {} namespaces is reached; delete one first", limits::NAMESPACES),
+            );
         }
         // Builds before this level cannot decode the position.
         let level_reached = self.cached.globals.level >= Level::ROOM;
@@ -125,7 +128,7 @@ impl Apply<'_> {
     pub fn remove_namespace(&mut self, name: &str, force: bool, max_keys: u32) -> ApplyResult {
         self.check_namespace(name)?;
         if name == DEFAULT_NAMESPACE {
-            return reject(Code::InvalidField, "the default namespace stays");
+            return reject(Code::InvalidField, "the default namespace cannot be deleted");
         }
         let Counts { tasks, live_runs, .. } = self.cached.namespaces[name].row.counts;
         if (tasks, live_runs) != (0, 0) && !force {
@@ -146,7 +149,7 @@ impl Apply<'_> {
 
     /// Removes a namespace if it is empty. Otherwise marks it as closing, so that nothing more can be added.
     fn close_namespace(&mut self, name: &str, max_keys: u32) -> ApplyResult {
-        let namespace = self.cached.namespaces.get_mut(name).expect("the caller has looked for it");
+        let namespace = self.cached.namespaces.get_mut(name).expect("the caller has checked that the namespace exists");
         let Counts { tasks, live_runs, .. } = namespace.row.counts;
         let is_empty = (tasks, live_runs) == (0, 0);
         namespace.row.closing = true;
@@ -426,7 +429,7 @@ mod tests {
         m.run(create("other"));
         m.run(put_in_other(&m, "a", None));
         let finish = || Command::FinishNamespace { namespace: "other".into(), max_keys: 9 };
-        assert_eq!(m.run(finish()), changed(NamespaceChange::Unchanged), "nobody wants it to go");
+        assert_eq!(m.run(finish()), changed(NamespaceChange::Unchanged), "the namespace is not being deleted");
         assert_eq!(m.run(delete("other", true)), changed(NamespaceChange::Closing));
         for command in changes(&m) {
             assert_eq!(code(&m.run(command.clone())), Some(Code::NamespaceClosing), "{command:?}");

@@ -14,7 +14,7 @@ use crate::tables;
 impl Apply<'_> {
     pub fn node_up(&mut self, id: NodeId, incarnation: u64, shards: &[(ShardId, NodeId)]) -> ApplyResult {
         if id == NodeId::default() {
-            return reject(Code::InvalidField, "0 is not a node's id");
+            return reject(Code::InvalidField, "0 is not a valid node id");
         }
         let previous = self.cached.nodes.get(&id).cloned();
         let token = Token::at(self.next_log_position());
@@ -132,10 +132,10 @@ mod tests {
         let mut m = Machine::new();
         let before = m.view().nodes().unwrap();
         m.run(Command::NodeRemoved { node: NodeId(1) });
-        assert_eq!(m.view().nodes().unwrap(), before, "it delivers until it is gone");
+        assert_eq!(m.view().nodes().unwrap(), before, "the node keeps delivering until it is lost");
         m.run(Command::NodeRemoved { node: NodeId(2) });
         let row = m.view().nodes().unwrap().remove(1);
-        assert_eq!((row.id, row.up, row.incarnation), (NodeId(2), false, 0), "even one that never was up");
+        assert_eq!((row.id, row.up, row.incarnation), (NodeId(2), false, 0), "even for a node that was never up");
         assert!(row.fence > before[0].fence);
     }
 
@@ -163,7 +163,7 @@ mod tests {
         m.run(Command::MoveShards { shards: vec![(ShardId(7), NodeId(1)), (ShardId(8), NodeId(9))] });
         let table = m.view().shards().unwrap().shards;
         assert_eq!(table[7], ShardOwner { owner: NodeId(1), epoch: 3 });
-        assert_eq!(table[8], ShardOwner { owner: NodeId(1), epoch: 1 }, "nobody gets shards who is not up");
+        assert_eq!(table[8], ShardOwner { owner: NodeId(1), epoch: 1 }, "a node that is not up gets no shards");
         assert_eq!(m.view().nodes().unwrap(), before);
         assert_eq!(m.effects, [Effect::ShardsMoved]);
         m.run(Command::MoveShards { shards: Vec::new() });
@@ -194,7 +194,7 @@ mod tests {
 
         m.run(Command::NodeLost { node: NodeId(2), shards: Vec::new() });
         m.run(Command::NodeLost { node: NodeId(3), shards: all(2) });
-        assert!(owners(&m).iter().all(|owner| *owner == NodeId(0)), "nobody is up");
+        assert!(owners(&m).iter().all(|owner| *owner == NodeId(0)), "no node is up");
         m.run(Command::NodeUp { node: NodeId(3), incarnation: 2, shards: Vec::new() });
         assert!(owners(&m).iter().all(|owner| *owner == NodeId(3)));
     }
@@ -207,7 +207,7 @@ mod tests {
         let fenced = |id, fence| Effect::NodeFenced { node: NodeId(id), fence };
         let fence_of_first = |m: &Machine| m.view().nodes().unwrap()[0].fence;
         m.run(Command::NodeLost { node: NodeId(1), shards: Vec::new() });
-        assert_eq!(m.effects, [fenced(1, fence_of_first(&m)), Effect::ShardsMoved], "that was somebody's");
+        assert_eq!(m.effects, [fenced(1, fence_of_first(&m)), Effect::ShardsMoved], "the shards had an owner");
         let run = m.trigger("a");
         m.run(Command::NodeUp { node: NodeId(1), incarnation: 12, shards: Vec::new() });
         let fence = fence_of_first(&m);
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn node_id_zero_is_rejected() {
         let mut m = Machine::new();
-        assert_eq!(m.effects, [Effect::ShardsMoved], "of the shards that nobody owned nothing was to be delivered");
+        assert_eq!(m.effects, [Effect::ShardsMoved], "the unowned shards had no live runs");
         let up = Command::NodeUp { node: NodeId(0), incarnation: 1, shards: Vec::new() };
         assert_eq!(code(&m.run(up)), Some(Code::InvalidField));
     }

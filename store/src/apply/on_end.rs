@@ -142,14 +142,15 @@ impl Apply<'_> {
             let next = tables::find_task(&self.read(), self.partition, &task_name)?;
             let is_itself = next.as_ref().map_or(name == put.task.name, |next| Some(next.id) == current);
             if is_itself {
-                let message = format!("a run of {name:?} would bring about the next one of itself, without end");
+                let message = format!("successors form a cycle: task {name:?} would trigger itself forever");
                 return reject_field(Code::InvalidField, field, message);
             }
             if !seen.insert(name) {
                 continue;
             }
             if seen.len() > limits::FOLLOWING_TASKS {
-                let message = format!("more than {} tasks follow, one after another", limits::FOLLOWING_TASKS);
+                let message =
+                    format!("a task may have at most {} direct and indirect successors", limits::FOLLOWING_TASKS);
                 return reject_field(Code::LimitExceeded, field, message);
             }
             if let Some(next) = next {
@@ -210,9 +211,13 @@ mod tests {
                 None => assert_eq!(code(&m.run(Command::CancelRun { namespace: "default".into(), run })), None),
             }
             let (token, wake_at) = (m.get_run(run).token, m.now);
-            assert!(m.effects.contains(&Effect::RunTimerArmed { run, token, wake_at }), "at once: {:?}", m.effects);
-            assert_eq!(m.view().check_integrity().unwrap(), [""; 0], "the next leader finds it, too");
-            assert_eq!([follow(&mut m, run), follow(&mut m, run)], [true, false], "once");
+            assert!(
+                m.effects.contains(&Effect::RunTimerArmed { run, token, wake_at }),
+                "the timer is due at once: {:?}",
+                m.effects
+            );
+            assert_eq!(m.view().check_integrity().unwrap(), [""; 0], "a new leader can find the timer");
+            assert_eq!([follow(&mut m, run), follow(&mut m, run)], [true, false], "successors are triggered once");
             assert_eq!(tasks.map(|id| m.task(id).triggers), expected, "{outcome:?}");
         }
     }
@@ -220,7 +225,7 @@ mod tests {
     #[test]
     fn successor_and_callback_receive_the_outcome() {
         let mut m = Machine::new();
-        let Target::Http(http) = manual_task().target else { panic!("a webhook") };
+        let Target::Http(http) = manual_task().target else { panic!("expected a webhook") };
         let receiver = HttpTarget { url: "http://127.0.0.1:9000/told".into(), ..http };
         m.create("after", manual_task(), None);
         let (on_end, callback) = (Some("after".into()), Some(receiver.clone()));
@@ -249,7 +254,7 @@ mod tests {
     fn successors_callbacks_and_retries_inherit_the_trace() {
         for (level, expected) in [(Level::PACE, None), (Level::ACCOUNTS, Some("trace"))] {
             let mut m = Machine::at_level(level).with_node();
-            let Target::Http(receiver) = manual_task().target else { panic!("a webhook") };
+            let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
             m.create("after", manual_task(), None);
             let (on_end, callback) = (Some("after".into()), Some(receiver));
             m.create("a", TaskSpec { on_end, callback, ..manual_task() }, None);
@@ -257,14 +262,16 @@ mod tests {
             let carried = RunContext { trace: Some("trace".into()), ..RunContext::default() };
             let start = StartRun { namespace, what, payload: None, carried, idempotency: None };
             let Reply::Run(RunReply { run, .. }) = m.run(Command::StartRun(Box::new(start))) else {
-                panic!("it starts")
+                panic!("the run did not start")
             };
             m.outcome(run, Outcome::Failed);
             assert!(follow(&mut m, run));
             let followed = m.get_run(run).flow.as_ref().map(|flow| flow.followed.clone());
             let Some(OnEndState::Done { runs, callback: Some(callback) }) = &followed else { panic!("{followed:?}") };
             let retry = RetryRun { namespace: "default".into(), run, payload: None, idempotency: None };
-            let Reply::Run(again) = m.run(Command::RetryRun(Box::new(retry))) else { panic!("it starts") };
+            let Reply::Run(again) = m.run(Command::RetryRun(Box::new(retry))) else {
+                panic!("the retry did not start")
+            };
             for run in [runs[0], again.run] {
                 let trace = m.get_run(run).flow.as_ref().and_then(|flow| flow.flow.trace.clone());
                 assert_eq!(trace.as_deref(), expected, "{level}");
@@ -278,7 +285,7 @@ mod tests {
     fn callback_is_retried_for_a_day() {
         for (level, retry) in [(Level::RETRY_NOW, Retry::default()), (Level::PATIENCE, CALLBACK_RETRY)] {
             let mut m = Machine::at_level(level).with_node();
-            let Target::Http(receiver) = manual_task().target else { panic!("a webhook") };
+            let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
             m.create("a", TaskSpec { callback: Some(receiver), ..manual_task() }, None);
             let run = m.trigger("a");
             m.outcome(run, Outcome::Succeeded);
@@ -330,7 +337,7 @@ mod tests {
     fn callback_is_subject_to_the_task_quota() {
         for (level, tasks) in [(Level::PACE, 2), (Level::ACCOUNTS, 1)] {
             let mut m = Machine::at_level(level).with_node();
-            let Target::Http(receiver) = manual_task().target else { panic!("a webhook") };
+            let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
             m.create("a", TaskSpec { callback: Some(receiver), ..manual_task() }, None);
             let run = m.trigger("a");
             m.outcome(run, Outcome::Succeeded);
@@ -346,7 +353,7 @@ mod tests {
         let mut m = Machine::new();
         m.run(Command::CreateNamespace { namespace: "x".into() });
         let task_name = |name: &str| TaskName { namespace: "x".into(), name: name.into() };
-        let Target::Http(receiver) = manual_task().target else { panic!("a webhook") };
+        let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
         let (on_end, callback) = (Some("after".into()), Some(receiver));
         for (name, spec) in [("after", manual_task()), ("a", TaskSpec { on_end, callback, ..manual_task() })] {
             let put = m.prepared(task_name(name), spec, PutMode::Create, None);

@@ -22,9 +22,9 @@ fn drive(m: &mut Machine, run: RunId, action: AttemptAction) -> u32 {
     let (token, mut steps) = (m.get_run(run).token, 0);
     while m.attempt(run, token, action) {
         steps += 1;
-        assert!(steps < 99, "{action:?} of run {run} has no end");
+        assert!(steps < 99, "{action:?} of run {run} never finishes");
         let is_armed = m.effects.contains(&Effect::RunTimerArmed { run, token, wake_at: m.now });
-        assert_eq!(is_armed, m.get_run(run).has_immediate_step(), "after {steps} times {action:?}");
+        assert_eq!(is_armed, m.get_run(run).has_immediate_step(), "after {steps} steps of {action:?}");
     }
     steps
 }
@@ -43,7 +43,7 @@ fn parent_ends_with_its_last_part() {
         let mut m = Machine::new();
         m.create("a", sharded(3, ratio), None);
         let parent = m.trigger("a");
-        assert!(m.ready_attempts().is_empty(), "nobody delivers the whole");
+        assert!(m.ready_attempts().is_empty(), "the parent is not delivered");
         assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
         let parts = parts_of(&m, parent);
         for (index, part) in parts.iter().enumerate() {
@@ -58,7 +58,10 @@ fn parent_ends_with_its_last_part() {
             assert_eq!(drive(&mut m, rerun, AttemptAction::Follow), 1);
         }
         assert_eq!(parts.len(), 3);
-        assert!(!m.view().is_dead_letter("default", HTTP_QUEUE, parent).unwrap(), "its part is one");
+        assert!(
+            !m.view().is_dead_letter("default", HTTP_QUEUE, parent).unwrap(),
+            "only the failed part is a dead letter"
+        );
         let parent = m.get_run(parent);
         assert_eq!((parent.state, parent.attempts.len(), parent.has_immediate_step()), (expected, 1, false));
         assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
@@ -74,11 +77,14 @@ fn many_parts_are_created_and_cancelled_in_batches() {
     let parts = parts_of(&m, parent);
     assert_eq!(parts.len() as u32, 2 * PARTS_AT_ONCE + 1);
     let query = TaskQuery { exclude_parts: true, ..TaskQuery::default() };
-    assert_eq!(m.view().list_tasks(&query).unwrap().items.len(), 1, "a list is not to be full of them");
+    assert_eq!(m.view().list_tasks(&query).unwrap().items.len(), 1, "the list leaves out parts");
     let (steps, running) = (finish_part(&mut m, parts[0], Outcome::Succeeded), m.fire(parts[1], None).unwrap());
     m.run(Command::CancelRun { namespace: "default".into(), run: parent });
     let (token, wake_at) = (m.get_run(parent).token, m.now);
-    assert!(m.effects.contains(&Effect::RunTimerArmed { run: parent, token, wake_at }), "they are to go at once");
+    assert!(
+        m.effects.contains(&Effect::RunTimerArmed { run: parent, token, wake_at }),
+        "cancelling the parts starts at once"
+    );
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
     assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 3);
     assert_eq!((m.get_run(steps).state, m.get_run(running).state), (RunState::Succeeded, RunState::Cancelled));
@@ -86,7 +92,7 @@ fn many_parts_are_created_and_cancelled_in_batches() {
     let unfired = parts.iter().filter(|part| m.task(**part).next.is_some()).count();
     assert_eq!((unfired, m.get_run(parent).is_on_end_due()), (0, false));
     let has_started = |part: &&TaskId| m.task(**part).one_shot_run.is_some_and(|(_, run)| m.get_run(run).attempt > 0);
-    assert_eq!(parts.iter().filter(has_started).count(), 2, "no other is begun to be cancelled");
+    assert_eq!(parts.iter().filter(has_started).count(), 2, "cancelling a part does not start it");
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
@@ -111,7 +117,7 @@ fn cancelled_parent_ends_after_its_leased_parts() {
     assert_eq!(code(&m.run(stop(parent))), None);
     assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 2);
     let live = parts.iter().filter(|part| !m.get_run(**part).state.is_finished()).count();
-    assert_eq!((live, m.get_run(parent).state), (2, RunState::Running), "workers have two of them");
+    assert_eq!((live, m.get_run(parent).state), (2, RunState::Running), "two parts are leased");
     for (claimed_run, result) in claimed.iter().zip([Completion::Succeeded { output: None }, Completion::Released]) {
         m.complete("w", (claimed_run.run, claimed_run.token), result);
     }
@@ -176,7 +182,7 @@ fn broadcast_has_a_part_for_each_available_worker() {
     let parent = m.trigger("a");
     assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
     let run = m.get_run(parent);
-    assert_eq!(run.state, RunState::Retrying, "there is nobody yet");
+    assert_eq!(run.state, RunState::Retrying, "no worker has registered yet");
     assert!(run.attempts[0].error.contains("with the labels wanted"), "{:?}", run.attempts);
     let about = |zone, queue: &str| AboutWorker {
         labels: labels(zone),
@@ -198,7 +204,7 @@ fn broadcast_has_a_part_for_each_available_worker() {
         let claimed = m.claim(Claim { queues, ..claim_of(name, None, 9) });
         claimed.iter().map(|claimed| (claimed.run, claimed.token)).collect::<Vec<_>>()
     };
-    assert_eq!(claim(&mut m, "d", "a"), [], "it is not its own");
+    assert_eq!(claim(&mut m, "d", "a"), [], "a worker cannot claim from another's private queue");
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
     for (name, run) in ["b", "a"].into_iter().zip(runs.iter().rev()) {
         let held = claim(&mut m, name, name);
@@ -207,7 +213,7 @@ fn broadcast_has_a_part_for_each_available_worker() {
         assert_eq!(drive(&mut m, *run, AttemptAction::Follow), 1);
     }
     assert_eq!(m.get_run(parent).state, RunState::Succeeded);
-    assert_eq!(m.view().first_queues(9).unwrap().len(), 1, "what was for one worker alone goes with its last run");
+    assert_eq!(m.view().first_queues(9).unwrap().len(), 1, "a private queue is removed with its last run");
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
@@ -246,16 +252,17 @@ fn every_node_that_is_up_has_a_part() {
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
     m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }, None);
     let (namespace, queue) = ("default".to_owned(), EXEC_QUEUE.to_owned());
-    assert!(m.effects.contains(&Effect::QueueReady { namespace, queue, selectors: Vec::new() }), "nodes want to know");
+    assert!(
+        m.effects.contains(&Effect::QueueReady { namespace, queue, selectors: Vec::new() }),
+        "nodes are notified of the new queue"
+    );
     let is_armed_at = |m: &Machine, second| {
         let due = at(second);
-        m.effects
-            .iter()
-            .any(|claimed_run| matches!(claimed_run, Effect::RunTimerArmed { wake_at, .. } if *wake_at == due))
+        m.effects.iter().any(|effect| matches!(effect, Effect::RunTimerArmed { wake_at, .. } if *wake_at == due))
     };
     m.now = at(1);
     m.trigger("a");
-    assert!(is_armed_at(&m, 2), "they have yet to say that they do it");
+    assert!(is_armed_at(&m, 2), "nodes need time to register for the new queue");
     m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() });
     let about = AboutWorker { queues: vec![EXEC_QUEUE.to_owned()], ..AboutWorker::default() };
     let workers = ["node-1", "node-2"].map(|name| (worker(name), about.clone()));
@@ -306,14 +313,14 @@ fn lost_node_does_not_block_a_broadcast() {
         let token = m.get_run(run).token;
         m.attempt(run, token, AttemptAction::TimeOut { retry_after })
     };
-    assert!(!times_out(&mut m, None), "the node is there");
+    assert!(!times_out(&mut m, None), "the node is up");
     m.run(Command::NodeLost { node: NodeId(2), shards: Vec::new() });
     assert!(times_out(&mut m, Some(Millis::from_secs(1))));
     let retrying = m.get_run(run);
     assert_eq!((retrying.state, retrying.attempt), (RunState::Retrying, 1));
     let record = (retrying.attempts[0].result, retrying.attempts[0].error.as_str());
     assert_eq!(record, (AttemptResult::Failed, "node-2 was lost before it began"));
-    assert!(!times_out(&mut m, None), "it does not wait for the node now");
+    assert!(!times_out(&mut m, None), "the run waits for its retry, not for the node");
     m.now = at(60);
     assert!(m.attempt(run, retrying.token, AttemptAction::Retry));
     assert!(times_out(&mut m, None));
@@ -386,7 +393,7 @@ fn parts_inherit_the_payload_and_fair_key_of_the_run() {
         let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
         let carried = RunContext { fair: Some("b".into()), ..RunContext::default() };
         let start = StartRun { namespace, what, payload, carried, idempotency: None };
-        let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("it starts") };
+        let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };
         assert_eq!(drive(&mut m, started.run, AttemptAction::Parts), 1);
         for part in parts_of(&m, started.run) {
             let spec = m.view().spec(part, 1).unwrap().unwrap();
@@ -559,6 +566,6 @@ fn manual_broadcast_needs_live_run_quota_for_every_part() {
         set_quota(&mut m, Quota { live_runs: Some(2), ..Quota::default() });
         let parent = if is_manual { m.trigger("a") } else { m.fire(id, next(120)).unwrap() };
         assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
-        assert_eq!(m.get_run(parent).state, state, "by hand: {is_manual}");
+        assert_eq!(m.get_run(parent).state, state, "manual: {is_manual}");
     }
 }

@@ -146,19 +146,19 @@ impl HistoryChecker {
             match effect {
                 Effect::AttemptReady { run } => {
                     let before = self.fired.insert(run.occurrence(), run.id);
-                    assert!(before.is_none_or(|before| before == run.id), "{} fires twice", run.occurrence());
+                    assert!(before.is_none_or(|before| before == run.id), "{} fired twice", run.occurrence());
                     let (number, token) = self.attempts.insert(run.id, (run.attempt, run.token)).unwrap_or_default();
                     assert_eq!(run.attempt, number + 1, "attempts of {} have a gap", run.id);
-                    assert!(run.token > token, "the token of {} goes back", run.id);
-                    assert!(!self.ended.contains(&run.id), "{} goes on after its end", run.id);
+                    assert!(run.token > token, "the token of {} did not increase", run.id);
+                    assert!(!self.ended.contains(&run.id), "{} started an attempt after it ended", run.id);
                 }
-                Effect::RunEnded { run, .. } => assert!(self.ended.insert(*run), "{run} ends twice"),
+                Effect::RunEnded { run, .. } => assert!(self.ended.insert(*run), "{run} ended twice"),
                 _ => {}
             }
         }
         for task in all_tasks(view) {
             let before = self.decided.insert(task.id, task.decided_until).unwrap_or(Timestamp::MIN);
-            assert!(task.decided_until >= before, "what was decided of {} is open again", task.id);
+            assert!(task.decided_until >= before, "the schedule watermark of {} moved backwards", task.id);
         }
     }
 }

@@ -21,17 +21,22 @@ impl Apply<'_> {
         // A put without a name always creates a new task.
         let current = if name.is_empty() { None } else { tables::find_task(&self.read(), self.partition, &put.task)? };
         match (put.mode, &current) {
-            (PutMode::Create, Some(_)) => return reject(Code::TaskExists, format!("there is a task {name:?} already")),
+            (PutMode::Create, Some(_)) => return reject(Code::TaskExists, format!("task {name:?} already exists")),
             (PutMode::UpdateVersion(expected), Some(task)) => super::context::check_version(task, Some(expected))?,
             (PutMode::UpdateVersion(_) | PutMode::Update, None) => return task_not_found(name),
             // Only `apply` allocates ids, so a put by id never creates a task.
             (_, None) if name.parse::<TaskId>().is_ok() => return task_not_found(name),
             _ => {}
         }
-        let Some(prepared) = &put.prepared else { return reject(Code::Conflict, "the write was not prepared") };
+        let Some(prepared) = &put.prepared else {
+            return reject(Code::Conflict, "the leader did not prepare the write; try again");
+        };
         let is_current = prepared.expected == current.as_ref().map(|task| (task.id, task.version));
         if !is_current {
-            return reject(Code::Conflict, format!("task {name:?} was changed while the write was prepared"));
+            return reject(
+                Code::Conflict,
+                format!("task {name:?} changed while the write was being prepared; try again"),
+            );
         }
         if let Some(route) = QueueBinding::of(namespace, &put.spec) {
             self.check_queue_fits(namespace, &route.queue, &route.labels)?;
@@ -117,11 +122,11 @@ impl Apply<'_> {
             if skips_held {
                 decided_until = held.scheduled_at;
             } else if prepared.next.is_none_or(|next| next.scheduled_at != held.scheduled_at) {
-                return reject(Code::Conflict, "the task was paused while the write was prepared");
+                return reject(Code::Conflict, "the task was paused while the write was being prepared; try again");
             }
         }
         if prepared.next.is_some_and(|next| next.scheduled_at <= decided_until) {
-            return reject(Code::Conflict, format!("everything until {decided_until} is decided already"));
+            return reject(Code::Conflict, format!("occurrences up to {decided_until} are already decided; try again"));
         }
         if skips_held {
             self.skip_held(task)?;
@@ -236,7 +241,11 @@ mod tests {
         m.now = at(60);
         assert_eq!(code(&m.put("a", recurring(), next(120))), Some(Code::Conflict));
         m.fire(id, next(120));
-        assert_eq!(code(&m.put("a", recurring(), next(60))), Some(Code::Conflict), "second 60 is decided");
+        assert_eq!(
+            code(&m.put("a", recurring(), next(60))),
+            Some(Code::Conflict),
+            "the occurrence at second 60 is already decided"
+        );
         assert_eq!(code(&m.put("a", recurring(), next(121))), None);
         let task = m.task(id);
         assert_eq!((task.version, task.version_at, task.decided_until), (2, at(60), at(60)));
@@ -293,10 +302,10 @@ mod tests {
         let id = m.create("a", manual_task(), None);
         let runs: Vec<_> = (0..limits::TRACKED_RUNS + 2).map(|_| m.trigger("a")).collect();
         m.put("a", TaskSpec { overlap: Overlap::BufferAll, ..manual_task() }, None);
-        assert_eq!(m.task(id).live, runs[2..], "the newest ones");
+        assert_eq!(m.task(id).live, runs[2..], "only the newest runs are tracked");
         let waiting = m.trigger("a");
         let second = m.trigger("a");
-        assert_eq!(m.get_run(second).state, RunState::Pending, "two wait, of a thousand that may");
+        assert_eq!(m.get_run(second).state, RunState::Pending, "the buffer holds two runs, far below its limit");
         for run in runs {
             assert_eq!(m.get_run(waiting).state, RunState::Pending);
             m.outcome(run, Outcome::Succeeded);
@@ -419,8 +428,12 @@ mod tests {
         let mut put = m.prepared_put("a", spec.clone(), PutMode::Upsert, None);
         put.prepared.as_mut().unwrap().unchanged = true;
         assert_eq!(code(&m.run(Command::PutTask(Box::new(put)))), None);
-        assert!(m.view().queue("default", "mail").unwrap().is_none(), "nothing waits for one");
-        assert_eq!(code(&m.put("a", spec, None)), Some(Code::QuotaExceeded), "a new version is looked at");
+        assert!(m.view().queue("default", "mail").unwrap().is_none(), "an unchanged put does not recreate the queue");
+        assert_eq!(
+            code(&m.put("a", spec, None)),
+            Some(Code::QuotaExceeded),
+            "a new version is checked against the quota"
+        );
     }
 
     #[test]

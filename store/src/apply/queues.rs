@@ -65,7 +65,10 @@ impl RankHead {
             let next = rows_after(read, queue, position).take(PREFETCH_RUNS).map(|row| decode_waiting_run(row?));
             self.prefetched = next.collect::<StoreResult<_>>()?;
             if self.prefetched.is_empty() {
-                let message = format!("{} more runs are to wait in a queue behind run {}", self.count, position.run);
+                let message = format!(
+                    "queue rows are missing: expected {} more waiting runs after run {}",
+                    self.count, position.run
+                );
                 return Err(crate::StoreError::Corrupt(message));
             }
         }
@@ -136,7 +139,7 @@ pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMa
         .collect();
     for row in tables::scan_names(read, &keys::subspace_prefix(partition, Subspace::QueueEntry)) {
         let (queue, QueuePosition { rank, run }, since) = tables::decode_queue_entry(row?)?;
-        let missing = || crate::StoreError::Corrupt(format!("run {run} waits in a queue that is not there"));
+        let missing = || crate::StoreError::Corrupt(format!("run {run} waits in a queue that does not exist"));
         let queue = queues.get_mut(&queue).ok_or_else(missing)?;
         queue.heads.entry(rank).or_default().add(WaitingRun { run, since });
     }
@@ -176,7 +179,10 @@ impl Apply<'_> {
         let task_selectors =
             selectors.iter().filter(|selector| !selector.labels.contains_key(EXCLUDED_NODES_LABEL)).count();
         if !is_known && task_selectors >= limits::QUEUE_LABELS {
-            let message = format!("tasks of queue {queue:?} want {task_selectors} sets of labels already");
+            let message = format!(
+                "tasks of queue {queue:?} already use {task_selectors} different label sets; reuse one or use \
+                 another queue"
+            );
             return reject(Code::LimitExceeded, message);
         }
         let prefix = self.queue_key(namespace, "");
@@ -186,7 +192,10 @@ impl Apply<'_> {
             queues.filter(|(_, cached)| !cached.is_private).count()
         };
         if !self.cached.queues.contains_key(&key) && queue_count() >= limits::QUEUES {
-            return reject(Code::LimitExceeded, format!("there are {} queues already", limits::QUEUES));
+            return reject(
+                Code::LimitExceeded,
+                format!("the namespace already has the maximum of {} queues; delete one first", limits::QUEUES),
+            );
         }
         Ok(())
     }
@@ -285,10 +294,19 @@ impl Apply<'_> {
         let key = self.queue_key(namespace, queue);
         let Queue { waiting, leased, .. } = self.cached.queues[&key].row;
         if !self.private_queues_of(namespace, queue).is_empty() {
-            return reject(Code::QueueNotEmpty, format!("workers of queue {queue:?} have yet to do their parts"));
+            return reject(
+                Code::QueueNotEmpty,
+                format!(
+                    "queue {queue:?} still has broadcast parts that wait for their workers; let them finish or \
+                 cancel them"
+                ),
+            );
         }
         if (waiting, leased) != (0, 0) {
-            let message = format!("{waiting} runs wait in queue {queue:?}, and workers have {leased}");
+            let message = format!(
+                "queue {queue:?} still has {waiting} waiting and {leased} leased runs; let them finish or \
+                 cancel them"
+            );
             return reject(Code::QueueNotEmpty, message);
         }
         self.cached.queues.remove(&key);
@@ -509,7 +527,7 @@ mod tests {
         let parent = m.trigger("a");
         let token = m.get_run(parent).token;
         assert!(m.attempt(parent, token, AttemptAction::Parts));
-        let part = m.get_run(parent).parts().expect("it has parts").tasks[0].0;
+        let part = m.get_run(parent).parts().expect("the run has parts").tasks[0].0;
         (m, part)
     }
 
@@ -524,11 +542,15 @@ mod tests {
         assert!(m.run_all(all.collect()).iter().all(|reply| *reply == Reply::Done));
         assert_eq!(code(&m.run(put("more", QueueSettings::default()))), Some(Code::LimitExceeded));
         let task = m.prepared_put("a", queue_task(), PutMode::Create, None);
-        assert_eq!(code(&m.run(Command::PutTask(Box::new(task)))), Some(Code::LimitExceeded), "nor by a task");
-        assert_eq!(m.run(put("q0", QueueSettings::default())), Reply::Done, "it is there");
+        assert_eq!(
+            code(&m.run(Command::PutTask(Box::new(task)))),
+            Some(Code::LimitExceeded),
+            "a task cannot add a queue either"
+        );
+        assert_eq!(m.run(put("q0", QueueSettings::default())), Reply::Done, "an existing queue can be updated");
         m.run(Command::CreateNamespace { namespace: "other".into() });
         let (namespace, queue, settings) = ("other".into(), "more".into(), QueueSettings::default());
-        assert_eq!(m.run(Command::PutQueue { namespace, queue, settings }), Reply::Done, "others have their own");
+        assert_eq!(m.run(Command::PutQueue { namespace, queue, settings }), Reply::Done, "the limit is per namespace");
     }
 
     #[test]
@@ -555,7 +577,7 @@ mod tests {
         let (mut m, part) = with_part();
         m.run(put("mail", QueueSettings { paused: true, ..QueueSettings::default() }));
         m.fire(part, None);
-        assert!(m.claim(claim_private()).is_empty(), "it is paused");
+        assert!(m.claim(claim_private()).is_empty(), "the queue is paused");
         m.run(put("mail", QueueSettings::default()));
         let (namespace, queue) = ("default".into(), private_queue("mail", "w"));
         let ready = Effect::QueueReady { namespace, queue, selectors: Vec::new() };
@@ -571,7 +593,7 @@ mod tests {
         m.trigger("b");
         let claimed = m.claim(claim_of("x", None, 1))[0];
         m.fire(part, None);
-        assert!(m.claim(claim_private()).is_empty(), "there is no place");
+        assert!(m.claim(claim_private()).is_empty(), "the concurrency limit is reached");
         m.complete("x", (claimed.run, claimed.token), Completion::Succeeded { output: None });
         let signalled = m.effects.iter().filter_map(|effect| match effect {
             Effect::QueueReady { queue, .. } => Some(queue.clone()),
@@ -586,7 +608,7 @@ mod tests {
         m.create("a", TaskSpec { shards: Some(2), ..queue_task() }, None);
         assert_eq!(m.run(delete()), Reply::Done);
         m.trigger("a");
-        assert!(m.view().queue("default", "mail").unwrap().is_some(), "workers look there already");
+        assert!(m.view().queue("default", "mail").unwrap().is_some(), "workers can poll the queue already");
     }
 
     #[test]
@@ -597,7 +619,7 @@ mod tests {
         assert_eq!(code(&m.run(delete())), Some(Code::QueueNotEmpty), "the part waits");
         let claimed = m.claim(claim_private());
         assert_eq!(claimed.len(), 1);
-        assert_eq!(code(&m.run(delete())), Some(Code::QueueNotEmpty), "the worker has it");
+        assert_eq!(code(&m.run(delete())), Some(Code::QueueNotEmpty), "the part is leased");
         m.complete("w", (claimed[0].run, claimed[0].token), Completion::Succeeded { output: None });
         assert_eq!(m.run(delete()), Reply::Done);
     }
@@ -606,12 +628,12 @@ mod tests {
     fn private_queue_exists_only_while_a_run_waits_in_it() {
         let (mut m, part) = with_part();
         let exists = |m: &Machine| m.view().queue("default", &private_queue("mail", "w")).unwrap().is_some();
-        assert!(!exists(&m), "the part has yet to fire");
+        assert!(!exists(&m), "the part has not fired yet");
         let run = m.fire(part, None).unwrap();
         assert!(exists(&m));
         assert_eq!(code(&m.run(Command::CancelRun { namespace: "default".into(), run })), None);
         assert!(!exists(&m));
-        assert_eq!(m.run(delete()), Reply::Done, "nothing is left beside it");
+        assert_eq!(m.run(delete()), Reply::Done, "no private queue is left");
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl Apply<'_> {
                         if dead_letters.len() <= limits::DEAD_KEPT as usize {
                             continue;
                         }
-                        dead_letters.pop_front().expect("it is not empty")
+                        dead_letters.pop_front().expect("the list is over its limit, so it is not empty")
                     } else {
                         (entry_key, run)
                     };
@@ -194,7 +194,8 @@ impl Apply<'_> {
             self.cached.keys_expired_until = before;
         }
         for key in expired {
-            let corrupt = || crate::StoreError::Corrupt(format!("key {key:02x?} in family idem_expiry"));
+            let corrupt =
+                || crate::StoreError::Corrupt(format!("malformed key {key:02x?} in column family idem_expiry"));
             let (at, idem_key) = keys::parse_expiry_key(&key).ok_or_else(corrupt)?;
             if done == max_keys {
                 // The batch is full, so more keys may have expired. All keys before this one are deleted.
@@ -283,7 +284,7 @@ mod tests {
         let token = m.get_run(run).token;
         assert!(m.attempt(run, token, AttemptAction::Parts));
         m.run(Command::CancelRun { namespace: "default".into(), run });
-        assert!(m.attempt(run, token, AttemptAction::Parts), "its part is taken back");
+        assert!(m.attempt(run, token, AttemptAction::Parts), "the part is cancelled");
         let exists = [0; 2].map(|_| {
             let exists = m.view().run_blob(run, RunBlob::Workers).unwrap().is_some();
             m.run(Command::TrimLedger { task, before: at(9999), max_lines: 9 });
@@ -313,7 +314,7 @@ mod tests {
         let run = m.fire(id, None).unwrap();
         let expire = Command::ExpireTask { task: id, max_lines: 10 };
         m.run(expire.clone());
-        assert!(m.view().task(id).unwrap().is_some(), "not before its time");
+        assert!(m.view().task(id).unwrap().is_some(), "the task has not expired yet");
         m.now = at(60).saturating_add(FINISHED_KEPT);
         m.run(expire.clone());
         assert!(m.view().task(id).unwrap().is_some(), "its run is live");
@@ -344,7 +345,7 @@ mod tests {
         let expire = Command::ExpireTask { task: id, max_lines: 10 };
         m.now = finished.saturating_add(FINISHED_KEPT);
         m.run(expire.clone());
-        assert!(m.view().task(id).unwrap().is_some(), "a day after it finished, not after its last run");
+        assert!(m.view().task(id).unwrap().is_some(), "the retention starts at the end of the last run");
         m.now = ended.saturating_add(FINISHED_KEPT);
         m.run(expire);
         assert_eq!(m.view().task(id).unwrap(), None);
@@ -434,7 +435,7 @@ mod tests {
         let expire = |max_keys| Command::ExpireKeys { before: Timestamp::LAST, max_keys };
         assert_eq!(m.run(expire(9)), Reply::Lines { done: 0 });
         m.now = m.now.saturating_add(limits::IDEMPOTENCY_TTL).saturating_add(Millis(1));
-        assert_eq!(m.run(expire(0)), Reply::Lines { done: 0 }, "none asked for, none found");
+        assert_eq!(m.run(expire(0)), Reply::Lines { done: 0 }, "a batch size of zero deletes nothing");
         assert_eq!(m.run(expire(2)), Reply::Lines { done: 2 });
         assert_eq!(m.run(expire(2)), Reply::Lines { done: 1 });
         assert_eq!(m.view().counts().unwrap().idempotency_keys, 0);
@@ -455,7 +456,7 @@ mod tests {
         }
         m.now = at(3).saturating_add(limits::IDEMPOTENCY_TTL);
         let expire = || Command::ExpireKeys { before: Timestamp::LAST, max_keys: 1 };
-        assert_eq!([1, 1, 1, 0].map(|done| m.run(expire()) == Reply::Lines { done }), [true; 4], "none is passed over");
+        assert_eq!([1, 1, 1, 0].map(|done| m.run(expire()) == Reply::Lines { done }), [true; 4], "no key is skipped");
     }
 
     #[test]
@@ -550,7 +551,7 @@ mod tests {
             let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
             let (payload, carried) = (Some(Json::from_value(&"in".into())), RunContext::default());
             let start = StartRun { namespace, what, payload, carried, idempotency: None };
-            let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("it starts") };
+            let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };
             let token = m.claim(claim_of("w", None, 1))[0].token;
             m.complete("w", (started.run, token), result);
             started.run

@@ -188,7 +188,7 @@ impl Apply<'_> {
             tables::put_live_run(self.overlay, &run);
             return Ok(());
         }
-        assert!(token > run.token, "run {} has token {} and is given {token}", run.id, run.token);
+        assert!(token > run.token, "the token of run {} must increase: it has {} and got {token}", run.id, run.token);
         let shard = self.shard_owner(run.task);
         run.state = RunState::Running;
         run.attempt += 1;
@@ -205,7 +205,7 @@ impl Apply<'_> {
     /// Appends the result of the current attempt to the run's history, dropping the oldest record if the history is
     /// full.
     pub fn record_attempt(&self, run: &mut Run, result: AttemptResult, status: Option<i32>, error: String) {
-        assert!(run.state == RunState::Running, "an attempt of run {} ends while it is {:?}", run.id, run.state);
+        assert!(run.state == RunState::Running, "run {} has no attempt to record: it is {:?}", run.id, run.state);
         if run.attempts.len() >= knob!(AttemptHistory, limits::ATTEMPT_HISTORY) {
             sometimes!(AttemptForgotten);
             run.attempts.remove(0);
@@ -226,8 +226,8 @@ impl Apply<'_> {
 
     /// Moves a run to a final state. The caller must then update the task: see [`Self::on_run_ended`].
     pub fn end_run(&mut self, mut run: Run, state: RunState, namespace: &str) -> StoreResult<Run> {
-        assert!(!run.state.is_finished(), "run {} ends twice", run.id);
-        assert!(state.is_finished(), "run {} ends as {state:?}", run.id);
+        assert!(!run.state.is_finished(), "run {} has already ended", run.id);
+        assert!(state.is_finished(), "run {} cannot end as {state:?}, which is not a final state", run.id);
         self.leave_queue(&run)?;
         self.release_limits(&mut run)?;
         let has_parts = |flow: &RunPolicyState| flow.parts.as_ref().is_some_and(|parts| !parts.tasks.is_empty());
@@ -341,7 +341,7 @@ impl Apply<'_> {
 
     /// Marks a task that has no occurrence left as finished.
     pub fn finish_task(&mut self, task: &mut TaskState) {
-        assert!(task.next.is_none(), "task {} is finished with an occurrence left", task.id);
+        assert!(task.next.is_none(), "task {} cannot finish: it has an occurrence left", task.id);
         task.status = TaskStatus::Finished;
         task.open_line = None;
         self.emit(Effect::TaskDisarmed { task: task.id });
@@ -414,8 +414,9 @@ mod tests {
         let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
         let carried = RunContext { fair: Some("b".into()), ..RunContext::default() };
         let start = StartRun { namespace, what, payload: None, carried, idempotency: None };
-        let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("it starts") };
-        let buckets = [started.run, m.trigger("a")].map(|run| m.get_run(run).work.expect("it waits").route.share);
+        let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };
+        let buckets =
+            [started.run, m.trigger("a")].map(|run| m.get_run(run).work.expect("the run is for workers").route.share);
         assert_eq!(buckets, [FairnessBucket::of("b"), FairnessBucket::of("")]);
     }
 
@@ -443,7 +444,7 @@ mod tests {
         type End<'a> = &'a dyn Fn(&mut Machine, RunId);
         let ends: [End<'_>; 5] = [
             &|m, run| assert_eq!(code(&m.run(Command::CancelRun { namespace: "default".into(), run })), None),
-            &|m, run| assert_ne!(m.trigger("a"), run, "it takes its place"),
+            &|m, run| assert_ne!(m.trigger("a"), run, "the new run replaces the old one"),
             &|m, run| {
                 m.now = at(6);
                 assert!(m.attempt(run, Token::default(), AttemptAction::Expire));
@@ -467,7 +468,7 @@ mod tests {
             let run = m.trigger("a");
             end(&mut m, run);
             assert_eq!((m.get_run(run).state.is_finished(), m.task(id).status), (true, TaskStatus::Active), "{number}");
-            assert!(!m.task(id).live.contains(&run), "{number}: the task knows that it has ended");
+            assert!(!m.task(id).live.contains(&run), "{number}: the task no longer lists the run as live");
         }
     }
 }

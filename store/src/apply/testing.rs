@@ -171,16 +171,16 @@ impl Machine {
     }
 
     pub fn task(&self, id: TaskId) -> TaskState {
-        self.view().task(id).unwrap().expect("the task is there")
+        self.view().task(id).unwrap().expect("the task exists")
     }
 
     pub fn get_run(&self, id: RunId) -> Run {
-        self.view().run(id).unwrap().expect("the run is there")
+        self.view().run(id).unwrap().expect("the run exists")
     }
 
     pub fn fire_item(&self, id: TaskId, decision: Decision, next_occurrence: Option<Next>) -> FireItem {
         let task = self.task(id);
-        let scheduled_at = task.next.expect("something is due").scheduled_at;
+        let scheduled_at = task.next.expect("the task has a next occurrence").scheduled_at;
         FireItem { task: id, version: task.version, scheduled_at, decision, next: next_occurrence }
     }
 

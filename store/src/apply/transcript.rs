@@ -162,12 +162,12 @@ fn record_transcript() -> Transcript {
     let mut t = Transcript { m: Machine::empty(), text: "# A transcript of the state machine\n".into() };
     let shards = |owner| (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(owner))).collect::<Vec<_>>();
     t.step("The first node comes up", 0, vec![Command::NodeUp { node: NodeId(1), incarnation: 11, shards: shards(1) }]);
-    let once = t.put("A one-shot", 1, "once", one_shot(10), next(10));
-    let every = t.put("A recurring task", 2, "every", with_overlap(Overlap::BufferOne), next(62));
+    let once = t.put("A one-shot task is created", 1, "once", one_shot(10), next(10));
+    let every = t.put("A recurring task is created", 2, "every", with_overlap(Overlap::BufferOne), next(62));
     t.fire("The one-shot fires", 10, once, Decision::Fire, None);
     let first = t.last_live();
     t.outcome(
-        "Its attempt fails and is to be repeated",
+        "Its attempt fails, and a retry is scheduled",
         11,
         first,
         Outcome::Retry { after: Millis::from_secs(2), timed_out: false },
@@ -176,28 +176,28 @@ fn record_transcript() -> Transcript {
     let retry = |expected| Command::Attempts {
         lines: vec![AttemptItem { run: first, expected, action: AttemptAction::Retry }],
     };
-    t.step("Too early for that", 12, vec![retry(token)]);
-    t.step("Now it is time", 13, vec![retry(token)]);
-    t.outcome("It succeeds", 14, first, Outcome::Succeeded);
+    t.step("A retry before its time is ignored", 12, vec![retry(token)]);
+    t.step("The retry starts", 13, vec![retry(token)]);
+    t.outcome("The retry succeeds", 14, first, Outcome::Succeeded);
     t.fire("The recurring task fires", 62, every, Decision::Fire, next(122));
     let lost = t.last_live();
-    t.fire("And again, while its run is live", 122, every, Decision::Fire, next(182));
-    t.fire("And again: the waiting run gives way", 182, every, Decision::Fire, next(242));
+    t.fire("It fires again while its run is live, so the new run is buffered", 122, every, Decision::Fire, next(182));
+    t.fire("It fires a third time, which replaces the buffered run", 182, every, Decision::Fire, next(242));
     t.step(
-        "Its node is lost",
+        "The run's node is lost",
         190,
         vec![
             Command::NodeUp { node: NodeId(2), incarnation: 21, shards: Vec::new() },
             Command::NodeLost { node: NodeId(1), shards: shards(2) },
         ],
     );
-    t.outcome("What the lost node says is refused", 191, lost, Outcome::Succeeded);
+    t.outcome("An outcome from the lost node is rejected", 191, lost, Outcome::Succeeded);
     let expected = t.m.get_run(lost).token;
     let lines = vec![AttemptItem { run: lost, expected, action: AttemptAction::Repeat }];
-    t.step("The attempt is repeated elsewhere", 192, vec![Command::Attempts { lines }]);
-    t.outcome("And succeeds: the waiting run starts", 193, lost, Outcome::Succeeded);
+    t.step("The attempt is repeated on another node", 192, vec![Command::Attempts { lines }]);
+    t.outcome("The attempt succeeds, and the buffered run starts", 193, lost, Outcome::Succeeded);
     t.step(
-        "A node gives up a shard",
+        "A shard moves to another node",
         194,
         vec![
             Command::NodeUp { node: NodeId(3), incarnation: 31, shards: Vec::new() },
@@ -209,14 +209,14 @@ fn record_transcript() -> Transcript {
     let trigger =
         TriggerTask { task: named("every"), idempotency: Some(Idempotency { key: "again".into(), fingerprint: 5 }) };
     t.step(
-        "A pause while something is due is a conflict",
+        "A pause conflicts with an occurrence that is due",
         5001,
         vec![Command::PauseTask(PauseTask { task: named("every"), if_version: None })],
     );
     let item =
         t.m.fire_item(every, Decision::Lapse { last: at(4982), count: 75, reason: Reason::BeyondWindow }, next(5042));
     t.step(
-        "Prepared, it settles that first",
+        "A prepared pause decides the due occurrences first",
         5002,
         vec![
             Command::Fire { lines: vec![item] },
@@ -224,10 +224,16 @@ fn record_transcript() -> Transcript {
         ],
     );
     let skip = Decision::Lapse { last: at(5042), count: 1, reason: Reason::Paused };
-    t.fire("Paused, it does not fire", 5042, every, skip, next(5102));
-    t.put("It is changed; its ledger speaks of the version before", 5045, "every", recurring(), next(5102));
+    t.fire("The paused task skips an occurrence", 5042, every, skip, next(5102));
+    t.put(
+        "The task is updated, and its ledger still refers to the old version",
+        5045,
+        "every",
+        recurring(),
+        next(5102),
+    );
     t.step(
-        "Triggered by hand, and asked twice",
+        "A manual trigger is sent twice with one idempotency key",
         5050,
         vec![Command::TriggerTask(trigger.clone()), Command::TriggerTask(trigger)],
     );
@@ -236,9 +242,9 @@ fn record_transcript() -> Transcript {
     t.dump_rows("The state");
     let within = Millis::from_secs(5);
     let stop = |run| Command::StopRun { namespace: "default".into(), run, within };
-    t.step("Nobody wants the others any more", 5060, leftover.map(stop).into());
+    t.step("The remaining limited runs are stopped", 5060, leftover.map(stop).into());
     t.step(
-        "The ledger is trimmed, the recurring task deleted",
+        "The ledger is trimmed, and the recurring task is deleted",
         5060,
         vec![
             Command::TrimLedger { task: every, before: at(5000), max_lines: 3 },
@@ -247,7 +253,7 @@ fn record_transcript() -> Transcript {
     );
     let run = t.m.trigger("once");
     t.step(
-        "A run is cancelled by hand",
+        "A run is cancelled, a finished task cannot be resumed, and a node is removed",
         5070,
         vec![
             Command::CancelRun { namespace: "default".into(), run },
@@ -257,7 +263,7 @@ fn record_transcript() -> Transcript {
     );
     let delete = |max_keys| Command::DeleteNamespace { namespace: "other".into(), force: false, max_keys };
     t.step(
-        "A namespace comes and goes",
+        "A namespace is created and deleted",
         5080,
         vec![
             Command::CreateNamespace { namespace: "other".into() },
@@ -267,13 +273,13 @@ fn record_transcript() -> Transcript {
         ],
     );
     t.step(
-        "A definition that the build cannot use is looked at again later",
+        "The timer of a definition that this build cannot use is postponed",
         5090,
         vec![Command::PostponeTimer { task: every, version: 1, wake_at: at(6000) }],
     );
     let (namespace, queue) = ("default".into(), "mail".into());
     t.step(
-        "What is left goes, in small steps",
+        "The rest is garbage-collected in small batches",
         90_000,
         vec![
             Command::OrderWorker { worker: worker("w1"), order: WorkerOrder::Drain },
@@ -287,23 +293,23 @@ fn record_transcript() -> Transcript {
         ],
     );
     let ended = t.m.effects.iter().any(|effect| matches!(effect, Effect::RunEnded { .. }));
-    assert!(!ended, "nothing was live any more");
-    t.dump_rows("What remains");
+    assert!(!ended, "no run was live any more");
+    t.dump_rows("The final state");
     t
 }
 
 /// Scripts the worker protocol: claims, heartbeats, completions and retries.
 fn script_workers(t: &mut Transcript) {
     let deadline = Some(Millis::from_secs(3600));
-    t.put("A task for workers", 5051, "mails", TaskSpec { deadline, ..queue_task() }, None);
+    t.put("A task for workers is created", 5051, "mails", TaskSpec { deadline, ..queue_task() }, None);
     let trigger = || Command::TriggerTask(TriggerTask { task: named("mails"), idempotency: None });
-    t.step("Three of its runs wait", 5052, vec![trigger(), trigger(), trigger()]);
+    t.step("Three of its runs are queued", 5052, vec![trigger(), trigger(), trigger()]);
     let settings = QueueSettings { rate: "1/s".parse().ok(), concurrency: Some(2), ..QueueSettings::default() };
     let (namespace, queue) = ("default".into(), "mail".into());
     let capacity = Some(3);
     let about = AboutWorker { capacity, ..AboutWorker::default() };
     t.step(
-        "Their queue gives out two at a time, and workers are heard",
+        "The queue gets limits, and two workers register",
         5053,
         vec![
             Command::PutQueue { namespace, queue, settings },
@@ -311,14 +317,14 @@ fn script_workers(t: &mut Transcript) {
         ],
     );
     let claim = |id| Command::Claim(Box::new(claim_of("w1", Some(id), 5)));
-    let replies = t.step("One claims, and asks again", 5054, vec![claim("1"), claim("1")]);
+    let replies = t.step("A worker claims, and repeats the claim", 5054, vec![claim("1"), claim("1")]);
     let Reply::Claimed(ClaimReply { runs, .. }) = &replies[0] else { panic!("{replies:?}") };
     let LeasedRun { run, token, .. } = runs[0];
     let checkpoint = Some(Json::from_value(&7.into()));
     let lines = vec![HeartbeatItem { run, token, progress: Some(250), checkpoint }];
     let heartbeat = Command::Beat(Box::new(Beat { worker: worker("w1"), lines }));
-    t.step("It says that it has begun", 5055, vec![heartbeat]);
-    let replies = t.step("The rate allows one more", 5056, vec![claim("2")]);
+    t.step("The worker confirms the run with a heartbeat", 5055, vec![heartbeat]);
+    let replies = t.step("The rate limit allows one more claim", 5056, vec![claim("2")]);
     let Reply::Claimed(ClaimReply { runs, .. }) = &replies[0] else { panic!("{replies:?}") };
     let released = CompleteItem { run: runs[0].run, token: runs[0].token, result: Completion::Released };
     let output = Some(Json::from_value(&"sent".into()));
@@ -326,19 +332,23 @@ fn script_workers(t: &mut Transcript) {
     let conflicting = CompleteItem { run, token, result: Completion::Released };
     let lines = vec![done.clone(), done, conflicting, released.clone(), released];
     let complete = Command::Complete(Box::new(Complete { worker: worker("w1"), lines }));
-    t.step("It is done, says so twice, and then something else; the other goes back, twice, too", 5057, vec![complete]);
+    t.step("One run is completed twice and then released; the other is released twice", 5057, vec![complete]);
     let retry = |run| {
         let payload = Some(Json::from_value(&"again".into()));
         Command::RetryRun(Box::new(RetryRun { namespace: "default".into(), run, payload, idempotency: None }))
     };
     let purge = Command::ForgetDead { namespace: "default".into(), runs: vec![run] };
-    t.step("Somebody wants it again, and one that is not over", 5058, vec![retry(run), retry(RunId(run.0 + 1)), purge]);
+    t.step(
+        "The finished run is retried; a retry of an unfinished run is rejected",
+        5058,
+        vec![retry(run), retry(RunId(run.0 + 1)), purge],
+    );
 }
 
 /// Scripts shared limits, successors, fan-out, tokens, secrets and quotas. Returns the two limited runs that are still
 /// live.
 fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
-    let Target::Http(receiver) = manual_task().target else { panic!("a webhook") };
+    let Target::Http(receiver) = manual_task().target else { panic!("the target is a webhook") };
     let limited = TaskSpec {
         concurrency: Some(Concurrency { key: "shared".into(), limit: 1 }),
         rate_limit: "1/s".parse().ok().map(|rate| RateLimit { key: "shared".into(), rate }),
@@ -348,48 +358,55 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
         callback: Some(receiver),
         ..manual_task()
     };
-    t.put("A task that another one follows", 5059, "limited", limited, None);
-    t.put("The one that follows", 5059, "after", manual_task(), None);
+    t.put("A task with limits and a successor is created", 5059, "limited", limited, None);
+    t.put("The successor is created", 5059, "after", manual_task(), None);
     let start = |number: u8| {
         let payload = Some(Json::from_value(&number.into()));
         let carried = RunContext { dedup: Some(format!("only-{number}")), ..RunContext::default() };
         let (namespace, what) = ("default".into(), RunSource::Task("limited".into()));
         Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None }))
     };
-    let replies =
-        t.step("One goes, two stand in line, and one is there", 5059, vec![start(1), start(2), start(3), start(3)]);
+    let replies = t.step(
+        "One run starts, two wait for the limit, and one is deduplicated",
+        5059,
+        vec![start(1), start(2), start(3), start(3)],
+    );
     let run = |index: usize| match &replies[index] {
         Reply::Run(reply) | Reply::Deduplicated(reply) => reply.run,
         reply => panic!("{reply:?}"),
     };
-    assert_eq!(run(2), run(3), "its key is taken");
+    assert_eq!(run(2), run(3), "the dedup key is taken");
     let prioritize = Command::PrioritizeRun { namespace: "default".into(), run: run(2), priority: 5 };
     let retry_now = Command::RetryNow { namespace: "default".into(), run: run(0) };
-    t.step("The last is to go first, and one to be retried that has not failed", 5059, vec![prioritize, retry_now]);
-    t.outcome("One has ended, and lets in the next", 5059, run(0), Outcome::Succeeded);
+    t.step(
+        "The last run gets a higher priority; retry-now of a running run is rejected",
+        5059,
+        vec![prioritize, retry_now],
+    );
+    t.outcome("The first run ends and admits the next", 5059, run(0), Outcome::Succeeded);
     let expected = t.m.get_run(run(0)).token;
     let follow = || AttemptItem { run: run(0), expected, action: AttemptAction::Follow };
-    t.step("What follows it follows once", 5059, vec![Command::Attempts { lines: vec![follow(), follow()] }]);
-    t.outcome("And ends", 5059, t.last_live(), Outcome::Succeeded);
+    t.step("Its follow-up is applied only once", 5059, vec![Command::Attempts { lines: vec![follow(), follow()] }]);
+    t.outcome("The newest live run ends", 5059, t.last_live(), Outcome::Succeeded);
     let sharded = TaskSpec { shards: Some(2), success_ratio: Some(Ratio(500)), ..manual_task() };
-    t.put("A task that is done in parts", 5059, "parts", sharded, None);
+    t.put("A sharded task is created", 5059, "parts", sharded, None);
     let start = Command::TriggerTask(TriggerTask { task: named("parts"), idempotency: None });
-    t.step("It is triggered", 5059, vec![start]);
+    t.step("The sharded task is triggered", 5059, vec![start]);
     let (parent, expected) = (t.last_live(), t.m.get_run(t.last_live()).token);
     let parts = AttemptItem { run: parent, expected, action: AttemptAction::Parts };
-    t.step("Its parts are made", 5059, vec![Command::Attempts { lines: vec![parts] }]);
+    t.step("Its parts are created", 5059, vec![Command::Attempts { lines: vec![parts] }]);
     let broadcast = TaskSpec { broadcast: Some(Broadcast::default()), ..queue_task() };
-    t.put("A task for every worker", 5059, "each", broadcast, None);
+    t.put("A broadcast task is created", 5059, "each", broadcast, None);
     let about = AboutWorker { queues: vec!["mail".into()], ..AboutWorker::default() };
-    t.step("One is there", 5059, vec![Command::HearWorkers { workers: vec![(worker("w"), about)] }]);
+    t.step("One worker registers", 5059, vec![Command::HearWorkers { workers: vec![(worker("w"), about)] }]);
     let start = Command::TriggerTask(TriggerTask { task: named("each"), idempotency: None });
-    t.step("It is triggered", 5059, vec![start]);
+    t.step("The broadcast is triggered", 5059, vec![start]);
     let (parent, expected) = (t.last_live(), t.m.get_run(t.last_live()).token);
     let parts = AttemptItem { run: parent, expected, action: AttemptAction::Parts };
-    t.step("It gets its part", 5059, vec![Command::Attempts { lines: vec![parts] }]);
+    t.step("The worker's part is created", 5059, vec![Command::Attempts { lines: vec![parts] }]);
     let role = Role { tokens_expire_with_maker: false, rights: vec![Right::Read] };
     let put = |name: &str| Command::PutRole { name: name.into(), role: role.clone() };
-    t.step("Roles are made", 5059, vec![put("reader"), put("follower")]);
+    t.step("Two roles are created", 5059, vec![put("reader"), put("follower")]);
     let grants = vec![Grant { role: "reader".into(), namespace: Some("default".into()), queues: Vec::new() }];
     let (created_at, expires_at) = (Timestamp::MIN, Some(at(9000)));
     let token = AccessToken {
@@ -409,10 +426,10 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
         groups: vec!["platform".into()],
     };
     let command = Command::CreateToken { name: "ci".into(), token: Box::new(token) };
-    t.step("Somebody makes a token", 5059, vec![Command::By(Box::new(Authenticated { by: by.clone(), command }))]);
+    t.step("An admin creates a token", 5059, vec![Command::By(Box::new(Authenticated { by: by.clone(), command }))]);
     let row =
         AuditRow { by, did: "GET /v1/audit".into(), refused: Some(Code::Forbidden), count: 3, ..AuditRow::default() };
-    t.step("Another thing was refused to him", 5059, vec![Command::Audit { rows: vec![row] }]);
+    t.step("A denied request is audited", 5059, vec![Command::Audit { rows: vec![row] }]);
     let secret = |name: &str| {
         let before = Some(("sealed:k1:b2xk".to_owned(), at(9000)));
         let secret = Secret { hosts: Vec::new(), value: "sealed:k1:bmV3".into(), before, changed_at: at(5059) };
@@ -424,22 +441,26 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
         }
     };
     let delete = Command::DeleteSecret { namespace: "default".into(), name: "old".into() };
-    t.step("Secrets are set, and one goes", 5059, vec![secret("hook"), secret("old"), delete]);
+    t.step("Two secrets are set, and one is deleted", 5059, vec![secret("hook"), secret("old"), delete]);
     let quota = Quota { tasks: Some(1), webhooks_in_flight: Some(9), ..Quota::default() };
     let networks = NetworkRules { allow: vec!["10.0.0.0/8".into()], ..NetworkRules::default() };
     let settings = vec![
         Command::SetQuota { namespace: "default".into(), quota },
         Command::SetNetworks { namespace: "default".into(), networks },
     ];
-    t.step("The namespace has enough, and may call what is denied to others", 5059, settings);
+    t.step("The namespace gets a quota and network rules", 5059, settings);
     let sealed = vec![("sealed:k1:b2xk".to_owned(), "sealed:k2:bmV3".to_owned())];
     let seal = Command::SealTask { task: TaskId(1), version: 1, sealed };
-    t.step("There is another key, and a version that is gone", 5059, vec![seal]);
+    t.step("Re-encrypting a version that no longer exists does nothing", 5059, vec![seal]);
     let more = t.m.prepared_put("more", manual_task(), PutMode::Upsert, None);
-    t.step("A task too many", 5059, vec![Command::PutTask(Box::new(more))]);
+    t.step("A task over the quota is rejected", 5059, vec![Command::PutTask(Box::new(more))]);
     t.step("The token is used", 5059, vec![Command::UseTokens { names: vec!["ci".into()] }]);
     let revoke = Command::RevokeToken { name: "ci".into() };
-    t.step("It is revoked, and its role goes", 5059, vec![revoke, Command::DeleteRole { name: "reader".into() }]);
+    t.step(
+        "The token is revoked, and its role is deleted",
+        5059,
+        vec![revoke, Command::DeleteRole { name: "reader".into() }],
+    );
     let token = AccessToken {
         makers: Vec::new(),
         hash: [6; 32],
@@ -449,14 +470,14 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
         expires_at: None,
         used_at: None,
     };
-    t.step("Another one is made", 5059, vec![Command::CreateToken { name: "new".into(), token: Box::new(token) }]);
+    t.step("Another token is created", 5059, vec![Command::CreateToken { name: "new".into(), token: Box::new(token) }]);
     let replace = Command::ReplaceFileToken { name: "admin".into(), retired: [1; 32].into(), current: [2; 32].into() };
-    t.step("The first token is replaced", 5059, vec![replace]);
+    t.step("A file token is replaced", 5059, vec![replace]);
     let task = campanile_model::TaskName { namespace: "default".into(), name: "more".into() };
     let resume = Command::ResumeSkipping(campanile_model::ResumeTask { task, if_version: None });
     t.step("A task that does not exist is resumed", 5059, vec![resume]);
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 1, max_rows: 9 };
-    t.step("Of what was written down the last stays", 5059, vec![trim]);
+    t.step("The audit log is trimmed to its last row", 5059, vec![trim]);
     [run(1), run(2)]
 }
 
@@ -548,7 +569,7 @@ fn transcript_matches_the_golden_file() {
     if let Some((number, (actual, golden))) =
         actual.lines().zip(golden.lines()).enumerate().find(|(_, (actual, golden))| actual != golden)
     {
-        panic!("line {}:\n  written {golden}\n  told    {actual}", number + 1);
+        panic!("line {}:\n  golden {golden}\n  actual {actual}", number + 1);
     }
-    assert_eq!(actual.lines().count(), golden.lines().count(), "the transcript has another length");
+    assert_eq!(actual.lines().count(), golden.lines().count(), "the transcript and the golden file differ in length");
 }

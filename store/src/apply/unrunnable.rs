@@ -105,13 +105,13 @@ mod tests {
         let mut m = three_nodes();
         let run = m.trigger("a");
         for node in [1, 3] {
-            let held = claim_as_node(&mut m, node, worker_info(node)).expect("it has not been asked");
+            let held = claim_as_node(&mut m, node, worker_info(node)).expect("this node has not refused the run yet");
             assert_eq!(refuse_as_node(&mut m, node, held), CompleteReply::Taken(RunState::Pending));
-            assert_eq!(claim_as_node(&mut m, node, worker_info(node)), None, "it has said so");
+            assert_eq!(claim_as_node(&mut m, node, worker_info(node)), None, "this node has refused the run");
         }
         // Node 2 was busy until now.
         m.now = at(600);
-        let held = claim_as_node(&mut m, 2, worker_info(2)).expect("it waits for this node");
+        let held = claim_as_node(&mut m, 2, worker_info(2)).expect("the run waits for node 2");
         m.complete("node-2", held, Completion::Succeeded { output: None });
         let ended = m.get_run(run);
         assert_eq!((ended.state, ended.attempt, ended.attempts.len()), (RunState::Succeeded, 1, 1));
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(
             claim_as_node(&mut m, 1, worker_info(1)),
             None,
-            "node 3 was silent for a minute, but the run does not know"
+            "the run still waits for node 3, which has been silent for a minute"
         );
         // A node can claim the run by naming exactly the nodes that refused it.
         let mut info = worker_info(1);
@@ -164,7 +164,7 @@ mod tests {
         let exec = ExecTarget { labels: labels.clone(), ..ExecTarget::new(vec!["/bin/true".into()]) };
         m.create("eu", TaskSpec::new(Vec::new(), Target::Exec(exec)), None);
         let run = m.trigger("eu");
-        assert_eq!(claim_as_node(&mut m, 2, worker_info(2)), None, "it is for nodes in that zone");
+        assert_eq!(claim_as_node(&mut m, 2, worker_info(2)), None, "the run requires the zone label");
         let held = claim_as_node(&mut m, 1, in_eu(1)).unwrap();
         assert_eq!(refuse_as_node(&mut m, 1, held), CompleteReply::Taken(RunState::Failed));
         assert_eq!(m.get_run(run).state, RunState::Failed);
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(m.complete("node-1", held, refused), CompleteReply::Taken(RunState::Retrying));
         m.now = at(125);
         assert!(m.attempt(run, held.1, AttemptAction::Retry));
-        assert!(claim_as_node(&mut m, 1, worker_info(1)).is_some(), "the program may be there by now");
+        assert!(claim_as_node(&mut m, 1, worker_info(1)).is_some(), "the program may be installed by now");
     }
 
     #[test]
@@ -218,7 +218,7 @@ mod tests {
         let parent = m.trigger("all");
         let token = m.get_run(parent).token;
         assert!(m.attempt(parent, token, AttemptAction::Parts));
-        let part = m.get_run(parent).parts().expect("it has parts").tasks[0].0;
+        let part = m.get_run(parent).parts().expect("the run has parts").tasks[0].0;
         let run = m.fire(part, None).unwrap();
         let held = claim_as_node(&mut m, 1, worker_info(1)).unwrap();
         assert_eq!((held.0, refuse_as_node(&mut m, 1, held)), (run, CompleteReply::Taken(RunState::Failed)));
@@ -247,7 +247,7 @@ mod tests {
             m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() });
             m.create("a", TaskSpec::new(Vec::new(), target.clone()), None);
             m.trigger("a");
-            let held = claim_as_node(&mut m, 1, worker_info(1)).expect("it waits");
+            let held = claim_as_node(&mut m, 1, worker_info(1)).expect("the run is queued");
             if !is_up {
                 m.run(Command::NodeLost { node: NodeId(2), shards: Vec::new() });
             }

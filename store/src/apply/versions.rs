@@ -70,13 +70,13 @@ mod tests {
         assert_eq!(stored_versions(&m, id), [1, 2, 3, 4]);
         let trim = |max_lines| Command::TrimLedger { task: id, before: at(9999), max_lines };
         m.run(trim(9));
-        assert_eq!(stored_versions(&m, id), [1, 3, 4], "the runs of two are live");
+        assert_eq!(stored_versions(&m, id), [1, 3, 4], "versions 1 and 3 have live runs");
         m.outcome(first, Outcome::Succeeded);
         m.run(trim(1));
         assert_eq!(stored_versions(&m, id), [3, 4]);
         m.outcome(trigger, Outcome::Succeeded);
         m.run(trim(1));
-        assert_eq!(stored_versions(&m, id), [4], "the current one stays");
+        assert_eq!(stored_versions(&m, id), [4], "the current version stays");
         let last = m.fire(id, next(300)).unwrap();
         m.outcome(last, Outcome::Succeeded);
         m.run(trim(1));

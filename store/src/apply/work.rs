@@ -134,12 +134,12 @@ impl Apply<'_> {
         claim: &Claim,
         expiries: &mut LeaseExpiries,
     ) -> StoreResult<LeasedRun> {
-        let missing = || crate::StoreError::Corrupt(format!("run {id} waits in a queue and is not live"));
+        let missing = || crate::StoreError::Corrupt(format!("run {id} is queued but not live"));
         let mut run = run.ok_or_else(missing)?;
         let token = Token::at(self.next_log_position());
-        assert!(token > run.token, "run {id} has token {} and is given {token}", run.token);
+        assert!(token > run.token, "the token of run {id} must increase: it has {} and got {token}", run.token);
         let deadline = run.ends_by();
-        let work = run.work.as_mut().expect("what waits in a queue is for workers");
+        let work = run.work.as_mut().expect("a queued run is for workers");
         let lost_after = self.lost_after(&work.route);
         let period = claim.lease.min(lost_after);
         let times_out = attempt_deadline(self.time, &work.route, deadline);
@@ -254,7 +254,10 @@ impl Apply<'_> {
                 && tables::live_run(&self.read(), *run)?
                     .is_some_and(|run| self.holds_lease(&run, *token, &complete.worker))
             {
-                return reject(Code::Conflict, format!("run {run} was claimed while its end was prepared"));
+                return reject(
+                    Code::Conflict,
+                    format!("run {run} was claimed while its completion was being prepared; try again"),
+                );
             }
         }
         let runs: Vec<RunId> = complete.lines.iter().map(|item| item.run).collect();

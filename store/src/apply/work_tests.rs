@@ -16,7 +16,7 @@ pub(super) fn lease_of(claimed: &LeasedRun) -> (RunId, Token) {
 }
 
 pub(super) fn queue(m: &Machine) -> Queue {
-    m.view().queue("default", "mail").unwrap().expect("the queue is there")
+    m.view().queue("default", "mail").unwrap().expect("the queue exists")
 }
 
 /// Creates a machine with one queue task that was triggered `runs` times.
@@ -35,20 +35,28 @@ fn run_is_queued_claimed_and_completed() {
     assert_eq!((m.get_run(runs[0]).state, queue(&m).waiting, queue(&m).leased), (RunState::Pending, 1, 0));
     let claimed = m.claim(claim_of("w", None, 9));
     assert_eq!(claimed.iter().map(|claimed| claimed.run).collect::<Vec<_>>(), runs);
-    assert!(m.claim(claim_of("x", None, 9)).is_empty(), "it is taken");
+    assert!(m.claim(claim_of("x", None, 9)).is_empty(), "the run is already leased");
     let run = m.get_run(runs[0]);
     assert_eq!((run.state, run.attempt, run.token), (RunState::Running, 1, claimed[0].token));
     assert_eq!((queue(&m).waiting, queue(&m).leased), (0, 1));
     let output: Option<Json> = r#"{"sent":1,"to":"ann"}"#.parse().ok();
     let done = Completion::Succeeded { output: output.clone() };
     assert_eq!(m.complete("w", lease_of(&claimed[0]), done.clone()), CompleteReply::Taken(RunState::Succeeded));
-    assert_eq!(m.complete("w", lease_of(&claimed[0]), done), CompleteReply::Taken(RunState::Succeeded), "said again");
+    assert_eq!(
+        m.complete("w", lease_of(&claimed[0]), done),
+        CompleteReply::Taken(RunState::Succeeded),
+        "a duplicate completion gets the same reply"
+    );
     let rewritten = Completion::Succeeded { output: r#"{"to":"ann","sent":1.0}"#.parse().ok() };
     assert_eq!(m.complete("w", lease_of(&claimed[0]), rewritten), CompleteReply::Taken(RunState::Succeeded));
     let conflicting = m.complete("w", lease_of(&claimed[0]), failed(Outcome::Failed));
     assert_eq!(conflicting, CompleteReply::Otherwise(RunState::Succeeded));
     let other_output = m.complete("w", lease_of(&claimed[0]), SUCCEEDED);
-    assert_eq!(other_output, CompleteReply::Otherwise(RunState::Succeeded), "with another output it is another end");
+    assert_eq!(
+        other_output,
+        CompleteReply::Otherwise(RunState::Succeeded),
+        "a different output is a conflicting completion"
+    );
     assert_eq!(m.view().run_blob(runs[0], RunBlob::Output).unwrap(), output);
     assert_eq!((queue(&m).waiting, queue(&m).leased), (0, 0));
     assert_eq!(m.view().counts().unwrap().live_runs, 0);
@@ -70,12 +78,12 @@ fn caller_cannot_complete_runs_of_other_workers_or_nodes() {
     };
     m.trigger("mail");
     let mail = lease_of(&m.claim(claim_of("w", None, 1))[0]);
-    assert_eq!(complete(&mut m, "token:x", mail, "x"), CompleteReply::Lost, "a token can be guessed");
+    assert_eq!(complete(&mut m, "token:x", mail, "x"), CompleteReply::Lost, "the token alone is not enough");
     assert_eq!(complete(&mut m, "token:w", mail, "w"), CompleteReply::Taken(RunState::Succeeded));
     m.trigger("handler");
     let queues = vec![format!("{HANDLER_QUEUE}h")];
     let handler = lease_of(&m.claim(Claim { queues, ..claim_of("node-1", None, 1) })[0]);
-    assert_eq!(complete(&mut m, "token:x", handler, "node-1"), CompleteReply::Lost, "whatever he calls himself");
+    assert_eq!(complete(&mut m, "token:x", handler, "node-1"), CompleteReply::Lost, "a caller cannot pose as a node");
     assert_eq!(complete(&mut m, "cluster", handler, "node-1"), CompleteReply::Taken(RunState::Succeeded));
 }
 
@@ -88,9 +96,9 @@ fn repeated_claim_gets_the_same_runs() {
     assert_eq!(second.iter().map(|claimed| claimed.run).collect::<Vec<_>>(), runs[2..]);
     m.complete("w", lease_of(&first[0]), SUCCEEDED);
     let more = m.trigger("a");
-    assert_eq!(m.claim(claim_of("w", Some("1"), 2)), first[1..], "what is done is done, and nothing takes its place");
+    assert_eq!(m.claim(claim_of("w", Some("1"), 2)), first[1..], "a completed run is left out and not replaced");
     let others = m.claim(claim_of("x", Some("1"), 2));
-    assert_eq!(others.iter().map(|claimed| claimed.run).collect::<Vec<_>>(), [more], "another worker's are its own");
+    assert_eq!(others.iter().map(|claimed| claimed.run).collect::<Vec<_>>(), [more], "claim ids are per worker");
 }
 
 #[test]
@@ -102,10 +110,10 @@ fn repeated_claim_restarts_the_timeout_of_an_unconfirmed_run() {
     // There was no leader in the meantime.
     m.now = at(12);
     assert_eq!(m.claim(claim_of("w", Some("1"), 1)), first);
-    assert!(!m.attempt(run, first[0].token, AttemptAction::Return), "it has its time again");
+    assert!(!m.attempt(run, first[0].token, AttemptAction::Return), "the lease was renewed");
     assert_eq!(m.heartbeat("w", lease_of(&first[0]), None), HeartbeatReply::Leased(Millis::from_secs(10)));
     m.now = at(40);
-    assert!(m.claim(claim_of("w", Some("1"), 1)).is_empty(), "what was begun has timed out");
+    assert!(m.claim(claim_of("w", Some("1"), 1)).is_empty(), "the confirmed attempt has timed out");
 }
 
 #[test]
@@ -123,7 +131,11 @@ fn repeating_a_claim_cannot_hold_an_unconfirmed_run_forever() {
         m.now = at(15);
         assert_eq!(m.claim(claim_of("w", Some("1"), 1)).len(), usize::from(is_confirmed));
         m.now = at(20);
-        assert_eq!(m.attempt(runs[0], first[0].token, AttemptAction::Return), !is_confirmed, "nothing has renewed it");
+        assert_eq!(
+            m.attempt(runs[0], first[0].token, AttemptAction::Return),
+            !is_confirmed,
+            "an unconfirmed lease was not renewed"
+        );
     }
 }
 
@@ -143,8 +155,8 @@ fn most_urgent_run_goes_first_and_fair_keys_take_turns() {
         m.claim(claim_of(by, None, max)).iter().map(|claimed| claimed.run).collect::<Vec<_>>()
     };
     let first = order(&mut m, "w", 3);
-    assert_eq!(first[0], runs[5], "the highest");
-    assert!(first.contains(&runs[1]) && first.contains(&runs[4]), "one of each: {first:?} of {runs:?}");
+    assert_eq!(first[0], runs[5], "the highest priority goes first");
+    assert!(first.contains(&runs[1]) && first.contains(&runs[4]), "one run of each fair key: {first:?} of {runs:?}");
     m.now = at(60);
     let late = m.trigger("high");
     assert_eq!(order(&mut m, "x", 9), [runs[2], runs[3], late, runs[0]], "a minute's wait is worth twelve points");
@@ -180,8 +192,8 @@ fn only_workers_with_the_labels_get_a_run() {
         let claimed = m.claim(Claim { about, ..claim_of("w", None, max) });
         claimed.iter().map(|claimed| claimed.run).collect::<Vec<_>>()
     };
-    assert_eq!(claim(Labels::new(), 1), [runs[1]], "the others are not for it");
-    assert_eq!(claim(labels("new"), 2), [runs[0], runs[3]], "the oldest first, whatever it wants");
+    assert_eq!(claim(Labels::new(), 1), [runs[1]], "the older run requires labels");
+    assert_eq!(claim(labels("new"), 2), [runs[0], runs[3]], "the oldest matching runs go first");
     assert_eq!(claim(labels("new"), 9), [runs[4]]);
     assert_eq!(queue(&m).waiting, 1);
     let many = (0..limits::QUEUE_LABELS).map(|number| target_with(labels(&number.to_string())));
@@ -206,8 +218,8 @@ fn suspect_worker_with_leases_gets_only_one_run() {
     assert_eq!(m.heartbeat("w", lease_of(&first[0]), None), HeartbeatReply::Leased(Millis::from_secs(8)));
     m.now = at(6);
     assert_eq!(m.claim(claim_of("w", Some("2"), 3)).len(), 1);
-    assert_eq!(m.claim(claim_of("w", Some("3"), 3)).len(), 3, "it is heard again");
-    assert_eq!(m.claim(claim_of("x", Some("1"), 3)).len(), 3, "another was never silent");
+    assert_eq!(m.claim(claim_of("w", Some("3"), 3)).len(), 3, "the previous claim counts as contact");
+    assert_eq!(m.claim(claim_of("x", Some("1"), 3)).len(), 3, "other workers are not affected");
 }
 
 #[test]
@@ -238,7 +250,7 @@ fn claims_respect_the_pause_concurrency_and_rate_of_a_queue() {
     let two = m.claim(claim_of("w", None, 9));
     assert_eq!(two.len(), 2);
     m.complete("w", lease_of(&two[0]), SUCCEEDED);
-    assert!(m.effects.iter().any(|effect| matches!(effect, Effect::QueueReady { .. })), "another may go");
+    assert!(m.effects.iter().any(|effect| matches!(effect, Effect::QueueReady { .. })), "a slot is free again");
     assert_eq!(m.claim(claim_of("w", None, 9)).len(), 1);
     set(&mut m, QueueSettings { rate: Some("1/s".parse().unwrap()), ..Default::default() });
     assert_eq!(m.claim(claim_of("w", None, 9)).len(), 1);
@@ -280,7 +292,7 @@ fn failed_run_is_a_dead_letter_until_retried_or_purged() {
     assert_eq!(dead(&m), runs);
     let is_dead = |m: &Machine, run| m.view().is_dead_letter("default", "mail", run).unwrap();
     assert!(is_dead(&m, runs[0]) && is_dead(&m, runs[1]) && !is_dead(&m, RunId(5)));
-    let Reply::Run(RunReply { run, .. }) = m.run(retry(runs[0])) else { panic!("it is started again") };
+    let Reply::Run(RunReply { run, .. }) = m.run(retry(runs[0])) else { panic!("the retry should start") };
     let retried = m.get_run(run);
     assert_eq!((retried.retry_of, retried.own_payload, retried.state), (Some(runs[0]), true, RunState::Pending));
     assert_eq!(dead(&m), runs[1..]);
@@ -302,9 +314,9 @@ fn paused_or_draining_worker_gets_no_new_runs() {
         assert_eq!(order(&mut m, "w", mode), Reply::Done);
         assert!(m.effects.contains(&Effect::WorkerModeChanged { worker: worker("w") }));
         assert!(m.claim(claim_of("w", Some("2"), 1)).is_empty());
-        assert_eq!(m.claim(claim_of("w", Some("1"), 1)), first, "what it has is its own");
+        assert_eq!(m.claim(claim_of("w", Some("1"), 1)), first, "the worker keeps the runs that it holds");
     }
-    assert_eq!(m.claim(claim_of("x", None, 1))[0].run, runs[1], "another goes on");
+    assert_eq!(m.claim(claim_of("x", None, 1))[0].run, runs[1], "other workers still get runs");
     order(&mut m, "w", WorkerOrder::Work);
     assert_eq!(m.claim(claim_of("w", Some("2"), 1))[0].run, runs[2]);
 }
@@ -330,7 +342,7 @@ fn queues_and_workers_are_deleted_with_their_namespace() {
     assert_eq!(
         code(&m.run(delete_queue(in_other("mail")))),
         Some(Code::QueueNotFound),
-        "the next of that name begins anew"
+        "a recreated namespace starts empty"
     );
     let in_default = |name: &str| ("default".to_owned(), name.to_owned());
     assert_eq!(code(&m.run(delete_queue(in_default("mail")))), Some(Code::QueueNotEmpty));
@@ -339,7 +351,7 @@ fn queues_and_workers_are_deleted_with_their_namespace() {
     m.complete("w", lease_of(&claimed[0]), SUCCEEDED);
     assert_eq!(m.run(delete_queue(in_default("mail"))), Reply::Done);
     m.trigger("a");
-    assert_eq!(queue(&m).waiting, 1, "the task goes on with a new one");
+    assert_eq!(queue(&m).waiting, 1, "the task recreates its queue");
     let workers = vec![worker("w")];
     assert_eq!(m.run(Command::ForgetWorkers { workers: workers.clone() }), Reply::Lines { done: 0 });
     m.now = at(86_400);
@@ -409,7 +421,7 @@ fn released_run_returns_to_its_state_before_the_claim() {
     m.now = at(3);
     assert!(m.attempt(runs[0], first[0].token, AttemptAction::Retry));
     let before = m.get_run(runs[0]);
-    assert_eq!((before.state, before.retry_at), (RunState::Pending, None), "its time has come");
+    assert_eq!((before.state, before.retry_at), (RunState::Pending, None), "the retry is queued");
     let stage = before.work.as_ref().map(|work| work.stage.clone());
     assert_eq!((before.attempt, before.token, stage), (1, first[0].token, Some(QueueStage::Waiting { since: at(3) })));
     m.now = at(9);
@@ -417,7 +429,7 @@ fn released_run_returns_to_its_state_before_the_claim() {
     m.now = at(10);
     m.complete("w", lease_of(&second[0]), Completion::Released);
     let work = before.work.clone().map(|work| Box::new(QueuedRun { released: Some(second[0].token), ..*work }));
-    assert_eq!(m.get_run(runs[0]), Run { work, ..before }, "only that it was given back is known");
+    assert_eq!(m.get_run(runs[0]), Run { work, ..before }, "only the release itself is recorded");
 }
 
 #[test]

@@ -38,7 +38,13 @@ impl Apply<'_> {
         }
         let worker_count = self.cached.workers.entry(worker.namespace.clone()).or_default();
         if *worker_count >= limits::WORKERS {
-            return reject(Code::QuotaExceeded, format!("{worker_count} workers are remembered already"));
+            return reject(
+                Code::QuotaExceeded,
+                format!(
+                    "the namespace already has the maximum of {worker_count} workers; reuse worker names, or wait \
+                 until unused ones expire"
+                ),
+            );
         }
         *worker_count += 1;
         Ok(WorkerState {
@@ -183,7 +189,7 @@ impl Apply<'_> {
     pub fn set_worker_mode(&mut self, worker: &WorkerName, order: WorkerOrder) -> ApplyResult {
         self.check_namespace(&worker.namespace)?;
         let Some(stored) = tables::worker(&self.read(), &self.worker_key(worker))? else {
-            return reject(Code::WorkerNotFound, format!("no worker {:?} was heard in the last day", worker.name));
+            return reject(Code::WorkerNotFound, format!("no worker {:?} was seen in the last day", worker.name));
         };
         if stored.order != order {
             self.put_worker(worker, &WorkerState { order, ..stored });
@@ -242,7 +248,7 @@ pub(super) fn count_by_namespace(read: &dyn Read, partition: Partition) -> Store
     let mut counts = BTreeMap::new();
     for row in tables::scan_names(read, &keys::subspace_prefix(partition, Subspace::Worker)) {
         let (key, _) = row?;
-        let corrupt = || crate::StoreError::Corrupt(format!("key {key:02x?} in family names"));
+        let corrupt = || crate::StoreError::Corrupt(format!("malformed key {key:02x?} in column family names"));
         let (namespace, _) = keys::parse_subspace_key(&key).ok_or_else(corrupt)?;
         *counts.entry(namespace.to_owned()).or_default() += 1;
     }
@@ -258,7 +264,7 @@ mod tests {
     use crate::tables;
 
     fn row(m: &Machine) -> WorkerState {
-        m.view().worker(&worker("w")).unwrap().expect("it is known")
+        m.view().worker(&worker("w")).unwrap().expect("the worker exists")
     }
 
     fn put_queue(lost_after: Option<u64>) -> Command {
@@ -276,7 +282,7 @@ mod tests {
         for (id, before) in claimed.iter().enumerate().skip(1) {
             assert_eq!(claim(id), *before, "{id}");
         }
-        assert_eq!(claim(0)[0].run, runs[limits::CLAIMS_REMEMBERED + 1], "the oldest has made room");
+        assert_eq!(claim(0)[0].run, runs[limits::CLAIMS_REMEMBERED + 1], "the oldest claim was evicted");
     }
 
     #[test]
@@ -303,7 +309,7 @@ mod tests {
         let run = m.trigger("a");
         let lost = m.claim(claim_of("w", Some("1"), 1))[0].token;
         m.now = at(6);
-        assert!(m.attempt(run, lost, AttemptAction::Return), "it was never begun");
+        assert!(m.attempt(run, lost, AttemptAction::Return), "the lease was never confirmed");
         let token = m.claim(claim_of("x", None, 1))[0].token;
         m.heartbeat("x", (run, token), None);
         let before = m.get_run(run);
@@ -313,7 +319,7 @@ mod tests {
             m.trigger("a");
         }
         m.now = at(60);
-        assert_eq!(m.claim(claim_of("w", Some("2"), 3)).len(), 3, "it was silent, but has nothing");
+        assert_eq!(m.claim(claim_of("w", Some("2"), 3)).len(), 3, "the worker was silent, but holds no lease");
     }
 
     #[test]
@@ -407,13 +413,17 @@ mod tests {
         assert_eq!(m.run(touch(all..all + 1)), Reply::Lines { done: 0 });
         let claim = || Command::Claim(Box::new(claim_of("new", None, 1)));
         assert_eq!(code(&m.run(claim())), Some(Code::QuotaExceeded));
-        assert_eq!(code(&m.run(Command::Claim(Box::new(claim_of("w0", None, 1))))), None, "it is known");
+        assert_eq!(
+            code(&m.run(Command::Claim(Box::new(claim_of("w0", None, 1))))),
+            None,
+            "an existing worker can still claim"
+        );
         let expire = || Command::ForgetWorkers { workers: vec![worker("w1"), worker("none")] };
         m.now = at(86_399);
         assert_eq!(m.run(expire()), Reply::Lines { done: 0 });
         m.now = at(86_400);
         assert_eq!(m.run(expire()), Reply::Lines { done: 1 });
-        assert_eq!(code(&m.run(claim())), None, "there is room again");
+        assert_eq!(code(&m.run(claim())), None, "the namespace is below its limit again");
     }
 
     #[test]

@@ -9,7 +9,7 @@ pub fn check(name: &str) -> io::Result<()> {
     if name.split('/').all(part_is_plain) {
         Ok(())
     } else {
-        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("not a name on this disk: {name:?}")))
+        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid path inside the data directory: {name:?}")))
     }
 }
 

@@ -42,7 +42,7 @@ impl Drop for Directory {
         }
         // A leftover directory only wastes space, and the next start removes it.
         if let Err(error) = self.disk.remove_dir(&self.name) {
-            tracing::warn!(directory = self.name, %error, "an unused directory could not be removed");
+            tracing::warn!(directory = self.name, %error, "could not remove an unused directory; the next start will remove it");
         }
     }
 }

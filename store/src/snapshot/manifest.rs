@@ -62,10 +62,10 @@ impl Manifest {
             return reject("too many files");
         }
         if !self.files.iter().all(|file| is_valid_file_name(&file.name)) {
-            return reject("a file's name is not plain");
+            return reject("a file name is invalid");
         }
         if !self.files.is_sorted_by(|left, right| left.name < right.name) {
-            return reject("files are not in order");
+            return reject("files are not sorted by name");
         }
         Ok(())
     }
@@ -86,7 +86,7 @@ pub(super) fn checksum_files(disk: &dyn Disk, directory: &str) -> StoreResult<Ve
         while offset < bytes {
             let chunk = disk.read_at(&path, offset, CHUNK_BYTES)?;
             if chunk.is_empty() {
-                return Err(StoreError::Corrupt(format!("{path} ends at {offset} of {bytes} bytes")));
+                return Err(StoreError::Corrupt(format!("{path} is truncated: it ends at byte {offset} of {bytes}")));
             }
             hasher.update(&chunk);
             offset += chunk.len() as u64;

@@ -195,19 +195,21 @@ fn pointer_content(generation: u64) -> String {
 fn current_generation(disk: &dyn Disk) -> StoreResult<u64> {
     let Some(content) = disk.read_file(POINTER_FILE)? else {
         if let Some(state) = disk.list_dirs(STATE_DIR)?.first() {
-            return Err(StoreError::Corrupt(format!("there is {STATE_DIR}/{state}, but {POINTER_FILE} is missing")));
+            return Err(StoreError::Corrupt(format!("{STATE_DIR}/{state} exists, but {POINTER_FILE} is missing")));
         }
         disk.write_file(POINTER_FILE, pointer_content(FIRST_GENERATION).as_bytes())?;
         return Ok(FIRST_GENERATION);
     };
     let number: Option<u64> = std::str::from_utf8(&content).ok().and_then(|text| text.trim_end().parse().ok());
     let Some(generation) = number else {
-        return Err(StoreError::Corrupt(format!("{POINTER_FILE} holds no number")));
+        return Err(StoreError::Corrupt(format!("{POINTER_FILE} does not contain a generation number")));
     };
     // Opening creates a missing database, and a lost state must not silently become an empty one. Only the first
     // generation may be missing, because its pointer is written before it.
     if generation != FIRST_GENERATION && !disk.list_dirs(STATE_DIR)?.contains(&generation.to_string()) {
-        return Err(StoreError::Corrupt(format!("{POINTER_FILE} names generation {generation}, which is not there")));
+        return Err(StoreError::Corrupt(format!(
+            "{POINTER_FILE} points to generation {generation}, whose directory is missing"
+        )));
     }
     Ok(generation)
 }

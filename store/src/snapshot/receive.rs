@@ -36,7 +36,9 @@ impl IncomingSnapshot {
         let free_bytes = disk.space()?.free_bytes;
         if manifest.total_bytes() > free_bytes {
             let needed = manifest.total_bytes();
-            return Err(StoreError::SnapshotRejected(format!("it has {needed} bytes, but {free_bytes} are free")));
+            return Err(StoreError::SnapshotRejected(format!(
+                "the snapshot needs {needed} bytes, but only {free_bytes} are free on the disk"
+            )));
         }
         // Create all files now, because an empty file never gets a chunk.
         for file in &manifest.files {
@@ -63,10 +65,13 @@ impl IncomingSnapshot {
             return reject(format!("file {file} is not in the manifest"));
         };
         if offset != progress.bytes {
-            return reject(format!("{} goes on at {}, not at {offset}", expected.name, progress.bytes));
+            return reject(format!("{}: expected a chunk at offset {}, got {offset}", expected.name, progress.bytes));
         }
         if bytes.len() as u64 > expected.bytes - progress.bytes {
-            return reject(format!("{} has {} bytes, and more have come", expected.name, expected.bytes));
+            return reject(format!(
+                "{}: received more than the {} bytes that the manifest lists",
+                expected.name, expected.bytes
+            ));
         }
         self.disk.append(&format!("{}/{}", self.directory.name(), expected.name), bytes)?;
         progress.checksum.update(bytes);
@@ -78,12 +83,13 @@ impl IncomingSnapshot {
     pub fn finish(self) -> StoreResult<ReceivedSnapshot> {
         for (expected, progress) in self.manifest.files.iter().zip(self.progress) {
             if progress.bytes != expected.bytes {
-                let message = format!("{} has {} bytes, {} have come", expected.name, expected.bytes, progress.bytes);
+                let message =
+                    format!("{}: expected {} bytes, received {}", expected.name, expected.bytes, progress.bytes);
                 return Err(StoreError::SnapshotRejected(message));
             }
             if progress.checksum.finalize() != expected.crc32 {
                 return Err(StoreError::SnapshotRejected(format!(
-                    "{} has another checksum than it should",
+                    "{}: checksum does not match the manifest",
                     expected.name
                 )));
             }

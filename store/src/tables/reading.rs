@@ -108,8 +108,9 @@ pub(crate) fn required_specs(read: &dyn Read, versions: &[(TaskId, u32)]) -> Sto
 /// Reads the number of ledger entries that use a superseded version. A missing row is corruption.
 pub(crate) fn required_version_refs(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<u32> {
     let row: Option<VersionRow> = get(read, keys::VERSIONS, &keys::version_key(id, version))?;
-    row.map(|row| row.entries)
-        .ok_or_else(|| StoreError::Corrupt(format!("version {version} of task {id} has lines and no count of them")))
+    row.map(|row| row.entries).ok_or_else(|| {
+        StoreError::Corrupt(format!("version {version} of task {id} has ledger entries but no reference count"))
+    })
 }
 
 /// Decodes the number of ledger entries in a row of `versions`.
@@ -135,7 +136,7 @@ pub(crate) fn overlaid_live_run(overlay: &Overlay, stored: Option<Run>, id: RunI
 
 /// Reads a run that another row lists as live. A missing run is corruption.
 pub(crate) fn required_live_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
-    live_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is listed as live and has no row")))
+    live_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is listed as live but has no row")))
 }
 
 pub(crate) fn is_live(read: &dyn Read, id: RunId) -> StoreResult<bool> {
@@ -148,7 +149,7 @@ pub(crate) fn finished_run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run
 
 /// Reads a run that is in its task's ledger and is not live. A missing run is corruption.
 pub(crate) fn required_finished_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
-    finished_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is in the ledger and has no row")))
+    finished_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is in the ledger but has no row")))
 }
 
 pub(crate) fn ledger_row(read: &dyn Read, entry: LedgerKey) -> StoreResult<Option<LedgerRow>> {

@@ -274,6 +274,6 @@ impl View {
     }
 
     pub(super) fn required_run(&self, id: RunId) -> StoreResult<Run> {
-        self.run(id)?.ok_or_else(|| crate::StoreError::Corrupt(format!("run {id} is in the ledger and has no row")))
+        self.run(id)?.ok_or_else(|| crate::StoreError::Corrupt(format!("run {id} is in the ledger but has no row")))
     }
 }

@@ -64,7 +64,7 @@ impl View {
                 if version == task.version {
                     violations.require(task.version_lines == entries, || {
                         format!(
-                            "task {} counts {} lines of its version, there are {entries}",
+                            "task {} counts {} ledger entries for its current version, but has {entries}",
                             task.id, task.version_lines
                         )
                     });
@@ -74,10 +74,10 @@ impl View {
             }
         }
         violations.require(rows.specs.keys().eq(&versions), || {
-            format!("{} definitions are kept, {} are of use", rows.specs.len(), versions.len())
+            format!("{} definitions are stored, but {} are in use", rows.specs.len(), versions.len())
         });
         violations.require(rows.versions == superseded, || {
-            format!("lines of superseded versions are counted as {:?}, and are {superseded:?}", rows.versions)
+            format!("reference counts of superseded versions are {:?}, expected {superseded:?}", rows.versions)
         });
         for run in rows.live.values().chain(rows.finished.values()) {
             self.check_run(run, &rows, &mut violations);
@@ -91,11 +91,12 @@ impl View {
         self.check_audit(&mut violations)?;
         let counts = self.counts()?;
         let visible = rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted).count() as u64;
-        violations
-            .require(counts.tasks == visible, || format!("{} tasks are counted, there are {visible}", counts.tasks));
+        violations.require(counts.tasks == visible, || {
+            format!("the task count is {}, but there are {visible} tasks", counts.tasks)
+        });
         let live = rows.live.len() as u64;
         violations.require(counts.live_runs == live, || {
-            format!("{} live runs are counted, there are {live}", counts.live_runs)
+            format!("the live run count is {}, but there are {live} live runs", counts.live_runs)
         });
         Ok(violations.0)
     }
@@ -138,30 +139,38 @@ impl View {
     fn check_task(&self, task: &TaskState, rows: &Rows, violations: &mut Violations) {
         let id = task.id;
         let ended = matches!(task.status, TaskStatus::Finished | TaskStatus::Deleted);
-        violations
-            .require(!ended || task.next.is_none(), || format!("task {id} is {:?} and has a next one", task.status));
-        violations
-            .require(task.remaining != Some(0) || task.next.is_none(), || format!("task {id} has more than remain"));
+        violations.require(!ended || task.next.is_none(), || {
+            format!("task {id} is {:?} but has a next occurrence", task.status)
+        });
+        violations.require(task.remaining != Some(0) || task.next.is_none(), || {
+            format!("task {id} has a next occurrence but no remaining ones")
+        });
         if let Some(next) = task.next {
             let undecided = next.scheduled_at > task.decided_until && next.due_at >= next.scheduled_at;
-            violations.require(undecided, || format!("task {id}: {next:?} is decided, or due before it is scheduled"));
+            violations.require(undecided, || {
+                format!("task {id}: {next:?} is already decided, or is due before its scheduled time")
+            });
             let timer = TaskTimer::of(task, next);
             let timers = rows.timers.get(&Timer::Task(id)).map_or(&[][..], Vec::as_slice);
             let armed = timers.iter().any(|row| row.task == Some(timer) && row.key.wake_at >= next.due_at);
-            violations.require(armed || task.is_held(self.level()), || format!("task {id}: nothing wakes {next:?}"));
+            violations.require(armed || task.is_held(self.level()), || format!("task {id} has no timer for {next:?}"));
         }
         let Some(spec) = rows.specs.get(&keys::version_key(id, task.version)) else {
-            return violations.require(false, || format!("task {id} has no definition of its version"));
+            return violations.require(false, || format!("task {id} has no definition for its current version"));
         };
         let copied = (task.overlap, task.pause_on_failure, task.retention, task.on_finish, task.grace, task.one_shot);
         let defined = (spec.overlap, spec.pause_on_failure, spec.retention, spec.on_finish, spec.catch_up.grace);
         let defined = (defined.0, defined.1, defined.2, defined.3, defined.4, spec.is_one_shot());
-        violations.require(copied == defined, || format!("task {id} has {copied:?}, its definition {defined:?}"));
+        violations.require(copied == defined, || {
+            format!("task {id} has settings {copied:?}, but its definition has {defined:?}")
+        });
         let is_idle = task.status == TaskStatus::Active && task.next.is_none();
-        violations.require(!is_idle || spec.schedules.is_empty(), || format!("task {id} is active and never due"));
+        violations.require(!is_idle || spec.schedules.is_empty(), || {
+            format!("task {id} is active and has schedules, but no next occurrence")
+        });
         let failing = task.pause_on_failure.is_some_and(|limit| task.failures >= limit);
         violations.require(!failing || task.status != TaskStatus::Active, || {
-            format!("task {id} is active after {} failures", task.failures)
+            format!("task {id} is still active after {} failures", task.failures)
         });
         self.check_live(task, rows, violations);
     }
@@ -171,10 +180,13 @@ impl View {
         let id = task.id;
         let live: Vec<&Run> = rows.live.values().filter(|run| run.task == id).collect();
         let waiting = live.iter().filter(|run| run.is_buffered()).count();
-        violations
-            .require(waiting == 0 || waiting < live.len(), || format!("task {id}: {waiting} runs wait for nothing"));
+        violations.require(waiting == 0 || waiting < live.len(), || {
+            format!("task {id}: {waiting} runs are buffered, but no other run is live")
+        });
         if !task.tracks_runs() {
-            return violations.require(task.live.is_empty(), || format!("task {id} lists runs that it does not track"));
+            return violations.require(task.live.is_empty(), || {
+                format!("task {id} lists live runs although it does not track them")
+            });
         }
         let ids: Vec<RunId> = live.iter().map(|run| run.id).collect();
         let max_tracked = knob!(TrackedRuns, limits::TRACKED_RUNS);
@@ -187,52 +199,61 @@ impl View {
                 && task.live.is_sorted_by(|a, b| a < b)
                 && task.live.iter().all(|run| ids.contains(run))
         };
-        violations.require(listed, || format!("task {id} lists {:?} as live, and {ids:?} are", task.live));
+        violations
+            .require(listed, || format!("task {id} lists {:?} as live, but its live runs are {ids:?}", task.live));
         // Runs that are cancelled in favour of a newer run do not update their task.
         let ended = rows.finished.values().filter(|run| run.task == id && run.state != RunState::Cancelled);
         let last = ended.filter(|run| run.version == task.version).filter_map(|run| run.finished_at).max();
         violations.require(last.is_none_or(|last| task.last_ended >= last) && task.last_ended <= self.time(), || {
-            format!("task {id}: its last run ended at {last:?}, not at {}", task.last_ended)
+            format!("task {id}: its last run ended at {last:?}, but the task records {}", task.last_ended)
         });
     }
 
     fn check_run(&self, run: &Run, rows: &Rows, violations: &mut Violations) {
         let id = run.id;
         let is_live = rows.live.contains_key(&id);
-        violations
-            .require(is_live != run.state.is_finished(), || format!("run {id} is {:?} in the wrong table", run.state));
-        violations.require(is_live != run.finished_at.is_some(), || format!("run {id} ended at {:?}", run.finished_at));
+        violations.require(is_live != run.state.is_finished(), || {
+            format!("run {id} is {:?} but is in the wrong table", run.state)
+        });
+        violations.require(is_live != run.finished_at.is_some(), || {
+            format!("run {id} has the end time {:?}, which does not match its table", run.finished_at)
+        });
         let in_time = run.fired_at >= run.due_at && run.fired_at <= self.time();
-        violations.require(in_time, || format!("run {id} was due at {} and fired at {}", run.due_at, run.fired_at));
+        violations.require(in_time, || {
+            format!("run {id} was due at {} but fired at {}, too early or in the future", run.due_at, run.fired_at)
+        });
         let may_have_retry_at = run.state == RunState::Retrying
             || (run.state == RunState::Pending && run.flow.as_ref().is_some_and(|flow| flow.is_paced));
         let may_have_retry_at = may_have_retry_at || (run.state == RunState::Pending && run.returns() > 0);
         let has_retry_at = run.retry_at.is_some();
         violations.require(
             if run.state == RunState::Retrying { has_retry_at } else { !has_retry_at || may_have_retry_at },
-            || format!("run {id} is {:?} and is tried again at {:?}", run.state, run.retry_at),
+            || format!("run {id} is {:?} but has the retry time {:?}", run.state, run.retry_at),
         );
         let timers = rows.timers.get(&Timer::Retry(id)).map_or(&[][..], Vec::as_slice);
         let has_timer = |at: Timestamp| timers.iter().any(|row| row.token == Some(run.token) && row.key.wake_at >= at);
         violations.require(run.expires_at().is_none_or(has_timer), || {
-            format!("run {id}: nothing gives it up at {:?}", run.expires_at())
+            format!("run {id} has no timer for its deadline at {:?}", run.expires_at())
         });
         violations.require(!run.has_immediate_step() || has_timer(Timestamp::MIN), || {
-            format!("run {id}: nothing follows it")
+            format!("run {id} has a pending step but no timer")
         });
         if let Some(retry_at) = run.retry_at {
             let armed = timers.iter().any(|row| row.token == Some(run.token) && row.key.wake_at == retry_at);
-            violations.require(armed, || format!("run {id}: nothing wakes it at {retry_at}"));
+            violations.require(armed, || format!("run {id} has no timer for its retry at {retry_at}"));
         }
         // The records must be those of the most recent finished attempts.
         let ended = run.attempt - u32::from(run.state == RunState::Running && run.attempt > 0);
         let recorded = (ended as usize).min(knob!(AttemptHistory, limits::ATTEMPT_HISTORY)) as u32;
         let numbers = run.attempts.iter().map(|attempt| attempt.number);
         violations.require(numbers.eq(ended - recorded + 1..=ended), || {
-            format!("run {id} is {:?} in attempt {} and has records {:?}", run.state, run.attempt, run.attempts)
+            format!(
+                "run {id} is {:?} in attempt {} but has the attempt records {:?}",
+                run.state, run.attempt, run.attempts
+            )
         });
         violations.require((run.attempt == 0) == (run.token == Token::default()), || {
-            format!("run {id} has attempt {} and token {}", run.attempt, run.token)
+            format!("run {id} has attempt {} but token {}", run.attempt, run.token)
         });
         let in_ledger = rows.ledger.get(&run.task).into_iter().flatten().any(|(in_ledger, row)| {
             *row == LedgerRow::Fired { run: id }
@@ -240,7 +261,9 @@ impl View {
         });
         let task = rows.tasks.get(&run.task);
         let in_task_row = task.is_some_and(|task| task.one_shot_run == Some((run.scheduled_at, id)));
-        violations.require(in_ledger != in_task_row, || format!("run {id} has no ledger line of its own, or two"));
+        violations.require(in_ledger != in_task_row, || {
+            format!("run {id} must have exactly one ledger entry, but has none or two")
+        });
     }
 
     /// Checks that `names` has a row for every task that is not deleted, and for no other.
@@ -252,7 +275,7 @@ impl View {
         let visible = rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted);
         let expected = visible.map(|task| (tables::task_name_key(task), task.id)).collect();
         violations.require(names == expected, || {
-            format!("names lead to {:?}, not to {:?}", names.values(), expected.values())
+            format!("names resolve to {:?}, expected {:?}", names.values(), expected.values())
         });
         Ok(())
     }
@@ -267,10 +290,14 @@ impl View {
             self.scan_all(keys::IDEM_EXPIRY).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
         let counted = self.counts()?.idempotency_keys;
         violations.require(counted == expiries.len() as u64, || {
-            format!("{counted} idempotency keys are counted, there are {}", expiries.len())
+            format!("the idempotency key count is {counted}, but there are {} keys", expiries.len())
         });
         violations.require(indexed == expiries, || {
-            format!("{} idempotency keys are to run out, there are {}", indexed.len(), expiries.len())
+            format!(
+                "the expiry index has {} entries, which do not match the {} idempotency keys",
+                indexed.len(),
+                expiries.len()
+            )
         });
         Ok(())
     }
@@ -292,18 +319,18 @@ impl View {
         for (name, namespace) in &namespaces {
             let actual = counted.remove(name).unwrap_or_default();
             violations.require(namespace.counts == actual, || {
-                format!("namespace {name} counts {:?}, there are {actual:?}", namespace.counts)
+                format!("namespace {name} counts {:?}, but has {actual:?}", namespace.counts)
             });
         }
         // Rows of deleted tasks may outlive their namespace, but they count as zero.
         violations.require(counted.values().all(|counts| *counts == Counts::default()), || {
-            format!("{counted:?} belong to no namespace")
+            format!("rows belong to namespaces that do not exist: {counted:?}")
         });
         let globals = self.read().get(keys::META, &keys::meta_key(self.partition(), keys::GLOBALS))?;
         let version = globals.and_then(|row| row.first().copied());
         let expected = codec::version_at::<Globals>(self.level());
         violations.require(version.is_none_or(|version| version == expected), || {
-            format!("the counters are of version {version:?} at level {}", self.level())
+            format!("the globals have encoding version {version:?}, which is wrong for level {}", self.level())
         });
         Ok(())
     }
@@ -324,16 +351,14 @@ impl View {
             }
         }
         violations.require(index.len() == indexed, || {
-            format!("{} rows of the audit are somebody's, {indexed} are there", index.len())
+            format!("the audit index has {} entries, but only {indexed} of them have a row", index.len())
         });
         let counts = tables::audit_counts(self.read(), self.partition())?;
-        violations.require(counts == expected, || {
-            format!("rows of the audit are counted as {counts:?}, there are {expected:?}")
-        });
+        violations.require(counts == expected, || format!("audit bucket counts are {counts:?}, expected {expected:?}"));
         let AccessCounts { rows: counted, tokens } = tables::access_counts(self.read(), self.partition())?;
         let actual = scan(Subspace::Token).count() as u64;
-        violations.require(tokens == actual, || format!("{tokens} tokens are counted, there are {actual}"));
-        violations.require(counted == rows, || format!("{counted} rows of the audit are counted, there are {rows}"));
+        violations.require(tokens == actual, || format!("the token count is {tokens}, but there are {actual} tokens"));
+        violations.require(counted == rows, || format!("the audit row count is {counted}, but there are {rows} rows"));
         Ok(())
     }
 
@@ -342,13 +367,15 @@ impl View {
         let nodes = self.nodes()?;
         let next = Token::at(LogPosition::new(self.partition(), self.index() + 1, 0));
         for node in &nodes {
-            violations
-                .require(node.fence < next, || format!("node {} has the fence {} of no entry", node.id, node.fence));
+            violations.require(node.fence < next, || {
+                format!("node {} has fence {}, which is beyond the last entry", node.id, node.fence)
+            });
         }
         let up: BTreeSet<NodeId> = nodes.iter().filter(|node| node.up).map(|node| node.id).collect();
         let shards = self.shards()?.shards;
-        violations
-            .require(shards.len() == usize::from(ShardId::COUNT), || format!("there are {} shards", shards.len()));
+        violations.require(shards.len() == usize::from(ShardId::COUNT), || {
+            format!("the shard table has the wrong size: {} shards", shards.len())
+        });
         let orphaned =
             shards.iter().filter(|shard| !up.contains(&shard.owner) && (!up.is_empty() || shard.owner.0 != 0));
         let orphaned = orphaned.count();
@@ -378,7 +405,7 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
     let id = task.id;
     let entries = rows.ledger.get(&id).map_or(&[][..], Vec::as_slice);
     violations.require(task.lines as usize == entries.len(), || {
-        format!("task {id} counts {} ledger lines, there are {}", task.lines, entries.len())
+        format!("task {id} counts {} ledger entries, but has {}", task.lines, entries.len())
     });
     let mut tally = task.folded;
     tally.fired += u64::from(task.one_shot_run.is_some());
@@ -393,10 +420,11 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
     }
     let runs = rows.live.values().chain(rows.finished.values()).filter(|run| run.task == id);
     tally.not_started += runs.filter(|run| run.state == RunState::Missed).count() as u64;
-    violations
-        .require(task.tally == tally, || format!("task {id} has enumerated {:?}, its lines say {tally:?}", task.tally));
+    violations.require(task.tally == tally, || {
+        format!("task {id} has the tally {:?}, but its ledger adds up to {tally:?}", task.tally)
+    });
     violations.require(u64::from(task.triggers) == task.tally.triggered, || {
-        format!("task {id} was triggered {} times, its ledger has {}", task.triggers, task.tally.triggered)
+        format!("task {id} was triggered {} times, but its ledger has {} triggers", task.triggers, task.tally.triggered)
     });
     // Scheduled entries must be in time order and must not overlap.
     let scheduled = entries.iter().filter(|(entry, _)| entry.origin == Origin::Schedule);
@@ -406,10 +434,10 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
             LedgerRow::Range { last, .. } => (entry.scheduled_at, *last),
         })
         .collect();
-    violations.require(spans.is_sorted_by(|a, b| a.1 < b.0), || format!("task {id} has ledger lines that overlap"));
+    violations.require(spans.is_sorted_by(|a, b| a.1 < b.0), || format!("task {id} has overlapping ledger entries"));
     let last = spans.last().map(|(_, last)| *last).max(task.one_shot_run.map(|(at, _)| at));
     violations.require(last.is_none_or(|last| last <= task.decided_until), || {
-        format!("task {id} is decided until {}, its ledger reaches {last:?}", task.decided_until)
+        format!("task {id} is decided until {}, but its ledger reaches {last:?}", task.decided_until)
     });
     if let Some(open) = task.open_line {
         let is_last = spans.last().is_some_and(|(first, _)| *first == open.first);
@@ -417,6 +445,8 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
             let LedgerRow::Range { reason, version, .. } = row else { return false };
             entry.scheduled_at == open.first && (*reason, *version) == (open.reason, open.version)
         });
-        violations.require(is_last && matches_row, || format!("task {id} has no line to go on with at {}", open.first));
+        violations.require(is_last && matches_row, || {
+            format!("task {id} has an open range at {} that does not match its last ledger entry", open.first)
+        });
     }
 }

@@ -73,7 +73,7 @@ fn a_page_ends_at_the_scan_limit_and_can_be_continued() {
     let query = TaskQuery { status: Some(TaskStatus::Paused), ..TaskQuery::default() };
     let page = m.view().list_tasks(&query).unwrap();
     assert!(page.items.is_empty());
-    let after = page.next.expect("more to look at");
+    let after = page.next.expect("a cursor for the unscanned rows");
     let page = m.view().list_tasks(&TaskQuery { after: Some(after), ..query }).unwrap();
     assert_eq!(page, Page { items: vec![], next: None });
 }
@@ -90,7 +90,7 @@ fn a_forged_cursor_returns_no_rows_of_other_tasks() {
         let runs = m.view().runs_of(id, &RunQuery { after: after.clone(), ..RunQuery::default() }).unwrap();
         assert!(runs.items.is_empty(), "runs of another task");
         let entries = m.view().ledger(id, &LedgerQuery { after, ..LedgerQuery::default() }).unwrap();
-        assert!(entries.items.is_empty(), "lines of another task");
+        assert!(entries.items.is_empty(), "ledger entries of another task");
     }
 }
 
@@ -124,7 +124,7 @@ fn runs_and_ledger_entries_are_listed_in_pages_of_any_size() {
         assert_eq!(entries.len(), 11, "in pages of {max}");
         assert!(entries.is_sorted_by_key(|entry| (entry.scheduled_at, entry.origin)));
     }
-    assert_eq!(m.view().oldest_ledger_rows(id, 99).unwrap().len(), 10, "a one-shot's line is no row");
+    assert_eq!(m.view().oldest_ledger_rows(id, 99).unwrap().len(), 10, "a one-shot's entry is not a ledger row");
 }
 
 #[test]
@@ -154,7 +154,10 @@ fn the_parts_of_a_run_are_found_among_other_tasks() {
             assert_eq!(found, expected, "in pages of {max}");
         }
     }
-    assert!(m.view().parts_of(&m.get_run(runs[0]), None, 9).unwrap().items.is_empty(), "a part has none");
+    assert!(
+        m.view().parts_of(&m.get_run(runs[0]), None, 9).unwrap().items.is_empty(),
+        "a part has no parts of its own"
+    );
 }
 
 #[test]
@@ -166,7 +169,7 @@ fn a_tasks_dead_letters_are_found_among_many_others() {
     let view = m.view();
     let failed = started.into_iter().map(|reply| {
         let Reply::Run(RunReply { run, .. }) = reply else { panic!("{reply:?}") };
-        let token = view.run(run).unwrap().expect("it is there").token;
+        let token = view.run(run).unwrap().expect("the run exists").token;
         OutcomeItem { run, token, result: Outcome::Failed, status: None, error: String::new() }
     });
     m.run(Command::Outcomes { lines: failed.collect() });

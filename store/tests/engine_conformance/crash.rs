@@ -34,7 +34,7 @@ fn assert_only_unsynced_writes_are_lost(disk: &Arc<dyn Disk>) {
     let log = open(disk, "log", Purpose::Log);
     assert_eq!(rows(&*log, A), ["1=before a sync", "2=synced"]);
     let state = open(disk, "state", Purpose::State);
-    assert_eq!(rows(&*state, A), ["0001=v"], "flushed is kept, the rest lost");
+    assert_eq!(rows(&*state, A), ["0001=v"], "flushed rows are kept and later ones are lost");
     assert_eq!(rows(&*state, B), ["0001=v"]);
     state.write(pair(3)).unwrap();
     assert_eq!(rows(&*state, A), ["0001=v", "0003=v"]);
@@ -66,7 +66,7 @@ fn a_power_failure_keeps_a_prefix_of_whole_batches() {
         assert_eq!(rows(&*state, B), expected);
         hardware.power_off();
         let state = open(&hardware.attach(), "state", Purpose::State);
-        assert_eq!(rows(&*state, A), expected, "what a failure spared is on the disk");
+        assert_eq!(rows(&*state, A), expected, "batches that survived a power failure are durable");
     }
 }
 
@@ -88,7 +88,10 @@ fn handles_from_before_a_power_failure_are_unusable() {
     assert_eq!(rows(&*snapshot, A), ["k=v"]);
     drop((engine, snapshot, disk));
     assert_eq!(rows(&*next, A), [""; 0]);
-    assert!(hardware.attach().open("db", Purpose::Log, &crate::FAMILIES).is_err(), "the next life holds the lock");
+    assert!(
+        hardware.attach().open("db", Purpose::Log, &crate::FAMILIES).is_err(),
+        "the restarted node still holds the lock"
+    );
 }
 
 #[test]
@@ -141,7 +144,7 @@ fn a_failed_sync_stops_the_database() {
     block_on(engine.write_synced(put(A, "1", "v"))).unwrap();
     hardware.fail_next_sync();
     assert!(block_on(engine.write_synced(put(A, "2", "v"))).is_err());
-    assert!(block_on(engine.write_synced(put(A, "3", "v"))).is_err(), "nothing is written on top of the unknown");
+    assert!(block_on(engine.write_synced(put(A, "3", "v"))).is_err(), "writes must fail after a failed sync");
     hardware.power_off();
     assert_eq!(rows(&*open(&hardware.attach(), "db", Purpose::Log), A), ["1=v"]);
 }
@@ -192,7 +195,7 @@ mod rocks {
         child.args(["--exact", test]).env(CHILD_DIRECTORY, directory);
         let output = child.output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.signal().is_some(), "the child ended otherwise: {}\n{stdout}", output.status);
+        assert!(output.status.signal().is_some(), "the child was not killed by a signal: {}\n{stdout}", output.status);
         Arc::new(FsDisk::open(directory).unwrap())
     }
 
@@ -209,7 +212,7 @@ mod rocks {
             std::process::abort();
         }
         let directory = tempfile::tempdir().unwrap();
-        let disk = crash_in_child("crash::rocks::rocks_loses_only_the_unsynced", directory.path());
+        let disk = crash_in_child("crash::rocks::rocks_loses_only_unsynced_writes", directory.path());
         assert_only_unsynced_writes_are_lost(&disk);
     }
 
@@ -250,7 +253,9 @@ mod rocks {
         let directory = tempfile::tempdir().unwrap();
         damage(&write_log(directory.path()));
         let disk = FsDisk::open(directory.path()).unwrap();
-        let Err(error) = disk.open("log", Purpose::Log, &crate::FAMILIES) else { panic!("the damage is not noticed") };
+        let Err(error) = disk.open("log", Purpose::Log, &crate::FAMILIES) else {
+            panic!("the damage was not detected")
+        };
         assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
         assert!(error.to_string().contains("database log"), "{error}");
     }
@@ -286,7 +291,7 @@ mod rocks {
         let disk = FsDisk::open(directory.path()).unwrap();
         let engine = disk.open("state", Purpose::State, &crate::FAMILIES).unwrap();
         let scan = engine.scan(A, std::ops::Bound::Unbounded, std::ops::Bound::Unbounded, false);
-        let error = scan.filter_map(Result::err).next().expect("the damage is noticed");
+        let error = scan.filter_map(Result::err).next().expect("the damage is detected");
         assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
         assert!(error.to_string().contains("database state"), "{error}");
     }
@@ -304,7 +309,7 @@ mod rocks {
         let state = open(&disk, "state", Purpose::State);
         let numbers = state.scan(A, std::ops::Bound::Unbounded, std::ops::Bound::Unbounded, true);
         let last_in_a = numbers.map(|row| row.unwrap().0).next().expect("something was flushed");
-        assert_ne!(last_in_a, (WRITES - 1).to_be_bytes(), "what memory held last is lost");
+        assert_ne!(last_in_a, (WRITES - 1).to_be_bytes(), "the last unflushed writes must be lost");
         assert_eq!(state.get(B, b"last").unwrap(), Some(last_in_a));
     }
 

@@ -7,12 +7,12 @@ use campanile_store::engine::Purpose;
 use crate::{Fixture, on_both, open};
 
 on_both!(
-    a_small_file_is_replaced_whole,
-    a_file_grows_and_is_read_in_parts,
+    a_small_file_is_replaced_atomically,
+    a_file_is_appended_to_and_read_in_chunks,
     directories_are_listed_in_order,
-    a_directory_is_removed_with_all_in_it,
-    no_name_leads_out_of_the_disk,
-    there_is_space,
+    a_directory_is_removed_recursively,
+    names_cannot_escape_the_data_directory,
+    free_and_total_space_are_reported,
 );
 
 fn a_small_file_is_replaced_atomically(fixture: Fixture) {
@@ -21,7 +21,7 @@ fn a_small_file_is_replaced_atomically(fixture: Fixture) {
     disk.write_file("state/CURRENT", b"a long first content").unwrap();
     disk.write_file("state/CURRENT", b"short").unwrap();
     assert_eq!(disk.read_file("state/CURRENT").unwrap().as_deref(), Some(&b"short"[..]));
-    assert_eq!(disk.list("state").unwrap(), [("CURRENT".to_owned(), 5)], "nothing is left beside it");
+    assert_eq!(disk.list("state").unwrap(), [("CURRENT".to_owned(), 5)], "no temporary file remains");
 }
 
 fn a_file_is_appended_to_and_read_in_chunks(fixture: Fixture) {
@@ -62,7 +62,7 @@ fn a_directory_is_removed_recursively(fixture: Fixture) {
     disk.remove_dir("d").unwrap();
     assert_eq!(disk.read_file("d/e/f").unwrap(), None);
     assert!(disk.list_dirs("d").unwrap().is_empty());
-    assert!(disk.read_file("de").unwrap().is_some(), "a name that only begins alike stays");
+    assert!(disk.read_file("de").unwrap().is_some(), "a name that only shares the prefix is kept");
 }
 
 fn names_cannot_escape_the_data_directory(fixture: Fixture) {

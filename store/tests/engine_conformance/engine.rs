@@ -14,21 +14,21 @@ use crate::{A, B, Fixture, get, on_both, open, put, rows, text};
 on_both!(
     a_row_is_read_back_and_deleted,
     many_rows_are_read_in_any_order,
-    scans_keep_to_their_bounds,
+    scans_respect_their_bounds,
     a_scan_sees_no_later_write,
     a_batch_is_applied_in_order_and_across_families,
     a_batch_with_an_unknown_family_changes_nothing,
-    a_range_is_deleted_without_its_end,
-    a_snapshot_stays_as_it_was,
+    a_range_deletion_excludes_its_end,
+    a_snapshot_ignores_later_writes,
     a_snapshot_outlives_its_engine,
-    a_database_opens_once,
+    a_database_cannot_be_opened_twice,
     a_checkpoint_is_an_independent_database,
     a_checkpoint_holds_unsynced_writes,
-    a_checkpoint_made_under_writes_is_of_one_moment,
-    a_checkpoint_replaces_nothing,
+    a_checkpoint_taken_during_writes_is_consistent,
+    a_checkpoint_rejects_an_existing_or_invalid_directory,
     synced_writes_survive_reopening,
-    families_are_fixed,
-    statistics_are_told_once_each_and_follow_what_is_written,
+    families_can_be_added_but_not_omitted,
+    statistics_have_unique_names_and_reflect_writes,
 );
 
 fn a_row_is_read_back_and_deleted(fixture: Fixture) {
@@ -36,7 +36,7 @@ fn a_row_is_read_back_and_deleted(fixture: Fixture) {
     assert_eq!(get(&*engine, A, "k"), None);
     engine.write(put(A, "k", "one")).unwrap();
     assert_eq!(get(&*engine, A, "k").as_deref(), Some("one"));
-    assert_eq!(get(&*engine, B, "k"), None, "families are apart");
+    assert_eq!(get(&*engine, B, "k"), None, "families are independent");
     engine.write(put(A, "k", "")).unwrap();
     assert_eq!(get(&*engine, A, "k").as_deref(), Some(""), "an empty value is a value");
     let mut batch = Batch::default();
@@ -109,7 +109,7 @@ fn scans_respect_their_bounds(fixture: Fixture) {
     assert_eq!(keys(Included("b"), Excluded("b")), [""; 0]);
     assert_eq!(keys(Excluded("b"), Included("b")), [""; 0]);
     assert_eq!(keys(Excluded("b"), Excluded("b")), [""; 0]);
-    assert_eq!(keys(Included("c"), Included("a")), [""; 0], "inverted bounds hold nothing");
+    assert_eq!(keys(Included("c"), Included("a")), [""; 0], "inverted bounds select nothing");
     assert_eq!(keys(Excluded("d"), Unbounded), [""; 0]);
 }
 
@@ -208,7 +208,10 @@ fn a_checkpoint_is_an_independent_database(fixture: Fixture) {
     engine.flush().unwrap();
     engine.checkpoint("copies/1").unwrap();
     let files = fixture.disk.list("copies/1").unwrap();
-    assert!(!files.iter().any(|(name, _)| name.starts_with("LO")), "its reader left a log or a lock: {files:?}");
+    assert!(
+        !files.iter().any(|(name, _)| name.starts_with("LO")),
+        "opening the checkpoint left a log or lock file: {files:?}"
+    );
     engine.write(put(A, "k", "now")).unwrap();
 
     let copy = open(&fixture.disk, "copies/1", Purpose::State);
@@ -258,7 +261,7 @@ fn a_checkpoint_taken_during_writes_is_consistent(fixture: Fixture) {
         let copy = copy.unwrap();
         let copied = number(&*copy, A);
         assert_eq!(number(&*copy, B), copied);
-        assert!(copied >= before, "{copied} is copied, and {before} was written before");
+        assert!(copied >= before, "the checkpoint has {copied}, but {before} was written before it was taken");
         drop(copy);
         let opened = open(&fixture.disk, name, Purpose::State);
         assert_eq!((number(&*opened, A), number(&*opened, B)), (copied, copied));
@@ -285,7 +288,7 @@ fn synced_writes_survive_reopening(fixture: Fixture) {
 
 fn families_can_be_added_but_not_omitted(fixture: Fixture) {
     drop(open(&fixture.disk, "db", Purpose::State));
-    assert!(fixture.disk.open("db", Purpose::State, &[A]).is_err(), "a family is left out");
+    assert!(fixture.disk.open("db", Purpose::State, &[A]).is_err(), "omitting a family must fail");
     let more = fixture.disk.open("db", Purpose::State, &[A, B, Family("c")]).unwrap();
     more.write(put(Family("c"), "k", "v")).unwrap();
     assert_eq!(rows(&*more, Family("c")), ["k=v"]);

@@ -82,17 +82,17 @@ macro_rules! on_both {
 }
 
 on_both!(
-    a_snapshot_is_of_one_life,
-    only_the_latest_and_those_being_read_are_kept,
+    a_snapshot_does_not_survive_a_restart,
+    only_the_latest_snapshot_and_those_in_use_are_kept,
     a_later_snapshot_is_not_replaced_by_an_earlier_one,
-    a_copy_that_cannot_be_read_is_removed,
-    a_released_snapshot_goes_when_nobody_reads_it,
-    a_state_travels,
-    leftovers_are_removed_at_the_start,
-    what_does_not_fit_the_manifest_is_refused,
-    harm_on_the_way_is_noticed,
-    hostile_manifests_are_refused,
-    a_lost_state_is_not_taken_for_an_empty_one,
+    an_unreadable_checkpoint_is_removed,
+    a_released_snapshot_is_removed_after_its_last_reader,
+    a_transferred_state_is_installed_and_can_be_sent_back,
+    leftovers_are_removed_at_startup,
+    chunks_that_do_not_match_the_manifest_are_rejected,
+    corruption_in_transit_is_detected,
+    invalid_manifests_are_rejected,
+    a_lost_state_is_not_opened_as_an_empty_one,
 );
 
 fn a_snapshot_does_not_survive_a_restart(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
@@ -123,7 +123,7 @@ fn only_the_latest_snapshot_and_those_in_use_are_kept(disk: Arc<dyn Disk>, _: Ar
         let bytes = first.read(number, 0, usize::MAX).unwrap();
         bytes.len() as u64 == file.bytes && crc32fast::hash(&bytes) == file.crc32
     });
-    assert!(all_read, "the first one is whole as long as it is read");
+    assert!(all_read, "the first snapshot stays intact while it is held");
     drop(first);
     assert_eq!(count(), 1);
     assert_eq!(snapshots.latest().unwrap().manifest().index, 4);
@@ -157,7 +157,7 @@ fn a_released_snapshot_is_removed_after_its_last_reader(disk: Arc<dyn Disk>, _: 
     let count = || disk.list_dirs("snapshots").unwrap().len();
     let held = take(&snapshots, generation.engine(), 3).unwrap();
     snapshots.release_before(3);
-    assert!(snapshots.latest().is_some(), "it is not of before");
+    assert!(snapshots.latest().is_some(), "a snapshot at the given index is kept");
     snapshots.release_before(4);
     assert!(snapshots.latest().is_none());
     assert_eq!(count(), 1);
@@ -173,7 +173,7 @@ fn a_transferred_state_is_installed_and_can_be_sent_back(from: Arc<dyn Disk>, to
 
     let new = snapshots.install(transfer(&sent, &snapshots).unwrap()).unwrap();
     assert_eq!(values(&**new.engine()), ["a", "b"]);
-    assert_eq!(values(&*view), ["old"], "who reads the old state goes on reading");
+    assert_eq!(values(&*view), ["old"], "a reader of the old state can still read it");
     assert_eq!(to.list_dirs("state").unwrap(), ["1", "2"]);
     drop(view);
     drop(old);
@@ -225,13 +225,13 @@ fn chunks_that_do_not_match_the_manifest_are_rejected(from: Arc<dyn Disk>, to: A
     assert!(is_rejected(receiving.write(count, 0, b"x")), "no such file");
     assert!(is_rejected(receiving.write(large, 1, &bytes[1..])), "a gap");
     receiving.write(large, 0, &bytes[..4]).unwrap();
-    assert!(is_rejected(receiving.write(large, 0, &bytes[..4])), "the same again");
-    assert!(is_rejected(receiving.write(large, 4, &bytes)), "too much");
+    assert!(is_rejected(receiving.write(large, 0, &bytes[..4])), "a repeated chunk");
+    assert!(is_rejected(receiving.write(large, 4, &bytes)), "too many bytes");
     receiving.write(large, 4, &bytes[4..]).unwrap();
-    assert!(is_rejected(receiving.write(large, bytes.len() as u64, b"x")), "one byte too much");
+    assert!(is_rejected(receiving.write(large, bytes.len() as u64, b"x")), "one byte too many");
     drop(receiving);
-    assert!(is_rejected(snapshots.receive(sent.manifest().clone()).unwrap().finish()), "nothing has come");
-    assert_eq!(to.list_dirs("state").unwrap(), ["1"], "what came is gone");
+    assert!(is_rejected(snapshots.receive(sent.manifest().clone()).unwrap().finish()), "nothing was received");
+    assert_eq!(to.list_dirs("state").unwrap(), ["1"], "partial transfers are removed");
 }
 
 fn corruption_in_transit_is_detected(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {

@@ -91,7 +91,7 @@ fn cut_power_at_each_step(work: impl Fn(&Arc<dyn Disk>) -> bool, check: impl Fn(
             return operations;
         }
     }
-    unreachable!("the work gets through with enough operations")
+    unreachable!("the work succeeds once it is allowed enough operations")
 }
 
 #[test]

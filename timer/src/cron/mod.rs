@@ -67,12 +67,16 @@ pub fn cron_warnings(expression: &str) -> Vec<String> {
     let mut warnings: Vec<String> = fields
         .wide_steps
         .iter()
-        .map(|step| format!("the step in {step:?} is wider than its field: only the first value is left, as in cron"))
+        .map(|step| {
+            format!("the step in {step:?} is wider than its field, so only the first value matches, as in cron")
+        })
         .collect();
     let [day, weekday] = [DAY, WEEKDAY].map(|field| (fields.starred[field], fields.texts[field].as_str()));
     let is_stepped = |(starred, text): (bool, &str)| starred && text != "*";
     if (is_stepped(day) && weekday.1 != "*") || (is_stepped(weekday) && day.1 != "*") {
-        warnings.push("a day field begins with *, so that a day has to match both of them, as in cron".into());
+        warnings.push(
+            "a day field begins with *, so a day must match both day-of-month and day-of-week, as in cron".into(),
+        );
     }
     warnings
 }
@@ -85,7 +89,7 @@ pub(crate) fn wrapping_ranges(expression: &str) -> Vec<String> {
 /// Returns a warning if the expression's zone prefix overrides a different `time_zone`.
 pub fn overridden_zone(expression: &str, time_zone: &str) -> Option<String> {
     let prefix = zone_in(expression).filter(|prefix| !zone::is_same(prefix, time_zone))?;
-    Some(format!("the expression says {prefix:?} and the time zone is {time_zone:?}: {prefix:?} applies"))
+    Some(format!("the expression's time zone {prefix:?} overrides the time zone {time_zone:?}"))
 }
 
 /// Returns the expression's zone prefix, if it has one.
@@ -112,7 +116,8 @@ pub(crate) fn split_zone<'e>(expression: &'e str, time_zone: &str) -> Result<(Ti
     let Some(name) = prefix else { return Ok((explicit, expression)) };
     let prefixed = zone::find(name).map_err(|rejection| rejection.with_field("cron"))?;
     if !zone::is_same(time_zone, "UTC") && !zone::is_same(time_zone, name) {
-        let message = format!("the expression says {name:?} and time_zone says {time_zone:?}");
+        let message =
+            format!("the expression's time zone {name:?} conflicts with time_zone {time_zone:?}; set only one of them");
         return Err(syntax::invalid(message).with_field("cron"));
     }
     Ok((prefixed, expression))

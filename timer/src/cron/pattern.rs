@@ -163,7 +163,7 @@ fn parse_fields(expression: &str, fields: [&str; 7]) -> Result<Cron, Rejection> 
 /// Rewrites croner's error as a sentence fragment.
 fn reason(error: &CronError) -> String {
     let text = match error {
-        CronError::IllegalCharacters(_) => return "a character in it is not for this field".into(),
+        CronError::IllegalCharacters(_) => return "contains a character that this field does not allow".into(),
         CronError::ComponentError(text) | CronError::InvalidPattern(text) => text.clone(),
         other => other.to_string(),
     };

@@ -123,7 +123,7 @@ fn nickname(text: &str) -> Result<&'static str, Rejection> {
         "@weekly" => "0 0 * * 0",
         "@daily" | "@midnight" => "0 0 * * *",
         "@hourly" => "0 * * * *",
-        "@reboot" => return Err(invalid("@reboot has no instant: a cluster does not boot")),
+        "@reboot" => return Err(invalid("@reboot is not supported: a cluster has no boot time")),
         every if every.starts_with("@every") => {
             return Err(invalid("@every is not a cron expression: use an `every` schedule"));
         }
@@ -142,7 +142,7 @@ fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<S
         return Ok("*".into());
     }
     if let Some(invalid_char) = text.chars().find(|c| !(c.is_ascii_alphanumeric() || "*/,-~#".contains(*c))) {
-        return Err(field_error(index, text, format!("{invalid_char:?} cannot stand here")));
+        return Err(field_error(index, text, format!("{invalid_char:?} is not allowed here")));
     }
     let mut items = Vec::new();
     for (position, item) in text.split(',').enumerate() {
@@ -160,7 +160,7 @@ fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<S
         if let Some((_, nth)) = numbered.split_once('#').filter(|_| index == WEEKDAY)
             && !matches!(nth, "1" | "2" | "3" | "4" | "5" | "L")
         {
-            return Err(field_error(index, text, format!("{nth:?} after # is neither from 1 to 5 nor L")));
+            return Err(field_error(index, text, format!("{nth:?} after # must be 1 to 5, or L")));
         }
         let mut ends = numbered.split(['/', '#']).next().unwrap_or_default().split('-').map(str::parse::<u16>);
         if matches!((ends.next(), ends.next()), (Some(Ok(low)), Some(Ok(high))) if low > high) {
@@ -252,7 +252,7 @@ fn is_wide_step(index: usize, text: &str, step: &str) -> Result<bool, Rejection>
     let rule = &FIELDS[index];
     let widest = rule.max - rule.min + u16::from(index != WEEKDAY);
     match step.parse::<u64>() {
-        Ok(0) | Err(_) => Err(field_error(index, text, format!("a step of {step} is not a whole number from 1 on"))),
+        Ok(0) | Err(_) => Err(field_error(index, text, format!("a step of {step} is not a positive integer"))),
         Ok(step) => Ok(step >= u64::from(widest)),
     }
 }

@@ -37,21 +37,24 @@ impl Environment {
         match name {
             "MAILTO" | "MAILFROM" if value.is_empty() => {}
             "MAILTO" | "MAILFROM" => {
-                let hint = "`campanile run logs` shows what a command has printed, and `callback` tells how it ended";
-                return Ok(Some(format!("nobody gets mail; {hint}")));
+                let hint = "`campanile run logs` shows a command's output, and `callback` reports its result";
+                return Ok(Some(format!("no mail is sent; {hint}")));
             }
             // cron does not allow changing these either.
             "LOGNAME" | "USER" => {}
             // This is the default.
             "SHELL" if value == SHELL => drop(self.variables.remove(name)),
             "SHELL" if !value.starts_with('/') => {
-                return Err(format!("SHELL: {value:?} is not a program's whole path"));
+                return Err(format!("SHELL: {value:?} is not an absolute path"));
             }
             "HOME" if !value.starts_with('/') => {
-                return Err(format!("HOME: {value:?} is not a directory's whole path"));
+                return Err(format!("HOME: {value:?} is not an absolute path"));
             }
             _ if name.is_empty() || name.starts_with("CAMPANILE_") => {
-                return Err(format!("no variable can be called {name:?}: CAMPANILE_ is for those that nodes set"));
+                return Err(format!(
+                    "invalid variable name {name:?}: it must not be empty or start with the reserved prefix \
+                     CAMPANILE_"
+                ));
             }
             _ => drop(self.variables.insert(name.to_owned(), value.to_owned())),
         }
@@ -63,12 +66,13 @@ impl Environment {
     pub fn split_user<'c>(&self, command: &'c str) -> Result<(Option<&'c str>, &'c str), String> {
         match command.split_once(|c: char| c.is_ascii_whitespace()) {
             Some((user, _)) if self.has_user_column && !is_user_name(user) => {
-                Err(format!("{user:?} is not a user's name; --system is for crontabs that name the user in each line"))
+                Err(format!("{user:?} is not a user name; use --system only for crontabs with a user column"))
             }
             Some((user, rest)) if self.has_user_column => Ok((Some(user), rest.trim_start())),
             None if self.has_user_column => Err(format!("{command:?} has no command after its user")),
             Some((user, _)) if WELL_KNOWN_USERS.contains(&user) => Err(format!(
-                "{user} is a user, as in /etc/crontab: --system reads crontabs that name the user in each line"
+                "{user} is a user, not a program; use --system for crontabs with a user column, such as \
+                 /etc/crontab"
             )),
             _ => Ok((None, command)),
         }
@@ -89,7 +93,7 @@ impl Environment {
 fn split_input(command: &str) -> (String, Option<String>) {
     let (mut parts, mut escaped) = (vec![String::new()], false);
     for c in command.chars() {
-        let part = parts.last_mut().expect("there is one from the beginning");
+        let part = parts.last_mut().expect("parts is never empty");
         match c {
             '%' if escaped => {
                 part.pop();
@@ -226,6 +230,6 @@ mod tests {
         let warnings = entries.into_iter().map(|entry| entry.unwrap().warnings).collect::<Vec<_>>();
         let [warning] = &warnings[0][..] else { panic!("{warnings:?}") };
         assert!(warning.starts_with("MAILTO=root on line 2: ") && warning.contains("run logs"), "{warning}");
-        assert!(warnings[1].is_empty(), "it is said once: {warnings:?}");
+        assert!(warnings[1].is_empty(), "only the first task gets the warning: {warnings:?}");
     }
 }

@@ -127,8 +127,8 @@ fn parse_lines(
                     tz = Some(value);
                 }
                 if variable == "RANDOM_DELAY" && value != "0" {
-                    let hint = format!("`campanile task update NAME --jitter {value}m` does that for a task");
-                    pending_warnings.push(format!("{variable}={value} on line {line}: nothing is delayed; {hint}"));
+                    let hint = format!("use `campanile task update NAME --jitter {value}m` to delay a task");
+                    pending_warnings.push(format!("{variable}={value} on line {line}: ignored; {hint}"));
                 }
                 match environment.as_mut().map_or(Ok(None), |environment| environment.set(variable, value)) {
                     Ok(warning) => {
@@ -144,17 +144,21 @@ fn parse_lines(
         let result = result.and_then(|(schedule, job, mut warnings)| {
             warnings.append(&mut pending_warnings);
             if let Some(tz) = tz.take().filter(|tz| *tz != zone) {
-                warnings.push(format!("TZ={tz} is for commands, and this is due by {zone}: CRON_TZ= sets that"));
+                warnings.push(format!(
+                    "TZ={tz} affects only commands, and this schedule uses {zone}; set CRON_TZ= to change that"
+                ));
             }
             if let Some(name) = unused_name.take() {
                 warnings
-                    .push(format!("`# name: {name}` names nothing: only blank lines may stand between it and a task"));
+                    .push(format!("`# name: {name}` is ignored: only blank lines may come between it and its task"));
             }
             let is_named = name_above.is_some();
             let name = name_above.unwrap_or_else(|| derived_name(&schedule, &job));
             match lines_by_name.get(&name) {
-                Some(other) if is_named => Err(format!("line {other} is named {name:?} already")),
-                Some(other) => Err(format!("line {other} says the same: `# name: NAME` above tells them apart")),
+                Some(other) if is_named => Err(format!("line {other} already has the name {name:?}")),
+                Some(other) => {
+                    Err(format!("duplicate of line {other}; add `# name: NAME` above one of them to keep both"))
+                }
                 None => {
                     lines_by_name.insert(name.clone(), line);
                     Ok(Entry { line, name, schedule, job, has_own_zone, warnings })
@@ -215,7 +219,9 @@ fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment
         command = rest.trim_start();
     }
     if fields.len() < count || command.is_empty() {
-        return Err(format!("{text:?} has no command: one follows five fields, or a nickname such as @daily"));
+        return Err(format!(
+            "{text:?} has no command: expected five fields, or a nickname such as @daily, and then a command"
+        ));
     }
     let expression = fields.join(" ");
     let to_message = |rejection: Rejection| rejection.message;
@@ -245,7 +251,7 @@ fn is_url(word: &str) -> bool {
     ["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
 }
 
-const EXEC_HINT: &str = "commands are made with --exec";
+const EXEC_HINT: &str = "import commands with --exec";
 
 fn method_of(word: &str) -> Option<HttpMethod> {
     const METHODS: [HttpMethod; 5] =
@@ -276,7 +282,10 @@ fn parse_webhook(command: &[&str]) -> Result<(HttpMethod, String), String> {
     };
     let url = unescape_percent(url)?;
     if !rest.is_empty() {
-        return Err(format!("{:?} follows the URL; a payload is given to the task, not in a crontab", rest.join(" ")));
+        return Err(format!(
+            "{:?} follows the URL; a crontab cannot set a payload, so set it on the task",
+            rest.join(" ")
+        ));
     }
     if url.len() > limits::URL_BYTES {
         return Err(format!("the URL is longer than {} bytes", limits::URL_BYTES));
@@ -415,13 +424,13 @@ mod tests {
             ("* * * * * curl http://h/", "\"curl\" before the URL"),
             ("* * * * * HEAD http://h/", "\"HEAD\" before the URL"),
             ("@every 5m http://h/", "use an `every` schedule"),
-            ("@hourly http://h/a", "line 1 says the same"),
+            ("@hourly http://h/a", "duplicate of line 1"),
             ("* * * * * http://h/ -d x", "follows the URL"),
             ("* * * * * http://h/%Joe,%are you there?", r"write \%"),
             ("* * * * *", "no command"),
-            ("0 3 * *", "\"0 3 * *\" has no command: one follows five fields"),
-            ("FOO", "one follows five fields"),
-            ("@daily", "no command: one follows five fields, or a nickname"),
+            ("0 3 * *", "\"0 3 * *\" has no command: expected five fields"),
+            ("FOO", "expected five fields"),
+            ("@daily", "no command: expected five fields, or a nickname"),
             ("@reboot http://h/", "@reboot"),
             ("60 * * * * http://h/", "minute field \"60\""),
             ("30 2 31 2 * http://h/", "never occurs"),
@@ -440,11 +449,11 @@ mod tests {
                     TZ=Asia/Tokyo\n@daily http://h/3\n";
         let entries: Vec<Entry> = parse_utc(text).into_iter().collect::<Result<_, _>>().unwrap();
         assert!(matches!(&entries[0].schedule, Schedule::Cron { time_zone, .. } if time_zone == "Asia/Tokyo"));
-        let expected = ["TZ=Europe/Berlin is for commands", "wider than its field"];
+        let expected = ["TZ=Europe/Berlin affects only commands", "wider than its field"];
         for (entry, expected) in entries.iter().zip(expected) {
             assert!(matches!(&entry.warnings[..], [warning] if warning.contains(expected)), "{entry:?}");
         }
-        assert!(entries[2].warnings.is_empty(), "it is that zone");
+        assert!(entries[2].warnings.is_empty(), "TZ matches the schedule's zone");
         let delayed = parse_utc("RANDOM_DELAY=30\n@daily http://h/\n").remove(0).unwrap();
         assert!(matches!(&delayed.warnings[..], [warning] if warning.contains("--jitter 30m")), "{delayed:?}");
     }

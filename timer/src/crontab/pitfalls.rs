@@ -38,9 +38,9 @@ pub fn check_no_sixth_field(command: &str) -> Result<(), String> {
 
 /// Returns a warning for each range that wraps around the end of its field.
 pub fn wrapping_ranges(expression: &str) -> impl Iterator<Item = String> {
-    cron::wrapping_ranges(expression).into_iter().map(|range| {
-        format!("the range {range:?} wraps around here; most crons refuse it, or never run the line for it")
-    })
+    cron::wrapping_ranges(expression)
+        .into_iter()
+        .map(|range| format!("the range {range:?} wraps around here, but most crons reject it or never match it"))
 }
 
 /// Strips the flags of cronie and the BSDs from the front of a command.
@@ -54,7 +54,9 @@ pub fn strip_flags<'c>(mut command: &'c str, warnings: &mut Vec<String>) -> Resu
             ));
         }
         if flags.contains('s') {
-            warnings.push("-s is not applied; `campanile task update NAME --overlap skip` does that for a task".into());
+            warnings.push(
+                "-s is ignored; use `campanile task update NAME --overlap skip` to prevent overlapping runs".into(),
+            );
         }
         command = rest.trim_start();
     }
@@ -115,7 +117,7 @@ mod tests {
             assert!(message.contains(cause), "{line}: {message}");
         }
         let without_user = parse_system("* * * * * /bin/job now", "UTC", Dst::default()).remove(0);
-        assert!(without_user.unwrap_err().message.contains("not a user's name"));
+        assert!(without_user.unwrap_err().message.contains("not a user name"));
     }
 
     #[test]
@@ -140,7 +142,7 @@ mod tests {
     #[test]
     fn the_flag_for_mail_is_not_part_of_the_command() {
         let Job::Command { exec, .. } = parse_line("* * * * * -n /bin/job").unwrap().job else {
-            panic!("it is a command")
+            panic!("expected a command")
         };
         assert_eq!(exec.argv, ["/bin/job"]);
     }

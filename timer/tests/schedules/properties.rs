@@ -216,7 +216,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_in_their_own_letters_makes_them_panic(
+    fn no_schedule_like_text_makes_the_parsers_panic(
         text in "(CRON_TZ=UTC |R[0-9]{0,3}/|@)?[0-9*,/~?#LWRPTZ:a-z \\[\\]+-]{0,60}",
         fields in prop::collection::vec("[0-9*,/~?#LWJANFRI-]{1,5}", 5..=7),
         repeat in "R[0-9]{0,21}/20[0-9]{2}-[0-9]{2}-[0-9]{2}T[0-9]{2}:00:00(Z|[+-][0-9]{2}:00)(\\[[A-Za-z/]{0,9}\\])?/P[0-9]{0,19}[YMDWTHS]{0,3}[0-9]{0,4}[HMS]?",

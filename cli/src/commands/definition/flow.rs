@@ -57,7 +57,7 @@ impl FlowFlags {
         set_optional(&mut spec.dedup, self.dedup.map(|dedup| Dedup { mode, ..dedup }));
         match (&mut spec.dedup, self.dedup_mode) {
             (Some(dedup), mode) => set(&mut dedup.mode, mode),
-            (None, Some(_)) => return Err(Failure::usage("--dedup-mode belongs to --dedup, and the task has none")),
+            (None, Some(_)) => return Err(Failure::usage("--dedup-mode needs --dedup, and the task has none")),
             (None, None) => {}
         }
         set_optional(&mut spec.start_by, self.start_by);
@@ -107,13 +107,13 @@ pub fn remove(field: &str, spec: &mut TaskSpec) -> bool {
 
 /// Parses `KEY=VALUE`. Splits at the last `=`, because the key may contain one.
 fn parse_keyed<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<(String, T), String> {
-    let (key, value) = text.rsplit_once('=').ok_or("expected a key, = and a value")?;
+    let (key, value) = text.rsplit_once('=').ok_or("expected KEY=VALUE")?;
     Ok((key.into(), value.parse().map_err(|error| format!("{value:?}: {error}"))?))
 }
 
 fn ratio(text: &str) -> Result<Ratio, String> {
     let fraction = text.parse::<f64>().ok().filter(|fraction| (0.0..=1.0).contains(fraction));
-    let fraction = fraction.ok_or("expected a share from 0 to 1, such as 0.9")?;
+    let fraction = fraction.ok_or("expected a fraction from 0 to 1, such as 0.9")?;
     fraction.try_into()
 }
 

@@ -12,7 +12,7 @@ pub fn to_json(text: &str) -> Result<String, Rejection> {
     let mut fields = Vec::new();
     for (name, value) in table.get_ref().iter() {
         let converted = field(name.get_ref(), value.get_ref());
-        let not_finite = || invalid("JSON has no nan and no inf".into()).with_field(name.get_ref().to_string());
+        let not_finite = || invalid("JSON cannot represent nan or inf".into()).with_field(name.get_ref().to_string());
         fields.push(converted.ok_or_else(not_finite)?);
     }
     Ok(format!("{{{}}}", fields.join(",")))

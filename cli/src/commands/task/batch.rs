@@ -66,7 +66,7 @@ mod tests {
         assert_eq!(
             sizes(&[task(1), task(2 * MAX_BATCH_BYTES), task(1), task(1)]),
             [1, 1, 2],
-            "a large one stands alone"
+            "an oversized task gets its own batch"
         );
         assert_eq!(sizes(&[task(MAX_BATCH_BYTES / 2), task(MAX_BATCH_BYTES / 2)]), [1, 1]);
         assert!(sizes(&[]).is_empty());

@@ -16,7 +16,7 @@ pub fn written(written: &TaskWritten) -> String {
             let live: Vec<String> = written.live_runs.iter().map(ToString::to_string).collect();
             format!("it had fired; live runs: {}", live.join(" "))
         }
-        None => "no occurrence to come".into(),
+        None => "no upcoming occurrence".into(),
     };
     format!(
         "{} {} ({}), version {}, {}, {next}",
@@ -54,15 +54,15 @@ pub fn task(task: &TaskView) -> String {
         ("due", optional(task.next.filter(|next| next.due_at != next.scheduled_at).map(|n| n.due_at.to_string()))),
         ("decided until", or_dash(task.decided_until)),
         ("fires left", optional(task.remaining_fires.map(|left| left.to_string()))),
-        ("so far", tally(&task.tally)),
+        ("occurrences", tally(&task.tally)),
         ("target", target(spec)),
         ("headers", headers),
         ("signed", unless_default(is_signed, "with the task's own secret".into())),
         ("fair key", optional(fair_key)),
-        ("for workers with", worker_labels),
+        ("worker labels", worker_labels),
         ("variables", exec.map(|exec| pairs(&exec.env, "=")).unwrap_or_default()),
         ("directory", optional(exec.and_then(|exec| exec.cwd.clone()))),
-        ("as user", optional(exec.and_then(|exec| exec.user.clone()))),
+        ("user", optional(exec.and_then(|exec| exec.user.clone()))),
         ("payload", optional(spec.payload.as_ref().map(|payload| payload.as_str().into()))),
         ("labels", pairs(&spec.labels, "=")),
         ("priority", unless_default(spec.priority != defaults.priority, spec.priority.to_string())),
@@ -78,9 +78,9 @@ pub fn task(task: &TaskView) -> String {
         ("pauses after", optional(spec.pause_on_failure.map(|runs| format!("{runs} failed runs in a row")))),
         (
             "concurrency",
-            optional(spec.concurrency.as_ref().map(|policy| format!("{} at a time of {}", policy.limit, policy.key))),
+            optional(spec.concurrency.as_ref().map(|policy| format!("{} at a time, key {}", policy.limit, policy.key))),
         ),
-        ("rate limit", optional(spec.rate_limit.as_ref().map(|policy| format!("{} of {}", policy.rate, policy.key)))),
+        ("rate limit", optional(spec.rate_limit.as_ref().map(|policy| format!("{}, key {}", policy.rate, policy.key)))),
         (
             "dedup",
             optional(
@@ -103,7 +103,7 @@ fn parts(spec: &TaskSpec) -> Option<String> {
         labels => format!("one for each worker with {labels}"),
     };
     let count = spec.shards.map(|shards| shards.to_string()).or(spec.broadcast.as_ref().map(for_each))?;
-    let required = |ratio: Ratio| format!(", of which {} % have to succeed", f64::from(ratio.0) / 10.0);
+    let required = |ratio: Ratio| format!(", of which {} % must succeed", f64::from(ratio.0) / 10.0);
     Some(count + &spec.success_ratio.map(required).unwrap_or_default())
 }
 
@@ -142,10 +142,10 @@ pub fn tally(tally: &Tally) -> String {
         (tally.buffer_full, "skipped with a full buffer"),
         (tally.beyond_window, "missed beyond the window"),
         (tally.policy_skip, "missed by policy"),
-        (tally.coalesced, "missed for a later one"),
+        (tally.coalesced, "coalesced into a later one"),
         (tally.paused, "paused"),
         (tally.deduplicated, "deduplicated"),
-        (tally.not_started, "fired and not begun in time"),
+        (tally.not_started, "fired but not started in time"),
     ];
     let texts: Vec<String> =
         parts.iter().filter(|(count, _)| *count > 0).map(|(count, outcome)| format!("{count} {outcome}")).collect();

@@ -288,7 +288,7 @@ pub fn add_request_schemas(schemas: &mut Value) {
     for (name, fields) in ROUND_TRIP_BODIES {
         let mut schema = schemas[name].clone();
         for field in fields {
-            schema["properties"][*field] = json!({"description": "As it was read: ignored"});
+            schema["properties"][*field] = json!({"description": "Read-only: ignored in requests"});
         }
         if name == "TaskSpec" {
             // These two are not ignored: they set a new task's name and initial state.
@@ -397,7 +397,10 @@ mod tests {
                 assert_eq!(&keywords[keyword], value, "{schema}.{field}");
             }
         }
-        assert_eq!(schemas["TaskView"]["properties"]["priority"]["maximum"], 100, "as it is shown, too");
+        assert_eq!(
+            schemas["TaskView"]["properties"]["priority"]["maximum"], 100,
+            "response schemas have the constraints too"
+        );
     }
 
     #[test]

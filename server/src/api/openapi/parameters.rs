@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(schema_of("list_tasks", "query", "limit")["maximum"], 1000);
         assert_eq!(schema_of("list_tasks", "query", "state")["enum"], json!(["active", "paused", "finished"]));
         assert_eq!(schema_of("list_runs", "query", "state")["enum"][7], "missed");
-        assert!(schema_of("run_events", "query", "after")["format"].is_null(), "it is no instant");
-        assert_eq!(schema_of("list_tasks", "query", "prefix"), json!({"type": "string"}), "it may be anything");
+        assert!(schema_of("run_events", "query", "after")["format"].is_null(), "an event id is not a timestamp");
+        assert_eq!(schema_of("list_tasks", "query", "prefix"), json!({"type": "string"}), "a prefix is unconstrained");
     }
 }

@@ -124,18 +124,18 @@ impl Issuers {
     async fn fetch_keys(&self, client: &Client<Connector, Body>, name: &str, url: &str) -> bool {
         let changed = match seam::timeout(FETCH_TIMEOUT, get(client, url)).await {
             Some(text) => text.and_then(|text| self.learn(name, url, &text)),
-            None => Err("it does not answer".into()),
+            None => Err("the request timed out".into()),
         };
         match changed {
             Ok(true) => {
-                tracing::info!(issuer = name, "its keys were read");
+                tracing::info!(issuer = name, "loaded the issuer's keys");
                 // Wake the callers waiting for these keys now, before the other issuers respond.
                 self.0.fetches.send_modify(|rounds| rounds.key_changes += 1);
                 true
             }
             Ok(false) => true,
             Err(why) => {
-                tracing::warn!(issuer = name, url, why, "its keys cannot be read; only those once read there hold");
+                tracing::warn!(issuer = name, url, why, "cannot fetch the issuer's keys; keeping those loaded earlier");
                 false
             }
         }
@@ -149,7 +149,7 @@ async fn get(client: &Client<Connector, Body>, url: &str) -> Result<String, Stri
         .map_err(|error| error.to_string())?;
     let response = client.request(request).await.map_err(|error| root_cause(&error))?;
     if response.status() != StatusCode::OK {
-        return Err(format!("it answers {}", response.status()));
+        return Err(format!("the issuer responded with {}", response.status()));
     }
     let text = Limited::new(response.into_body(), KEYS_BYTES).collect().await.map_err(|error| error.to_string())?;
     String::from_utf8(text.to_bytes().into()).map_err(|error| error.to_string())
@@ -200,18 +200,21 @@ mod tests {
 
         let [old, new] = [token(&old, "k1", json!({})), token(&new, "k2", json!({}))];
         issuers.fetch_missing_key(&old, true).await;
-        assert!(is_accepted(&old), "the first look is waited for");
+        assert!(is_accepted(&old), "the caller waits for the first fetch");
         *key_set.lock().unwrap() = second;
-        assert!(issuers.fetch_missing_key(&new, false).now_or_never().is_some(), "who may not wait does not");
+        assert!(
+            issuers.fetch_missing_key(&new, false).now_or_never().is_some(),
+            "without may_wait the call returns at once"
+        );
         assert!(!is_accepted(&new));
         join_all((0..1000).map(|_| issuers.fetch_missing_key(&new, true))).await;
         assert!(is_accepted(&new) && !is_accepted(&old));
-        assert_eq!(fetch_count.load(Ordering::Relaxed), 2, "a thousand are one question");
+        assert_eq!(fetch_count.load(Ordering::Relaxed), 2, "a thousand callers share one fetch");
 
         key_set.lock().unwrap().clear();
         let made_up = token(&es256("k3").0, "k3", json!({}));
         issuers.fetch_missing_key(&made_up, true).await;
-        assert!(is_accepted(&new) && !is_accepted(&made_up), "what was known holds");
+        assert!(is_accepted(&new) && !is_accepted(&made_up), "the keys loaded earlier stay valid");
         assert_eq!(fetch_count.load(Ordering::Relaxed), 2);
     }
 }

@@ -144,7 +144,7 @@ impl Connector {
 
     async fn open_proxy(&self, proxy: Uri) -> io::Result<seam::Stream> {
         let host = proxy.host().unwrap_or_default();
-        let port = port(&proxy).ok_or_else(|| io::Error::other("the proxy's port is none"))?;
+        let port = port(&proxy).ok_or_else(|| io::Error::other("the proxy's port is invalid"))?;
         let address = format!("{host}:{port}");
         if self.checks_proxy { self.open(host, &address).await } else { seam::connect(&address, CONNECT_TIMEOUT).await }
     }
@@ -172,7 +172,7 @@ impl Connector {
         match seam::timeout(CONNECT_TIMEOUT, tunnel.call(uri.clone())).await {
             Some(Ok(stream)) => Ok(stream.into_inner()),
             Some(Err(error)) => Err(io::Error::other(error)),
-            None => Err(io::Error::new(io::ErrorKind::TimedOut, "the proxy makes no connection in time")),
+            None => Err(io::Error::new(io::ErrorKind::TimedOut, "the proxy did not connect in time")),
         }
     }
 
@@ -180,7 +180,7 @@ impl Connector {
         let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("{uri}: {why}"));
         let host = uri.host().ok_or_else(|| invalid("has no host"))?;
         let secure = uri.scheme_str() == Some("https");
-        let port = port(&uri).ok_or_else(|| invalid("has a port that is none"))?;
+        let port = port(&uri).ok_or_else(|| invalid("has an invalid port"))?;
         let proxy = self.egress.proxy(&uri);
         let stream = match &proxy {
             Some(proxy) => self.open_through(proxy, &uri, (host, port)).await?,
@@ -197,13 +197,13 @@ impl Connector {
         #[cfg(not(madsim))]
         {
             let name = tokio_rustls::rustls::pki_types::ServerName::try_from(strip_brackets(host).to_owned())
-                .map_err(|_| invalid("is not a name a certificate can have"))?;
+                .map_err(|_| invalid("the host is not a valid TLS server name"))?;
             let connector = tokio_rustls::TlsConnector::from(self.egress.tls(strip_brackets(host)));
             match seam::timeout(CONNECT_TIMEOUT, connector.connect(name, stream)).await {
                 Some(stream) => {
                     Ok(TokioIo::new(ReceiverStream::new(stream.map_err(seam::tls::unwrap_explanation)?, &self.open)))
                 }
-                None => Err(io::Error::new(io::ErrorKind::TimedOut, "no TLS handshake in time")),
+                None => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out")),
             }
         }
     }
@@ -322,7 +322,9 @@ mod tests {
         for (addresses, is_denied) in
             [(vec![down, link_local], false), (vec![link_local, down], false), (vec![link_local], true)]
         {
-            let Err(error) = connect_first(&policy, "a.example", addresses).await else { panic!("somebody answers") };
+            let Err(error) = connect_first(&policy, "a.example", addresses).await else {
+                panic!("the connection unexpectedly succeeded")
+            };
             assert_eq!(error.get_ref().is_some_and(|inner| inner.is::<Denied>()), is_denied, "{error}");
         }
     }
@@ -371,7 +373,7 @@ mod tests {
         assert!(stream.unwrap().inner().is_proxied && accepted.is_ok());
         let direct = Uri::try_from(format!("http://{address}/")).unwrap();
         let (stream, accepted) = tokio::join!(connector.call(direct), listener.accept());
-        assert!(!stream.unwrap().inner().is_proxied && accepted.is_ok(), "it is on this machine");
+        assert!(!stream.unwrap().inner().is_proxied && accepted.is_ok(), "loopback bypasses the proxy");
     }
 
     #[tokio::test]
@@ -419,7 +421,7 @@ mod tests {
         let uri = Uri::from_static("http://receiver.invalid/hook");
         let via_node_proxy =
             Connector::restricted(policy.clone(), Egress::default().through(Proxies::all(&proxy).unwrap()));
-        assert!(via_node_proxy.clone().call(uri.clone()).await.is_ok(), "the operator of the nodes knows what he does");
+        assert!(via_node_proxy.clone().call(uri.clone()).await.is_ok(), "the operator's proxy is trusted");
         let via_namespace_proxy =
             Connector::restricted(policy, Egress::default()).with_namespace_proxy(Proxies::all(&proxy).unwrap());
         for uri in [uri, Uri::from_static("https://receiver.invalid/hook")] {
@@ -472,10 +474,10 @@ mod tests {
         };
         let (cert, key) = issue("campanile.example");
         let egress = Egress::default();
-        assert_eq!(first_byte(&egress).await, None, "the web does not know it");
+        assert_eq!(first_byte(&egress).await, None, "the public CAs do not trust the receiver");
         let with = |identity| [("localhost".to_owned(), ReceiverTls { ca: Some(ca.clone().into()), identity })].into();
         assert_eq!(egress.replace(with(None)), Ok(true));
-        assert_eq!(first_byte(&egress).await, None, "it wants to see a certificate");
+        assert_eq!(first_byte(&egress).await, None, "the receiver requires a client certificate");
         assert_eq!(egress.replace(with(Some((cert.into(), key.into())))), Ok(true));
         assert_eq!(first_byte(&egress).await, Some(b'y'));
     }

@@ -164,7 +164,7 @@ mod with_rustls {
         let found = CertificateDer::pem_slice_iter(&without_boms(pem))
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| error.to_string())?;
-        if found.is_empty() { Err("there is no certificate in it".into()) } else { Ok(found) }
+        if found.is_empty() { Err("the file contains no certificate".into()) } else { Ok(found) }
     }
 
     impl Egress {
@@ -187,7 +187,7 @@ mod with_rustls {
                     });
                     config(ca, identity.transpose()?)
                 };
-                let config = config().map_err(|why| format!("what {name:?} wants: {why}"))?;
+                let config = config().map_err(|why| format!("invalid TLS settings for {name:?}: {why}"))?;
                 Ok::<_, String>((name, (receiver, config)))
             };
             *configs = receivers.into_iter().map(read).collect::<Result<_, _>>()?;
@@ -253,6 +253,6 @@ mod tests {
         assert!(Arc::ptr_eq(&egress.tls("x.c.example"), &all[0]));
         let bad = ReceiverTls { ca: Some(b"nothing".to_vec()), identity: None };
         assert!(egress.replace([("x".to_owned(), bad)].into()).unwrap_err().contains("\"x\""));
-        assert!(Arc::ptr_eq(&egress.tls("c.example"), &all[0]), "what was there before holds");
+        assert!(Arc::ptr_eq(&egress.tls("c.example"), &all[0]), "the previous settings stay in use");
     }
 }

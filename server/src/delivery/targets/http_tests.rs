@@ -206,7 +206,7 @@ async fn namespace_network_rules_and_proxy_are_applied() {
     assert_eq!(receiver.node.write(sets_proxy).await, Reply::Done);
     Arc::make_mut(&mut attempt.spec).target = Target::Http(HttpTarget::new("http://receiver.invalid/hook"));
     let ended = receiver.targets.deliver(&attempt).await;
-    assert_eq!(ended.kind, retry, "the secret may be put there yet");
+    assert_eq!(ended.kind, retry, "the secret may still be created");
     assert!(ended.error.contains("there is no secret \"word\""), "{}", ended.error);
     let secret = Box::new(Secret { hosts: Vec::new(), value: "word".into(), before: None, changed_at: Timestamp::MIN });
     let (namespace, name) = ("default".into(), "word".into());
@@ -274,7 +274,7 @@ async fn stale_connection_is_retried_at_once_on_a_new_one() {
     assert!(ended.error.ends_with("at once again on another"), "{}", ended.error);
     attempt.run.attempt = 2;
     for _ in 0..3 {
-        assert_eq!(targets.deliver(&attempt).await.kind, ResultKind::Succeeded, "it has a connection of its own");
+        assert_eq!(targets.deliver(&attempt).await.kind, ResultKind::Succeeded, "a retry uses a new connection");
     }
     node.stop().await;
 }

@@ -55,7 +55,7 @@ impl Targets {
         match target {
             Target::Http(_) => self.http.as_ref(),
             Target::Queue(_) | Target::Exec(_) | Target::Handler(_) => {
-                unreachable!("its runs wait for workers that claim them; no node owns them")
+                unreachable!("workers claim the runs of this target; the dispatcher never owns them")
             }
         }
     }

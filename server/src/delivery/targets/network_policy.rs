@@ -70,11 +70,11 @@ impl fmt::Display for Networks {
         let listed = |nets: &[IpNet]| nets.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let defaults = Self::default().denied;
         let more: Vec<IpNet> = self.denied.iter().filter(|net| !defaults.contains(net)).copied().collect();
-        f.write_str("all networks but those of the link")?;
+        f.write_str("any address except link-local ones")?;
         if !more.is_empty() {
             write!(f, " and {}", listed(&more))?;
         }
-        if self.allowed.is_empty() { Ok(()) } else { write!(f, ", and in any case to {}", listed(&self.allowed)) }
+        if self.allowed.is_empty() { Ok(()) } else { write!(f, ", but always {}", listed(&self.allowed)) }
     }
 }
 
@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     fn refused(policy: &NetworkPolicy, to: SocketAddr) -> Option<Denied> {
-        policy.denial(to).now_or_never().expect("nobody has to be asked")
+        policy.denial(to).now_or_never().expect("the check needs no lookup")
     }
 
     #[test]
@@ -383,12 +383,12 @@ mod tests {
             Networks { denied: read(denied), allowed: read(allowed) }
         };
         for (networks, description, reaches_metadata) in [
-            (Networks::default(), "all networks but those of the link", false),
-            (networks(&[], &[]), "all networks but those of the link", false),
-            (networks(&["10.0.0.0/8"], &[]), "all networks but those of the link and 10.0.0.0/8", false),
+            (Networks::default(), "any address except link-local ones", false),
+            (networks(&[], &[]), "any address except link-local ones", false),
+            (networks(&["10.0.0.0/8"], &[]), "any address except link-local ones and 10.0.0.0/8", false),
             (
                 networks(&["::/0"], &["169.254.0.0/16"]),
-                "all networks but those of the link and ::/0, and in any case to 169.254.0.0/16",
+                "any address except link-local ones and ::/0, but always 169.254.0.0/16",
                 true,
             ),
         ] {
@@ -441,11 +441,11 @@ mod tests {
                 (denied_by_default, denied_by_rules),
                 "{to}"
             );
-            assert!(!refuses(&privileged, to), "{to}: its task may go there");
+            assert!(!refuses(&privileged, to), "{to}: the task has reach_denied");
         }
         for policy in [with_rules, privileged] {
             let link = NetworkPolicy { networks: Arc::default(), ..policy };
-            assert!(refuses(&link, "169.254.169.254"), "that only the nodes' configuration allows");
+            assert!(refuses(&link, "169.254.169.254"), "only the node's configuration can allow this");
         }
     }
 

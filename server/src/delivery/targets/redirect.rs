@@ -115,7 +115,7 @@ mod tests {
         }
         let why = |location| to(location).unwrap_err();
         assert!(why("ftp://x:hush@b.example/hush?hush").contains("moved to ftp://b.example, "));
-        assert!(!why("hush:hush").contains("hush"), "the receiver may repeat what it was sent");
+        assert!(!why("hush:hush").contains("hush"), "the location may echo a secret");
         let deep = |location| moved("http://a.example/hooks/v1/in?x=1", 302, location).unwrap();
         assert_eq!(deep("../v2/./in").as_deref(), Ok("http://a.example/hooks/v2/in"));
         assert_eq!(deep("?x=2").as_deref(), Ok("http://a.example/hooks/v1/in?x=2"));
@@ -134,10 +134,14 @@ mod tests {
             let request = request.header("proxy-authorization", "Basic x").header(SIGNATURE, "v1,x");
             let mut request = request.body(String::new()).unwrap();
             retarget(&mut request, Uri::from_static(to), &target);
-            assert!(!request.headers().contains_key("proxy-authorization"), "another proxy may be on the way");
+            assert!(!request.headers().contains_key("proxy-authorization"), "the new URL may use another proxy");
             assert_eq!(request.uri(), to);
             let is_signed = request.headers().contains_key(SIGNATURE);
-            assert_eq!(is_signed, request.headers().contains_key("authorization"), "it is as good as a secret");
+            assert_eq!(
+                is_signed,
+                request.headers().contains_key("authorization"),
+                "a signature is as sensitive as a secret"
+            );
             (request.headers().contains_key("authorization"), request.headers().contains_key("webhook-id"))
         };
         assert_eq!(sent_to("http://a.example/new"), (true, true));

@@ -49,7 +49,7 @@ pub async fn receive(stream: &mut TcpStream) -> Response {
 
 fn parse(bytes: &[u8]) -> Response {
     let split = bytes.windows(4).position(|window| window == b"\r\n\r\n");
-    let split = split.unwrap_or_else(|| panic!("no answer: {:?}", String::from_utf8_lossy(bytes)));
+    let split = split.unwrap_or_else(|| panic!("no response: {:?}", String::from_utf8_lossy(bytes)));
     let head = String::from_utf8_lossy(&bytes[..split]);
     let mut lines = head.lines();
     let status = lines.next().and_then(|line| line.split(' ').nth(1)).and_then(|status| status.parse().ok());

@@ -45,5 +45,7 @@ pub fn free_address() -> String {
 
 /// Awaits `future`, and panics with the description `what` after 30 seconds.
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), future).await.unwrap_or_else(|_| panic!("not in 30 s: {what}"))
+    tokio::time::timeout(Duration::from_secs(30), future)
+        .await
+        .unwrap_or_else(|_| panic!("timed out after 30 s: {what}"))
 }

@@ -95,7 +95,7 @@ impl Hunt {
         let corpus_seeds =
             self.corpus.as_deref().map(Corpus::read).transpose()?.map_or_else(Vec::new, |corpus| corpus.seeds());
         let jobs = self.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)).max(1);
-        let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
+        let folder = tempfile::tempdir().context("cannot create a temporary directory")?;
         // Most bugs are caught by their first seed, so run bugs in parallel before running seeds in parallel.
         let threads = jobs.min(bugs.len());
         let hunter = Hunter {
@@ -225,7 +225,7 @@ fn parallel_map<T: Sync, R: Send>(
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
         let mut done = BTreeMap::new();
         for worker in workers {
-            done.extend(worker.join().map_err(|_| anyhow!("a thread ended early"))??);
+            done.extend(worker.join().map_err(|_| anyhow!("a worker thread panicked"))??);
         }
         Ok(done.into_values().collect())
     })
@@ -236,7 +236,9 @@ fn describe(row: &Row) -> String {
     match row.seed {
         Some(seed) => format!("{bug}: caught by {} at seed {seed} of {scenario}", row.caught_by.join(", ")),
         None if row.beside.is_empty() => format!("{bug}: NOT CAUGHT in {seeds} seeds of {scenario}"),
-        None => format!("{bug}: NOT CAUGHT in {seeds} seeds of {scenario}, but {}", format_counts(&row.beside)),
+        None => {
+            format!("{bug}: NOT CAUGHT in {seeds} seeds of {scenario}; other failures: {}", format_counts(&row.beside))
+        }
     }
 }
 

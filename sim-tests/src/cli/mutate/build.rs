@@ -115,7 +115,7 @@ pub fn build(
             if culprits.is_empty() {
                 let first = errors.first().map(|error| error.rendered.as_ref().unwrap_or(&error.message));
                 let first = first.map_or("", String::as_str);
-                bail!("{}: the copy does not compile, and no mutant is to blame\n{first}", config.name);
+                bail!("{}: the copied tree does not compile, and no mutant causes the error\n{first}", config.name);
             }
             unviable.extend(culprits);
             copy::write_atomically(&cache_file, &serde_json::to_string_pretty(&keys(sources, &unviable))?)?;
@@ -124,7 +124,7 @@ pub fn build(
         out.progress("");
         return Ok(BuildOutput { programs, unviable: &unviable & selected });
     }
-    bail!("{}: there still are errors after {MAX_ROUNDS} rounds", config.name)
+    bail!("{}: the build still fails after {MAX_ROUNDS} rounds", config.name)
 }
 
 fn keys<'s>(sources: &'s [Source], unviable: &BTreeSet<u32>) -> Vec<&'s Key> {
@@ -157,7 +157,7 @@ fn cargo(tree: &Tree, config: &BuildConfig<'_>) -> Result<(Option<Vec<Program>>,
     let output = output.with_context(|| format!("cannot start {}", Path::new(&program).display()))?;
     let (mut programs, mut errors) = (Vec::new(), Vec::new());
     for line in String::from_utf8_lossy(&output.stdout).lines().filter(|line| line.starts_with('{')) {
-        match serde_json::from_str(line).context("what cargo says")? {
+        match serde_json::from_str(line).context("cannot parse cargo's output")? {
             CargoMessage::CompilerMessage { message } if message.level == "error" => errors.push(message),
             CargoMessage::CompilerArtifact { executable: Some(path), manifest_path, target } => {
                 programs.push(Program::from_artifact(tree, path, &manifest_path, target)?);
@@ -177,7 +177,9 @@ fn cargo(tree: &Tree, config: &BuildConfig<'_>) -> Result<(Option<Vec<Program>>,
 impl Program {
     fn from_artifact(tree: &Tree, path: PathBuf, manifest: &Path, target: Target) -> Result<Self> {
         let package = manifest.parent().and_then(|folder| folder.strip_prefix(&tree.folder).ok());
-        let package = package.and_then(Path::to_str).with_context(|| format!("{} is elsewhere", manifest.display()))?;
+        let package = package
+            .and_then(Path::to_str)
+            .with_context(|| format!("{} is outside the copied tree", manifest.display()))?;
         let is_library = target.kind.iter().any(|kind| kind == "lib");
         Ok(Self { path, package: package.to_owned(), target: target.name, is_library })
     }
@@ -258,8 +260,8 @@ mod tests {
         assert_eq!(blamed(&[("return true", true)]), [1]);
         assert_eq!(blamed(&[("(b) != (c)", true)]), [4]);
         assert_eq!(blamed(&[("!=", true)]), [4]);
-        assert_eq!(blamed(&[("!((match", true), ("(b) != (c)", false)]), [4], "a note says it");
-        assert_eq!(blamed(&[(" a }", true), ("d()", false)]), [5], "what is left out is missed later");
+        assert_eq!(blamed(&[("!((match", true), ("(b) != (c)", false)]), [4], "a secondary span points at the mutant");
+        assert_eq!(blamed(&[(" a }", true), ("d()", false)]), [5], "a deleted statement causes an error later");
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub fn copy(tree: &Path, folder: &Path, skip: impl Fn(&str) -> bool) -> Result<T
         let mut old = BTreeSet::new();
         list(folder, "", &mut old)?;
         for file in old.difference(&files) {
-            std::fs::remove_file(folder.join(file)).with_context(|| format!("cannot remove the old {file}"))?;
+            std::fs::remove_file(folder.join(file)).with_context(|| format!("cannot remove the stale file {file}"))?;
         }
     }
     Ok(Tree { folder: folder.to_owned(), fingerprint: format!("{:016x}", hash.digest()) })
@@ -64,7 +64,8 @@ fn list(root: &Path, relative: &str, files: &mut BTreeSet<String>) -> Result<()>
     for entry in std::fs::read_dir(&folder).with_context(context)? {
         let entry = entry.with_context(context)?;
         let name = entry.file_name();
-        let name = name.to_str().with_context(|| format!("a file of {} whose name is no text", folder.display()))?;
+        let name =
+            name.to_str().with_context(|| format!("{} contains a file name that is not UTF-8", folder.display()))?;
         if name.starts_with('.') || name == "target" {
             continue;
         }

@@ -45,7 +45,7 @@ fn parse(text: &str, sources: &[Source]) -> Result<BTreeMap<Key, String>> {
             bail!("no reason is given for {key}");
         }
         if reasons.insert(key.clone(), reason).is_some() {
-            bail!("twice in the list: {key}");
+            bail!("mutant is listed twice: {key}");
         }
     }
     Ok(reasons)

@@ -25,7 +25,7 @@ pub mod mutant {
         at(id, id) != 0
     }
 
-    /// Which one is on of those from `first` to `last`; 0 for none.
+    /// Returns the active mutant if it is in `first..=last`, else 0.
     #[inline]
     pub fn at(first: u32, last: u32) -> u32 {
         let chosen = CHOSEN.load(Ordering::Relaxed);

@@ -99,7 +99,7 @@ impl Mutate {
             return Ok(ExitOutcome::Passed);
         }
         let work = self.work.clone().unwrap_or_else(|| tree.join("target/mutate"));
-        std::fs::create_dir_all(&work).with_context(|| format!("cannot make {}", work.display()))?;
+        std::fs::create_dir_all(&work).with_context(|| format!("cannot create {}", work.display()))?;
         let work = work.canonicalize().with_context(|| format!("cannot find {}", work.display()))?;
 
         let folder = work.join("sim");
@@ -111,7 +111,8 @@ impl Mutate {
         };
         let (built, fingerprint) = self.build(&tree, &sources, &config, out)?;
         let program = built.programs.iter().find(|program| program.target == "campanile-sim");
-        let simulator = Simulator::new(Some(program.context("cargo built no simulator")?.path.clone()))?;
+        let simulator =
+            Simulator::new(Some(program.context("the build produced no campanile-sim executable")?.path.clone()))?;
         let mut candidates = self.candidates(&sources, &built.unviable)?;
         let mut state = match &self.resume {
             Some(file) if file.exists() => State::read(file, fingerprint.clone())?,
@@ -119,7 +120,7 @@ impl Mutate {
         };
 
         let reached = folder.join("reached").join(&fingerprint);
-        std::fs::create_dir_all(&reached).with_context(|| format!("cannot make {}", reached.display()))?;
+        std::fs::create_dir_all(&reached).with_context(|| format!("cannot create {}", reached.display()))?;
         let trials = Trials { simulator: &simulator, folder: reached };
         // Skip the mutants that are listed as equivalent.
         let to_try: Vec<Candidate> =
@@ -177,7 +178,7 @@ impl Mutate {
         let mut selected: Vec<Candidate> =
             mutants.map(|(id, mutant)| Candidate { id, mutant: mutant.clone() }).collect();
         if selected.is_empty() {
-            bail!("no mutant is meant by --file {}", self.file.join(" --file "));
+            bail!("no mutant matches --file {}", self.file.join(" --file "));
         }
         // Sort by a hash of the key. Editing one file then does not change which mutants are sampled from the others,
         // and an interrupted wave has tried some of every file.
@@ -191,7 +192,7 @@ impl Mutate {
         let viable = self.select(sources)?.into_iter().filter(|candidate| !unviable.contains(&candidate.id));
         let candidates: Vec<Candidate> = viable.take(self.sample.unwrap_or(usize::MAX)).collect();
         if candidates.is_empty() {
-            bail!("none of the mutants that are meant compiles");
+            bail!("none of the selected mutants compiles");
         }
         Ok(candidates)
     }
@@ -223,7 +224,7 @@ impl Mutate {
                     out.progress(&format!("seed {seed} without a mutant"));
                     slowest = slowest.max(Duration::from_millis(baseline.cpu_ms));
                     if let Some(failure) = baseline.broken {
-                        out.note(&format!("seed {seed} does not hold without a mutant: {failure}"));
+                        out.note(&format!("seed {seed} fails without a mutant: {failure}"));
                         broken.insert(seed, failure);
                     } else {
                         baselines.insert(seed, baseline);
@@ -232,7 +233,7 @@ impl Mutate {
                 },
             )?;
             if baselines.is_empty() {
-                bail!("no seed holds without a mutant");
+                bail!("every seed fails without a mutant");
             }
             let limits = trial::limits(slowest);
             let todo: Vec<(&Candidate, Vec<u64>)> = candidates

@@ -134,7 +134,7 @@ impl Report {
         }
         push_line(format!("\nSeeds 1 to {}; {} more mutants do not compile.", self.seeds, self.unviable));
         for (seed, why) in &self.broken_seeds {
-            push_line(format!("Seed {seed} does not hold without a mutant and was left out: {why}"));
+            push_line(format!("Seed {seed} was skipped because it fails without a mutant: {why}"));
         }
         self.seeds_needed(&mut push_line);
         push_line("\n## Missed\n".into());
@@ -210,7 +210,7 @@ mod tests {
             "| a.rs | 4 | 1 | 1 | 1 | 1 | 0 | 33.3 % | 66.7 % |",
             "| b.rs | 1 | 0 | 0 | 0 | 1 | 1 | 0.0 % | 0.0 % |",
             "| all | 5 | 1 | 1 | 1 | 2 | 1 | 25.0 % | 50.0 % |",
-            "Seed 3 does not hold",
+            "Seed 3 was skipped",
             "Median seed 2, highest 2.",
             "Caught by: finality 1.",
             "- `a.rs:7` reached by 3 seeds: f: delete !: `!a`",

@@ -35,14 +35,14 @@ pub fn sources(tree: &Path) -> Result<Vec<Source>> {
         next += source.mutants().count() as u32;
     }
     if next == 1 {
-        bail!("{} has no source of the product", tree.display());
+        bail!("{} contains no product code to mutate", tree.display());
     }
     Ok(sources)
 }
 
 fn list(tree: &Path, part: &str, files: &mut Vec<String>) -> Result<()> {
     let path = tree.join(part);
-    let context = || format!("{} is not the top of the project: cannot read {part}", tree.display());
+    let context = || format!("{} is not the project root: cannot read {part}", tree.display());
     if path.is_file() {
         if part.ends_with(".rs") {
             files.push(part.to_owned());
@@ -51,7 +51,7 @@ fn list(tree: &Path, part: &str, files: &mut Vec<String>) -> Result<()> {
     }
     for entry in std::fs::read_dir(&path).with_context(context)? {
         let name = entry.with_context(context)?.file_name();
-        let name = name.to_str().with_context(|| format!("{part} has a file whose name is no text"))?;
+        let name = name.to_str().with_context(|| format!("{part} contains a file name that is not UTF-8"))?;
         list(tree, &format!("{part}/{name}"), files)?;
     }
     Ok(())

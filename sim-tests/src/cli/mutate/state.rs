@@ -65,10 +65,10 @@ impl State {
     /// Reads a saved state. Fails if it has a different fingerprint.
     pub fn read(file: &Path, fingerprint: String) -> Result<Self> {
         let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-        let stored: StateFile =
-            serde_json::from_str(&text).with_context(|| format!("{} is not of mutants", file.display()))?;
+        let stored: StateFile = serde_json::from_str(&text)
+            .with_context(|| format!("{} is not a resume file of `mutate`", file.display()))?;
         if stored.fingerprint != fingerprint {
-            bail!("{} was begun with another tree; remove it to begin anew", file.display());
+            bail!("{} was written for another tree or set of mutants; remove it to start over", file.display());
         }
         let records = stored.records.into_iter().map(|line| (line.key, line.record)).collect();
         Ok(Self { fingerprint, records })

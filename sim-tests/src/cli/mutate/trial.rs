@@ -57,12 +57,15 @@ impl Trials<'_> {
             ..Trial::default()
         })?;
         let cpu_ms = match &result {
-            TrialResult::Completed(summary) => summary.facts.cpu_ms.context("a verdict without its processor time")?,
+            TrialResult::Completed(summary) => summary.facts.cpu_ms.context("the verdict has no CPU time")?,
             _ => 0,
         };
-        let text =
-            std::fs::read_to_string(&reached_file).with_context(|| format!("seed {seed} came to no mutant at all"))?;
-        let ids = text.lines().map(str::parse).collect::<Result<_, _>>().context("what a seed reaches")?;
+        let text = std::fs::read_to_string(&reached_file).with_context(|| format!("seed {seed} reached no mutant"))?;
+        let ids = text
+            .lines()
+            .map(str::parse)
+            .collect::<Result<_, _>>()
+            .context("cannot parse the ids of the reached mutants")?;
         let baseline = Baseline { cpu_ms, broken: (!result.passed()).then(|| result.describe()), ids };
         write_atomically(&cache_file, &serde_json::to_string(&baseline)?)?;
         Ok(baseline)
@@ -120,7 +123,11 @@ impl Tests {
                     tests.suites.entry(suite.program.package.clone()).or_default().push(suite);
                     break;
                 }
-                log(&format!("left out of {}, failed without a mutant: {}", suite.program.target, failed.join(", ")));
+                log(&format!(
+                    "{}: skipping tests that fail without a mutant: {}",
+                    suite.program.target,
+                    failed.join(", ")
+                ));
                 suite.skipped.extend(failed);
             }
         }

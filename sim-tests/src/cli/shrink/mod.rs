@@ -84,11 +84,11 @@ struct ShrinkResult {
 
 impl Shrink {
     pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
-        let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
+        let folder = tempfile::tempdir().context("cannot create a temporary directory")?;
         let scenario = self.case.read()?;
         let (seed, max_trials) = (self.seed, self.max_trials);
         out.note(&format!(
-            "Simulating seed {seed}, and then smaller and smaller cases of it: {max_trials} simulations at most"
+            "Simulating seed {seed}, and then smaller and smaller cases of it (at most {max_trials} simulations)"
         ));
         let mut search = Search {
             simulator,
@@ -105,7 +105,7 @@ impl Shrink {
         };
         let result = search.run(self.case.scenario.as_deref(), self.seed)?;
         if result.passed() {
-            bail!("seed {} holds: there is nothing to shrink", self.seed);
+            bail!("seed {} passes: there is nothing to shrink", self.seed);
         }
         search.target_checks = result.failed_checks().into_iter().collect();
         let candidate = search.expand(&scenario)?;
@@ -138,7 +138,7 @@ impl Shrink {
                 None => shrunk.scenario.clone(),
             };
             format!(
-                "{head}\n# {} events of {} are left after {} trials, and still: {}\n# As {}: {}",
+                "{head}\n# {} of {} events remain after {} trials. Failure: {}\n# Replay from {}: {}",
                 shrunk.events,
                 shrunk.events_before,
                 shrunk.trials,
@@ -213,7 +213,7 @@ fn replace_operations_with_load(scenario: &Scenario) -> Scenario {
     let every = if scenario.pace == TimeScale::Coarse { LOAD_INTERVAL_COARSE } else { LOAD_INTERVAL };
     let url = format!("http://receiver/{LOAD_TASK}");
     let spec = json!({"schedules": [{"every": every}], "target": {"http": {"url": url}}});
-    let spec = serde_json::from_value(spec).expect("a definition is well formed");
+    let spec = serde_json::from_value(spec).expect("the load task's definition is valid");
     let mut scenario = scenario.clone();
     scenario.workload.tasks.insert(LOAD_TASK.to_owned(), spec);
     scenario.workload.operations.clear();
@@ -301,7 +301,7 @@ impl Search<'_> {
     fn expand(&mut self, scenario: &Scenario) -> Result<Candidate> {
         let candidate = Candidate::new(generate::expand_scenario(scenario, self.seed));
         if !self.fails(&candidate, 1)? {
-            bail!("seed {} does not fail with what it draws written out: please report it", self.seed);
+            bail!("seed {} no longer fails when expanded into an explicit scenario: please report this bug", self.seed);
         }
         Ok(candidate)
     }

@@ -74,7 +74,7 @@ impl FromStr for Seeds {
             None => Self { first: 1, end: number(text)?.saturating_add(1) },
         };
         if seeds.first >= seeds.end {
-            return Err(format!("{text} names no seed"));
+            return Err(format!("{text} is an empty range of seeds"));
         }
         Ok(seeds)
     }
@@ -88,7 +88,7 @@ impl Sweep {
             names::check_planted(planted, &simulator.names("planted")?)?;
         }
         if let Some(folder) = &self.keep {
-            std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+            std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
         }
         let fingerprint = format!("{:016x}", xxh3_64(&serde_json::to_vec(&scenario)?));
         let identity = Identity {
@@ -114,7 +114,7 @@ impl Sweep {
         let todo: VecDeque<u64> =
             corpus_seeds.iter().copied().chain(others).filter(|seed| !state.is_done(*seed)).collect();
         let mut total = state.count() + todo.len() as u64;
-        let scratch = tempfile::tempdir().context("cannot make a temporary directory")?;
+        let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
         let pool = Pool {
             simulator,
             case: &self.case,
@@ -201,7 +201,7 @@ impl Sweep {
         let mut push_line = |line: String| text += &(line + "\n");
         let (count, seconds) = (state.count(), state.seconds.max(0.001));
         push_line(format!(
-            "{count} seeds in {seconds:.0} s: {:.0} a minute, {:.0} simulated seconds a second",
+            "{count} seeds in {seconds:.0} s: {:.0} per minute, {:.0} simulated seconds per second",
             count as f64 * 60.0 / seconds,
             state.simulated_ms as f64 / 1000.0 / seconds
         ));
@@ -216,18 +216,18 @@ impl Sweep {
         let hit = state.marks.values().filter(|count| **count > 0).count();
         push_line(format!("{hit} of {} marks hit", state.marks.len()));
         for mark in state.never_hit() {
-            push_line(format!("  never: {mark}"));
+            push_line(format!("  never hit: {mark}"));
         }
         for command in state.never_written() {
             push_line(format!("  never written to the log: {command}"));
         }
         for (mark, seeds) in state.reached.rare_marks() {
-            push_line(format!("  rare: {mark}, by {seeds}"));
+            push_line(format!("  rare: {mark}, seeds that hit it: {seeds}"));
         }
         let counts: Vec<String> = state.checked.iter().map(|(name, checked)| format!("{name} {checked}")).collect();
-        push_line(format!("Looked at: {}", counts.join(", ")));
+        push_line(format!("Items checked: {}", counts.join(", ")));
         for name in state.idle_checkers() {
-            push_line(format!("  nothing: {name}"));
+            push_line(format!("  checked nothing: {name}"));
         }
         text
     }
@@ -261,7 +261,7 @@ impl Sweep {
 fn progress(state: &State, done_this_run: u64, total: u64, started: Instant) -> String {
     let rate = done_this_run as f64 * 60.0 / started.elapsed().as_secs_f64().max(0.001);
     let (count, failures) = (state.count(), state.failures.len());
-    format!("{count} of {total} seeds, {rate:.0} a minute, {failures} failing")
+    format!("{count} of {total} seeds, {rate:.0} per minute, {failures} failing")
 }
 
 #[cfg(test)]

@@ -12,16 +12,16 @@ use crate::report::{FindingLine, Judgement};
 
 /// Commands that no seed is expected to write to the log, each with the reason.
 const NEVER_WRITTEN: [(&str, &str); 6] = [
-    ("By", "what is counted is what somebody wants who has said who he is"),
-    ("PostponeTimer", "no build meets a definition that it cannot use"),
-    ("DeleteQueue", "queues go with their namespace"),
-    ("DeleteSecret", "secrets go with their namespace"),
-    ("DeleteRole", "the porter keeps his roles"),
-    ("NodeRemoved", "nodes that are removed here have worked, and the log knows those already"),
+    ("By", "the command that it wraps is counted instead"),
+    ("PostponeTimer", "no simulated node meets a definition that it cannot use"),
+    ("DeleteQueue", "queues are deleted only with their namespace"),
+    ("DeleteSecret", "secrets are deleted only with their namespace"),
+    ("DeleteRole", "the authentication workload never deletes its roles"),
+    ("NodeRemoved", "the log already knows every node that a simulation removes"),
 ];
 
 /// Coverage marks that no seed is expected to hit, each with the reason. A story hits each of them.
-const NEVER_HIT: [(&str, &str); 1] = [("nobodys_attempt", "clients come when there are nodes")];
+const NEVER_HIT: [(&str, &str); 1] = [("nobodys_attempt", "clients start only after the nodes are up")];
 
 /// After this many seeds, a checker that has checked nothing is reported as idle.
 const IDLE_THRESHOLD_SEEDS: u64 = 40;
@@ -94,12 +94,12 @@ impl State {
     /// Reads a saved state. Fails if it has a different identity.
     pub fn read(file: &Path, identity: Identity) -> Result<Self> {
         let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-        let state: Self =
-            serde_json::from_str(&text).with_context(|| format!("{} is not of a sweep", file.display()))?;
+        let state: Self = serde_json::from_str(&text)
+            .with_context(|| format!("{} is not a resume file of `sweep`", file.display()))?;
         if state.identity != identity {
             bail!(
-                "{} was begun with another build, scenario or planted bug; remove it to begin anew\n  \
-                 then: {:?}\n  now:  {identity:?}",
+                "{} was written by a sweep with another build, scenario or planted bug; remove it to start \
+                 over\n  then: {:?}\n  now:  {identity:?}",
                 file.display(),
                 state.identity
             );

@@ -101,7 +101,7 @@ fn stale_read_is_a_violation() {
         all.push((at, at + 1, get(), read(7, version, every, Active)));
         holds(&all)
     };
-    assert!(with(5, 1, "1m") && with(5, 2, "2m"), "while the update is on its way, both");
+    assert!(with(5, 1, "1m") && with(5, 2, "2m"), "a read during the update may see either version");
     assert!(with(10, 2, "2m"));
     assert!(!with(10, 1, "1m"));
     assert!(!with(5, 2, "1m"), "a version has one definition");
@@ -143,11 +143,11 @@ fn lost_and_duplicated_effects_are_violations() {
     let created = (1, 2, put("1m"), written(7, 1, Change::Created));
     assert!(!holds(&[created.clone(), (3, 4, get(), refused(404, "task_not_found"))]), "acknowledged and gone");
     assert!(!holds(&[created.clone(), (3, 4, put("2m"), written(7, 3, Change::Updated))]), "a version too many");
-    assert!(!holds(&[created.clone(), (3, 4, put("1m"), written(7, 2, Change::Updated))]), "an equal put is none");
+    assert!(!holds(&[created.clone(), (3, 4, put("1m"), written(7, 2, Change::Updated))]), "an equal put is no update");
     assert!(!holds(&[created.clone(), (3, 4, put("2m"), written(8, 1, Change::Created))]), "created twice");
     assert!(!holds(&[created.clone(), (3, 4, trigger(), triggered(7, 2))]), "a trigger too many");
-    assert!(!holds(&[created.clone(), (3, 4, get(), read(7, 1, "1m", Paused))]), "paused by nobody");
-    assert!(!holds(&[created.clone(), (3, 4, get(), read(7, 1, "1m", Finished))]), "it has no end");
+    assert!(!holds(&[created.clone(), (3, 4, get(), read(7, 1, "1m", Paused))]), "paused without a request");
+    assert!(!holds(&[created.clone(), (3, 4, get(), read(7, 1, "1m", Finished))]), "the schedule never ends");
     let reused =
         [created, (3, 4, delete(), written(7, 1, Change::Deleted)), (5, 6, put("1m"), written(7, 1, Change::Created))];
     assert!(!holds(&reused), "an id is never used again");

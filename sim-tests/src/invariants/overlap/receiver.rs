@@ -38,14 +38,18 @@ pub fn check(facts: &Facts, exclusive: &BTreeSet<RunId>, report: &mut Report) {
             let node = delivered.event.node;
             let started = transit.earliest_start(node, delivered.t);
             let applied_at = applied.reached_at(node, end);
-            report.check(applied_at.is_none_or(|applied_at| started <= applied_at + DISPATCHER_DELAY), delivered.t, || {
-                format!(
-                    "attempt {} of run {id} came from node {node} beside a later run of its task, {} ms after the node \
-                     had applied entry {end}, which ended it",
-                    delivered.event.attempt,
-                    (delivered.t - applied_at.unwrap_or_default()) / 1000
-                )
-            });
+            report.check(
+                applied_at.is_none_or(|applied_at| started <= applied_at + DISPATCHER_DELAY),
+                delivered.t,
+                || {
+                    format!(
+                        "attempt {} of run {id} came from node {node} after a later run of its task, {} ms after \
+                     the node applied entry {end}, which ended the run",
+                        delivered.event.attempt,
+                        (delivered.t - applied_at.unwrap_or_default()) / 1000
+                    )
+                },
+            );
         }
     }
 }

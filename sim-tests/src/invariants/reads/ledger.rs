@@ -54,7 +54,9 @@ fn sort_key(entry: &LedgerLineView) -> Result<LedgerKey, String> {
     match (entry.origin, entry.occurrence_id) {
         (OriginView::Schedule, _) => Ok((entry.scheduled_at, 0)),
         (OriginView::Manual, Some(occurrence)) => Ok(ledger_key(occurrence)),
-        (OriginView::Manual, None) => Err(format!("the trigger's line at {} names no occurrence", entry.scheduled_at)),
+        (OriginView::Manual, None) => {
+            Err(format!("the ledger entry of the manual trigger at {} has no occurrence id", entry.scheduled_at))
+        }
     }
 }
 
@@ -83,7 +85,7 @@ impl LedgerPage<'_, '_, '_> {
                 }
             }
         }
-        check_equal("the sum of all lines", &sum, &self.ledger.tally)
+        check_equal("the sum of all ledger entries", &sum, &self.ledger.tally)
     }
 
     /// Checks the page's contents against the state after log entry `index`. Does not look for missing items.
@@ -98,13 +100,13 @@ impl LedgerPage<'_, '_, '_> {
         self.ledger.items.iter().try_for_each(|entry| {
             let result =
                 if entry.run.is_some() { self.check_run(entry, index) } else { self.check_range(entry, index) };
-            result.map_err(|why| format!("of the line at {}, {why}", entry.scheduled_at))?;
+            result.map_err(|why| format!("in the ledger entry at {}, {why}", entry.scheduled_at))?;
             let reaches = self.filter.after.is_none_or(|after| entry.last >= after);
             let begins = self.filter.before.is_none_or(|before| entry.scheduled_at < before);
             if reaches && begins {
                 Ok(())
             } else {
-                Err(format!("the line at {} was not asked for", entry.scheduled_at))
+                Err(format!("the ledger entry at {} is outside the requested interval", entry.scheduled_at))
             }
         })
     }
@@ -117,7 +119,7 @@ impl LedgerPage<'_, '_, '_> {
         check_equal("the occurrence", &entry.occurrence_id, &Some(occurrence))?;
         check_equal("the origin", &entry.origin, &occurrence.origin.into())?;
         check_equal(
-            "its instants",
+            "the time range",
             &(entry.scheduled_at, entry.last),
             &(occurrence.scheduled_at, occurrence.scheduled_at),
         )?;
@@ -131,13 +133,15 @@ impl LedgerPage<'_, '_, '_> {
         let id = self.ledger.task_id;
         let covers = |skip: &SkippedRange| skip.last >= entry.scheduled_at && skip.first <= entry.last;
         let skips: Vec<SkippedRange> = self.tables.skips(id, index).filter(covers).collect();
-        let (Some(first), Some(last)) = (skips.first(), skips.last()) else { return Err("nothing lapsed".into()) };
-        check_equal("its instants", &(entry.scheduled_at, entry.last), &(first.first, last.last))?;
+        let (Some(first), Some(last)) = (skips.first(), skips.last()) else {
+            return Err("no occurrence in it was skipped".into());
+        };
+        check_equal("the time range", &(entry.scheduled_at, entry.last), &(first.first, last.last))?;
         let (reason, version) = (first.reason, first.version);
         let expected = (reason.kind(), Some(reason), Some(version));
         check_equal("the kind", &(entry.kind, entry.reason, entry.version), &expected)?;
         if let Some(other) = skips.iter().find(|skip| (skip.reason, skip.version) != (reason, version)) {
-            return Err(format!("it covers {} of another kind", other.first));
+            return Err(format!("it covers {}, which has another reason or version", other.first));
         }
         check_equal("the count", &entry.count, &skips.iter().map(|skip| skip.count).sum())?;
         let single = OccurrenceId { task: id, scheduled_at: entry.scheduled_at, origin: Origin::Schedule };

@@ -82,21 +82,24 @@ impl<K: Ord + Clone + Debug> Pages<K> {
         self.0.insert(page.op, end_of(&page, &from));
         let Page { keys, limit, more, window, .. } = &page;
         if keys.len() as u64 > *limit {
-            return Err(format!("a page of {limit} has {} items", keys.len()));
+            return Err(format!("a page with limit {limit} has {} items", keys.len()));
         }
         if let Some(pair) = keys.windows(2).find(|pair| pair[0] >= pair[1]) {
-            return Err(format!("{:?} stands before {:?}", pair[0], pair[1]));
+            return Err(format!("{:?} is listed before {:?}", pair[0], pair[1]));
         }
         if let (Some(after), Some(first)) = (&from.after, keys.first())
             && first <= after
         {
-            return Err(format!("{first:?} is on a page after that of {after:?}"));
+            return Err(format!("{first:?} is listed although the previous page reached {after:?}"));
         }
         super::check_any_state((model.states)(*window), |index| {
             (model.check_items)(index)?;
             let (list, rows) = (model.list)(index);
             if *more && (keys.len() as u64) < *limit && rows < model.scan_limit {
-                return Err(format!("the page has room, and ended before it had looked at {} rows", model.scan_limit));
+                return Err(format!(
+                    "the page is not full, but ended before the scan limit of {} rows",
+                    model.scan_limit
+                ));
             }
             check_complete(&list, keys, &from, *more)
         })?;
@@ -111,7 +114,7 @@ impl<K: Ord + Clone + Debug> Pages<K> {
             is_after && keys.first().map_or(!*more, |first| key < first)
         };
         match lists.first().into_iter().flatten().find(|(key, _)| in_gap(key) && always_required(key)) {
-            Some((key, _)) => Err(format!("{key:?} was there all the time, and is on no page")),
+            Some((key, _)) => Err(format!("{key:?} belonged to the list the whole time, but is on no page")),
             None => Ok(()),
         }
     }
@@ -144,7 +147,7 @@ fn check_complete<K: Ord + Debug>(list: &List<K>, keys: &[K], from: &PageEnd<K>,
         .iter()
         .filter(|(key, membership)| *membership == Membership::Required && after_start(key) && before_end(key));
     match required.map(|(key, _)| key).find(|key| keys.binary_search(key).is_err()) {
-        Some(key) => Err(format!("{key:?} is left out")),
+        Some(key) => Err(format!("{key:?} is missing")),
         None => Ok(()),
     }
 }

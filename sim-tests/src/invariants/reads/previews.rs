@@ -34,7 +34,7 @@ pub fn check_spec_preview(
         let anchors = Anchors { created_at: now, version_at: now, since: now, spread };
         match check_preview(spec, anchors, (after, after), count, items, true) {
             Ok(()) => return Ok(()),
-            Err(why) => mismatch = format!("were it {now} for the node, {why}"),
+            Err(why) => mismatch = format!("if the node's clock read {now}, {why}"),
         }
     }
     Err(mismatch)
@@ -104,13 +104,13 @@ pub fn check_task_preview(
             timeline.and_then(|timeline| timeline.versions.iter().find(|version| version.number == row.version));
         let (Some(timeline), Some(version)) = (timeline, version.filter(|version| !version.specs.is_empty())) else {
             unknown = true;
-            return Err("nobody knows its definition".into());
+            return Err("the task's definition is unknown".into());
         };
         if version.starts_finished && items.is_empty() {
             return Ok(());
         }
         if row.status == TaskStatus::Finished && !items.is_empty() {
-            return Err("it has finished, and occurrences are shown".into());
+            return Err("the task has finished, but the preview lists occurrences".into());
         }
         let count = cap_count(count, row.remaining);
         let between = (requested_after.0.max(row.decided_until), requested_after.1.max(row.decided_until));
@@ -157,7 +157,7 @@ fn check_preview(
     knows_hash: bool,
 ) -> CheckResult {
     if items.len() > count as usize {
-        return Err(format!("{count} were asked for or may fire, and {} are shown", items.len()));
+        return Err(format!("the preview may list at most {count} occurrences, but lists {}", items.len()));
     }
     if count == 0 {
         return Ok(());
@@ -167,7 +167,7 @@ fn check_preview(
     let until = match (last, spec.end_at) {
         (Some(last), _) if is_full => last,
         (_, Some(end)) => end,
-        (_, None) if is_endless(spec) => return Err(format!("it is cut short after {last:?}")),
+        (_, None) if is_endless(spec) => return Err(format!("the preview stops early, after {last:?}")),
         (last, None) => last.unwrap_or(to).max(to).max(anchors.version_at).saturating_add(HORIZON),
     };
     let expected = match oracle::occurrences(spec, anchors, from, until) {
@@ -178,15 +178,15 @@ fn check_preview(
     let skipped = expected.len().saturating_sub(items.len());
     let (omitted, listed) = expected.split_at(skipped);
     if let Some(at) = omitted.iter().find(|at| **at > to) {
-        return Err(format!("the occurrence at {at} is left out"));
+        return Err(format!("the occurrence at {at} is missing"));
     }
     if listed.len() < items.len() {
-        return Err(format!("{} occurrences are shown, and there are {}", items.len(), listed.len()));
+        return Err(format!("the preview lists {} occurrences, but there are only {}", items.len(), listed.len()));
     }
     for (item, at) in items.iter().zip(listed) {
         super::check_equal("an occurrence", &item.scheduled_at, at)?;
         if knows_hash {
-            super::check_equal("when it is due", &item.due_at, &oracle::due_at(spec, anchors, *at))?;
+            super::check_equal("the due time", &item.due_at, &oracle::due_at(spec, anchors, *at))?;
         }
     }
     Ok(())

@@ -38,7 +38,7 @@ pub fn check_run(read: &CompletedRead, id: RunId, view: &RunView) -> CheckResult
 
 /// Checks the response to a cancellation.
 pub fn check_cancelled(read: &CompletedRead, id: RunId, view: &RunView) -> CheckResult {
-    check_equal("the state of what was cancelled", &view.state, &RunState::Cancelled)?;
+    check_equal("the state of the cancelled run", &view.state, &RunState::Cancelled)?;
     check_run(read, id, view)
 }
 
@@ -70,7 +70,7 @@ fn check_view(tables: &Tables, view: &RunView, index: u64) -> CheckResult {
         (None, task) => {
             let may_be_gone = |row| tables.may_have_expired(row, index);
             let gone = task.is_none_or(|row| row.status == campanile_model::TaskStatus::Deleted || may_be_gone(row));
-            if gone { Ok(()) } else { Err("its task is there, and is not named".into()) }
+            if gone { Ok(()) } else { Err("the run's task exists, but its name is missing".into()) }
         }
     }
 }
@@ -101,8 +101,12 @@ pub fn check_page(
             items.iter().try_for_each(|run| {
                 check_equal("the task", &run.task_id, &task.task)?;
                 check_equal("the name", &run.task.as_deref(), &Some(task.name.as_str()))?;
-                check_view(tables, run, index).map_err(|why| format!("of run {}, {why}", run.id))?;
-                if state.is_none_or(|state| run.state == state) { Ok(()) } else { Err("not asked for".into()) }
+                check_view(tables, run, index).map_err(|why| format!("in run {}, {why}", run.id))?;
+                if state.is_none_or(|state| run.state == state) {
+                    Ok(())
+                } else {
+                    Err("a run does not match the state filter".into())
+                }
             })
         },
         list: |index| {

@@ -26,7 +26,7 @@ fn key(id: TaskId, name: &str) -> Key {
 /// Checks a task that was read by name or by id.
 pub fn check_task(read: &CompletedRead, name: &str, view: &TaskView) -> CheckResult {
     if view.name != name && view.id.to_string() != name {
-        return Err(format!("{name:?} was asked for, and task {} ({:?}) is the answer", view.id, view.name));
+        return Err(format!("a read of {name:?} returned task {} ({:?})", view.id, view.name));
     }
     // The task may have expired without a row, and another task may have its name by the time of the response.
     check_any_state(read.tables.name_states(&view.name, read.window), |index| check_view(read.tables, view, index))
@@ -48,7 +48,11 @@ pub fn check_write(read: &CompletedRead, action: &Action, task: &TaskWritten) ->
             (row.version, row.status, next, row.name.as_str())
         })
         .collect();
-    if rows.contains(&response) { Ok(()) } else { Err(format!("it was told {response:?}, and the rows were {rows:?}")) }
+    if rows.contains(&response) {
+        Ok(())
+    } else {
+        Err(format!("the response has {response:?}, but the rows during the request were {rows:?}"))
+    }
 }
 
 /// Checks a task against the state after log entry `index`.
@@ -77,7 +81,7 @@ fn check_view(tables: &Tables, view: &TaskView, index: u64) -> CheckResult {
 /// Checks that `shown` equals `spec` with its signing secret redacted.
 fn check_spec(shown: &TaskSpec, spec: &TaskSpec) -> CheckResult {
     if !same_spec(shown, spec) {
-        return Err(format!("the definition is {shown:?} and was {spec:?}"));
+        return Err(format!("the definition is {shown:?}, expected {spec:?}"));
     }
     let secret = |spec: &TaskSpec| match &spec.target {
         campanile_model::Target::Http(target) => target.signing_secret.clone(),
@@ -125,12 +129,12 @@ pub fn check_page(
         states: |window| tables.states(window),
         check_items: |index| {
             items.iter().try_for_each(|task| {
-                check_view(tables, task, index).map_err(|why| format!("of task {}, {why}", task.id))?;
+                check_view(tables, task, index).map_err(|why| format!("in task {}, {why}", task.id))?;
                 let row = tables.find(&task.name, index).task();
                 if row.is_some_and(|row| matches_row(filter, row)) && matches_label(filter, &task.spec) {
                     return Ok(());
                 }
-                Err(format!("task {} is not what was asked for", task.id))
+                Err(format!("task {} does not match the filter", task.id))
             })
         },
         list: |index| list(tables, filter, index),

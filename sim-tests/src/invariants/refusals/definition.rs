@@ -30,17 +30,19 @@ fn is_valid_count(items: u32) -> bool {
 /// Checks that `code` names the request's defect, for a clock reading in `from..=to`.
 pub fn check_refusal(action: &Action, code: &str, (from, to): (Timestamp, Timestamp)) -> CheckResult {
     if requested_items(action).is_some_and(|items| !is_valid_count(items)) {
-        return ensure(code == "limit_exceeded", || "it asks for too much, or nothing".into());
+        return ensure(code == "limit_exceeded", || {
+            "an item count out of range must be refused with limit_exceeded".into()
+        });
     }
     let (Action::Put { spec, .. } | Action::PutInvalid { spec, .. } | Action::PreviewSpec { spec, .. }) = action else {
-        return Err("it has no definition".into());
+        return Err("the request has no definition".into());
     };
     match (first_defect(spec), action) {
-        (Some(defect), _) => ensure(code == defect, || format!("its fault is {defect}")),
+        (Some(defect), _) => ensure(code == defect, || format!("the definition's defect is {defect}")),
         // A scenario may use defects that this validator does not know.
         (None, Action::PutInvalid { .. }) => Ok(()),
         (None, _) if code == "never_occurs" => check_never_occurs(spec, candidate_readings(spec, from, to)),
-        (None, _) => Err("there is nothing wrong with its definition".into()),
+        (None, _) => Err("the definition is valid".into()),
     }
 }
 
@@ -68,7 +70,7 @@ fn check_never_occurs(spec: &TaskSpec, readings: Vec<Timestamp>) -> CheckResult 
             Err(unreadable) => return Err(unreadable.to_string()),
         }
     }
-    Err(format!("it has an occurrence at {occurrence:?}"))
+    Err(format!("the definition has an occurrence at {occurrence:?}"))
 }
 
 /// Returns the clock readings in `from..=to` at which the definition can gain or lose its occurrences: both ends, and

@@ -58,11 +58,11 @@ fn audit(index: u64, by: &str) -> Detail {
 #[test]
 fn a_deletion_must_remove_the_row_and_be_audited() {
     let delete = Command::DeleteRole { name: "reader".into() };
-    assert_detects("is gone", &[role()], (delete.clone(), Reply::Done), [&[deletion(&role())], &[]]);
+    assert_detects("is deleted", &[role()], (delete.clone(), Reply::Done), [&[deletion(&role())], &[]]);
     let by = Actor { name: "file:admin".into(), ..Actor::default() };
     let (command, done) = (Command::By(Box::new(Authenticated { by, command: delete })), deletion(&role()));
     let rows = |by| [done.clone(), audit(INDEX, by)];
-    assert_detects("the audit has got", &[role()], (command, Reply::Done), [&rows("file:admin"), &rows("file:other")]);
+    assert_detects("the audit log got", &[role()], (command, Reply::Done), [&rows("file:admin"), &rows("file:other")]);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_full_audit_log_drops_the_busiest_callers_oldest_row() {
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 3, max_rows: 9 };
     for wrong in [0, 2] {
         let done = (trim.clone(), Reply::Lines { done: 1 });
-        assert_detects("old or too much", &rows, done, [&[deletion(&rows[1])], &[deletion(&rows[wrong])]]);
+        assert_detects("expired or excess", &rows, done, [&[deletion(&rows[1])], &[deletion(&rows[wrong])]]);
     }
 }
 
@@ -83,7 +83,7 @@ fn only_expired_keys_are_removed() {
     };
     let rows = [key("old", NOW.saturating_sub(Millis(1))), key("young", after(1))];
     let done = (Command::ExpireKeys { before: after(5), max_keys: 9 }, Reply::Lines { done: 1 });
-    assert_detects("have run out", &rows, done, [&[deletion(&rows[0])], &[deletion(&rows[1])]]);
+    assert_detects("the expired keys", &rows, done, [&[deletion(&rows[0])], &[deletion(&rows[1])]]);
 }
 
 #[test]
@@ -95,15 +95,15 @@ fn deleting_a_namespace_removes_only_its_own_queues() {
     let all = rows.each_ref().map(deletion);
     let delete = Command::DeleteNamespace { namespace: "a".into(), force: false, max_keys: 9 };
     let done = (delete, Reply::Namespace(NamespaceChange::Deleted));
-    assert_detects("nothing of it is left", &rows, done.clone(), [&all[..2], &all[..1]]);
-    assert_detects("nothing of others", &rows, done, [&all[..2], &all]);
+    assert_detects("rows remain", &rows, done.clone(), [&all[..2], &all[..1]]);
+    assert_detects("another namespace", &rows, done, [&all[..2], &all]);
 }
 
 #[test]
 fn unrelated_commands_remove_no_ledger_entry() {
     let entry = Detail::Stored(LEDGER.0, vec![1], Some(Vec::new()));
     let done = (Command::TrimTimers { before: NOW }, Reply::Done);
-    assert_detects("no line of a ledger", std::slice::from_ref(&entry), done, [&[], &[deletion(&entry)]]);
+    assert_detects("no task or ledger entry", std::slice::from_ref(&entry), done, [&[], &[deletion(&entry)]]);
 }
 
 #[test]

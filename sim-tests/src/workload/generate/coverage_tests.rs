@@ -17,90 +17,90 @@ const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
 const UNPLANNED_ROUTES: [(&str, &str); 44] = [
-    ("get /v1/namespaces/{ns}/secrets", "no checker asks for them"),
-    ("put /v1/namespaces/{ns}/secrets/{name}", "the porter's guests'"),
-    ("delete /v1/namespaces/{ns}/secrets/{name}", "secrets go with their namespace"),
-    ("get /v1/whoami", "tells what the caller knows"),
-    ("get /v1/tokens", "reads what a token's own read does"),
-    ("post /v1/tokens", "the porter's"),
-    ("get /v1/tokens/{name}", "no checker asks for one"),
-    ("delete /v1/tokens/{name}", "the porter's"),
+    ("get /v1/namespaces/{ns}/secrets", "no checker needs the list"),
+    ("put /v1/namespaces/{ns}/secrets/{name}", "auth workload"),
+    ("delete /v1/namespaces/{ns}/secrets/{name}", "secrets are deleted with their namespace"),
+    ("get /v1/whoami", "only returns the caller's identity"),
+    ("get /v1/tokens", "returns the same data as reading one token"),
+    ("post /v1/tokens", "auth workload"),
+    ("get /v1/tokens/{name}", "no checker reads a token"),
+    ("delete /v1/tokens/{name}", "auth workload"),
     ("delete /v1/tokens", "revokes tokens one by one, as the route above does"),
-    ("post /v1/tokens/{name}/replace", "tried with real processes"),
-    ("get /v1/roles", "no checker asks for them"),
-    ("put /v1/roles/{name}", "the porter's staff"),
-    ("delete /v1/roles/{name}", "as its put"),
-    ("get /v1/audit", "the porter's"),
-    ("get /v1/namespaces/{ns}/events", "the workshop's"),
-    ("post /v1/namespaces/{ns}/runs/{id}/priority", "the workshop's"),
-    ("get /v1/namespaces", "reads what a namespace's own read does"),
-    ("get /v1/namespaces/{ns}", "the world's, when it ends"),
-    ("put /v1/namespaces/{ns}", "the world's, when it begins"),
-    ("delete /v1/namespaces/{ns}", "the world's, when it ends"),
-    ("get /v1/cluster", "asked by the nemesis and when a cluster is to converge"),
+    ("post /v1/tokens/{name}/replace", "tested with real processes"),
+    ("get /v1/roles", "no checker needs the list"),
+    ("put /v1/roles/{name}", "auth workload: restricted roles"),
+    ("delete /v1/roles/{name}", "auth workload: restricted roles"),
+    ("get /v1/audit", "auth workload"),
+    ("get /v1/namespaces/{ns}/events", "worker workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/priority", "worker workload"),
+    ("get /v1/namespaces", "returns the same data as reading one namespace"),
+    ("get /v1/namespaces/{ns}", "called at the end of a simulation"),
+    ("put /v1/namespaces/{ns}", "called at the start of a simulation"),
+    ("delete /v1/namespaces/{ns}", "called at the end of a simulation"),
+    ("get /v1/cluster", "called by the nemesis, and while waiting for convergence"),
     ("get /v1/cluster/digest", "computed by the simulator at every node"),
-    ("post /v1/cluster/nodes", "the nemesis's: add_node"),
-    ("delete /v1/cluster/nodes/{id}", "the nemesis's: remove_node"),
-    ("post /v1/cluster/leader", "the nemesis's: transfer_leader"),
-    ("post /v1/namespaces/{ns}/claims", "the workshop's"),
-    ("post /v1/namespaces/{ns}/beats", "the workshop's"),
-    ("post /v1/namespaces/{ns}/completions", "the workshop's"),
-    ("put /v1/namespaces/{ns}/queues/{name}", "the workshop's"),
-    ("get /v1/namespaces/{ns}/queues/{name}", "answers a put of the workshop's"),
-    ("get /v1/namespaces/{ns}/queues", "reads what a queue's own read does"),
-    ("delete /v1/namespaces/{ns}/queues/{name}", "the workshop's"),
-    ("get /v1/namespaces/{ns}/workers", "no checker knows when a worker was heard"),
-    ("get /v1/namespaces/{ns}/runs/{id}/parts", "the workshop reads them as the tasks that they are"),
-    ("get /v1/namespaces/{ns}/runs/{id}/logs", "simulated commands print nothing, and it is no part of the state"),
-    ("get /v1/namespaces/{ns}/runs/{id}/why", "the workshop's"),
-    ("get /v1/namespaces/{ns}/queues/{name}/runs", "reads what the runs of tasks do"),
-    ("get /v1/namespaces/{ns}/queues/{name}/dead", "read by the workshop's replays"),
-    ("post /v1/namespaces/{ns}/queues/{name}/dead/replay", "the workshop's"),
-    ("post /v1/namespaces/{ns}/queues/{name}/dead/purge", "the workshop's"),
-    ("post /v1/namespaces/{ns}/runs/{id}/retry", "the workshop's"),
-    ("post /v1/namespaces/{ns}/workers/{name}/pause", "the workshop's"),
-    ("post /v1/namespaces/{ns}/workers/{name}/drain", "pauses, and tells the worker"),
-    ("post /v1/namespaces/{ns}/workers/{name}/resume", "the workshop's"),
+    ("post /v1/cluster/nodes", "nemesis: add_node"),
+    ("delete /v1/cluster/nodes/{id}", "nemesis: remove_node"),
+    ("post /v1/cluster/leader", "nemesis: transfer_leader"),
+    ("post /v1/namespaces/{ns}/claims", "worker workload"),
+    ("post /v1/namespaces/{ns}/beats", "worker workload"),
+    ("post /v1/namespaces/{ns}/completions", "worker workload"),
+    ("put /v1/namespaces/{ns}/queues/{name}", "worker workload"),
+    ("get /v1/namespaces/{ns}/queues/{name}", "returns the same data as a put in the worker workload"),
+    ("get /v1/namespaces/{ns}/queues", "returns the same data as reading one queue"),
+    ("delete /v1/namespaces/{ns}/queues/{name}", "worker workload"),
+    ("get /v1/namespaces/{ns}/workers", "no checker knows when a worker was last seen"),
+    ("get /v1/namespaces/{ns}/runs/{id}/parts", "the worker workload reads child runs through their tasks"),
+    ("get /v1/namespaces/{ns}/runs/{id}/logs", "simulated commands print nothing; output is not replicated"),
+    ("get /v1/namespaces/{ns}/runs/{id}/why", "worker workload"),
+    ("get /v1/namespaces/{ns}/queues/{name}/runs", "returns the same data as listing a task's runs"),
+    ("get /v1/namespaces/{ns}/queues/{name}/dead", "worker workload: dead letters"),
+    ("post /v1/namespaces/{ns}/queues/{name}/dead/replay", "worker workload"),
+    ("post /v1/namespaces/{ns}/queues/{name}/dead/purge", "worker workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/retry", "worker workload"),
+    ("post /v1/namespaces/{ns}/workers/{name}/pause", "worker workload"),
+    ("post /v1/namespaces/{ns}/workers/{name}/drain", "a pause that also notifies the worker"),
+    ("post /v1/namespaces/{ns}/workers/{name}/resume", "worker workload"),
 ];
 
 /// Query parameters that no plan uses, each with the reason.
 const UNPLANNED_PARAMETERS: [(&str, &str, &str); 36] = [
-    ("delete /v1/tokens", "made_by", "as the route"),
-    ("get /v1/namespaces/{ns}/runs/{id}/logs", "attempt", "as the route"),
-    ("post /v1/namespaces/{ns}/tasks/{name}/resume", "skip", "tried with real processes"),
-    ("get /v1/namespaces/{ns}/secrets", "consistency", "as the route"),
-    ("get /v1/tokens", "consistency", "as the route"),
-    ("get /v1/tokens/{name}", "consistency", "as the route"),
-    ("get /v1/roles", "consistency", "as the route"),
-    ("get /v1/audit", "by", "as the route"),
-    ("get /v1/audit", "namespace", "as the route"),
-    ("get /v1/audit", "to", "as the route"),
-    ("get /v1/audit", "after", "as the route"),
-    ("get /v1/audit", "before", "as the route"),
-    ("get /v1/audit", "refused", "as the route"),
-    ("get /v1/audit", "limit", "as the route"),
-    ("get /v1/audit", "page_token", "as the route"),
-    ("get /v1/audit", "consistency", "as the route"),
-    ("get /v1/namespaces/{ns}/events", "after", "the workshop's"),
-    ("get /v1/namespaces/{ns}/events", "wait", "the workshop's"),
-    ("get /v1/namespaces/{ns}/events", "task", "leaves out events that are there"),
-    ("get /v1/namespaces/{ns}/events", "state", "leaves out events that are there"),
-    ("post /v1/namespaces/{ns}/runs/{id}/cancel", "grace", "the workshop's: only workers have time to end a run"),
-    ("get /v1/namespaces/{ns}/tasks/{name}", "consistency", "clients have no stale reads of one task"),
-    ("get /v1/namespaces", "consistency", "as the route"),
-    ("get /v1/namespaces/{ns}", "consistency", "as the route"),
-    ("delete /v1/namespaces/{ns}", "force", "as the route"),
-    ("get /v1/namespaces/{ns}/workers", "limit", "as the route"),
-    ("get /v1/namespaces/{ns}/workers", "page_token", "as the route"),
-    ("get /v1/namespaces/{ns}/runs/{id}/parts", "limit", "as the route"),
-    ("get /v1/namespaces/{ns}/runs/{id}/parts", "page_token", "as the route"),
-    ("get /v1/namespaces/{ns}/runs/{id}/logs", "from", "as the route"),
-    ("get /v1/namespaces/{ns}/runs/{id}/logs", "wait", "as the route"),
-    ("get /v1/namespaces/{ns}/queues/{name}/runs", "limit", "as the route"),
-    ("get /v1/namespaces/{ns}/queues/{name}/runs", "page_token", "as the route"),
-    ("get /v1/namespaces/{ns}/queues/{name}/dead", "task", "as the route"),
-    ("get /v1/namespaces/{ns}/queues/{name}/dead", "limit", "as the route"),
-    ("get /v1/namespaces/{ns}/queues/{name}/dead", "page_token", "as the route"),
+    ("delete /v1/tokens", "made_by", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs/{id}/logs", "attempt", "route not planned"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/resume", "skip", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/secrets", "consistency", "route not planned"),
+    ("get /v1/tokens", "consistency", "route not planned"),
+    ("get /v1/tokens/{name}", "consistency", "route not planned"),
+    ("get /v1/roles", "consistency", "route not planned"),
+    ("get /v1/audit", "by", "route not planned"),
+    ("get /v1/audit", "namespace", "route not planned"),
+    ("get /v1/audit", "to", "route not planned"),
+    ("get /v1/audit", "after", "route not planned"),
+    ("get /v1/audit", "before", "route not planned"),
+    ("get /v1/audit", "refused", "route not planned"),
+    ("get /v1/audit", "limit", "route not planned"),
+    ("get /v1/audit", "page_token", "route not planned"),
+    ("get /v1/audit", "consistency", "route not planned"),
+    ("get /v1/namespaces/{ns}/events", "after", "worker workload"),
+    ("get /v1/namespaces/{ns}/events", "wait", "worker workload"),
+    ("get /v1/namespaces/{ns}/events", "task", "only filters events"),
+    ("get /v1/namespaces/{ns}/events", "state", "only filters events"),
+    ("post /v1/namespaces/{ns}/runs/{id}/cancel", "grace", "worker workload: only workers get a grace period"),
+    ("get /v1/namespaces/{ns}/tasks/{name}", "consistency", "clients make no stale reads of a single task"),
+    ("get /v1/namespaces", "consistency", "route not planned"),
+    ("get /v1/namespaces/{ns}", "consistency", "route not planned"),
+    ("delete /v1/namespaces/{ns}", "force", "route not planned"),
+    ("get /v1/namespaces/{ns}/workers", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/workers", "page_token", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs/{id}/parts", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs/{id}/parts", "page_token", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs/{id}/logs", "from", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs/{id}/logs", "wait", "route not planned"),
+    ("get /v1/namespaces/{ns}/queues/{name}/runs", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/queues/{name}/runs", "page_token", "route not planned"),
+    ("get /v1/namespaces/{ns}/queues/{name}/dead", "task", "route not planned"),
+    ("get /v1/namespaces/{ns}/queues/{name}/dead", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/queues/{name}/dead", "page_token", "route not planned"),
 ];
 
 /// Task fields that only the worker workload uses, and other checkers verify. In a plan, runs for workers would wait
@@ -124,16 +124,16 @@ const WORKER_WORKLOAD_FIELDS: [&str; 14] = [
 
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
 const UNUSED_FIELDS: [(&str, &str); 10] = [
-    ("callback.", "a callback is a webhook, and plans draw those"),
-    ("target.exec.shell", "simulated programs are arithmetic: the runner's tests try what real ones are given"),
+    ("callback.", "a callback is a webhook, and plans generate those"),
+    ("target.exec.shell", "simulated programs are not processes; the runner's tests cover real ones"),
     ("target.exec.env", "as shell"),
     ("target.exec.cwd", "as shell"),
     ("target.exec.user", "as shell"),
     ("target.exec.umask", "as shell"),
     ("target.exec.limits", "as shell"),
-    ("target.exec.success", "simulated programs that end by themselves have succeeded"),
+    ("target.exec.success", "no simulated program needs other exit codes than the default"),
     ("target.exec.retry", "as success"),
-    ("target.exec.labels", "nodes are chosen for a command as for a handler"),
+    ("target.exec.labels", "labels select nodes for a command as they do for a handler"),
 ];
 
 /// Combinations that workloads and simulated machines produce together, each with the coverage mark that proves it in a
@@ -141,12 +141,12 @@ const UNUSED_FIELDS: [(&str, &str); 10] = [
 const COMBINATIONS: [(&str, &str, Mark); 8] = [
     ("dedup.mode=replace", "a quota that is reached", Mark::ReplacedAtQuota),
     ("target.exec", "nodes that have no such program", Mark::RunReassigned),
-    ("target.exec", "a node that is told to stop, and does not wait for it", Mark::CommandStopped),
+    ("target.exec", "a node that shuts down without waiting for the command", Mark::CommandStopped),
     ("broadcast.labels", "nodes with different labels", Mark::NodeNotSelected),
-    ("delete /v1/cluster/nodes/{id}", "somebody who has the papers of the node", Mark::RemovedRefused),
-    ("get /v1/namespaces/{ns}/events", "a namespace that is deleted and made again", Mark::OldNamespaceEventsHidden),
-    ("get /v1/namespaces/{ns}/events", "somebody who follows as many as he may", Mark::SubscriberRefused),
-    ("get /v1/namespaces/{ns}/workers", "many more lists of another namespace", Mark::ListsTookTurns),
+    ("delete /v1/cluster/nodes/{id}", "a caller that holds the removed node's certificate", Mark::RemovedRefused),
+    ("get /v1/namespaces/{ns}/events", "a namespace that is deleted and re-created", Mark::OldNamespaceEventsHidden),
+    ("get /v1/namespaces/{ns}/events", "a subscriber at its limit of event streams", Mark::SubscriberRefused),
+    ("get /v1/namespaces/{ns}/workers", "many concurrent list requests in another namespace", Mark::ListsTookTurns),
 ];
 
 /// Collects every field of a schema as `a.b`, and every enum value as `a.b=variant`.
@@ -332,10 +332,13 @@ fn worker_workload_uses_the_fields_that_plans_omit() {
     }
     let mut missing: Vec<&String> = all.iter().filter(|field| !used.contains(*field)).collect();
     for (prefix, _) in UNUSED_FIELDS {
-        assert!(missing.iter().any(|field| field.starts_with(prefix)), "{prefix} is ordered, or is no more");
+        assert!(
+            missing.iter().any(|field| field.starts_with(prefix)),
+            "{prefix} is now used or no longer exists; remove it from UNUSED_FIELDS"
+        );
         missing.retain(|field| !field.starts_with(prefix));
     }
-    assert!(missing.is_empty(), "nobody orders {missing:?}");
+    assert!(missing.is_empty(), "no workload uses {missing:?}");
 }
 
 #[test]
@@ -344,22 +347,22 @@ fn plans_cover_every_route_parameter_and_field() {
     let mut all = all_fields(&document);
     for (feature, with, mark) in COMBINATIONS {
         let exists = all.contains(feature) || UNPLANNED_ROUTES.iter().any(|(route, _)| *route == feature);
-        assert!(exists, "{feature}, with {with}, is no more; {} says that it was drawn", mark.name());
+        assert!(exists, "{feature} (with {with}) no longer exists, but the coverage mark {} refers to it", mark.name());
     }
     all.retain(|field| !WORKER_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     for (field, why) in [
-        ("target.http.signing_secret.secret", "it is another way to write a text"),
-        ("target.http.reach_denied", "the porter's guests try it, and have no right to"),
+        ("target.http.signing_secret.secret", "it is another way to write a string"),
+        ("target.http.reach_denied", "the auth workload sets it without the permission"),
     ] {
-        assert!(all.remove(field), "{field} is no more: {why}");
+        assert!(all.remove(field), "{field} no longer exists; it was excepted because {why}");
     }
-    assert!(all.len() > 50 && all.contains("schedules.dst=twice"), "the schema was not understood: {all:?}");
+    assert!(all.len() > 50 && all.contains("schedules.dst=twice"), "the schema was not parsed as expected: {all:?}");
     let (generated, followed, called) = sweep();
     let missing: Vec<&String> = all.iter().filter(|field| !generated.contains(*field)).collect();
-    assert!(missing.is_empty(), "no seed of {SEEDS} draws {missing:?}");
+    assert!(missing.is_empty(), "none of {SEEDS} seeds generates {missing:?}");
     for event in EVENTS {
         let missing: Vec<&String> = all.iter().filter(|field| !followed.contains(&(event, (*field).clone()))).collect();
-        assert!(missing.is_empty(), "no seed of {SEEDS} draws, followed by the event {event}, {missing:?}");
+        assert!(missing.is_empty(), "none of {SEEDS} seeds generates {missing:?} followed by the event {event}");
     }
     let excepted: BTreeSet<&str> = UNPLANNED_ROUTES.iter().map(|(route, _)| *route).collect();
     let mut known = BTreeSet::new();
@@ -369,7 +372,7 @@ fn plans_cover_every_route_parameter_and_field() {
             let is_planned = called.contains(route.as_str());
             assert!(
                 is_planned != excepted.contains(route.as_str()),
-                "{route}: drawn {is_planned}, against NEVER_DRAWN"
+                "{route} must be either planned or in UNPLANNED_ROUTES (planned: {is_planned})"
             );
             known.insert(route);
         }
@@ -384,7 +387,10 @@ fn plans_cover_every_route_parameter_and_field() {
                 let excepted = UNPLANNED_PARAMETERS
                     .iter()
                     .any(|(listed_route, parameter, _)| (*listed_route, *parameter) == (route.as_str(), name));
-                assert!(is_planned != excepted, "{route}, {name}: drawn {is_planned}, against NEVER_ASKED");
+                assert!(
+                    is_planned != excepted,
+                    "{route}: {name} must be either planned or in UNPLANNED_PARAMETERS (planned: {is_planned})"
+                );
             }
         }
     }

@@ -260,7 +260,7 @@ mod tests {
         let sizes: Vec<usize> = worlds.iter().map(Bounds::len).collect();
         assert!(sizes.iter().any(|size| *size < 6) && sizes.iter().any(|size| *size > Bound::ALL.len() / 2));
         let calm = Scenario { swarm: None, ..full.clone() };
-        assert_eq!(bounds(&calm, 1), Bounds::new(), "what is not drawn is usual");
+        assert_eq!(bounds(&calm, 1), Bounds::new(), "a scenario without a swarm keeps the default bounds");
         let coarse = Scenario { pace: TimeScale::Coarse, ..full.clone() };
         assert_eq!(bounds(&coarse, 1), Bounds::new());
         let explicit = Scenario { bounds: Bounds::from([("plans".to_owned(), 99)]), ..full };

@@ -32,35 +32,35 @@ const FIXED: [(&str, &str); 32] = [
     ("node", "each machine has its own"),
     ("data", "each machine has its own"),
     ("listen", "each machine has its own"),
-    ("cluster", "one to seven nodes, drawn"),
-    ("labels", "nodes stand in one of two wings: see the workshop"),
-    ("exec-allow", "every third node lacks the mill's program"),
+    ("cluster", "one to seven nodes, by seed"),
+    ("labels", "each node is in one of two zones; see the worker workload"),
+    ("exec-allow", "every third node lacks the sleep command"),
     ("exec-at-once", "always two, so that some commands wait"),
-    ("webhook-secret", "drawn: one seed in three has one"),
-    ("tokens", "drawn: where there is a porter"),
-    ("issuers", "the porter's guests are vouched for"),
-    ("secret-keys", "drawn, and changed, where there is a porter"),
+    ("webhook-secret", "set for one seed in three"),
+    ("tokens", "set when the auth workload runs"),
+    ("issuers", "the auth workload presents a JWT"),
+    ("secret-keys", "set and rotated when the auth workload runs"),
     ("peer-cert", "as secret-keys"),
     ("peer-key", "as secret-keys"),
     ("peer-ca", "as secret-keys"),
-    ("webhook-deny", "usual: namespaces have such rules of their own, which the porter sets"),
+    ("webhook-deny", "default; the auth workload sets such rules on its namespace"),
     ("webhook-allow", "as webhook-deny"),
-    ("max-clock-skew", "usual: checkers judge clocks by it"),
-    ("heartbeat", "usual, or a thousand times that at coarse pace: checkers judge leases and lateness by it"),
+    ("max-clock-skew", "default; the clock checkers depend on it"),
+    ("heartbeat", "default, or 1000 times that on the coarse time scale; the lease and lateness checkers depend on it"),
     ("election-min", "as heartbeat"),
     ("election-max", "as heartbeat"),
-    ("advertise-api", "simulated nodes are where they listen"),
+    ("advertise-api", "simulated nodes are reachable at their listen address"),
     ("log", "changes nothing but what is logged"),
     ("log-format", "as log"),
     ("insecure", "changes nothing but what is logged"),
     ("exec-users", "simulated programs have no users"),
-    ("exec-shell", "simulated programs are no shells"),
-    ("webhook-proxy", "tried over real sockets"),
-    ("receivers", "tried over real sockets"),
-    ("trusted-proxies", "tried over real sockets"),
-    ("tls-cert", "tried over real sockets"),
-    ("tls-key", "tried over real sockets"),
-    ("client-ca", "tried over real sockets"),
+    ("exec-shell", "simulated programs run without a shell"),
+    ("webhook-proxy", "tested over real sockets"),
+    ("receivers", "tested over real sockets"),
+    ("trusted-proxies", "tested over real sockets"),
+    ("tls-cert", "tested over real sockets"),
+    ("tls-key", "tested over real sockets"),
+    ("client-ca", "tested over real sockets"),
 ];
 
 #[test]
@@ -71,8 +71,8 @@ fn every_setting_is_randomized_or_listed_as_fixed() {
     let named = BOUNDS.iter().map(|(name, _)| *name);
     let named = named.chain(FAULTS.iter().chain(&FIXED).map(|(name, _)| *name));
     assert_eq!(named.collect::<BTreeSet<_>>(), settings);
-    assert_eq!(BOUNDS.len() + FAULTS.len() + FIXED.len(), settings.len(), "one is named twice");
+    assert_eq!(BOUNDS.len() + FAULTS.len() + FIXED.len(), settings.len(), "a setting is listed twice");
     for (name, fault) in FAULTS {
-        assert!(KINDS.contains(&fault), "{name} is changed by {fault}, which no seed draws");
+        assert!(KINDS.contains(&fault), "{name} relies on the fault {fault}, which no seed generates");
     }
 }

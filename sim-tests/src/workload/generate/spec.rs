@@ -121,7 +121,7 @@ fn instant(fields: &Map<String, Value>, name: &str) -> Option<Timestamp> {
 }
 
 pub(super) fn parse_spec(fields: Map<String, Value>) -> TaskSpec {
-    serde_json::from_value(Value::Object(fields)).expect("drawn definitions are well formed")
+    serde_json::from_value(Value::Object(fields)).expect("generated definitions are well formed")
 }
 
 fn millis(rng: &mut SmallRng, range: std::ops::Range<u64>) -> Value {

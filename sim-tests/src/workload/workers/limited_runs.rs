@@ -590,9 +590,9 @@ mod tests {
     #[test]
     fn a_frozen_handler_counts_as_ended_when_it_was_due() {
         let ago = |ms, is_done| handler_ended_ago(Duration::from_millis(ms), is_done).as_millis();
-        assert_eq!(ago(500, false), 0, "it is ended at work");
-        assert_eq!(ago(13_000, false), 11_000, "its node has stood still");
-        assert_eq!(ago(13_000, true), 0, "its node has stood still, and it went on all the same");
+        assert_eq!(ago(500, false), 0, "the handler is dropped while it works");
+        assert_eq!(ago(13_000, false), 11_000, "the node was frozen");
+        assert_eq!(ago(13_000, true), 0, "the node was frozen, but the handler finished afterwards");
     }
 
     #[test]
@@ -607,7 +607,10 @@ mod tests {
         assert!(!labeled.is_empty());
         for (name, spec) in labeled {
             let child_states = spec.deadline.is_some_and(|deadline| deadline.to_std() < drain_timeout);
-            assert!(child_states, "{name} may be begun by a node that is then taken out, and wait for ever");
+            assert!(
+                child_states,
+                "{name} needs a deadline: it could start on a node that is then removed, and wait forever"
+            );
         }
     }
 }

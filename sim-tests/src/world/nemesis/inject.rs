@@ -120,7 +120,7 @@ impl Nemesis {
                     Some(named) => components.iter().find(|part| **part == named.as_str()),
                     None => components.get(random_index),
                 };
-                let part = chosen.ok_or("the node had no such part yet")?;
+                let part = chosen.ok_or("the node had not started that component yet")?;
                 breaks::panic_in(machine, part);
             }
             Fault::Terminate { node } => {

@@ -53,7 +53,7 @@ fn free_permit_goes_to_the_next_run_with_a_due_slot() {
     m.outcome(other, Outcome::Succeeded);
     assert_eq!(run_timers_until(&mut m, at(200)), [(60_000, second)]);
     m.outcome(second, Outcome::Succeeded);
-    assert_eq!(m.ready_attempts(), [third], "its time had come before");
+    assert_eq!(m.ready_attempts(), [third], "its slot was already due");
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
@@ -87,10 +87,10 @@ fn run_with_both_limits_does_not_starve() {
     m.create("both", with_limits(Some(1), Some("1/m")), None);
     let [holder, _, run, next, rate_only, _, _] =
         ["place", "time", "both", "place", "time", "place", "time"].map(|task| m.trigger(task));
-    assert_eq!(run_timers_until(&mut m, at(60)), [(60_000, rate_only)], "there is no place for the one before it");
+    assert_eq!(run_timers_until(&mut m, at(60)), [(60_000, rate_only)], "the run with both limits has no permit");
     m.outcome(holder, Outcome::Succeeded);
-    assert_eq!(m.ready_attempts(), [next], "it is not time for the one before it");
-    assert!(run_timers_until(&mut m, at(120)).is_empty(), "that keeps its time now");
+    assert_eq!(m.ready_attempts(), [next], "the run with both limits has no slot");
+    assert!(run_timers_until(&mut m, at(120)).is_empty(), "the run with both limits now keeps its slot");
     m.outcome(next, Outcome::Succeeded);
     assert_eq!(m.ready_attempts(), [run]);
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
@@ -204,7 +204,7 @@ proptest! {
             for (ms, run) in started {
                 if m.get_run(run).task != ids[3] {
                     // Lateness of up to 50 ms is made up for.
-                    prop_assert!(slots_used * 500 <= ms + 50, "{run} went at {ms}, after {slots_used} others");
+                    prop_assert!(slots_used * 500 <= ms + 50, "{run} started at {ms} ms, after {slots_used} others");
                     slots_used += 1;
                 }
             }

@@ -30,7 +30,7 @@ fn attempts_with_one_key_are_spaced_across_tasks() {
         start_times.extend(run_timers_until(&mut m, at(60)).into_iter().map(|(ms, _)| ms));
         assert_eq!(start_times, expected, "{rate} at level {level}");
         let run = m.trigger("b");
-        assert_eq!(m.get_run(run).state, RunState::Running, "nothing of it is left");
+        assert_eq!(m.get_run(run).state, RunState::Running, "the rate limit has recovered");
     }
 }
 
@@ -122,7 +122,7 @@ fn one_entry_grants_a_bounded_number_of_slots() {
     m.run_all((0..super::MAX_ADMITTED_PER_ENTRY + 3).map(|_| trigger()).collect());
     m.put("a", manual_task(), None);
     assert_eq!(m.ready_attempts().len(), super::MAX_ADMITTED_PER_ENTRY as usize);
-    assert_eq!(run_timers_until(&mut m, at(0)).len(), 2, "the others go with the next");
+    assert_eq!(run_timers_until(&mut m, at(0)).len(), 2, "the rest start with the next entry");
 }
 
 #[test]

@@ -114,11 +114,11 @@ impl Database {
     pub fn load(&mut self, directory: &str, file: &str, families: &[Family], rows: &[u8]) -> io::Result<()> {
         let family = file.strip_suffix(ROWS_SUFFIX).and_then(|name| families.iter().find(|family| family.0 == name));
         let Some(&family) = family else {
-            let message = format!("{directory}: {file} is no rows of a family to be opened");
+            let message = format!("{directory}: {file} does not belong to any of the requested families");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         };
         let table = decode_rows(rows).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("{directory}: {file} is cut off or corrupt"))
+            io::Error::new(io::ErrorKind::InvalidData, format!("{directory}: {file} is truncated or corrupt"))
         })?;
         self.durable.families.insert(family, table);
         self.current = self.durable.clone();
@@ -128,7 +128,7 @@ impl Database {
     /// Takes the lock and creates missing families. Fails if the database has a family that is not in `families`.
     pub fn open(&mut self, directory: &str, families: &[Family]) -> io::Result<()> {
         if self.is_open {
-            return Err(io::Error::new(io::ErrorKind::WouldBlock, format!("{directory} is open already")));
+            return Err(io::Error::new(io::ErrorKind::WouldBlock, format!("{directory} is already open")));
         }
         if let Some((family, key)) = self.damaged.first() {
             let message = format!(
@@ -139,7 +139,7 @@ impl Database {
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         if let Some(family) = self.current.families.keys().find(|family| !families.contains(family)) {
-            let message = format!("{directory} has a family {} that is not to be opened", family.0);
+            let message = format!("{directory} has family {}, which was not requested", family.0);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         for family in families {

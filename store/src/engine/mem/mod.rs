@@ -147,7 +147,7 @@ impl MemDisk {
 impl DiskState {
     fn check_writable(&self) -> io::Result<()> {
         if self.failing {
-            return Err(io::Error::other("the simulated disk fails"));
+            return Err(io::Error::other("the simulated disk is failing"));
         }
         if self.full { Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated disk is full")) } else { Ok(()) }
     }
@@ -179,7 +179,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn power_failed() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the simulated disk lost its power")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the simulated disk lost power")
 }
 
 /// A handle to the disk, valid until the next power failure.

@@ -32,23 +32,31 @@ type Property = (&'static str, &'static str, &'static PropName);
 
 /// Per-family statistics, summed over all families.
 const FAMILY_STATISTICS: [Property; 6] = [
-    ("memtable_bytes", "Bytes of rows that are not in files yet", properties::CUR_SIZE_ALL_MEM_TABLES),
-    ("memtables_to_flush", "Full memtables that wait for their flush", properties::NUM_IMMUTABLE_MEM_TABLE),
-    ("table_reader_bytes", "Bytes held for open files, without blocks", properties::ESTIMATE_TABLE_READERS_MEM),
-    ("file_bytes", "Bytes of the files that hold rows", properties::LIVE_SST_FILES_SIZE),
-    ("estimated_rows", "Rows, estimated", properties::ESTIMATE_NUM_KEYS),
-    ("pending_compaction_bytes", "Bytes that merging has to rewrite", properties::ESTIMATE_PENDING_COMPACTION_BYTES),
+    ("memtable_bytes", "Bytes of rows in memtables, not yet flushed to files", properties::CUR_SIZE_ALL_MEM_TABLES),
+    ("memtables_to_flush", "Full memtables waiting to be flushed", properties::NUM_IMMUTABLE_MEM_TABLE),
+    (
+        "table_reader_bytes",
+        "Bytes of memory held for open files, excluding the block cache",
+        properties::ESTIMATE_TABLE_READERS_MEM,
+    ),
+    ("file_bytes", "Bytes of live data files", properties::LIVE_SST_FILES_SIZE),
+    ("estimated_rows", "Estimated number of rows", properties::ESTIMATE_NUM_KEYS),
+    (
+        "pending_compaction_bytes",
+        "Estimated bytes that compaction still has to rewrite",
+        properties::ESTIMATE_PENDING_COMPACTION_BYTES,
+    ),
 ];
 
 /// Statistics that are the same for all families of a database.
 const DATABASE_STATISTICS: [Property; 3] = [
-    ("block_cache_bytes", "Bytes of blocks in the cache, which both databases share", properties::BLOCK_CACHE_USAGE),
+    ("block_cache_bytes", "Bytes in the block cache, which both databases share", properties::BLOCK_CACHE_USAGE),
     (
         "delayed_write_bytes_per_second",
-        "What writes are slowed to because merging is behind; 0 while they are not",
+        "Write rate limit while compaction is behind; 0 when writes are not throttled",
         properties::ACTUAL_DELAYED_WRITE_RATE,
     ),
-    ("background_errors", "Flushes and merges that failed", properties::BACKGROUND_ERRORS),
+    ("background_errors", "Failed flushes and compactions", properties::BACKGROUND_ERRORS),
 ];
 
 pub struct RocksEngine {
@@ -207,7 +215,10 @@ impl RocksEngine {
         {
             match open() {
                 Ok(db) => {
-                    tracing::warn!(database = name, "its log ended in what was being written when the power went");
+                    tracing::warn!(
+                        database = name,
+                        "discarded an incomplete record at the end of the write-ahead log, left by a power failure"
+                    );
                     opened = Ok(db);
                 }
                 Err(_) => truncation.undo()?,

@@ -125,6 +125,6 @@ mod tests {
         let (file, length) = zero_tail();
         file.write_all_at(b"x", 10_000).unwrap();
         assert!(open().is_err());
-        assert_eq!(file.metadata().unwrap().len(), length, "it is left as it was");
+        assert_eq!(file.metadata().unwrap().len(), length, "a corrupt log must be left unchanged");
     }
 }

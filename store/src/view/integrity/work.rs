@@ -24,7 +24,7 @@ impl View {
                 let selectors = queues.get(&queue).map_or(&[][..], |row| row.selectors());
                 let labels = selectors.iter().position(|selector| selector.labels == route.labels);
                 violations.require(labels.is_some() || route.labels.is_empty(), || {
-                    format!("run {} wants labels that its queue does not know", run.id)
+                    format!("run {} requires labels for which its queue has no selector", run.id)
                 });
                 if let Some(index) = labels {
                     *by_selector.entry((queue.clone(), index)).or_default() += 1;
@@ -33,7 +33,7 @@ impl View {
                 let position = QueuePosition { rank: Rank::new(route.priority, route.share, labels), run: run.id };
                 entry_keys.insert(keys::queue_entry_key(&queue, position));
                 violations.require(run.state == RunState::Pending, || {
-                    format!("run {} is in a queue and {:?}", run.id, run.state)
+                    format!("run {} is in a queue but is {:?}", run.id, run.state)
                 });
                 *waiting.entry(queue).or_default() += 1;
             } else if let Some(lease) = run.lease() {
@@ -41,29 +41,32 @@ impl View {
                 *leased.entry(queue).or_default() += 1;
                 let expiring = self.leases_at(rows, lease.until)?;
                 violations.require(expiring.contains(&run.id), || {
-                    format!("run {}: nothing ends its lease at {}", run.id, lease.until)
+                    format!("run {} has no timer for its lease expiry at {}", run.id, lease.until)
                 });
             }
         }
         let entries = tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::QueueEntry));
         let actual: BTreeSet<Vec<u8>> = entries.map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
         violations.require(actual == entry_keys, || {
-            format!("{} runs wait in queues, {} say so", actual.len(), entry_keys.len())
+            format!("queues have {} entries, which do not match the {} waiting runs", actual.len(), entry_keys.len())
         });
         for (key, queue) in queues {
             for (index, selector) in queue.selectors().iter().enumerate() {
                 let actual = by_selector.remove(&(key.clone(), index)).unwrap_or_default();
                 violations.require(selector.waiting == actual, || {
-                    format!("{} runs wait for {:?}, there are {actual}", selector.waiting, selector.labels)
+                    format!(
+                        "a queue counts {} runs for selector {:?}, but has {actual}",
+                        selector.waiting, selector.labels
+                    )
                 });
             }
             let counted = (queue.waiting, queue.leased);
             let actual = (waiting.remove(&key).unwrap_or_default(), leased.remove(&key).unwrap_or_default());
             violations.require(counted == actual, || {
-                format!("queue {} counts {counted:?}, there are {actual:?}", key.escape_ascii())
+                format!("queue {} counts {counted:?} waiting and leased runs, but has {actual:?}", key.escape_ascii())
             });
         }
-        violations.require(waiting.is_empty() && leased.is_empty(), || "runs belong to queues that are not there");
+        violations.require(waiting.is_empty() && leased.is_empty(), || "runs belong to queues that do not exist");
         for row in tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::DeadLetter)) {
             let (key, _) = row?;
             let run = keys::parse_dead_letter_key(&key).and_then(|id| rows.finished.get(&id));
@@ -72,13 +75,13 @@ impl View {
                 let queue = keys::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
                 Some(keys::dead_letter_key(&queue, run.id))
             });
-            violations.require(expected == Some(key), || format!("{run:?} is a dead letter"));
+            violations.require(expected == Some(key), || format!("a dead letter row does not match its run {run:?}"));
         }
         for row in self.scan_all(keys::RUNS) {
             let (key, _) = row?;
             let id = key.first_chunk().map(|id| RunId(u64::from_be_bytes(*id))).unwrap_or_default();
             let exists = rows.live.contains_key(&id) || rows.finished.contains_key(&id);
-            violations.require(exists, || format!("run {id} has left something and is gone"));
+            violations.require(exists, || format!("run {id} no longer exists but still has a blob"));
         }
         Ok(())
     }
@@ -111,7 +114,9 @@ impl View {
                 *is_represented.entry(key.clone()).or_default() |= blocked_in.is_some();
             }
             let has_queue = permit_in.is_some() || blocked_in.is_some() || combined_queue.is_some();
-            violations.require(has_queue, || format!("run {} stands in no line", run.id));
+            violations.require(has_queue, || {
+                format!("run {} is subject to a limit but is in no wait queue and holds no permit", run.id)
+            });
             if let Some(key) = permit_in {
                 expected.entry(key).or_default().under_way += 1;
             }
@@ -140,13 +145,21 @@ impl View {
             });
             let can_advance = is_represented.get(key).copied().unwrap_or(has_wakeup || queue.under_way > 0);
             let is_stuck = queue.waiting > 0 && !can_advance;
-            violations.require(!is_stuck, || format!("line {} waits for nobody", key.escape_ascii()));
+            violations.require(!is_stuck, || {
+                format!("wait queue {} is stuck: nothing will wake its runs", key.escape_ascii())
+            });
         }
-        violations.require(queues == expected, || format!("lines are {queues:?}, and runs say {expected:?}"));
+        violations
+            .require(queues == expected, || format!("wait queues are {queues:?}, but the runs imply {expected:?}"));
         let rows: BTreeSet<Vec<u8>> =
             scan(Subspace::WaitQueueEntry).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
-        violations
-            .require(rows == entry_keys, || format!("{} runs stand in lines, {} say so", rows.len(), entry_keys.len()));
+        violations.require(rows == entry_keys, || {
+            format!(
+                "wait queues have {} entries, which do not match the {} that the runs imply",
+                rows.len(),
+                entry_keys.len()
+            )
+        });
         Ok(())
     }
 
