@@ -1,6 +1,6 @@
 'use strict';
-// Draws the timeline. It draws only the visible range, and only the worst mark on each pixel, so that a year of
-// occurrences scrolls as smoothly as a minute.
+// Draws the visible part of the timeline. Where marks share a pixel, only the most severe is drawn, so that a year of
+// occurrences pans as smoothly as a minute.
 const data = JSON.parse(document.getElementById('data').textContent);
 const el = id => document.getElementById(id);
 const SVG = 'http://www.w3.org/2000/svg';
@@ -19,7 +19,7 @@ function make(name, attributes, parent, text) {
   return node;
 }
 
-// Lanes with marks: one per node in the upper part, one per task in the lower part.
+// The marks on the timeline. The upper lanes show nodes, and the lower lanes show tasks.
 function fireClass(fire) {
   if (fire.late_ms > data.bound_ms || fire.late_ms < 0) return 'bad';
   return fire.late_ms > 1500 ? 'late' : 'good';
@@ -39,14 +39,14 @@ for (const lapse of data.lapses) marks.push({
 marks.sort((a, b) => a.t - b.t);
 const deliveries = data.deliveries.map(d => ({
   t: d.t, node: d.node, kind: d.status === null ? 'unknown' : d.status < 300 ? 'good' : 'late',
-  tip: `delivery from node ${d.node}\nrun ${d.run}, attempt ${d.attempt}: ${d.status === null ? 'no answer' : d.status}`,
+  tip: `delivery from node ${d.node}\nrun ${d.run}, attempt ${d.attempt}: ${d.status === null ? 'no response' : d.status}`,
 }));
 const operations = data.operations.map(o => ({
   t: o.t, node: o.node, kind: o.outcome === 'done' ? 'good' : o.outcome === 'refused' ? 'quiet' : 'unknown',
   tip: `${o.what}\nnode ${o.node}, ${((o.to - o.t) / 1000).toFixed(1)} ms, ${o.outcome}`,
 }));
 
-// Faults that overlap get rows of their own.
+// Overlapping faults get separate rows.
 const rows = [];
 for (const fault of [...data.faults].sort((a, b) => a.from - b.from)) {
   let row = rows.findIndex(end => end <= fault.from);
@@ -55,7 +55,7 @@ for (const fault of [...data.faults].sort((a, b) => a.from - b.from)) {
   fault.row = row;
 }
 
-// The vertical layout, from top to bottom.
+// Vertical positions, from top to bottom.
 const FAULT = 20, NODE = 34, TASK = 22, TOP = 30;
 const layout = { faults: TOP, nodes: TOP + rows.length * FAULT + 8 };
 layout.operations = layout.nodes + data.nodes.length * NODE + 10;
@@ -82,7 +82,7 @@ function bar(parent, from, to, y, height, cls, tip) {
   return [left, right];
 }
 
-// Draws one line per pixel and lane: the worst mark there, with the number of marks.
+// Draws one tick per pixel and lane, for the most severe item there. The tooltip counts the others.
 function ticks(parent, items, top, height, laneOf) {
   const bins = new Map();
   for (const item of items) {
@@ -157,14 +157,14 @@ function draw() {
   ticks(group, marks, mark => layout.tasks + mark.lane * TASK, TASK, mark => mark.lane);
 
   for (const m of data.messages) {
-    // This many arrows are readable only when zoomed in.
+    // Message arrows are readable only when zoomed in.
     if (view.to - view.from > 8e6 || !inView(m.t, m.t)) continue;
     const y1 = nodeY(m.from) + NODE / 2, y2 = nodeY(m.to) + NODE / 2;
     const end = m.dropped ? (y1 + y2) / 2 : y2, slant = m.dropped ? 4 : 8;
     make('line', { x1: x(m.t), y1, x2: x(m.t) + slant, y2: end, 'marker-end': 'url(#head)',
       class: m.dropped ? 'message dropped' : 'message' }, group);
     hover.push({ left: x(m.t) - 2, right: x(m.t) + slant + 2, top: Math.min(y1, end), bottom: Math.max(y1, end), rank: 2,
-      tip: `${seconds(m.t)}\nnode ${m.from} to node ${m.to}: ${m.what}${m.dropped ? '\nlost on the way' : ''}` });
+      tip: `${seconds(m.t)}\nnode ${m.from} to node ${m.to}: ${m.what}${m.dropped ? '\ndropped' : ''}` });
   }
   const upright = (t, cls, text, y) => {
     if (!inView(t, t)) return;
@@ -277,7 +277,7 @@ for (const [shape, cls, text] of legend) {
   item.append(icon, text);
   el('legend').append(item);
 }
-// `page.html#36-39` shows those seconds.
+// `page.html#36-39` zooms to seconds 36 to 39.
 const asked = location.hash.match(/^#([\d.]+)-([\d.]+)$/);
 if (asked) look(asked[1] * 1e6, asked[2] * 1e6);
 new ResizeObserver(draw).observe(chart);
