@@ -1,8 +1,8 @@
-# One command each. They need a Rust toolchain and nothing else: scripts/setup.sh installs what the machine lacks (as
-# root, with apt) or names it.
+# These targets need only a Rust toolchain. scripts/setup.sh installs other missing tools (as root, with apt) or lists
+# them.
 #
-#   make demo           three nodes at work, the leader killed half way; Ctrl-C ends it
-#   make demo FOR=30    the same, ends by itself after 30 s; the exit status says whether all held
+#   make demo           runs three nodes and kills the leader halfway; Ctrl-C stops it
+#   make demo FOR=30    the same for 30 s; the exit status says whether all checks passed
 #   make demo SECURE=1  the same with tokens and TLS
 #   make build          builds target/release/campanile
 #   make install        the same, and installs it as `cargo install` does
@@ -16,19 +16,19 @@
 #   make sim            simulates whole clusters under faults and checks them: 60 seeds, or SEEDS=100000, which resumes
 #                       where it stopped
 #   make sim-build      builds the simulator and prints its path
-#   make sim-unit       runs the unit tests of a node on the simulator's clock and network; needs a build of its own
-#   make stories        plays the stories: small clusters in which one rare thing happens
+#   make sim-unit       runs the unit tests of a node on the simulator's clock and network; needs a separate build
+#   make stories        runs the stories: short scenarios that each reach one rare case
 #   make scenarios      simulates each scenario file and checks its expectations
 #
-#   make bench          measures, and writes target/bench/report.md and report.json; QUICK=1 for smaller numbers
-#   make bench-full     the same with ten million tasks, growth and a soak: under two hours
-#   make bench-micro    the wheel, the codec, apply and keys alone, by criterion
-#   make bench-embedded nodes inside a service: what an idle one takes, and how many handlers three of them call
+#   make bench          runs the benchmarks and writes target/bench/report.md and report.json; QUICK=1 for a short run
+#   make bench-full     the same with ten million tasks, a growth test and a soak test; takes under two hours
+#   make bench-micro    criterion benchmarks of the timing wheel, the codec, apply and keys
+#   make bench-embedded embedded nodes: resource use of an idle node, and handler throughput of three nodes
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 
-# Where cargo builds; the simulated build has a directory of its own inside, because its flags differ.
+# Cargo's target directory. The simulated build uses a subdirectory, because its flags differ.
 TARGET := $(if $(CARGO_TARGET_DIR),$(CARGO_TARGET_DIR),target)
 # The crates that also build for the simulator. `bench` drives real processes and is not among them.
 SIM_CRATES := campanile-model campanile-seam campanile-timer campanile-client campanile-store campanile-raft campanile-runner campanile-server \
@@ -38,7 +38,7 @@ sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROF
 	CARGO_PROFILE_RELEASE_INCREMENTAL=true cargo
 run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run,test) --workspace --locked --no-fail-fast
 
-# What users run has RocksDB linked statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
+# Release builds link RocksDB statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
 release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 RUSTFLAGS="$${RUSTFLAGS:-}" cargo
 
 .PHONY: build install demo check check-sim test test-long lint unit usage openapi compat sim sim-build sim-unit stories scenarios \
@@ -79,7 +79,7 @@ lint: setup
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	$(sim-cargo) clippy --locked $(SIM_PACKAGES) -- -D warnings
 
-# The test of real processes must not be passed over here for want of the program, which the tests' build makes.
+# Points the real-process test at the binary that the test build produces, so that the test is not skipped.
 unit: export CAMPANILE_BINARY = $(abspath $(TARGET))/debug/campanile
 unit: setup
 	$(run-tests) --lib --bins --tests
@@ -100,7 +100,7 @@ compat: setup
 	cargo build --workspace --bins --locked
 	old=$$(scripts/build-release.sh $(RELEASE)) && python3 tests/compat/mixed.py "$$old" "$(TARGET)/debug/campanile"
 
-# The simulator is built with optimisations. It reads the commit that it was built from out of a file beside it.
+# The simulator is built with optimisations. It reads its commit id from a file next to the binary.
 SIMULATOR = $(abspath $(TARGET))/sim/release/campanile-sim
 SEEDS ?= 60
 
@@ -114,21 +114,23 @@ sim-build: tools
 sim-unit: tools
 	$(sim-cargo) test --release --locked --lib -p campanile-server
 
-# First those that reach what is rare, and variants of them, then the others. Sixty seeds hit all marks but two or three. A longer sweep must have seen all of them, and keeps account of
-# what is done, so that it can go on after an interruption. Then what a fire costs is counted, and may not have grown.
+# Runs the corpus seeds and their variants first, then the other seeds. 60 seeds reach all but two or three coverage
+# marks. A longer sweep must reach all of them, and saves its progress so that it can resume. Finally, `cost` checks
+# that the work per fire has not grown.
 sim: sim-build stories scenarios
 	@mkdir -p target/sim/failures
 	"$(SIMULATOR)" sweep --seeds $(SEEDS) --corpus sim-tests/corpus.toml --keep target/sim/failures \
 		$(if $(filter 60 300,$(SEEDS)),,--require-marks --resume target/sim/sweep-$(SEEDS).json)
 	"$(SIMULATOR)" cost
 
-# Each says what happens in it, and must be held to that: the simulator tries a few seeds until it has happened.
+# Each story names the coverage marks that it must reach. The simulator tries a few seeds until one reaches them.
 STORIES = $(wildcard sim-tests/stories/*.toml)
 
 stories: sim-build
 	"$(SIMULATOR)" play $(STORIES)
 
-# Every scenario file but the default, which `sim` sweeps. The year takes a quarter of an hour: here it ends after a day.
+# All scenarios except the default, which `sim` sweeps. The year-long scenario takes 15 minutes, so it is cut to one
+# day.
 SCENARIOS = $(filter-out %/default.toml %/a-year-of-leader-deaths.toml,$(wildcard sim-tests/scenarios/*.toml)) \
 	target/sim/a-day.toml
 
@@ -137,14 +139,14 @@ scenarios: sim-build
 	@cp sim-tests/scenarios/a-year-of-leader-deaths.crontab target/sim
 	"$(SIMULATOR)" play $(SCENARIOS)
 
-# The scenarios in which `hunt` plants bugs must hold without them.
+# The scenarios that `hunt` uses to catch planted bugs must pass without those bugs.
 regressions: sim-build
 	"$(SIMULATOR)" play $(wildcard sim-tests/scenarios/regressions/*.toml)
 
 hunt: sim-build
 	"$(SIMULATOR)" hunt --max-seeds 30 --corpus sim-tests/corpus.toml
 
-# Needs no network. The advisories do, and are a target of their own.
+# Works offline. Checking advisories needs the network, so it is a separate target.
 licences:
 	@if cargo deny --version >/dev/null 2>&1; then \
 		cargo deny --locked check bans licenses sources; \

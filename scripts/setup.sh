@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Sees to what building needs beside a Rust toolchain: a C++ compiler and libclang, for RocksDB.
-# As root it installs them with apt; otherwise it prints the line to run and fails. Silent when nothing is missing.
+# Checks for the tools that RocksDB needs besides a Rust toolchain: a C++ compiler and libclang. As root, installs
+# missing ones with apt. Otherwise prints the command to run and fails. Prints nothing if all are present.
 set -euo pipefail
 
 if ! command -v cargo >/dev/null; then
@@ -9,7 +9,7 @@ if ! command -v cargo >/dev/null; then
 fi
 
 has_libclang() {
-    # The places bindgen looks in, and what the linker knows.
+    # The paths that bindgen searches.
     [ -n "${LIBCLANG_PATH:-}" ] && return 0
     compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null ||
         compgen -G '/usr/lib*/libclang*.so*' >/dev/null ||

@@ -1,4 +1,4 @@
-"""Receivers, proxies, certificates and files as they really are."""
+"""Nodes work with real receivers, proxies, certificates and files."""
 
 import http.client
 import re

@@ -1,4 +1,4 @@
-"""Data directories that a release wrote open with the same answers."""
+"""This build opens the data directories of earlier releases, and gives the same responses."""
 
 import json
 import tarfile

@@ -1,4 +1,4 @@
-"""Accepted work is done, or the answer says why not."""
+"""Accepted work runs, or the response says why it does not."""
 
 from datetime import UTC, datetime, timedelta
 

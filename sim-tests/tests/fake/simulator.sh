@@ -1,6 +1,6 @@
 #!/bin/sh
-# A fake simulator, so that the commands that start child processes can be tested in any build. It prints what
-# `run --json` would print. A seed's result depends on the planted bug and on words in the scenario file.
+# A fake simulator, so that any build can test the commands that start simulator processes. It prints what `run --json`
+# would print. A seed's result depends on the planted bug and on keywords in the scenario file.
 set -eu
 
 case "$1" in
@@ -42,16 +42,16 @@ if has 'name = "refused"'; then
 fi
 # Fails at every fourth seed.
 if has 'name = "fourth"' && [ $((seed % 4)) = 0 ]; then fails=true; fi
-# Reaches the mark that it expects with the third seed.
+# Reaches its expected mark from seed 3 on.
 if has 'name = "story"' && [ "$seed" -lt 3 ]; then fails=true broken=marks; fi
 # Runs differently in each process.
 if has 'name = "wavering"'; then trace="$(printf '%016d' $$)"; fi
-# Fails if a kill strikes while a trigger is asked for.
+# Fails if the scenario has a kill, a trigger and the task `needed`.
 if has 'name = "needle"' && has 'fault = "kill"' && has 'do = "trigger"' && has 'tasks.needed'; then fails=true; fi
-# Fails if a kill strikes while the log fills up.
+# Fails if the scenario has a kill and enough load to fill the log.
 fills() { has 'tasks.standing-load' || [ "$(grep -c 'workload.operations]]' "$scenario")" -ge 25 ]; }
 if has 'name = "volume"' && has 'fault = "kill"' && fills; then fails=true; fi
-# Fails under a single seed with what it draws, and under later ones if any fault strikes while the log fills up.
+# With the generated workload, only seed 9 fails. With the standing load, seeds from 60 on fail under any fault.
 if has 'name = "accident"'; then
     if has 'tasks.standing-load'; then
         if [ "$seed" -ge 60 ] && { has 'swarm' || has 'fault = "'; }; then fails=true; fi
