@@ -1,53 +1,44 @@
 //! Campanile's shared data types: ids, tasks, runs, commands and their replies, limits and error codes.
 //!
 //! Apart from test fixtures, nothing in this crate reads a clock, generates a random number or does I/O. Types know
-//! their encoding ([`codec`]), but not how they are stored or sent.
+//! their encoding, but not how they are stored or sent.
 
-mod access;
 pub mod api;
-pub mod codec;
-mod command;
+mod base;
 mod deprecated;
-mod error;
-#[cfg(feature = "fixtures")]
-pub mod fixtures;
-mod flow;
-mod ids;
-pub mod json;
-mod level;
-pub mod limits;
-mod namespace;
-#[cfg(feature = "openapi")]
-mod openapi;
-mod parts;
-mod ratio;
-mod run;
-mod schedule;
-pub mod secrets;
-mod state;
-mod target;
-mod task;
-pub mod templates;
-pub mod text;
-mod time;
-mod work;
+mod internal;
+mod spec;
 
-pub use access::*;
-pub use command::*;
+pub use base::error::{Code, Rejection, with_causes};
+pub use base::ids::{NodeId, OccurrenceId, Origin, ParseIdError, Partition, RunId, ShardId, TaskId, Token};
+pub use base::json::Json;
+pub use base::ratio::Ratio;
+pub use base::time::{Millis, ParseTimeError, Timestamp};
+pub use base::{json, limits, text};
+pub use spec::flow::{Concurrency, Dedup, DedupMode, RateLimit};
+pub use spec::parts::{Broadcast, Part};
+pub use spec::schedule::{Dst, Schedule};
+pub use spec::target::*;
+pub use spec::task::*;
+pub use spec::{secrets, templates};
+
+// Stored types that also appear in requests and responses.
+pub use internal::access::{Grant, Right};
+pub use internal::level::Level;
+pub use internal::namespace::{DEFAULT_NAMESPACE, NetworkRules, Quota};
+pub use internal::run::{AttemptRecord, AttemptResult, RunState};
+pub use internal::state::{Kind, Reason, Tally, TaskStatus};
+pub use internal::work::{AboutWorker, Labels, QueueSettings, Rate, WorkerOrder};
+
+// The replicated formats, for the other crates of a node. No call of the SDK needs them.
+#[cfg(feature = "fixtures")]
 #[doc(hidden)]
-pub use deprecated::*;
-pub use error::{Code, Rejection, with_causes};
-pub use flow::*;
-pub use ids::{LogPosition, NodeId, OccurrenceId, Origin, ParseIdError, Partition, RunId, ShardId, TaskId, Token};
-pub use json::Json;
-pub use level::Level;
-pub use namespace::*;
-pub use parts::{Broadcast, FanOut, PARTS_AT_ONCE, Part, Parts};
-pub use ratio::Ratio;
-pub use run::*;
-pub use schedule::{Dst, Schedule};
-pub use state::*;
-pub use target::*;
-pub use task::*;
-pub use time::{Millis, ParseTimeError, Timestamp};
-pub use work::*;
+pub use internal::fixtures;
+#[doc(hidden)]
+pub use {
+    base::ids::LogPosition,
+    deprecated::*,
+    internal::{access::*, codec, command::*, namespace::*, run::*, state::*, work::*},
+    spec::flow::*,
+    spec::parts::{FanOut, PARTS_AT_ONCE, Parts},
+};

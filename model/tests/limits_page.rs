@@ -22,7 +22,7 @@ fn the_page_lists_every_limit_with_its_value() {
         RETURN_DELAY_MAX BACKGROUND_GRACE
         DEDUP_TTL_MAX STOP_WITHIN EXEC_BYTES SHARDS ACCESS_NAME_BYTES TOKENS ROLES SECRETS SECRET_BYTES GRANTS REASON_BYTES AUDIT_KEPT AUDIT_ROWS BROADCAST_WORKERS BROADCAST_DEADLINE LOG_HEAD_BYTES LOG_BYTES LOGS_BYTES
     };
-    let declared: Vec<&str> = include_str!("../src/limits.rs")
+    let declared: Vec<&str> = include_str!("../src/base/limits.rs")
         .lines()
         .filter_map(|line| line.strip_prefix("pub const ")?.split(':').next())
         .collect();

@@ -11,7 +11,7 @@
 //!    once. A leader that is the only voter is its own quorum, and is always confirmed.
 //! 4. A leader that receives no heartbeats from a quorum of the voters for some time steps down. Otherwise a one-way
 //!    partition could block the cluster: its appends would prevent elections while no proposal reaches it. Nodes that
-//!    cannot reach it do not vote for it either ([`crate::network::server`]).
+//!    cannot reach it do not vote for it either ([`crate::peer_server`]).
 //! 5. A node that is about to stop reports that it is draining, and the leader moves its shards to other nodes. A node
 //!    that starts far behind reports the same until it has caught up, and gets no shards until then.
 //! 6. From the response, a node measures the offset of its wall clock from the leader's (assuming half a round trip, as

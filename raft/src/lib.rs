@@ -33,6 +33,7 @@ mod log_store;
 mod membership;
 pub mod metrics;
 mod network;
+pub mod peer_server;
 mod proposer;
 mod read_index;
 mod replica;

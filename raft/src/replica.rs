@@ -31,8 +31,8 @@ use crate::liveness::PeerStatus;
 use crate::membership::{self, Members};
 use crate::metrics::Metrics;
 use crate::network::client::{Peers, Traffic};
-use crate::network::server;
 use crate::network::wire::{self, Capacity, MembersRequest, RunQuery, RunQueryReply, RunQueryRequest};
+use crate::peer_server;
 use crate::proposer::{self, Lane, Prepare, Proposer};
 use crate::read_index::{self, Reads};
 use crate::running::Components;
@@ -262,7 +262,7 @@ impl Replica {
             receiving: Semaphore::new(1),
             run_query_handler: OnceLock::new(),
         });
-        let server = server::serve(listener, node.clone(), stopping);
+        let server = peer_server::serve(listener, node.clone(), stopping);
         node.supervisor.start("the peer server", async move {
             server.await;
             drop(running_sender);

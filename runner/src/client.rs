@@ -14,16 +14,13 @@ use campanile_model::ExecTarget;
 use campanile_seam::{self as seam, Clock, panic_message};
 use tokio::sync::oneshot;
 
-use crate::messages::{self, FromRunner, ToRunner};
+use crate::messages::{self, FromRunner, NAME, ToRunner, monotonic};
 use crate::program::{End, Isolation, Program, Rules};
 use crate::{IsolationCallback, OutputCallback};
 
 /// The most bytes that a program's arguments and environment may have. Linux allows no more by default, and an
 /// oversized message would terminate the runner and all its programs.
 const MAX_ARGS_BYTES: usize = 2 << 20;
-/// The runner's process name. It differs from the node's, so that killing the node by name leaves the runner alive to
-/// clean up.
-pub(crate) const NAME: &str = "commands";
 
 /// Runs programs through a runner process. Clones share the runner; dropping the last one kills all running programs.
 #[derive(Clone)]
@@ -170,19 +167,6 @@ impl Commands {
         let remaining = at.saturating_duration_since(self.0.clock.instant());
         now.saturating_add(u64::try_from(remaining.as_nanos()).unwrap_or(u64::MAX))
     }
-}
-
-/// Returns nanoseconds since boot. All processes on the machine share this clock, and it keeps counting during suspend.
-#[cfg(target_os = "linux")]
-pub(crate) fn monotonic() -> u64 {
-    let now = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME);
-    // Linux always has this clock.
-    now.map_or(0, |now| now.tv_sec() as u64 * 1_000_000_000 + now.tv_nsec() as u64)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn monotonic() -> u64 {
-    0
 }
 
 /// Dispatches the runner's messages until it exits. Then kills its remaining processes and fails its waiters.

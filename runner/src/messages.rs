@@ -88,6 +88,23 @@ pub fn read<T: Versioned>(bytes: &mut Vec<u8>) -> io::Result<Option<T>> {
     Ok(Some(message))
 }
 
+/// The runner's process name. It differs from the node's, so that killing the node by name leaves the runner alive to
+/// clean up.
+pub(crate) const NAME: &str = "commands";
+
+/// Returns nanoseconds since boot. All processes on the machine share this clock, and it keeps counting during suspend.
+#[cfg(target_os = "linux")]
+pub(crate) fn monotonic() -> u64 {
+    let now = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME);
+    // Linux always has this clock.
+    now.map_or(0, |now| now.tv_sec() as u64 * 1_000_000_000 + now.tv_nsec() as u64)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn monotonic() -> u64 {
+    0
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

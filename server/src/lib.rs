@@ -3,48 +3,39 @@
 //! This is the only crate that serves the HTTP API and sends webhooks. It writes by proposing to the log through
 //! `raft`, reads from `store` views, and computes due times with `timer`.
 
-mod api;
 mod auth;
-mod bind_check;
-mod certificates;
 mod definition;
 mod delivery;
 mod drain;
+mod egress;
 mod error;
-mod error_pages;
 mod events;
 mod executor;
-mod fd_budget;
-mod gauges;
-mod http;
-mod json_errors;
-mod metrics;
 mod node;
 mod output;
-mod plan_cache;
 mod policy;
 mod prepare;
-mod redact;
 mod scheduler;
-mod scrub;
+mod secrets;
 mod service;
-mod spec_cache;
+mod telemetry;
 #[cfg(test)]
 mod testing;
 mod ticker;
-mod vault;
-mod waiters;
+mod transport;
 
 pub use auth::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
-pub use bind_check::{Exposed, Port, Ports};
 pub use campanile_runner::Rules;
+pub use definition::json_errors::humanize;
 pub use definition::unify_urls;
-pub use delivery::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
+pub use egress::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
 pub use executor::{CommandsConfig, HandlerContext, HandlerError, Handlers};
-pub use json_errors::humanize;
+pub use node::bind_check::{Exposed, Port, Ports};
 pub use node::{Node, NodeConfig, NodeError};
+use secrets::redact;
+pub use secrets::vault::{Vault, VaultError, VaultKeys};
 pub use service::run_view;
-pub use vault::{Vault, VaultError, VaultKeys};
+use transport::http;
 
 /// Validates a task's name and definition as the API would, without a cluster. `now` is the time of the intended write.
 pub fn check_definition(
@@ -85,5 +76,5 @@ pub fn check_webhook_secret(secret: &str) -> Result<(), &'static str> {
 
 /// Returns the OpenAPI document that this build serves.
 pub fn openapi() -> serde_json::Result<serde_json::Value> {
-    api::openapi::build_document()
+    http::openapi::build_document()
 }

@@ -20,12 +20,12 @@ use campanile_timer::{Anchors, Plan, unify_zone};
 use rand::{Rng, rngs::SmallRng};
 
 use crate::auth::Auth;
+use crate::definition::plan_cache::{CompiledTask, PlanCache, PlanError};
 use crate::definition::unify_urls;
-use crate::plan_cache::{CompiledTask, PlanCache, PlanError};
 use crate::policy::attempt::{self, ResultKind, SendResult};
 use crate::policy::occurrence::{decide, decided_until, uses_up_fires};
-use crate::redact;
-use crate::vault::Vault;
+use crate::secrets::redact;
+use crate::secrets::vault::Vault;
 
 pub struct Preparer {
     plans: Arc<PlanCache>,

@@ -12,9 +12,9 @@ use campanile_seam::{self as seam, Clock};
 use campanile_store::engine::MemDisk;
 
 use crate::auth::Auth;
-use crate::plan_cache::PlanCache;
+use crate::definition::plan_cache::PlanCache;
 use crate::prepare::Preparer;
-use crate::vault::{Vault, VaultKeys};
+use crate::secrets::vault::{Vault, VaultKeys};
 
 /// Returns the time `secs` seconds after the clock's initial value, which is a whole minute.
 pub fn at(secs: i64) -> Timestamp {

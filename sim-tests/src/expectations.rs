@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{AttemptResult, Kind, RunState};
 
+use crate::checks::{Facts, runs_at_end};
 use crate::history::{Event, History, RunRow, Source};
-use crate::invariants::{Facts, runs_at_end};
 use crate::scenario::Scenario;
 use crate::verdict::{Finding, Violation};
 

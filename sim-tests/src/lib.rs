@@ -4,10 +4,10 @@
 //! over data and compile in every build, so they check simulated and real runs alike. The simulation (`world`) compiles
 //! only with `--cfg madsim`, and the driver of real processes (`real`) only without it. Both use the same workloads.
 
+pub mod checks;
 pub mod cli;
 pub mod expectations;
 pub mod history;
-pub mod invariants;
 pub mod job;
 pub mod oracle;
 pub mod plan;

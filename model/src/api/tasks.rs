@@ -6,7 +6,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Problem;
-use crate::json::{self, Text};
+use crate::base::json;
+use crate::base::json::Text;
 use crate::{Json, RunId, Tally, TaskId, TaskSpec, TaskStatus, Timestamp};
 
 /// The fields of a [`TaskView`] that the cluster sets. They are ignored when a client sends them back with a

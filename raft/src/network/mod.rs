@@ -10,13 +10,11 @@
 
 pub mod channel;
 pub mod client;
-mod connections;
 pub mod empty_appends;
 #[cfg(madsim)]
 pub mod fake_peer;
 #[cfg(all(test, not(madsim)))]
 pub mod mock_follower;
-pub mod server;
 pub mod snapshot;
 pub mod stream;
 pub mod wire;

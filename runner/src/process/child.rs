@@ -70,7 +70,7 @@ impl Child {
     /// tracked, and can be killed, from the moment of the fork.
     pub fn start(program: &Program, rules: &Rules, until: u64, cgroups: &mut Cgroups) -> Result<Self, End> {
         // The node was paused, or learned of the run late. Another node may have started the run by now.
-        if until <= crate::client::monotonic() {
+        if until <= crate::messages::monotonic() {
             return Err(End::Abandoned);
         }
         let spawned = spawn(program, rules).map_err(|error| format!("cannot start a process: {error}"));
@@ -82,7 +82,7 @@ impl Child {
         }
         // The forked process waits for this byte. If it has already died, it is reaped like any other.
         let _ = control.write_all(&[u8::from(cgroup.as_ref().is_some_and(|cgroup| cgroup.enforces_limits))]);
-        let now = crate::client::monotonic();
+        let now = crate::messages::monotonic();
         Ok(Self {
             pid,
             attempt_var: format!("{ATTEMPT_VAR}={}", program.run_env.get(ATTEMPT_VAR).map_or("", String::as_str)),
@@ -109,7 +109,7 @@ impl Child {
     /// Asks the program to exit by `by`, or within its grace period. It never gets more than one grace period after its
     /// timeout.
     pub fn stop(&mut self, by: Option<u64>) {
-        let now = crate::client::monotonic();
+        let now = crate::messages::monotonic();
         let latest = self.timeout_at.max(now).saturating_add(self.grace);
         let by = by.map_or(now.saturating_add(self.grace), |by| by.min(latest));
         self.terminate(End::Stopped, by);
@@ -170,7 +170,7 @@ impl Child {
     pub fn on_exit(&mut self, end: End, cpu_time: Millis) {
         let reason =
             self.stop_reason.take().or_else(|| self.start_failure()).or_else(|| self.limit_failure(&end, cpu_time));
-        let now = crate::client::monotonic();
+        let now = crate::messages::monotonic();
         self.remaining_deadline = match reason {
             // The grace period covers all processes: a shell dies at once, while the script that it runs may still
             // clean up.

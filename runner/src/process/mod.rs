@@ -30,8 +30,8 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, close};
 use rustix::process::{WaitOptions, wait};
 
-use crate::client::{NAME, monotonic};
 use crate::messages::{self, FromRunner, ToRunner};
+use crate::messages::{NAME, monotonic};
 use crate::program::{End, Program, Rules};
 use cgroups::Cgroups;
 use child::Child;

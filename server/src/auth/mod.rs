@@ -30,9 +30,9 @@ use campanile_seam::{self as seam, Clock, knob, planted, sometimes};
 use campanile_store::{StoreError, View};
 use tokio::sync::Semaphore;
 
-use crate::delivery::Egress;
+use crate::egress::Egress;
 use crate::error::{ServiceError, ServiceResult};
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 use auth_failures::AuthFailures;
 pub use denials::Denial;
 use denials::{Denials, UNKNOWN_CALLER};

@@ -6,7 +6,7 @@ use campanile_model::secrets::reference;
 use campanile_model::{HttpTarget, Rejection, TaskSpec, limits};
 
 use super::{check_max, check_secret_placeholders, invalid};
-use crate::redact;
+use crate::secrets::redact;
 
 const INVALID_HEADER_NAME: &str = "invalid header name: use letters, digits and -, without spaces";
 const INVALID_HEADER_VALUE: &str = "a header value must be one line, without control characters";

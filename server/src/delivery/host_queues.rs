@@ -525,5 +525,5 @@ impl HostQueues {
 }
 
 #[cfg(test)]
-#[path = "hosts_tests.rs"]
+#[path = "host_queues_tests.rs"]
 mod tests;

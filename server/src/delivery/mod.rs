@@ -31,11 +31,13 @@ use futures::FutureExt;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::drain::Drain;
-use crate::metrics::Metrics;
+use crate::egress::NetworkPolicy;
+use crate::egress::{Egress, Networks};
 use crate::policy;
 use crate::policy::attempt::{ResultKind, SendResult};
+use crate::secrets::vault::{Secrets, Vault};
+use crate::telemetry::metrics::Metrics;
 use crate::ticker::AdaptiveTicker;
-use crate::vault::{Secrets, Vault};
 use host_queues::{Destination, HostQueues, QueueLimits};
 pub use inspect::DispatcherHandle;
 use inspect::Query;
@@ -44,9 +46,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use reload::Reload;
 use specs::DefinitionCache;
-pub(crate) use targets::{Connector, root_cause};
-pub use targets::{DENIED as DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls, parse_network};
-use targets::{NetworkPolicy, Targets};
+use targets::Targets;
 
 /// Batches of effects that may be queued. On overflow the dispatcher reloads from the tables.
 const MAX_EFFECTS: usize = 4096;

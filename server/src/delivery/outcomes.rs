@@ -10,7 +10,7 @@ use campanile_raft::{Lane, ProposeError, Replica};
 use campanile_seam::{Clock, knob, probe_fill};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// Outcomes that may be queued. When the queue is full, deliveries wait.
 const MAX_QUEUED: usize = 8192;

@@ -10,7 +10,7 @@ use campanile_store::StoreError;
 
 use super::host_queues::Destination;
 use super::targets::Targets;
-use crate::spec_cache::SpecCache;
+use crate::definition::spec_cache::SpecCache;
 
 /// Cached definitions, by task and version.
 #[derive(Default)]
@@ -85,10 +85,10 @@ impl DefinitionCache {
 mod tests {
     use campanile_model::{Millis, Schedule};
 
-    use super::super::targets::{Egress, NetworkPolicy, Networks};
     use super::*;
+    use crate::egress::{Egress, NetworkPolicy, Networks};
+    use crate::secrets::vault::{Secrets, Vault};
     use crate::testing::{OneNode, webhook};
-    use crate::vault::{Secrets, Vault};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn cache_evicts_the_oldest_definition_when_full() {

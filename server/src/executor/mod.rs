@@ -31,8 +31,8 @@ use rand::Rng;
 use tokio::sync::{mpsc, watch};
 
 use crate::drain::Drain;
-use crate::metrics::Metrics;
 use crate::service::{LocalRun, Principal, Service, ServiceError, ServiceResult};
+use crate::telemetry::metrics::Metrics;
 pub use attempts::CommandsConfig;
 use attempts::{AttemptDeadline, Backends};
 pub use handlers::{HandlerContext, HandlerError, Handlers};
@@ -577,8 +577,8 @@ mod tests {
     use super::*;
     use crate::auth::Auth;
     use crate::delivery::DispatcherHandle;
+    use crate::secrets::vault::Vault;
     use crate::testing::OneNode;
-    use crate::vault::Vault;
 
     fn executor(node: &OneNode) -> Executor {
         let service = Service::new(

@@ -18,7 +18,7 @@ use super::Context;
 use super::due_queue::{DueQueue, Expired};
 use super::proposals::{DecisionInfo, Proposals, Redo, Subject};
 use super::window::{WheelTimer, Window};
-use crate::plan_cache::PlanError;
+use crate::definition::plan_cache::PlanError;
 use crate::policy::attempt::{after_lease, when_due};
 use crate::policy::occurrence::{Decisions, decide};
 

@@ -13,7 +13,7 @@ use campanile_store::{StoreResult, TimerKey, View};
 
 use super::Context;
 use super::window::task_of_row;
-use crate::plan_cache::PlanCache;
+use crate::definition::plan_cache::PlanCache;
 
 /// Interval between scans of the time index and the idempotency keys.
 const SCAN_INTERVAL: Millis = Millis::from_secs(10);

@@ -31,8 +31,8 @@ use campanile_raft::{EffectEvent, EffectStream, Lane, Replica};
 use campanile_seam::{Clock, knob, planted, sometimes};
 use campanile_store::{Effect, Effects, StoreError};
 
-use crate::metrics::Metrics;
-use crate::plan_cache::PlanCache;
+use crate::definition::plan_cache::PlanCache;
+use crate::telemetry::metrics::Metrics;
 use crate::ticker::AdaptiveTicker;
 use backlog::Backlog;
 use due_queue::DueQueue;

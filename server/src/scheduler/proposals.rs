@@ -14,7 +14,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::oneshot;
 
 use super::{Proposal, Source};
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// Proposals in flight at once: enough to keep the log busy while one is being synced.
 const MAX_IN_FLIGHT: usize = 4;

@@ -14,7 +14,7 @@ use futures::{StreamExt, TryStreamExt, future, stream};
 
 use super::tasks::unexpected_reply;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
-use crate::delivery::{Proxies, parse_network};
+use crate::egress::{Proxies, parse_network};
 
 /// Tasks, runs or keys removed in one step of a deletion.
 const DELETE_BATCH: usize = 100;

@@ -13,8 +13,8 @@ use campanile_timer::{Anchors, Plan};
 
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task};
 use crate::definition;
-use crate::plan_cache::PlanError;
-use crate::redact;
+use crate::definition::plan_cache::PlanError;
+use crate::secrets::redact;
 
 /// When a task is deleted: the runs cancelled by one log entry, and the ledger entries compacted by one.
 const CANCEL_BATCH: usize = 500;

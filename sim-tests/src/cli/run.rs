@@ -15,7 +15,7 @@ use crate::report::{self, Judgement, RunDetails, Summary};
 use crate::scenario::Scenario;
 use crate::verdict::{Finding, Verdict};
 use crate::workload::generate;
-use crate::{expectations, invariants};
+use crate::{checks, expectations};
 
 #[derive(Args)]
 pub struct Run {
@@ -85,7 +85,7 @@ fn cpu_time() -> Duration {
 
 /// Checks the invariants and, if the scenario is known, its expectations.
 pub fn check_history(history: &History, scenario: Option<&Scenario>) -> Verdict {
-    let mut verdict = invariants::check(history);
+    let mut verdict = checks::check(history);
     if let Some(scenario) = scenario.filter(|scenario| scenario.expect != Default::default()) {
         verdict.findings.push(("expectations", expectations::check(scenario, history)));
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 mod check;
 pub mod faults;
-mod nearest;
+pub(crate) mod nearest;
 mod read;
 #[cfg(test)]
 mod stories_tests;

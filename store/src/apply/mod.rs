@@ -11,44 +11,23 @@
 //! Each family of commands has a module. A handler checks first and writes afterwards, so a rejected command changes
 //! nothing.
 
-mod access;
-mod attempt;
+mod cluster;
 mod context;
-mod dead_letters;
-mod dedup;
-#[cfg(test)]
-mod effect_checks;
-#[cfg(test)]
-mod encoding;
-mod fire;
-mod idempotency;
-mod ledger;
-mod lifecycle;
 mod limits;
-mod namespaces;
-mod nodes;
-mod on_end;
-mod outcome;
-mod parts;
-#[cfg(test)]
-mod properties;
-mod put;
-#[cfg(test)]
-mod queue_model;
-mod queues;
 mod retention;
 mod runs;
+mod tasks;
+mod tenancy;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
-mod transcript;
-mod unrunnable;
-mod versions;
+mod tests;
 mod work;
-mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use work::queues;
+use work::workers;
 
 use campanile_model::{Entry, Level, Namespace, NodeId, NodeState, Reply, ShardTable, Timestamp};
 
@@ -61,8 +40,8 @@ use crate::snapshot::ReceivedSnapshot;
 use crate::tables::{self, AccessCounts, AppliedPosition, Globals};
 
 use context::Apply;
-use idempotency::RunKeyCounts;
-use queues::CachedQueue;
+use tasks::idempotency::RunKeyCounts;
+use work::queues::CachedQueue;
 
 /// The single writer of state. An error leaves an entry half applied and is fatal to the node, which applies the entry
 /// again from the log when it restarts.

@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
+use super::fsync::sync;
+use super::fsync::sync_ancestors;
 use super::rocks::{RocksEngine, SharedMemory};
 use super::{Disk, Engine, Family, Purpose, Space, path};
 
@@ -148,15 +150,6 @@ fn sync_files(root: &Path, dir: &Path) -> io::Result<()> {
         }
     }
     sync_ancestors(root, dir)
-}
-
-/// Fsyncs `dir` and its ancestors up to `root`, because any of them may have just been created.
-pub(super) fn sync_ancestors(root: &Path, dir: &Path) -> io::Result<()> {
-    dir.ancestors().take_while(|ancestor| ancestor.starts_with(root)).try_for_each(sync)
-}
-
-fn sync(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 fn create_parent(path: &Path) -> io::Result<()> {

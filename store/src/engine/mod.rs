@@ -6,6 +6,8 @@
 
 #[cfg(not(madsim))]
 pub mod fs;
+#[cfg(not(madsim))]
+mod fsync;
 pub mod mem;
 mod path;
 #[cfg(not(madsim))]

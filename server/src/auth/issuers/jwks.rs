@@ -14,7 +14,7 @@ use hyper_util::client::legacy::Client;
 use serde_json::Value;
 
 use super::{Issuers, jwt};
-use crate::delivery::{Connector, Egress, root_cause};
+use crate::egress::{Connector, Egress, root_cause};
 
 /// Time between rounds of fetches: normally, and after a failure.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);

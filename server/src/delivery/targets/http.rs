@@ -3,37 +3,41 @@
 //! Headers follow Standard Webhooks (`webhook-id`, `-timestamp`, `-signature`). The `campanile-` headers carry what a
 //! receiver needs for an exactly-once effect: run, attempt and fencing token.
 
+use base64::Engine;
+use hmac::KeyInit;
+use hmac::Mac;
+use http_body_util::BodyExt;
 use std::collections::BTreeMap;
-use std::error::Error as _;
+use std::error::Error;
 use std::io;
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use base64::Engine as _;
 use bytes::Bytes;
 use campanile_model::{Delivery, HttpTarget, Millis, NetworkRules, Target, Timestamp};
 use campanile_raft::Replica;
 use campanile_seam::{self as seam, Clock};
 use futures::future::BoxFuture;
-use hmac::{Hmac, KeyInit, Mac};
+use hmac::Hmac;
 use http::header::{
     CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT,
 };
 use http::{Extensions, HeaderMap, Method, Request, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
 use lru::LruCache;
 use sha2::Sha256;
 
-use super::connect::{Connector, RawStatus, ReuseState, root_cause};
-use super::egress::{Egress, Proxies};
-use super::network_policy::{Denied, NetworkPolicy};
+pub use super::redirect::SIGNATURE;
 use super::{Attempt, Deliver, redirect};
+use crate::egress::config::{Egress, Proxies};
+use crate::egress::connect::{Connector, RawStatus, ReuseState, root_cause};
+use crate::egress::network_policy::{Denied, NetworkPolicy};
 use crate::policy::attempt::{ResultKind, SendResult};
-use crate::redact;
-use crate::vault::Secrets;
+use crate::secrets::redact;
+use crate::secrets::vault::Secrets;
 
 /// How much of a response body is read so that the connection can be reused. A longer body closes the connection.
 const MAX_BODY_BYTES: usize = 64 << 10;
@@ -50,8 +54,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_RULE_POOLS: usize = 64;
 /// Maximum redirects followed.
 const MAX_REDIRECTS: usize = 3;
-/// The header with which a receiver authenticates the sender.
-pub const SIGNATURE: &str = "webhook-signature";
 
 pub(super) struct Http {
     clients: Clients,

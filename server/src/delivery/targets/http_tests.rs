@@ -6,10 +6,11 @@ use campanile_model::*;
 use campanile_seam as seam;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Attempt, Egress, NetworkPolicy, Networks, SendResult, Targets};
+use super::{Attempt, SendResult, Targets};
+use crate::egress::{Egress, NetworkPolicy, Networks};
 use crate::policy::attempt::ResultKind;
+use crate::secrets::vault::{Secrets, Vault};
 use crate::testing::OneNode;
-use crate::vault::{Secrets, Vault};
 
 const BODY: &str = r#"{"due":"today"}"#;
 

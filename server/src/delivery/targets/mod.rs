@@ -1,12 +1,9 @@
 //! The kinds of target that the dispatcher delivers to. Each makes an attempt and returns how it ended. The retry
 //! policy decides what happens next.
 
-mod connect;
-mod egress;
 mod http;
 #[cfg(test)]
 mod http_tests;
-mod network_policy;
 mod redirect;
 
 use std::sync::Arc;
@@ -17,11 +14,10 @@ use campanile_seam::Clock;
 use futures::future::BoxFuture;
 
 use super::Attempt;
+use crate::egress::Egress;
+use crate::egress::NetworkPolicy;
 use crate::policy::attempt::SendResult;
-use crate::vault::Secrets;
-pub(crate) use connect::{Connector, root_cause};
-pub use egress::{Egress, Proxies, ReceiverTls};
-pub use network_policy::{DENIED, NetworkPolicy, Networks, parse_network};
+use crate::secrets::vault::Secrets;
 
 /// A kind of target.
 trait Deliver: Send + Sync {

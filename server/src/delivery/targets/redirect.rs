@@ -7,7 +7,6 @@ use campanile_model::HttpTarget;
 use http::header::{CONTENT_TYPE, LOCATION, PROXY_AUTHORIZATION};
 use http::{HeaderMap, HeaderName, Request, StatusCode, Uri};
 
-use super::http::SIGNATURE;
 use crate::definition::check_url;
 
 /// Returns the redirect target, or an error if it may not be followed. `None` if the response is not a redirect.
@@ -83,6 +82,9 @@ pub fn retarget<B: Default>(request: &mut Request<B>, to: Uri, target: &HttpTarg
     }
     *request.uri_mut() = to;
 }
+
+/// The header with which a receiver authenticates the sender.
+pub const SIGNATURE: &str = "webhook-signature";
 
 #[cfg(test)]
 mod tests {

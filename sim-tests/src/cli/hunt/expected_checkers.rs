@@ -66,7 +66,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::invariants::{ALL, MINIMUM_WORK, ORACLES};
+    use crate::checks::{ALL, MINIMUM_WORK, ORACLES};
 
     /// Results without a verdict, for bugs that show only as a crash or a hang.
     const ABNORMAL_EXITS: &[&str] = &["crash", "endless"];

@@ -1,7 +1,7 @@
 //! Generates the operations of a scenario's final phase, which runs after all faults have ended.
 //!
 //! Only the target nodes, some definitions and small time offsets depend on the seed. Every checker therefore has
-//! something to check in every simulation, whatever the faults did to the rest ([`crate::invariants`] states the
+//! something to check in every simulation, whatever the faults did to the rest ([`crate::checks`] states the
 //! minimum). The runs end a few seconds after the last occurrence, so that the cluster can converge again.
 
 use campanile_model::{Millis, NodeId, TaskSpec, Timestamp};

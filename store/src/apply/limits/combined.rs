@@ -177,5 +177,5 @@ impl Apply<'_> {
 }
 
 #[cfg(test)]
-#[path = "both_tests.rs"]
+#[path = "combined_tests.rs"]
 mod tests;

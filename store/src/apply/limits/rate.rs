@@ -248,5 +248,5 @@ fn instant(nanos: u128) -> Timestamp {
 }
 
 #[cfg(test)]
-#[path = "pace_tests.rs"]
+#[path = "rate_tests.rs"]
 mod tests;

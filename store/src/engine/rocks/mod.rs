@@ -22,7 +22,7 @@ use rocksdb::{
 use self_cell::self_cell;
 
 pub use self::tuning::SharedMemory;
-use super::{Batch, Engine, Family, KeyValue, Op, Purpose, Read, Rows, Statistic, fs, path};
+use super::{Batch, Engine, Family, KeyValue, Op, Purpose, Read, Rows, Statistic, fsync, path};
 
 /// The column family that RocksDB requires. Nothing is stored in it.
 const DEFAULT_FAMILY: &str = "default";
@@ -308,7 +308,7 @@ impl Engine for RocksEngine {
             .and_then(|checkpoint| checkpoint.create_checkpoint(&target))
             .map_err(|error| self.database.error(error))?;
         // RocksDB syncs the files that it writes or copies, but not the hard links or the parent directories.
-        fs::sync_ancestors(&self.root, &target)?;
+        fsync::sync_ancestors(&self.root, &target)?;
 
         // A read-only open adds no files to the checkpoint.
         let families = self.database.families.clone();

@@ -1,0 +1,59 @@
+//! The JSON bodies that clients and nodes exchange, other than a task's definition ([`crate::TaskSpec`]). The server,
+//! the SDK and the CLI share these types, so they cannot disagree.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+mod access;
+mod cluster;
+mod events;
+mod logs;
+mod namespaces;
+#[cfg(feature = "openapi")]
+mod openapi;
+mod queues;
+mod runs;
+mod tasks;
+mod work;
+
+pub use access::*;
+pub use cluster::*;
+pub use events::*;
+pub use logs::*;
+pub use namespaces::*;
+pub use queues::*;
+pub use runs::*;
+pub use tasks::*;
+pub use work::*;
+
+/// One page of a list. The last page has no `next_page_token`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Page<T> {
+    pub items: Vec<T>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_page_token: Option<String>,
+}
+
+/// An error, as RFC 9457 problem details.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Problem {
+    /// The page that explains the code. Every node serves it.
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub title: String,
+    pub status: u16,
+    /// Stable code; see `docs/errors/`.
+    pub code: String,
+    pub detail: String,
+    /// Whether the same request can succeed later.
+    pub retryable: bool,
+    /// The path of the invalid field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub field: Option<String>,
+    /// Further members, documented on the code's page.
+    #[serde(flatten)]
+    pub extra: BTreeMap<String, serde_json::Value>,
+}

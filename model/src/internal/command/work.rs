@@ -1,0 +1,116 @@
+//! The commands for manual runs and for the worker protocol: claims, heartbeats and completions.
+
+use bincode::{Decode, Encode};
+
+use super::{Idempotency, Outcome};
+use crate::api::RetryAsked;
+use crate::{AboutWorker, Json, Millis, RunContext, RunId, Token, WorkerName};
+
+/// Starts a manual run, optionally with its own payload or trace context.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StartRun {
+    pub namespace: String,
+    pub what: RunSource,
+    /// Overrides the task's payload.
+    pub payload: Option<Json>,
+    /// The trace context. The leader adds the keys that it resolves from the payload.
+    pub carried: RunContext,
+    pub idempotency: Option<Idempotency>,
+}
+
+/// What a manual run is started from.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum RunSource {
+    /// A run of this task.
+    Task(String),
+    /// A retry of this finished run, using the task's current version.
+    Again(RunId),
+    /// A replay of this dead letter. It requires that the run is still a dead letter, so concurrent replays start it
+    /// only once.
+    Letter(RunId),
+}
+
+/// Retries a finished run as a new run of the task's current version.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RetryRun {
+    pub namespace: String,
+    pub run: RunId,
+    /// Overrides the task's payload.
+    pub payload: Option<Json>,
+    pub idempotency: Option<Idempotency>,
+}
+
+/// A worker's request for runs. `apply` picks the most urgent ones by priority and waiting time, round-robin over
+/// fairness buckets.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Claim {
+    pub worker: WorkerName,
+    /// The claim id. Repeating a claim with the same id returns the same runs.
+    pub id: Option<String>,
+    pub queues: Vec<String>,
+    pub max: u32,
+    pub lease: Millis,
+    pub about: AboutWorker,
+}
+
+/// A worker's heartbeat, which renews its leases.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Beat {
+    pub worker: WorkerName,
+    pub lines: Vec<HeartbeatItem>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct HeartbeatItem {
+    pub run: RunId,
+    pub token: Token,
+    /// See [`crate::Lease::progress`].
+    pub progress: Option<u16>,
+    pub checkpoint: Option<Json>,
+}
+
+/// The results of runs that a worker held.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Complete {
+    pub worker: WorkerName,
+    pub lines: Vec<CompleteItem>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CompleteItem {
+    pub run: RunId,
+    pub token: Token,
+    pub result: Completion,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Completion {
+    Succeeded {
+        output: Option<Json>,
+    },
+    Failed {
+        /// At most [`crate::base::limits::ERROR_BYTES`].
+        error: String,
+        retry: RetryAsked,
+        /// The outcome that the leader derived from the task's retry policy. `None` if the worker no longer held the
+        /// run.
+        prepared: Option<Outcome>,
+    },
+    /// The worker returns the run, and no attempt is counted. A run that had started starts again, unless it is
+    /// at-most-once.
+    Released,
+    /// Like `Released`, for a run that the worker has not started even though it sent a heartbeat for it.
+    Declined,
+}
+
+impl Completion {
+    /// Returns whether the worker released or declined the run.
+    pub fn gives_back(&self) -> bool {
+        matches!(self, Self::Released | Self::Declined)
+    }
+
+    /// Returns whether a node reports that it cannot execute the run.
+    pub(super) fn is_unrunnable(&self) -> bool {
+        matches!(self, Self::Failed { retry: RetryAsked::Elsewhere, .. })
+    }
+}

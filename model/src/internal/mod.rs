@@ -1,0 +1,14 @@
+//! The replicated formats: log commands, stored rows, their codec and the feature levels.
+//!
+//! The codec is positional, so the order of fields and variants must never change.
+
+pub(crate) mod access;
+pub mod codec;
+pub(crate) mod command;
+#[cfg(feature = "fixtures")]
+pub mod fixtures;
+pub(crate) mod level;
+pub(crate) mod namespace;
+pub(crate) mod run;
+pub(crate) mod state;
+pub(crate) mod work;

@@ -1,0 +1,336 @@
+//! Runs and their attempts. A run is the one execution owed to an occurrence.
+
+use bincode::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use super::codec;
+use super::codec::{CodecError, Trailing, Versioned};
+use crate::{
+    Admission, BlockedOn, FanOut, Inherited, Lease, Level, Millis, NodeId, OccurrenceId, OnEndState, Origin, Part,
+    Parts, QueueStage, QueuedRun, RunId, RunPolicyState, TaskId, Timestamp, Token, parse_node_worker,
+};
+
+/// A run's row, in `live` while it can still change and in `runs` once it is finished.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Run {
+    pub id: RunId,
+    pub task: TaskId,
+    /// The task version that fired the run. The run keeps this version until it finishes.
+    pub version: u32,
+    pub scheduled_at: Timestamp,
+    pub origin: Origin,
+    /// `scheduled_at` plus jitter.
+    pub due_at: Timestamp,
+    /// The leader's time when the run fired.
+    pub fired_at: Timestamp,
+    pub state: RunState,
+    /// The current attempt, from 1; 0 before the first.
+    pub attempt: u32,
+    /// Fencing token of the current attempt.
+    pub token: Token,
+    /// The node that delivers the current attempt. `epoch` is the shard's epoch when the attempt was assigned.
+    pub owner: NodeId,
+    pub epoch: u64,
+    /// When the next attempt is due. Set while `Retrying`, and while `Pending` if a rate limit holds the run back or it
+    /// was returned too often (see [`QueuedRun::return_delay`]).
+    pub retry_at: Option<Timestamp>,
+    pub finished_at: Option<Timestamp>,
+    /// The latest finished attempts, oldest first, at most [`crate::base::limits::ATTEMPT_HISTORY`].
+    pub attempts: Vec<AttemptRecord>,
+    /// The queue state of a run that is claimed from a queue. `None` for a webhook.
+    pub work: Option<Box<QueuedRun>>,
+    /// The finished run that this run retries.
+    pub retry_of: Option<RunId>,
+    /// Whether the run has its own payload, which overrides its task's.
+    pub own_payload: bool,
+    /// The state of the run's limits, successors and fan-out.
+    pub flow: Trailing<RunPolicyState>,
+}
+
+/// The values of the fields from [`Run::work`] on for a version 1 row, which lacks them.
+const V1_DEFAULTS: (Option<Box<QueuedRun>>, Option<RunId>, bool) = (None, None, false);
+
+impl Versioned for Run {
+    const NAME: &'static str = "run";
+    const VERSION: u8 = 2;
+    const SINCE: Level = Level::WORK;
+
+    fn encode_previous(&self, out: &mut Vec<u8>) {
+        codec::encode_without(self, &(&self.work, self.retry_of, self.own_payload, &self.flow), out);
+    }
+
+    fn decode_previous(body: &[u8]) -> Result<Self, CodecError> {
+        codec::decode_with(Self::NAME, body, &V1_DEFAULTS)
+    }
+}
+
+impl Run {
+    pub fn occurrence(&self) -> OccurrenceId {
+        OccurrenceId { task: self.task, scheduled_at: self.scheduled_at, origin: self.origin }
+    }
+
+    /// See [`Inherited`].
+    pub fn inherited(&self) -> Option<&Inherited> {
+        self.flow.as_ref()?.flow.inherited.as_deref()
+    }
+
+    /// Returns the scheduled time that the run's target sees.
+    pub fn scheduled_for(&self) -> Timestamp {
+        self.inherited().map_or(self.scheduled_at, |inherited| inherited.scheduled_at)
+    }
+
+    /// Returns the task name that the run's target sees. `own` is the name of the run's own task.
+    pub fn task_name<'a>(&'a self, own: &'a str) -> &'a str {
+        self.inherited().map_or(own, |inherited| &inherited.task)
+    }
+
+    /// Returns the `traceparent` and `tracestate` of the request that caused the run.
+    pub fn trace(&self) -> Option<(&str, Option<&str>)> {
+        let trace = self.flow.as_ref()?.flow.trace.as_deref()?;
+        Some(trace.split_once(' ').map_or((trace, None), |(parent, state)| (parent, Some(state))))
+    }
+
+    /// See [`QueuedRun::returns`].
+    pub fn returns(&self) -> u32 {
+        self.work.as_ref().map_or(0, |work| work.returns)
+    }
+
+    /// Returns whether the run ended without any attempt reaching its target.
+    pub fn never_began(&self) -> bool {
+        self.state == RunState::Missed || (self.state.is_finished() && !self.has_begun())
+    }
+
+    /// Returns the lease, if a worker currently holds the run.
+    pub fn lease(&self) -> Option<&Lease> {
+        match &self.work.as_ref()?.stage {
+            QueueStage::Leased(lease) if self.state == RunState::Running => Some(lease),
+            _ => None,
+        }
+    }
+
+    /// Returns the node that makes the current attempt or made the last one. Returns `None` if an external worker does.
+    pub fn node(&self) -> Option<NodeId> {
+        match self.work.as_ref().map(|work| &work.stage) {
+            Some(QueueStage::Leased(lease)) => parse_node_worker(&lease.worker),
+            Some(QueueStage::Outside | QueueStage::Waiting { .. }) => None,
+            None => Some(self.owner).filter(|owner| *owner != NodeId::default()),
+        }
+    }
+
+    /// Returns whether the run has ever started, even if its worker has since released it.
+    pub fn has_begun(&self) -> bool {
+        self.attempt > 0 || self.work.as_ref().is_some_and(|work| work.begun)
+    }
+
+    /// Returns whether the run waits in a queue for a worker to claim it.
+    pub fn is_in_queue(&self) -> bool {
+        self.work.as_ref().is_some_and(|work| matches!(work.stage, QueueStage::Waiting { .. }))
+    }
+
+    /// Returns whether the run waits for a concurrency permit or a rate slot.
+    pub fn waits_for_limit(&self) -> bool {
+        self.flow.as_ref().is_some_and(|flow| {
+            !matches!(flow.gate, Admission::Outside | Admission::Through | Admission::Replaced { .. })
+        })
+    }
+
+    /// Returns the run's current priority, which may have changed since it fired. Only a run with a queue, a
+    /// concurrency limit or a rate limit has one.
+    pub fn priority(&self) -> Option<i8> {
+        let flow = self.flow.as_deref().map(|flow| &flow.flow);
+        let limited = flow.filter(|flow| flow.concurrency.is_some() || flow.rate.is_some());
+        let queue_priority = self.work.as_ref().map(|work| work.route.priority);
+        queue_priority.or(limited.map(|flow| flow.priority))
+    }
+
+    /// Returns whether the run waits for a rate slot.
+    pub fn waits_for_rate(&self) -> bool {
+        let gate = self.flow.as_ref().map(|flow| flow.gate);
+        matches!(
+            gate,
+            Some(Admission::Slowed { .. } | Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. })
+        )
+    }
+
+    /// Returns what blocks a run that needs both a concurrency permit and a rate slot.
+    pub fn blocked_on(&self) -> Option<BlockedOn> {
+        match self.flow.as_ref()?.gate {
+            Admission::Both { lacks, .. } => Some(lacks),
+            _ => None,
+        }
+    }
+
+    /// Returns the first instant at which a waiting run is too late to start, by its `deadline` or `start_by`.
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        let deadline = self.ends_by().filter(|_| self.is_in_queue() || self.waits_for_limit());
+        let last = deadline.into_iter().chain(self.starts_by().map(|span| self.due_at.saturating_add(span))).min();
+        // The run may still start at exactly the deadline.
+        last.map(|last| last.saturating_add(Millis(1)))
+    }
+
+    /// Returns the instant of the [`crate::TaskSpec::deadline`]. Only a run with a queue or a [`crate::RunPolicy`]
+    /// stores its deadline.
+    pub fn ends_by(&self) -> Option<Timestamp> {
+        let queue_deadline = self.work.as_ref().and_then(|work| work.route.deadline);
+        let deadline = queue_deadline.or_else(|| self.flow.as_ref()?.flow.deadline);
+        deadline.map(|deadline| self.fired_at.saturating_add(deadline))
+    }
+
+    /// Returns the [`crate::TaskSpec::start_by`] of a pending run that has never started.
+    fn starts_by(&self) -> Option<Millis> {
+        let waits = self.state == RunState::Pending && !self.has_begun();
+        self.flow.as_ref().filter(|_| waits)?.flow.start_by
+    }
+
+    /// Returns the state that the run ends in when it expires: `Missed` if `start_by` comes first, otherwise `Failed`.
+    pub fn expiry_state(&self) -> RunState {
+        let begins_by = self.starts_by().map(|span| self.due_at.saturating_add(span));
+        let is_missed = begins_by.is_some_and(|last| self.ends_by().is_none_or(|until| last <= until));
+        if is_missed { RunState::Missed } else { RunState::Failed }
+    }
+
+    /// Returns the run with the same `dedup` key that replaced this one.
+    pub fn replaced_by(&self) -> Option<RunId> {
+        match self.flow.as_ref()?.gate {
+            Admission::Replaced { by } => Some(by),
+            _ => None,
+        }
+    }
+
+    /// Returns why the run ended without a counted attempt.
+    ///
+    /// These texts end up in the stored payloads of successors and callbacks, so they must be the same in every build.
+    pub fn no_attempt_reason(&self) -> Option<&'static str> {
+        match self.state {
+            RunState::Cancelled if self.replaced_by().is_some() => Some("another run of its dedup key took its place"),
+            RunState::Missed => Some("it was not begun by its start_by"),
+            RunState::Failed if !self.has_begun() => Some("it was not begun before its deadline"),
+            RunState::Failed if self.attempt == 0 => Some("it was given back, and not begun again before its deadline"),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the overlap policy holds the run behind an earlier run of its task. A run that waits for
+    /// anything else has passed that stage.
+    pub fn is_buffered(&self) -> bool {
+        let waits_otherwise = self.is_in_queue() || self.waits_for_limit() || self.retry_at.is_some();
+        self.state == RunState::Pending && !waits_otherwise
+    }
+
+    /// Returns the number of parts, and how many of them must succeed.
+    pub fn shards(&self) -> Option<(u32, u32)> {
+        match self.flow.as_ref()?.flow.fan? {
+            FanOut::Whole { parts, needed } => Some((parts, needed)),
+            // The workers have not been counted yet.
+            FanOut::Each(_) => Some((0, 0)),
+            FanOut::Part(_) => None,
+        }
+    }
+
+    /// Returns the progress of the run's parts.
+    pub fn parts(&self) -> Option<&Parts> {
+        self.flow.as_ref()?.parts.as_deref()
+    }
+
+    /// Returns which part of another run this is.
+    pub fn part(&self) -> Option<Part> {
+        match self.flow.as_ref()?.flow.fan? {
+            FanOut::Part(part) => Some(part),
+            FanOut::Whole { .. } | FanOut::Each(_) => None,
+        }
+    }
+
+    /// Returns whether the run is a broadcast whose workers have not been counted yet.
+    fn is_uncounted_broadcast(&self) -> bool {
+        self.flow.as_ref().is_some_and(|flow| matches!(flow.flow.fan, Some(FanOut::Each(_))))
+    }
+
+    /// Returns whether parts remain to be created, notified of a cancellation, or withdrawn because the run ended
+    /// first.
+    pub fn has_pending_parts(&self) -> bool {
+        let (Some((total, _)), Some(parts)) = (self.shards(), self.parts()) else { return false };
+        match self.state {
+            RunState::Running => parts.made < total || self.is_uncounted_broadcast(),
+            state => state.is_finished() && !parts.tasks.is_empty(),
+        }
+    }
+
+    /// Returns whether the run has a next step that waits for nothing. An immediate timer triggers that step.
+    pub fn has_immediate_step(&self) -> bool {
+        self.is_on_end_due() || self.has_pending_parts()
+    }
+
+    /// Returns whether the run has ended and its successors or callback have yet to be started.
+    pub fn is_on_end_due(&self) -> bool {
+        self.flow.as_ref().is_some_and(|flow| flow.followed == OnEndState::Due)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum RunState {
+    /// Fired, and waiting for an earlier run of its task (`overlap: buffer_*`), for a limit, or in a queue for a
+    /// worker.
+    Pending,
+    /// An attempt has been assigned to a node or a worker.
+    Running,
+    /// An attempt failed; the next one is due at `retry_at`.
+    Retrying,
+    Succeeded,
+    Failed,
+    Cancelled,
+    TimedOut,
+    /// The run did not start by `start_by`.
+    Missed,
+}
+
+impl RunState {
+    pub fn is_finished(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Failed | Self::Cancelled | Self::TimedOut | Self::Missed)
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Running => "running",
+            Self::Retrying => "retrying",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+            Self::TimedOut => "timed_out",
+            Self::Missed => "missed",
+        }
+    }
+}
+
+/// The result of one attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct AttemptRecord {
+    pub number: u32,
+    pub token: Token,
+    /// The node that made the attempt; 0 if a worker did.
+    pub node: NodeId,
+    pub ended_at: Timestamp,
+    pub result: AttemptResult,
+    /// The target's own status code, such as the HTTP status, if it responded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<i32>,
+    /// What went wrong, at most [`crate::base::limits::ERROR_BYTES`]; empty on success.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub error: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum AttemptResult {
+    Succeeded,
+    /// The target reported a failure, or the connection failed.
+    Failed,
+    TimedOut,
+    Cancelled,
+    /// The attempt's owner was lost before it reported a result. The receiver may or may not have seen the attempt.
+    OutcomeUnknown,
+}

@@ -1,0 +1,367 @@
+//! Replicated state other than definitions and runs: a task's mutable row, its ledger, timers, nodes and shards.
+
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use super::codec;
+use super::codec::{CodecError, Trailing, Versioned, decode_extended, encode_extended};
+use crate::{
+    Level, LogPosition, Millis, NodeId, OnFinish, Overlap, QueueBinding, Retention, RunId, RunPolicy, TaskId,
+    Timestamp, Token,
+};
+
+/// The part of a task that changes when it fires. Its definition is a [`crate::TaskSpec`] row of its own; what `apply`
+/// needs of it is copied here so that a fire reads one row.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct TaskState {
+    pub id: TaskId,
+    pub namespace: String,
+    /// Empty when the client gave none; the id's text is then its name.
+    pub name: String,
+    pub status: TaskStatus,
+    /// The current version, from 1.
+    pub version: u32,
+    pub created_at: Timestamp,
+    /// When the current version was written.
+    pub version_at: Timestamp,
+    /// The current version's occurrences come after this instant, and a `delay` counts from it.
+    ///
+    /// This is normally when the version was written. It is earlier if the update kept the schedules while a delay was
+    /// running, or while jitter still held back an occurrence.
+    pub since: Timestamp,
+    /// The next occurrence, if there is one. Kept while paused.
+    pub next: Option<Next>,
+    /// The watermark: every scheduled occurrence at or before this instant is in the ledger, and none will be added
+    /// there.
+    pub decided_until: Timestamp,
+    /// Stable hash that spreads `jitter` and cron's `~`.
+    pub spread: u64,
+    /// Fires left, if limited.
+    pub remaining: Option<u32>,
+    /// Manual triggers so far.
+    pub triggers: u32,
+    /// Consecutive failed runs.
+    pub failures: u32,
+    /// See [`crate::TaskSpec::is_one_shot`].
+    pub one_shot: bool,
+    /// See [`crate::PreparedPut::period`].
+    pub period: Option<Millis>,
+    pub overlap: Overlap,
+    pub pause_on_failure: Option<u32>,
+    pub retention: Retention,
+    pub on_finish: OnFinish,
+    /// See [`crate::CatchUp::grace`].
+    pub grace: Millis,
+    /// Unfinished runs, in log order; kept only if [`TaskState::tracks_runs`]. Under `allow` and `skip`, at most
+    /// [`crate::base::limits::TRACKED_RUNS`] of them.
+    pub live: Vec<RunId>,
+    /// When the task's latest run ended, or when the task was created if none has. Kept only if
+    /// [`TaskState::tracks_runs`].
+    pub last_ended: Timestamp,
+    /// The run of a one-shot's scheduled occurrence. This serves as its ledger entry.
+    pub one_shot_run: Option<(Timestamp, RunId)>,
+    /// The ledger entry that the next occurrence extends if it is skipped for the same reason.
+    pub open_line: Option<OpenRange>,
+    /// The number of ledger entries stored as rows, which excludes a one-shot's.
+    pub lines: u32,
+    /// The number of ledger entries of the current version, including a one-shot's.
+    pub version_lines: u32,
+    /// Counts of all occurrences so far by outcome, including compacted ones.
+    pub tally: Tally,
+    /// The part of `tally` whose ledger entries retention has compacted away.
+    pub folded: Tally,
+    /// The queue in which the task's runs wait for workers, if any.
+    pub route: Option<QueueBinding>,
+    /// The task's limits, successors and fan-out.
+    pub flow: Trailing<RunPolicy>,
+}
+
+/// The value of [`TaskState::route`] for a version 1 row, which lacks it.
+const NO_ROUTE: Option<QueueBinding> = None;
+
+impl Versioned for TaskState {
+    const NAME: &'static str = "task";
+    const VERSION: u8 = 2;
+    const SINCE: Level = Level::WORK;
+
+    fn encode_previous(&self, out: &mut Vec<u8>) {
+        codec::encode_without(self, &(&self.route, &self.flow), out);
+    }
+
+    fn decode_previous(body: &[u8]) -> Result<Self, CodecError> {
+        codec::decode_with(Self::NAME, body, &NO_ROUTE)
+    }
+}
+
+impl TaskState {
+    /// Returns whether this row must be updated when a run ends.
+    pub fn tracks_runs(&self) -> bool {
+        tracks_runs(self.overlap, self.pause_on_failure, self.on_finish)
+    }
+
+    /// Returns whether this is a paused one-shot. Its occurrence is held: no timer decides it until the task is
+    /// resumed.
+    pub fn is_held(&self, level: Level) -> bool {
+        self.one_shot && self.status == TaskStatus::Paused && level >= Level::V16
+    }
+
+    /// Returns the held occurrence, if it is overdue at `now`.
+    pub fn overdue_held(&self, level: Level, now: Timestamp) -> Option<Next> {
+        self.next.filter(|next| self.is_held(level) && next.due_at <= now)
+    }
+
+    /// Returns the name that clients use: the task's name, or else its id.
+    pub fn display_name(&self) -> String {
+        if self.name.is_empty() { self.id.to_string() } else { self.name.clone() }
+    }
+}
+
+/// Returns whether a task with these policies needs to track its live runs.
+pub(crate) fn tracks_runs(overlap: Overlap, pause_on_failure: Option<u32>, on_finish: OnFinish) -> bool {
+    overlap != Overlap::Allow || pause_on_failure.is_some() || on_finish == OnFinish::Delete
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum TaskStatus {
+    Active,
+    Paused,
+    /// No occurrence is left.
+    Finished,
+    /// Kept only until its runs have finished. Clients see this status only in the response to a delete.
+    Deleted,
+}
+
+/// An occurrence that is still to be decided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct Next {
+    pub scheduled_at: Timestamp,
+    /// `scheduled_at` plus jitter, and never before the version that schedules it was written.
+    pub due_at: Timestamp,
+}
+
+/// A ledger range entry that the next occurrence may extend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct OpenRange {
+    pub first: Timestamp,
+    pub reason: Reason,
+    pub version: u32,
+}
+
+/// The outcome of an occurrence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    Fired,
+    Skipped,
+    Missed,
+    Paused,
+    Deduplicated,
+}
+
+/// Why an occurrence did not fire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Reason {
+    /// A run of the task was still live (`overlap: skip`).
+    Overlap,
+    /// The buffer of waiting runs was full (`overlap: buffer_all`).
+    BufferFull,
+    /// Overdue beyond `catch_up.window`.
+    BeyondWindow,
+    /// Overdue under `catch_up.policy: skip`.
+    PolicySkip,
+    /// Overdue under `catch_up.policy: fire_once`, and not the latest.
+    Coalesced,
+    /// The task was paused.
+    Paused,
+    /// Another occurrence with the same `dedup` key had fired recently.
+    Deduplicated,
+    /// The occurrence fired, but its run did not start by `start_by`.
+    NotStarted,
+    /// The occurrence fired, but another run with the same `dedup` key replaced its run before it started.
+    Replaced,
+}
+
+impl Reason {
+    pub fn kind(self) -> Kind {
+        match self {
+            Self::Overlap | Self::BufferFull => Kind::Skipped,
+            Self::BeyondWindow | Self::PolicySkip | Self::Coalesced | Self::NotStarted => Kind::Missed,
+            Self::Paused => Kind::Paused,
+            Self::Deduplicated => Kind::Deduplicated,
+            Self::Replaced => Kind::Fired,
+        }
+    }
+}
+
+/// Counts of occurrences by outcome.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Tally {
+    pub fired: u64,
+    /// The part of `fired` that was triggered manually.
+    pub triggered: u64,
+    pub overlap: u64,
+    pub buffer_full: u64,
+    pub beyond_window: u64,
+    pub policy_skip: u64,
+    pub coalesced: u64,
+    pub paused: u64,
+    #[serde(default)]
+    pub deduplicated: u64,
+    /// The part of `fired` whose runs did not start by `start_by`.
+    #[serde(default)]
+    pub not_started: u64,
+}
+
+impl Encode for Tally {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { fired, triggered, overlap, buffer_full, beyond_window, .. } = self;
+        let Self { policy_skip, coalesced, paused, deduplicated, not_started, .. } = self;
+        let base = (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused);
+        let extra = (deduplicated, not_started);
+        encode_extended(encoder, &base, (extra != (&0, &0)).then_some(&extra))
+    }
+}
+
+impl<Context> Decode<Context> for Tally {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        type Base = (u64, u64, u64, u64, u64, u64, u64, u64);
+        let (base, extra): (Base, Option<(u64, u64)>) = decode_extended(decoder)?;
+        let (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused) = base;
+        let (deduplicated, not_started) = extra.unwrap_or_default();
+        Ok(Self {
+            fired,
+            triggered,
+            overlap,
+            buffer_full,
+            beyond_window,
+            policy_skip,
+            coalesced,
+            paused,
+            deduplicated,
+            not_started,
+        })
+    }
+}
+
+bincode::impl_borrow_decode!(Tally);
+
+impl Tally {
+    pub fn add(&mut self, reason: Reason, count: u64) {
+        *self.counter(reason) += count;
+    }
+
+    fn counter(&mut self, reason: Reason) -> &mut u64 {
+        match reason {
+            Reason::Overlap => &mut self.overlap,
+            Reason::BufferFull => &mut self.buffer_full,
+            Reason::BeyondWindow => &mut self.beyond_window,
+            Reason::PolicySkip => &mut self.policy_skip,
+            Reason::Coalesced => &mut self.coalesced,
+            Reason::Paused => &mut self.paused,
+            Reason::Deduplicated => &mut self.deduplicated,
+            Reason::NotStarted => &mut self.not_started,
+            // Replaced runs have no counter of their own.
+            Reason::Replaced => &mut self.fired,
+        }
+    }
+
+    /// Returns the total number of occurrences.
+    pub fn total(&self) -> u64 {
+        self.fired
+            + self.overlap
+            + self.buffer_full
+            + self.beyond_window
+            + self.policy_skip
+            + self.coalesced
+            + self.paused
+            + self.deduplicated
+    }
+}
+
+/// A row of the ledger, keyed by `(task, first scheduled_at, origin)`.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum LedgerRow {
+    /// The occurrence fired. The run's row has the details.
+    Fired { run: RunId },
+    /// `count` consecutive occurrences, from the key's instant to `last`, did not fire.
+    Range { last: Timestamp, count: u64, reason: Reason, version: u32 },
+}
+
+impl Versioned for LedgerRow {
+    const NAME: &'static str = "ledger line";
+}
+
+/// An entry of the time index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Timer {
+    /// The task's next occurrence is due.
+    Task(TaskId),
+    /// The run's next attempt is due.
+    Retry(RunId),
+    /// A finished or deleted task may be removed.
+    Expire(TaskId),
+    /// The worker leases that were granted or renewed at this log position expire.
+    Leases(LogPosition),
+}
+
+/// A member's row: its state as the scheduler has committed it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct NodeState {
+    pub id: NodeId,
+    /// Chosen afresh each time the process starts. A change means that the node's attempts in flight are lost.
+    pub incarnation: u64,
+    /// This node's outcomes for attempts with a smaller token are rejected.
+    pub fence: Token,
+    /// Whether the node may own shards.
+    pub up: bool,
+}
+
+impl Versioned for NodeState {
+    const NAME: &'static str = "node";
+}
+
+/// Owner and epoch of every shard, indexed by shard.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ShardTable {
+    pub shards: Vec<ShardOwner>,
+}
+
+impl Versioned for ShardTable {
+    const NAME: &'static str = "shard table";
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ShardOwner {
+    /// 0 until the first node is up.
+    pub owner: NodeId,
+    pub epoch: u64,
+}
+
+/// A remembered `Idempotency-Key`.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct IdempotencyRow {
+    /// A hash of the request that first used the key. For a `dedup` key: how many milliseconds late its run fired.
+    pub fingerprint: u128,
+    pub expires_at: Timestamp,
+    pub reply: crate::Reply,
+}
+
+impl Versioned for IdempotencyRow {
+    const NAME: &'static str = "idempotency key";
+}
+
+/// How long a finished task is kept before it is deleted automatically. Applies to one-shots and to `on_finish:
+/// delete`.
+pub const FINISHED_KEPT: Millis = Millis::from_days(1);
+/// How long a deleted task's rows are kept, so that its runs can finish and be looked up. They include the definition,
+/// the state and all retained runs, so this determines the state's size where tasks are short-lived.
+pub const DELETED_KEPT: Millis = Millis::from_mins(10);

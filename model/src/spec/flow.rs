@@ -1,0 +1,287 @@
+//! Flow control: concurrency limits, rate limits and deduplication by key, and the state of a run's successors.
+
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use crate::internal::codec::{Extended, Trailing, Versioned, decode_extended, encode_extended};
+use crate::{FanOut, HttpTarget, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
+
+/// Limits how many runs with the same key are in progress at once, across tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Concurrency {
+    /// A template: `customer-{{ payload.customer }}`.
+    pub key: String,
+    pub limit: u32,
+}
+
+/// Limits how fast attempts with the same key start, across tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RateLimit {
+    /// A template: `{{ host }}`.
+    pub key: String,
+    pub rate: Rate,
+}
+
+/// Suppresses an occurrence if another with the same key has fired recently, in any task.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Dedup {
+    /// A template: `invoice-{{ payload.invoice }}`.
+    pub key: String,
+    /// How long the key stays reserved.
+    pub ttl: Millis,
+    #[serde(default)]
+    pub mode: DedupMode,
+}
+
+/// What happens to an occurrence whose key is reserved.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum DedupMode {
+    /// The occurrence does not fire.
+    #[default]
+    Reject,
+    /// The occurrence replaces the earlier run if that has not started, and otherwise does not fire.
+    Replace,
+    /// The occurrence does not fire, and the key's `ttl` restarts.
+    Extend,
+}
+
+/// The resolved keys and trace context of a definition or a manual run. The leader fills them in, and the API does not
+/// show them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunContext {
+    /// This and the next three fields hold the rendered templates of [`Concurrency::key`], [`RateLimit::key`],
+    /// [`Dedup::key`] and [`crate::QueueTarget::fair_key`].
+    pub concurrency: Option<String>,
+    pub rate: Option<String>,
+    pub dedup: Option<String>,
+    pub fair: Option<String>,
+    /// The `traceparent` that the client sent (W3C Trace Context). From [`crate::Level::V16`] on, a space and the
+    /// `tracestate` may follow.
+    pub trace: Option<String>,
+    pub inherited: Option<Box<Inherited>>,
+}
+
+impl Encode for RunContext {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { concurrency, rate, dedup, fair, trace, inherited } = self;
+        (concurrency, rate, dedup, fair, Extended(trace, inherited.as_ref())).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for RunContext {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (concurrency, rate, dedup, fair, Extended(trace, inherited)) = Decode::decode(decoder)?;
+        Ok(Self { concurrency, rate, dedup, fair, trace, inherited })
+    }
+}
+
+bincode::impl_borrow_decode!(RunContext);
+
+/// The values that a part or a replay inherits from its original run. The target sees these instead of the run's own.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Inherited {
+    /// The name of the original run's task.
+    pub task: String,
+    pub scheduled_at: Timestamp,
+}
+
+/// The policies that `apply` needs to start and end a task's runs, copied from the definition. Keys are already
+/// rendered.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunPolicy {
+    pub concurrency: Option<Concurrency>,
+    pub rate: Option<RateLimit>,
+    pub dedup: Option<Dedup>,
+    /// See [`TaskSpec::start_by`].
+    pub start_by: Option<Millis>,
+    /// See [`TaskSpec::deadline`]. A deadline alone does not create a `RunPolicy`.
+    pub deadline: Option<Millis>,
+    pub priority: i8,
+    /// Whether a run's end triggers a successor or a callback, or is reported to a parent run.
+    pub is_followed: bool,
+    pub trace: Option<String>,
+    pub fan: Option<FanOut>,
+    pub inherited: Option<Box<Inherited>>,
+}
+
+impl Encode for RunPolicy {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, inherited } = self;
+        let base =
+            (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Extended(trace, inherited.as_ref()));
+        encode_extended(encoder, &base, fan.as_ref())
+    }
+}
+
+impl<Context> Decode<Context> for RunPolicy {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (base, fan) = decode_extended(decoder)?;
+        let (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Extended(trace, inherited)) = base;
+        Ok(Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, inherited })
+    }
+}
+
+bincode::impl_borrow_decode!(RunPolicy);
+
+impl RunPolicy {
+    /// Extracts the policy from a definition. Returns `None` if the definition uses none of these features.
+    pub fn of(spec: &TaskSpec) -> Option<Box<Self>> {
+        let context = spec.carried.as_deref().cloned().unwrap_or_default();
+        let is_followed = [&spec.on_success, &spec.on_failure, &spec.on_end].into_iter().any(Option::is_some)
+            || spec.callback.is_some()
+            || spec.part.is_some();
+        let mut flow = Self {
+            concurrency: spec.concurrency.clone(),
+            rate: spec.rate_limit.clone(),
+            dedup: spec.dedup.clone(),
+            start_by: spec.start_by,
+            is_followed,
+            fan: FanOut::of(spec),
+            ..Self::default()
+        };
+        flow.apply_context(&context);
+        if flow == Self::default() {
+            return None;
+        }
+        (flow.deadline, flow.priority) = (spec.deadline, spec.priority);
+        Some(Box::new(flow))
+    }
+
+    /// Returns the keys and trace context, for a run that replaces this one.
+    pub fn context(&self) -> RunContext {
+        RunContext {
+            concurrency: self.concurrency.as_ref().map(|policy| policy.key.clone()),
+            rate: self.rate.as_ref().map(|policy| policy.key.clone()),
+            dedup: self.dedup.as_ref().map(|policy| policy.key.clone()),
+            fair: None,
+            trace: self.trace.clone(),
+            inherited: self.inherited.clone(),
+        }
+    }
+
+    /// Overrides the keys, trace context and inherited values with those that are set in `context`.
+    pub fn apply_context(&mut self, context: &RunContext) {
+        let RunContext { concurrency, rate, dedup, trace, inherited, .. } = context.clone();
+        let keys = [
+            (self.concurrency.as_mut().map(|policy| &mut policy.key), concurrency),
+            (self.rate.as_mut().map(|policy| &mut policy.key), rate),
+            (self.dedup.as_mut().map(|policy| &mut policy.key), dedup),
+        ];
+        for (slot, key) in keys {
+            if let (Some(slot), Some(key)) = (slot, key) {
+                *slot = key;
+            }
+        }
+        self.trace = trace.or(self.trace.take());
+        self.inherited = inherited.or(self.inherited.take());
+    }
+}
+
+/// A run's policy and the state that goes with it. A run has this only if its task, or the caller who started it, uses
+/// a [`RunPolicy`] feature.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RunPolicyState {
+    /// The policy of the task version that fired the run.
+    pub flow: RunPolicy,
+    /// The task's namespace.
+    pub namespace: String,
+    pub gate: Admission,
+    /// Whether the next attempt already has its rate slot.
+    pub is_paced: bool,
+    /// Set if the run was cancelled: its worker has until then to end it.
+    pub cancelled_by: Option<Timestamp>,
+    /// The run whose end triggered this one.
+    pub caused_by: Option<RunId>,
+    pub followed: OnEndState,
+    /// The progress of the run's parts, if it fans out.
+    pub parts: Trailing<Parts>,
+}
+
+/// A run's admission state under its concurrency and rate limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum Admission {
+    /// Neither waiting for a limit nor holding a permit.
+    #[default]
+    Outside,
+    /// Waiting for a concurrency permit.
+    InLine { since: Timestamp },
+    /// Holding a concurrency permit.
+    Through,
+    /// Waiting for a rate slot. If the run also has a concurrency limit, it holds a permit meanwhile, which happens
+    /// only to runs queued below [`crate::Level::ACCOUNTS`].
+    Slowed { since: Timestamp },
+    /// Waiting for both a concurrency permit and a rate slot. The run holds no permit meanwhile.
+    Both { since: Timestamp, lacks: BlockedOn },
+    /// Ended: the run `by`, which has the same `dedup` key, replaced this one.
+    Replaced { by: RunId },
+}
+
+/// What blocks a run that needs both a concurrency permit and a rate slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum BlockedOn {
+    /// Queued behind another run with the same two keys. Only the first such run waits for the limits themselves.
+    Turn,
+    /// Waiting for a rate slot.
+    Time,
+    /// Waiting for a rate slot, after having to pass up a free permit. The run will keep its slot until a permit is
+    /// free again.
+    TimeToKeep,
+    /// Waiting for a concurrency permit.
+    Place,
+}
+
+/// The state of the successors and the callback that a run's end triggers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum OnEndState {
+    #[default]
+    No,
+    /// The run has ended, and they have yet to be started.
+    Due,
+    Done {
+        /// The successor runs, for those successor tasks that exist.
+        runs: Vec<RunId>,
+        /// The task that delivers the callback.
+        callback: Option<TaskId>,
+    },
+}
+
+/// The wait queue of one key: how many runs hold permits, how many wait, and which is next. Concurrency keys, rate keys
+/// and pairs of both have separate queues.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct WaitQueue {
+    pub under_way: u64,
+    pub waiting: u64,
+    /// The priority and id of the first waiting run.
+    pub first: Option<(i8, RunId)>,
+    /// For a rate key: the timer that wakes the queue at the next rate slot.
+    pub bell: Trailing<WakeTimer>,
+}
+
+/// The wake-up timer of a [`WaitQueue`]. It is stored as the retry timer of one of the waiting runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WakeTimer {
+    pub run: RunId,
+    pub at: Timestamp,
+}
+
+impl Versioned for WaitQueue {
+    const NAME: &'static str = "line";
+}
+
+/// The fields that [`TaskSpec`] gained at [`crate::Level::FLOW`], in encoding order.
+pub(crate) type SpecFlowFields = (
+    (Option<Concurrency>, Option<RateLimit>, Option<Dedup>, Option<Millis>),
+    (Option<String>, Option<String>, Option<String>, Option<HttpTarget>),
+    Option<Box<RunContext>>,
+);

@@ -1,0 +1,369 @@
+//! Targets, which say where a task's runs go: a webhook, a queue, a command or a handler.
+
+use std::collections::BTreeMap;
+
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use super::secrets;
+use crate::internal::codec::{Extended, decode_extended, encode_extended};
+use crate::{Labels, Millis};
+
+/// Where a run goes.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Target {
+    Http(HttpTarget),
+    Queue(QueueTarget),
+    /// A program that a node runs.
+    Exec(ExecTarget),
+    /// A function of the service in which a node is embedded.
+    Handler(HandlerTarget),
+}
+
+impl Target {
+    /// Returns the queue in which runs wait for a worker or a node to claim them. The names of the nodes' queues are
+    /// not valid for user queues.
+    pub fn queue(&self) -> Option<String> {
+        match self {
+            Self::Http(_) => None,
+            Self::Queue(queue) => Some(queue.name.clone()),
+            Self::Exec(_) => Some(EXEC_QUEUE.to_owned()),
+            Self::Handler(handler) => Some(format!("{HANDLER_QUEUE}{}", handler.name)),
+        }
+    }
+
+    /// Returns the labels that a worker or node needs to claim the runs.
+    pub fn labels(&self) -> Option<&Labels> {
+        match self {
+            Self::Http(_) => None,
+            Self::Queue(queue) => Some(&queue.labels),
+            Self::Exec(exec) => Some(&exec.labels),
+            Self::Handler(handler) => Some(&handler.labels),
+        }
+    }
+
+    /// Like [`Target::labels`], but mutable.
+    pub fn labels_mut(&mut self) -> Option<&mut Labels> {
+        match self {
+            Self::Http(_) => None,
+            Self::Queue(queue) => Some(&mut queue.labels),
+            Self::Exec(exec) => Some(&mut exec.labels),
+            Self::Handler(handler) => Some(&mut handler.labels),
+        }
+    }
+}
+
+/// The queue of all commands in a namespace.
+pub const EXEC_QUEUE: &str = "@exec";
+/// The prefix of the queue names of handlers.
+pub const HANDLER_QUEUE: &str = "@handler.";
+/// The pseudo-queue that holds a namespace's webhook dead letters. No run ever waits in it.
+pub const HTTP_QUEUE: &str = "@http";
+
+/// Runs wait in a queue until a worker claims them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct QueueTarget {
+    pub name: String,
+    /// Runs are served round-robin by this key, so that a key with many runs does not starve the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fair_key: Option<String>,
+    /// Only workers that have all of these labels get the runs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: Labels,
+}
+
+impl QueueTarget {
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), fair_key: None, labels: Labels::new() }
+    }
+}
+
+impl Encode for QueueTarget {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { name, fair_key, labels } = self;
+        encode_extended(encoder, &(name, fair_key), (!labels.is_empty()).then_some(labels))
+    }
+}
+
+impl<Context> Decode<Context> for QueueTarget {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let ((name, fair_key), labels) = decode_extended(decoder)?;
+        Ok(Self { name, fair_key, labels: labels.unwrap_or_default() })
+    }
+}
+
+bincode::impl_borrow_decode!(QueueTarget);
+
+/// A webhook.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct HttpTarget {
+    pub url: String,
+    #[serde(default)]
+    pub method: HttpMethod,
+    /// Headers whose names indicate credentials, such as `Authorization`, are redacted like `signing_secret`. A value
+    /// may also be `{"secret": "NAME"}`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "secrets::texts")]
+    pub headers: BTreeMap<String, String>,
+    /// A Standard Webhooks secret (`whsec_` and base64). Reads return `whsec_***`, and writing that back keeps the
+    /// current value. It may also refer to a secret: `{"secret": "NAME"}`, which reads back as `{{ secrets.NAME }}`.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "secrets::text")]
+    pub signing_secret: Option<String>,
+    /// Follows redirects (301, 302, 307, 308) with the same request: at most three times, never from https to http, and
+    /// never into a denied network. If false, a redirect is a failure.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub follow_redirects: bool,
+    /// Allows the webhook to reach denied networks, except the nodes' own addresses and link-local addresses. Writing
+    /// such a task requires the `reach` permission. Redirects are not followed.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub reach_denied: bool,
+}
+
+impl HttpTarget {
+    /// Creates a POST to this URL, with defaults for everything else.
+    pub fn new(url: impl Into<String>) -> Self {
+        Self {
+            url: url.into(),
+            method: HttpMethod::default(),
+            headers: BTreeMap::new(),
+            signing_secret: None,
+            follow_redirects: false,
+            reach_denied: false,
+        }
+    }
+}
+
+impl Encode for HttpTarget {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { url, method, headers, signing_secret, follow_redirects, reach_denied } = self;
+        let base = (url, method, headers, signing_secret);
+        let extra = Extended(*follow_redirects, reach_denied.then_some(*reach_denied));
+        encode_extended(encoder, &base, (*follow_redirects || *reach_denied).then_some(&extra))
+    }
+}
+
+impl<Context> Decode<Context> for HttpTarget {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let ((url, method, headers, signing_secret), extra) = decode_extended(decoder)?;
+        let Extended(follow_redirects, reach_denied): Extended<bool, bool> = extra.unwrap_or_default();
+        let reach_denied = reach_denied.unwrap_or_default();
+        Ok(Self { url, method, headers, signing_secret, follow_redirects, reach_denied })
+    }
+}
+
+bincode::impl_borrow_decode!(HttpTarget);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "UPPERCASE")]
+pub enum HttpMethod {
+    #[default]
+    Post,
+    Get,
+    Put,
+    Patch,
+    Delete,
+}
+
+impl HttpMethod {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Post => "POST",
+            Self::Get => "GET",
+            Self::Put => "PUT",
+            Self::Patch => "PATCH",
+            Self::Delete => "DELETE",
+        }
+    }
+}
+
+/// A program that a node runs, if its configuration allows it. The payload is its standard input: a string as it is,
+/// anything else as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ExecTarget {
+    /// The program's absolute path and its arguments. With `shell`: the script for `/bin/sh`, followed by `$1`, `$2`
+    /// and so on.
+    pub argv: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub shell: bool,
+    /// Environment variables, in addition to `PATH`, `HOME`, `USER`, `LOGNAME`, `SHELL` and those that describe the
+    /// run. Except for known non-secrets such as `PATH`, reads return `whsec_***`, and writing that back keeps the
+    /// current value. `{"secret": "NAME"}` refers to a secret.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "secrets::texts")]
+    pub env: BTreeMap<String, String>,
+    /// The working directory. Default: the user's home.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cwd: Option<String>,
+    /// The user to run as. Default: the first user in the node's configuration, or else the node's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// In octal digits, such as `027`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub umask: Option<String>,
+    #[serde(default, skip_serializing_if = "ExecLimits::is_unlimited")]
+    pub limits: ExecLimits,
+    /// Exit codes that mean success.
+    #[serde(default = "default_success", skip_serializing_if = "is_default_success")]
+    pub success: Vec<i32>,
+    /// Exit codes that allow a retry. Default: all that are not in `success`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry: Option<Vec<i32>>,
+    /// Only nodes that have all of these labels run it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: Labels,
+}
+
+/// Resource limits for a program.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+pub struct ExecLimits {
+    /// Total memory of all its processes, in MiB. On a node without cgroups, the address space of each process.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u32>,
+    /// CPU time of each process, in whole seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<Millis>,
+    /// Open files of each process.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<u32>,
+    /// The number of processes. On a node without cgroups, all of the user's processes count.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub processes: Option<u32>,
+}
+
+impl ExecLimits {
+    fn is_unlimited(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl ExecTarget {
+    /// Creates a command target with defaults for everything else.
+    pub fn new(argv: Vec<String>) -> Self {
+        Self {
+            argv,
+            shell: false,
+            env: BTreeMap::new(),
+            cwd: None,
+            user: None,
+            umask: None,
+            limits: ExecLimits::default(),
+            success: default_success(),
+            retry: None,
+            labels: Labels::new(),
+        }
+    }
+}
+
+impl Encode for ExecTarget {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { argv, shell, env, cwd, user, umask, limits, success, retry, labels } = self;
+        let base = (argv, shell, env, cwd, user, umask, limits, success, retry);
+        encode_extended(encoder, &base, (!labels.is_empty()).then_some(labels))
+    }
+}
+
+impl<Context> Decode<Context> for ExecTarget {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let ((argv, shell, env, cwd, user, umask, limits, success, retry), labels) = decode_extended(decoder)?;
+        let labels = labels.unwrap_or_default();
+        Ok(Self { argv, shell, env, cwd, user, umask, limits, success, retry, labels })
+    }
+}
+
+bincode::impl_borrow_decode!(ExecTarget);
+
+fn default_success() -> Vec<i32> {
+    vec![0]
+}
+
+fn is_default_success(codes: &Vec<i32>) -> bool {
+    *codes == [0]
+}
+
+fn is_false(value: &bool) -> bool {
+    !value
+}
+
+/// A function that a service has registered with the node that it embeds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct HandlerTarget {
+    pub name: String,
+    /// Only nodes that have all of these labels call it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: Labels,
+}
+
+impl HandlerTarget {
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), labels: Labels::new() }
+    }
+}
+
+impl Encode for HandlerTarget {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { name, labels } = self;
+        encode_extended(encoder, name, (!labels.is_empty()).then_some(labels))
+    }
+}
+
+impl<Context> Decode<Context> for HandlerTarget {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (name, labels) = decode_extended(decoder)?;
+        Ok(Self { name, labels: labels.unwrap_or_default() })
+    }
+}
+
+bincode::impl_borrow_decode!(HandlerTarget);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::internal::codec::{decode_body, encode_body};
+
+    #[test]
+    fn a_webhook_without_new_fields_keeps_its_old_encoding() {
+        let encoded = |follow_redirects, reach_denied| {
+            let target = HttpTarget { follow_redirects, reach_denied, ..HttpTarget::new("http://a/") };
+            let mut bytes = Vec::new();
+            encode_body(&target, &mut bytes);
+            assert_eq!(decode_body::<HttpTarget>("webhook", &bytes).unwrap(), target);
+            bytes
+        };
+        let (plain, follows) = (encoded(false, false), encoded(true, false));
+        // The encoding of builds without `reach_denied`: the extension marker, the base fields, and `true`.
+        assert_eq!(follows, [&[255][..], &plain, &[1]].concat());
+        assert_eq!([encoded(false, true).len(), encoded(true, true).len()], [plain.len() + 4; 2]);
+    }
+
+    #[test]
+    fn a_target_without_labels_keeps_its_old_encoding() {
+        let encoded = |target: &Target| {
+            let mut bytes = Vec::new();
+            encode_body(target, &mut bytes);
+            assert_eq!(decode_body::<Target>("target", &bytes).unwrap(), *target);
+            bytes
+        };
+        let exec = ExecTarget { umask: Some("027".into()), ..ExecTarget::new(vec!["/x".into()]) };
+        for mut target in [Target::Exec(exec), Target::Handler(HandlerTarget::new("x"))] {
+            let plain = encoded(&target);
+            target.labels_mut().unwrap().insert("zone".into(), "eu".into());
+            let labelled = encoded(&target);
+            // The target's variant, the extension marker, and the base fields.
+            assert_eq!((labelled[0], &labelled[2..=plain.len()]), (plain[0], &plain[1..]));
+        }
+    }
+}

@@ -1,0 +1,528 @@
+//! A task's definition: what the user wrote, with every default filled in, so that equal definitions are equal values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::flow::SpecFlowFields;
+use super::secrets;
+use crate::internal::codec::{Extended, Versioned, decode_extended, encode_extended, encoded_len};
+use crate::{
+    Broadcast, Concurrency, Dedup, HttpTarget, Json, Level, Millis, Part, RateLimit, Ratio, RunContext, Schedule,
+    Target, Timestamp,
+};
+
+/// One version of a task: immutable once written, kept while a run refers to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, remote = "Self")]
+pub struct TaskSpec {
+    /// If empty, the task fires only when triggered.
+    #[serde(default)]
+    pub schedules: Vec<Schedule>,
+    pub target: Target,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload: Option<Json>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    #[serde(default)]
+    pub priority: i8,
+    /// The longest time that one attempt may take. Default: 30 s for a webhook, one day for other targets.
+    #[serde(default = "unset_timeout")]
+    pub timeout: Millis,
+    /// The run ends this long after it fired, even if an attempt is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Millis>,
+    #[serde(default)]
+    pub overlap: Overlap,
+    #[serde(default)]
+    pub catch_up: CatchUp,
+    #[serde(default)]
+    pub retry: Retry,
+    #[serde(default)]
+    pub delivery: Delivery,
+    /// Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the task,
+    /// not a random number.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub jitter: Millis,
+    /// No occurrence before this instant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_at: Option<Timestamp>,
+    /// No occurrence at or after this instant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_at: Option<Timestamp>,
+    /// Fires left before the task is finished; counted from the version that sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remaining: Option<u32>,
+    /// Pauses the task after this many consecutive failed runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_on_failure: Option<u32>,
+    #[serde(default)]
+    pub retention: Retention,
+    #[serde(default)]
+    pub on_finish: OnFinish,
+    /// Limits how many runs with the same key are in progress at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<Concurrency>,
+    /// Limits how fast attempts with the same key start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate_limit: Option<RateLimit>,
+    /// Suppresses occurrences whose key has fired recently.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dedup: Option<Dedup>,
+    /// A run that has not started this long after it was due never starts. The ledger records it as missed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_by: Option<Millis>,
+    /// The task to trigger when a run succeeds. Its payload is the run's outcome.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_success: Option<String>,
+    /// The task to trigger when a run fails, times out or is missed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_failure: Option<String>,
+    /// The task to trigger when a run ends in any way, including cancellation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_end: Option<String>,
+    /// A webhook that receives each run's outcome.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub callback: Option<HttpTarget>,
+    /// Splits each run into this many parts. Each part receives its index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shards: Option<u32>,
+    /// Executes each run once on every active worker, instead of on one of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub broadcast: Option<Broadcast>,
+    /// The fraction of the parts that must succeed for the run to succeed. Default: all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub success_ratio: Option<Ratio>,
+    #[serde(skip)]
+    pub carried: Option<Box<RunContext>>,
+    /// Set on the task that the leader creates for each part of a run.
+    #[serde(skip)]
+    pub part: Option<Part>,
+    /// For a part of a broadcast: the only worker that may claim it.
+    #[serde(skip)]
+    pub for_worker: Option<String>,
+}
+
+/// The base fields of a definition, in encoding order.
+type SpecBaseFields = (
+    (Vec<Schedule>, Target, Option<Json>, BTreeMap<String, String>, i8, Millis, Option<Millis>, Overlap, CatchUp),
+    (Retry, Delivery, Millis, Option<Timestamp>, Option<Timestamp>, Option<u32>, Option<u32>, Retention, OnFinish),
+);
+
+/// The fields added at [`Level::COMMANDS`], encoded after [`SpecFlowFields`].
+type SpecFanOutFields = (Option<u32>, Option<Ratio>, Option<Part>);
+
+/// The fields added at [`Level::BROADCAST`], encoded after [`SpecFanOutFields`].
+type SpecBroadcastFields = (Option<Broadcast>, Option<String>);
+
+type SpecExtension = Extended<SpecFlowFields, Extended<SpecFanOutFields, SpecBroadcastFields>>;
+
+impl Encode for TaskSpec {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up, .. } = self;
+        let Self { retry, delivery, jitter, start_at, end_at, remaining, pause_on_failure, retention, .. } = self;
+        let Self { on_finish, concurrency, rate_limit, dedup, start_by, .. } = self;
+        let Self { on_success, on_failure, on_end, callback, carried, shards, success_ratio, part, .. } = self;
+        let Self { broadcast, for_worker, .. } = self;
+        let base = (
+            (schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up),
+            (retry, delivery, jitter, start_at, end_at, remaining, pause_on_failure, retention, on_finish),
+        );
+        let extra = ((concurrency, rate_limit, dedup, start_by), (on_success, on_failure, on_end, callback), carried);
+        let broadcast_fields = (broadcast, for_worker);
+        let fan_out_fields =
+            Extended((shards, success_ratio, part), (broadcast_fields != (&None, &None)).then_some(broadcast_fields));
+        let extra = Extended(extra, self.fans_out().then_some(fan_out_fields));
+        encode_extended(encoder, &base, self.uses_flow().then_some(&extra))
+    }
+}
+
+impl<Context> Decode<Context> for TaskSpec {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (base, extra): (SpecBaseFields, Option<SpecExtension>) = decode_extended(decoder)?;
+        let (schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up) = base.0;
+        let (retry, delivery, jitter, start_at, end_at, remaining, pause_on_failure, retention, on_finish) = base.1;
+        let Extended(extra, fan_out_fields) = extra.unwrap_or_default();
+        let (limits, on_end_fields, carried) = extra;
+        let Extended((shards, success_ratio, part), broadcast_fields) = fan_out_fields.unwrap_or_default();
+        let (broadcast, for_worker) = broadcast_fields.unwrap_or_default();
+        let (concurrency, rate_limit, dedup, start_by) = limits;
+        let (on_success, on_failure, on_end, callback) = on_end_fields;
+        Ok(Self {
+            schedules,
+            target,
+            payload,
+            labels,
+            priority,
+            timeout,
+            deadline,
+            overlap,
+            catch_up,
+            retry,
+            delivery,
+            jitter,
+            start_at,
+            end_at,
+            remaining,
+            pause_on_failure,
+            retention,
+            on_finish,
+            concurrency,
+            rate_limit,
+            dedup,
+            start_by,
+            on_success,
+            on_failure,
+            on_end,
+            callback,
+            shards,
+            broadcast,
+            success_ratio,
+            carried,
+            part,
+            for_worker,
+        })
+    }
+}
+
+bincode::impl_borrow_decode!(TaskSpec);
+
+impl Versioned for TaskSpec {
+    const NAME: &'static str = "task version";
+}
+
+impl Serialize for TaskSpec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for TaskSpec {
+    /// Fills in the default timeout, which depends on the target.
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut spec = Self::deserialize(deserializer)?;
+        if spec.timeout == unset_timeout() {
+            spec.timeout = default_timeout(&spec.target);
+        }
+        Ok(spec)
+    }
+}
+
+impl TaskSpec {
+    /// Creates a definition with every policy at its default.
+    pub fn new(schedules: Vec<Schedule>, target: Target) -> Self {
+        Self {
+            timeout: default_timeout(&target),
+            schedules,
+            target,
+            payload: None,
+            labels: BTreeMap::new(),
+            priority: 0,
+            deadline: None,
+            overlap: Overlap::default(),
+            catch_up: CatchUp::default(),
+            retry: Retry::default(),
+            delivery: Delivery::default(),
+            jitter: Millis(0),
+            start_at: None,
+            end_at: None,
+            remaining: None,
+            pause_on_failure: None,
+            retention: Retention::default(),
+            on_finish: OnFinish::default(),
+            concurrency: None,
+            rate_limit: None,
+            dedup: None,
+            start_by: None,
+            on_success: None,
+            on_failure: None,
+            on_end: None,
+            callback: None,
+            shards: None,
+            broadcast: None,
+            success_ratio: None,
+            carried: None,
+            part: None,
+            for_worker: None,
+        }
+    }
+
+    /// Returns whether the task fans out or is a part of a fan-out, which needs [`Level::COMMANDS`].
+    fn fans_out(&self) -> bool {
+        self.shards.is_some() || self.success_ratio.is_some() || self.part.is_some() || self.uses_broadcast()
+    }
+
+    /// Returns whether the task is a broadcast or a part of one, which needs [`Level::BROADCAST`].
+    fn uses_broadcast(&self) -> bool {
+        self.broadcast.is_some() || self.for_worker.is_some()
+    }
+
+    /// Returns whether the task sets any field beyond the base fields, such as limits or successors, which needs
+    /// [`Level::FLOW`].
+    fn uses_flow(&self) -> bool {
+        let limited = self.concurrency.is_some() || self.rate_limit.is_some() || self.dedup.is_some();
+        let has_successor = [&self.on_success, &self.on_failure, &self.on_end].into_iter().any(Option::is_some);
+        let others = self.start_by.is_some() || self.callback.is_some() || self.carried.is_some();
+        limited || has_successor || others || self.fans_out()
+    }
+
+    /// Returns the lowest feature level that supports everything in this definition.
+    pub fn since(&self) -> Level {
+        match &self.target {
+            Target::Exec(_) | Target::Handler(_) if self.target.labels().is_some_and(|labels| !labels.is_empty()) => {
+                Level::ROOM
+            }
+            _ if self.reaches_denied() => Level::ROOM,
+            _ if self.receivers().into_iter().flatten().any(|http| http.follow_redirects) => Level::TENANCY,
+            _ if self.uses_broadcast() => Level::BROADCAST,
+            _ if self.fans_out() => Level::COMMANDS,
+            Target::Exec(_) | Target::Handler(_) => Level::COMMANDS,
+            Target::Queue(queue) if !queue.labels.is_empty() => Level::COMMANDS,
+            _ if self.uses_flow() => Level::FLOW,
+            Target::Queue(_) => Level::WORK,
+            Target::Http(_) => Level::FIRST,
+        }
+    }
+
+    /// Returns whether the target or the callback may reach denied networks.
+    pub fn reaches_denied(&self) -> bool {
+        self.receivers().into_iter().flatten().any(|http| http.reach_denied)
+    }
+
+    /// Returns the task's webhooks: its target, if that is one, and its callback.
+    pub fn receivers(&self) -> [Option<&HttpTarget>; 2] {
+        let target = if let Target::Http(http) = &self.target { Some(http) } else { None };
+        [target, self.callback.as_ref()]
+    }
+
+    /// Like [`TaskSpec::receivers`], but mutable.
+    pub fn receivers_mut(&mut self) -> [Option<&mut HttpTarget>; 2] {
+        let target = if let Target::Http(http) = &mut self.target { Some(http) } else { None };
+        [target, self.callback.as_mut()]
+    }
+
+    /// Returns the values that are secrets or refer to one, each with its field's path: signing secrets, credential
+    /// headers and a command's variables. Below [`Level::ROOM`], only signing secrets count.
+    pub fn secrets_mut(&mut self, level: Level) -> Vec<(String, &mut String)> {
+        let (mut found, includes_all) = (Vec::new(), level >= Level::ROOM);
+        let target = match &mut self.target {
+            Target::Http(http) => Some(http),
+            Target::Exec(exec) => {
+                let variables =
+                    exec.env.iter_mut().filter(|(name, _)| includes_all && secrets::is_secret_variable(name));
+                found.extend(variables.map(|(name, text)| (format!("target.exec.env.{name}"), text)));
+                None
+            }
+            Target::Queue(_) | Target::Handler(_) => None,
+        };
+        for (prefix, http) in [("target.http", target), ("callback", self.callback.as_mut())] {
+            let Some(http) = http else { continue };
+            found.extend(http.signing_secret.as_mut().map(|text| (format!("{prefix}.signing_secret"), text)));
+            let headers =
+                http.headers.iter_mut().filter(|(name, _)| includes_all && secrets::is_secret_header(name, level));
+            found.extend(headers.map(|(name, text)| (format!("{prefix}.headers.{name}"), text)));
+        }
+        found
+    }
+
+    /// Returns the names of the namespace's secrets that the definition refers to.
+    pub fn named_secrets(&self) -> BTreeSet<&str> {
+        let (http, variables) = match &self.target {
+            Target::Http(http) => (Some(http), None),
+            Target::Exec(exec) => (None, Some(exec.env.values())),
+            Target::Queue(_) | Target::Handler(_) => (None, None),
+        };
+        let receivers = [http, self.callback.as_ref()].into_iter().flatten();
+        let texts = receivers.flat_map(|http| http.headers.values().chain(&http.signing_secret));
+        texts
+            .chain(variables.into_iter().flatten())
+            .flat_map(|text| secrets::parts(text))
+            .filter_map(|(_, name)| name)
+            .collect()
+    }
+
+    /// See [`crate::TaskState::tracks_runs`].
+    pub fn tracks_runs(&self) -> bool {
+        crate::internal::state::tracks_runs(self.overlap, self.pause_on_failure, self.on_finish)
+    }
+
+    /// Returns the encoded size of the fields that a client can make large. Caches and pages of definitions use it to
+    /// bound their total size.
+    pub fn bytes(&self) -> usize {
+        encoded_len(&[(&self.schedules, &self.target, &self.payload, &self.labels, &self.callback)])
+    }
+
+    /// Returns whether the task has one schedule that fires once. Its ledger entry is then kept in the task's own row.
+    pub fn is_one_shot(&self) -> bool {
+        self.schedules.len() == 1 && self.schedules[0].is_once()
+    }
+
+    /// Returns whether another definition has the same occurrences.
+    pub fn has_same_times(&self, other: &Self) -> bool {
+        self.schedules == other.schedules && self.start_at == other.start_at && self.end_at == other.end_at
+    }
+
+    /// Returns the tasks that are triggered when a run ends, each with the field that names it.
+    pub fn successors(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let fields = [("on_success", &self.on_success), ("on_failure", &self.on_failure), ("on_end", &self.on_end)];
+        fields.into_iter().filter_map(|(field, name)| Some((field, name.as_ref()?)))
+    }
+
+    /// Returns whether all schedules are one-time, and having no next occurrence implies that all of them were due.
+    /// With several schedules, `remaining` may have cut some off.
+    pub fn has_only_one_time_schedules(&self) -> bool {
+        self.schedules.iter().all(Schedule::is_once) && (self.is_one_shot() || self.remaining.is_none())
+    }
+}
+
+fn default_timeout(target: &Target) -> Millis {
+    match target {
+        Target::Http(_) => Millis::from_secs(30),
+        Target::Queue(_) | Target::Exec(_) | Target::Handler(_) => Millis::from_days(1),
+    }
+}
+
+/// Marks an absent `timeout`. The value is longer than any valid timeout.
+fn unset_timeout() -> Millis {
+    Millis(u64::MAX)
+}
+
+fn is_zero(span: &Millis) -> bool {
+    span.0 == 0
+}
+
+/// What happens to an occurrence while a run of the same task is still live.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Overlap {
+    /// The new run runs concurrently.
+    #[default]
+    Allow,
+    /// The occurrence is skipped, and the ledger records that.
+    Skip,
+    /// The new run waits, and replaces any run that is already waiting. The ledger records both as fired, and the
+    /// replaced run ends as cancelled.
+    BufferOne,
+    /// The new run waits. Once [`crate::base::limits::BUFFERED_RUNS`] runs are waiting, further occurrences are skipped.
+    BufferAll,
+    /// The live run is cancelled, and the new run starts.
+    CancelOther,
+}
+
+/// What happens to occurrences that could not fire on time because there was no leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+pub struct CatchUp {
+    /// An occurrence that is overdue by less than this fires, whatever the policy.
+    pub grace: Millis,
+    /// An occurrence that is overdue by more than this is missed, whatever the policy.
+    pub window: Millis,
+    pub policy: CatchUpPolicy,
+}
+
+impl Default for CatchUp {
+    fn default() -> Self {
+        Self { grace: Millis::from_secs(10), window: Millis::from_hours(1), policy: CatchUpPolicy::default() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum CatchUpPolicy {
+    /// The latest overdue occurrence fires; the ones before it are missed.
+    #[default]
+    FireOnce,
+    FireAll,
+    /// All overdue occurrences are missed.
+    Skip,
+}
+
+/// Exponential backoff: `initial * factor^(n-1)`, capped at `max`, plus or minus the fraction `jitter`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+pub struct Retry {
+    /// The maximum number of attempts, including the first.
+    pub max_attempts: u32,
+    pub initial: Millis,
+    pub factor: Ratio,
+    pub max: Millis,
+    /// A fraction of the delay, from 0 to 1.
+    pub jitter: Ratio,
+}
+
+impl Default for Retry {
+    fn default() -> Self {
+        Self {
+            max_attempts: 4,
+            initial: Millis::from_secs(1),
+            factor: Ratio(2000),
+            max: Millis::from_mins(5),
+            jitter: Ratio(200),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Delivery {
+    #[default]
+    AtLeastOnce,
+    /// One attempt; a lost owner ends the run as `failed(outcome_unknown)`.
+    AtMostOnce,
+}
+
+/// A finished run is kept while it is one of the task's last `runs` or is younger than `age`. A finished one-shot task
+/// and its run are kept for one day.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+pub struct Retention {
+    pub runs: u32,
+    pub age: Millis,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self { runs: 100, age: Millis::from_days(7) }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum OnFinish {
+    #[default]
+    Keep,
+    Delete,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ExecTarget;
+
+    #[test]
+    fn secrets_are_listed_with_their_field_paths() {
+        let mut http = HttpTarget { signing_secret: Some("a".into()), ..HttpTarget::new("http://a/") };
+        http.headers =
+            [("X-Team", "b"), ("Authorization", "c")].map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+        let mut exec = ExecTarget::new(vec!["/bin/true".into()]);
+        exec.env = ["KEY", "PATH"].map(|name| (name.to_owned(), "d".to_owned())).into();
+        let mut spec = TaskSpec::new(Vec::new(), Target::Exec(exec));
+        spec.callback = Some(http);
+        let mut fields = |level| spec.secrets_mut(level).into_iter().map(|(field, _)| field).collect::<Vec<_>>();
+        let all = ["target.exec.env.KEY", "callback.signing_secret", "callback.headers.Authorization"];
+        assert_eq!(fields(Level::ROOM), all);
+        assert_eq!(fields(Level::TENANCY), ["callback.signing_secret"]);
+    }
+}

@@ -1,0 +1,116 @@
+//! A bounded cache of compiled schedules, so that firing a recurring task parses nothing. Version rows are immutable
+//! except for their sealed secrets, so an entry is never wrong, only absent. Callers that need the secrets must read
+//! the row.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use campanile_model::{Rejection, TaskId, TaskSpec, TaskState};
+use campanile_seam::{knob, probe_fill, sometimes};
+use campanile_store::{StoreError, View};
+use campanile_timer::{Anchors, Plan};
+
+use super::spec_cache::SpecCache;
+
+/// A version of a task with its schedules compiled.
+pub struct CompiledTask {
+    pub spec: TaskSpec,
+    pub plan: Plan,
+}
+
+/// Maximum cached plans. Beyond that the least recently used one is evicted.
+const MAX_ENTRIES: usize = 32_768;
+
+#[derive(Default)]
+pub struct PlanCache {
+    entries: Mutex<SpecCache<Arc<CompiledTask>>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The row was written by a build with different validation rules.
+    #[error("stored definition of task {task} version {version} does not compile: {source}")]
+    Compile { task: TaskId, version: u32, source: Rejection },
+    #[error("task {task} has no version {version}")]
+    Missing { task: TaskId, version: u32 },
+}
+
+impl PlanCache {
+    /// Returns the plan if it is cached.
+    pub fn cached(&self, task: TaskId, version: u32) -> Option<Arc<CompiledTask>> {
+        self.entries().get((task, version))
+    }
+
+    fn entries(&self) -> MutexGuard<'_, SpecCache<Arc<CompiledTask>>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Loads the plans of these tasks' current versions in one batch, which is cheaper than one by one. Unusable
+    /// definitions are skipped: [`Self::get`] reports them.
+    pub fn load(&self, view: &View, tasks: &[TaskId]) -> Result<(), StoreError> {
+        let states: Vec<TaskState> = view.tasks(tasks)?.into_iter().flatten().collect();
+        let versions: Vec<(TaskId, u32)> = states.iter().map(|state| (state.id, state.version)).collect();
+        for (state, spec) in states.iter().zip(view.specs(&versions)?) {
+            if let Some(spec) = spec
+                && let Ok(compiled) = compile(state, spec)
+            {
+                self.insert(state, compiled);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the plan of the task's current version, compiling it if needed.
+    pub fn get(&self, view: &View, state: &TaskState) -> Result<Arc<CompiledTask>, PlanError> {
+        if let Some(compiled) = self.cached(state.id, state.version) {
+            return Ok(compiled);
+        }
+        let (task, version) = (state.id, state.version);
+        let spec = view.spec(task, version)?.ok_or(PlanError::Missing { task, version })?;
+        let compiled = compile(state, spec).map_err(|source| PlanError::Compile { task, version, source })?;
+        Ok(self.insert(state, compiled))
+    }
+
+    /// Returns whether this build can use the task's definition.
+    pub fn can_use(&self, view: &View, state: &TaskState) -> Result<bool, StoreError> {
+        match self.get(view, state) {
+            Ok(_) => Ok(true),
+            Err(PlanError::Store(error)) => Err(error),
+            Err(PlanError::Compile { .. } | PlanError::Missing { .. }) => Ok(false),
+        }
+    }
+
+    /// Returns the plan of a version that is about to be replaced. A definition that does not compile gets an empty
+    /// plan, with no occurrence after the stored next one, so that the task can still be updated and deleted.
+    pub fn get_or_empty(&self, view: &View, state: &TaskState) -> Result<Arc<CompiledTask>, PlanError> {
+        match self.get(view, state) {
+            Err(PlanError::Compile { task, version, source }) => {
+                let spec = view.spec(task, version)?.ok_or(PlanError::Missing { task, version })?;
+                let empty = Plan::of(&[], Anchors::new(state.version_at, state.spread));
+                let plan = empty.map_err(|_| PlanError::Compile { task, version, source })?;
+                Ok(Arc::new(CompiledTask { spec, plan }))
+            }
+            other => other,
+        }
+    }
+
+    fn insert(&self, state: &TaskState, compiled: CompiledTask) -> Arc<CompiledTask> {
+        let compiled = Arc::new(compiled);
+        let version = (state.id, state.version);
+        let mut entries = self.entries();
+        if entries.put(version, compiled.clone(), &compiled.spec, knob!(Plans, MAX_ENTRIES)) {
+            sometimes!(PlanEvicted);
+        }
+        probe_fill!("compiled plans", entries.count(), knob!(Plans, MAX_ENTRIES));
+        drop(entries);
+        compiled
+    }
+}
+
+fn compile(state: &TaskState, spec: TaskSpec) -> Result<CompiledTask, Rejection> {
+    let TaskState { created_at, version_at, since, spread, .. } = *state;
+    let anchors = Anchors { created_at, version_at, since, spread };
+    let plan = Plan::compile_existing(&spec, anchors)?;
+    Ok(CompiledTask { spec, plan })
+}

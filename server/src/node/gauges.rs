@@ -1,0 +1,106 @@
+//! Updates a node's gauges by polling, and tracks whether the disk is too full for writes.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use campanile_model::NodeId;
+use campanile_raft::Replica;
+use campanile_seam::Clock;
+use campanile_store::StoreError;
+use campanile_store::engine::Disk;
+
+use crate::service::{TIME_AHEAD_TOLERANCE, time_ahead};
+use crate::telemetry::metrics::Metrics;
+
+/// Maximum queues with their own gauges. A cluster can have more queues than a metrics collector should store.
+const MAX_QUEUES: usize = 1000;
+/// Maximum namespaces with their own gauges. Those with the most tasks are chosen.
+const MAX_NAMESPACES: usize = 100;
+/// How often the gauges and the disk's free space are refreshed.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps gauges current, and refuses writes while the disk is nearly full.
+pub async fn watch(
+    node: NodeId,
+    replica: Replica,
+    disk: Arc<dyn Disk>,
+    clock: Clock,
+    metrics: Arc<Metrics>,
+    disk_full: Arc<AtomicBool>,
+    min_free_bytes: u64,
+) -> Result<(), StoreError> {
+    let mut was_frozen = false;
+    loop {
+        let (status, view) = (replica.status(), replica.store().view());
+        metrics.set_status(node, &status);
+        let ahead = time_ahead(&status, view.time(), clock.now());
+        metrics.time_ahead_seconds.set(ahead.0 as f64 / 1000.0);
+        let is_frozen = ahead > TIME_AHEAD_TOLERANCE;
+        // A leader keeps its scheduler running after it loses its majority (until it learns of another leader) and
+        // while log time is frozen. It fires nothing in either case.
+        let leads = status.leader == Some(node) && replica.leadership().borrow().ready;
+        metrics.scheduler_active.set(i64::from(leads && !is_frozen));
+        match (was_frozen, is_frozen) {
+            (false, true) => tracing::warn!(until = %view.time(), "the clocks were set back: nothing fires until then"),
+            (true, false) => tracing::info!("the clocks have caught up with the log's time"),
+            _ => {}
+        }
+        was_frozen = is_frozen;
+        let counts = view.counts()?;
+        metrics.tasks.set(counts.tasks as i64);
+        metrics.live_runs.set(counts.live_runs as i64);
+        metrics.set_queues(view.first_queues(MAX_QUEUES)?);
+        let mut namespaces: Vec<_> = view.namespaces()?.into_iter().map(|(name, row)| (name, row.counts)).collect();
+        namespaces.sort_by_key(|(_, counts)| Reverse((counts.tasks, counts.live_runs)));
+        metrics.set_namespaces(namespaces.into_iter().take(MAX_NAMESPACES));
+        match disk.space() {
+            Ok(space) => {
+                metrics.disk_free_bytes.set(i64::try_from(space.free_bytes).unwrap_or(i64::MAX));
+                let full = space.free_bytes < min_free_bytes;
+                metrics.disk_full.set(i64::from(full));
+                if disk_full.swap(full, Ordering::Relaxed) != full {
+                    if full {
+                        tracing::error!(
+                            free_bytes = space.free_bytes,
+                            min_free_bytes,
+                            "disk nearly full: new tasks and triggers are refused"
+                        );
+                    } else {
+                        tracing::info!(
+                            free_bytes = space.free_bytes,
+                            "the disk has free space again: writes are accepted"
+                        );
+                    }
+                }
+            }
+            Err(error) => tracing::warn!(%error, "the disk's free space cannot be read"),
+        }
+        clock.sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_store::engine::MemDisk;
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::testing::OneNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn scheduler_is_not_active_while_log_time_is_frozen() {
+        let (node, metrics) = (OneNode::start().await, Arc::new(Metrics::default()));
+        let scheduler_active = || {
+            let (disk, clock) = (MemDisk::new().attach(), node.clock.clone());
+            let watching = watch(NodeId(1), node.replica.clone(), disk, clock, metrics.clone(), Arc::default(), 0);
+            assert!(watching.now_or_never().is_none(), "the loop keeps running");
+            metrics.scheduler_active.get()
+        };
+        assert_eq!(scheduler_active(), 1);
+        node.clock.shift(-60_000);
+        assert_eq!(scheduler_active(), 0, "the clocks were set back");
+        node.stop().await;
+    }
+}

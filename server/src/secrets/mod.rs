@@ -1,0 +1,4 @@
+//! Secrets in task definitions: sealed before they enter the log, and redacted in responses.
+
+pub(crate) mod redact;
+pub(crate) mod vault;

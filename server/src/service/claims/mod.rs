@@ -1,0 +1,497 @@
+//! Handles workers' claim requests, long-polling until runs are available.
+
+pub(crate) mod probation;
+pub(crate) mod waiters;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use campanile_model::api::{ClaimRequest, Claimed, ClaimedRun, Held, RefusedQueue};
+use campanile_model::{
+    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, Json, Labels, Level, Millis,
+    Rejection, Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits, private_queue,
+};
+use campanile_seam::{self as seam, knob};
+use campanile_store::{RunBlob, View};
+
+use super::tasks::unexpected_reply;
+use super::workers::{check_bytes, check_count, check_worker};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
+use crate::definition::{check_labels, check_queue_name};
+use waiters::WaitHandle;
+
+/// Delay before checking again after a claim came back empty, or was skipped because other claims were in flight.
+const RECHECK_DELAY: Duration = Duration::from_millis(25);
+/// Claims that need a read barrier take it together, at multiples of this interval, because each barrier costs a round
+/// trip through the cluster.
+const BARRIER_INTERVAL: Millis = Millis(250);
+/// Empty claims end slightly early, at multiples of this interval. Waking separately for each of thousands of claims
+/// costs more than responding to them.
+const DEADLINE_GRANULARITY: Millis = Millis(250);
+/// Shorter waits keep their exact deadline, because rounding would remove too much of them.
+const MIN_ROUNDED_WAIT: Millis = Millis::from_secs(10);
+/// How long to wait for this node to apply a committed claim.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay for a worker on probation, so that other waiters get runs first.
+const PROBATION_DELAY: Duration = Duration::from_millis(200);
+/// Claimed runs read at a time: few enough for their payloads to fit in memory beside the response.
+const READ_BATCH: usize = 32;
+
+/// The name and payload of each task version.
+type Definitions = BTreeMap<(TaskId, u32), (String, Option<Json>)>;
+
+impl Service {
+    /// Claims runs for a worker, waiting up to `request.wait` for some to become available.
+    pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> ServiceResult<Claimed> {
+        check_claim(&request)?;
+        let started = self.clock.instant();
+        let deadline = started + wait_timeout(request.wait, self.clock.now());
+        let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
+        let claimed = self.wait_for_runs(by, namespace, request, (started, deadline)).await?;
+        Ok(Claimed { refused, ..claimed })
+    }
+
+    async fn wait_for_runs(
+        &self,
+        by: &Principal,
+        namespace: String,
+        request: ClaimRequest,
+        (started, deadline): (Instant, Instant),
+    ) -> ServiceResult<Claimed> {
+        if !self.waiters.has_capacity(&namespace) {
+            return Err(ServiceError::new(
+                Code::Overloaded,
+                "too many workers are waiting on this node; try another node",
+            ));
+        }
+        let worker = WorkerName { namespace, name: request.worker.clone() };
+        if self.is_on_probation(&worker)? {
+            self.clock.sleep(PROBATION_DELAY).await;
+        }
+        let info = self.worker_info(&request);
+        let handle = self.waiters.add(&worker, &request.queues, info.clone());
+        // Read the worker's mode after adding the waiter, so that a later change wakes it.
+        let mut initial_mode = Some(self.register_worker(&worker, info)?);
+        // Two kinds of claim need a read barrier before they can return empty. One with an id may have been granted
+        // before, on any node, and its response lost. One with a short wait must not miss runs only because this node
+        // lags.
+        let needs_barrier = request.claim_id.is_some() || request.wait <= BARRIER_INTERVAL;
+        let pause = self.until_next_barrier().min(request.wait.to_std());
+        let mut barrier_at = needs_barrier.then(|| self.clock.instant() + pause);
+        loop {
+            // A claim that does not wait competes for every claimable run.
+            let is_woken = handle.begin_check() || request.wait == Millis(0);
+            let (mut mode, mut queues, mut has_claimable) =
+                self.check_queues(&worker, &request, initial_mode.take(), is_woken)?;
+            if !has_claimable && let Some(at) = barrier_at {
+                let pause = at.saturating_duration_since(self.clock.instant());
+                if !pause.is_zero() && seam::timeout(pause, handle.woken()).await.is_some() {
+                    continue;
+                }
+                barrier_at = None;
+                self.barrier(Consistency::Linearizable).await?;
+                (mode, queues, has_claimable) = self.check_queues(&worker, &request, None, is_woken)?;
+                let stored = self.view().worker(&worker)?;
+                has_claimable |=
+                    stored.is_some_and(|stored| stored.claims.iter().any(|id| Some(id) == request.claim_id.as_ref()));
+            }
+            if !has_claimable {
+                // The run that woke this waiter may match another worker's labels.
+                for queue in request.queues.iter().filter(|_| is_woken) {
+                    if self.claimable(&worker.namespace, queue, None)? > 0 {
+                        handle.pass_on(queue);
+                    }
+                }
+            } else {
+                // Measure before proposing: no lease starts earlier, however long the reply takes.
+                let waited = self.clock.instant().saturating_duration_since(started);
+                let max = if self.is_on_probation(&worker)? { 1 } else { request.max };
+                handle.begin_claim(max);
+                let reply = self.propose_claim(by, &worker, queues.clone(), (&request, max)).await?;
+                if let Some(first) = reply.runs.first().map(|first| (first.run, first.token)) {
+                    let (runs, beat_within) =
+                        self.load_claimed_runs(by, (&worker, &handle), reply, &request, waited).await?;
+                    // This node has applied the claim by now.
+                    self.probation.record_claim(&worker, first, self.clock.instant());
+                    return Ok(Claimed { beat_within, ..response(runs, &handle) });
+                }
+                // This node's state is stale, or its clock is ahead of the leader's.
+                let again_in = reply.again_in.map_or(RECHECK_DELAY, Millis::to_std);
+                let at = self.clock.instant() + again_in;
+                queues.iter().for_each(|queue| self.waiters.wake_at(&worker.namespace, queue, at));
+            }
+            handle.end_check();
+            if self.waiters.is_closed() {
+                return Err(ServiceError::new(Code::ShuttingDown, "this node is shutting down"));
+            }
+            let left = deadline.saturating_duration_since(self.clock.instant());
+            let cancelled = handle.take_cancelled();
+            if !cancelled.is_empty() || left.is_zero() || mode == WorkerOrder::Drain {
+                return self.empty_response(&handle, cancelled, mode);
+            }
+            if seam::timeout(left, handle.woken()).await.is_none() {
+                // A run or a mode change would have woken the waiter, so there is no need to check again.
+                return self.empty_response(&handle, handle.take_cancelled(), mode);
+            }
+        }
+    }
+
+    /// Returns, from local state, the worker's mode, the queues to claim from, and whether it can claim anything.
+    fn check_queues(
+        &self,
+        worker: &WorkerName,
+        request: &ClaimRequest,
+        mode: Option<WorkerOrder>,
+        is_woken: bool,
+    ) -> ServiceResult<(WorkerOrder, Vec<String>, bool)> {
+        let mode = match mode {
+            Some(mode) => mode,
+            None => self.view().worker(worker)?.map(|stored| stored.order).unwrap_or_default(),
+        };
+        let may_work = mode == WorkerOrder::Work;
+        let queues = with_private_queues(&self.view(), worker, &request.queues)?;
+        let has_claimable = may_work && self.has_claimable(&worker.namespace, &queues, &request.labels, is_woken)?;
+        Ok((mode, queues, has_claimable))
+    }
+
+    /// Returns whether the worker failed to acknowledge its last claim.
+    fn is_on_probation(&self, worker: &WorkerName) -> ServiceResult<bool> {
+        Ok(self.probation.applies_to(worker, &self.view(), self.clock.instant())?)
+    }
+
+    /// Queues a registration if the log does not know the worker or its current metadata. Returns the mode that an
+    /// operator has set.
+    fn register_worker(&self, worker: &WorkerName, info: AboutWorker) -> ServiceResult<WorkerOrder> {
+        let stored = self.view().worker(worker)?;
+        let mode = stored.as_ref().map(|stored| stored.order).unwrap_or_default();
+        if !info.queues.is_empty() && stored.is_none_or(|stored| !stored.about.includes(&info)) {
+            self.waiters.register(worker.clone(), info);
+        }
+        Ok(mode)
+    }
+
+    /// Builds the response to a claim that got no runs. Fails if there is no leader.
+    fn empty_response(&self, handle: &WaitHandle, cancelled: Vec<Held>, mode: WorkerOrder) -> ServiceResult<Claimed> {
+        if self.replica.leadership().borrow().leader.is_none() {
+            return Err(ServiceError::new(Code::NoLeader, "this node knows of no leader"));
+        }
+        Ok(Claimed { cancelled, order: mode, ..response(Vec::new(), handle) })
+    }
+
+    fn until_next_barrier(&self) -> Duration {
+        let every = BARRIER_INTERVAL.0;
+        let passed = self.clock.now().as_millis().unsigned_abs() % every;
+        Duration::from_millis(every - passed)
+    }
+
+    /// Returns the worker's metadata as the current feature level can store it.
+    fn worker_info(&self, request: &ClaimRequest) -> AboutWorker {
+        let info = request.worker_info();
+        if self.view().level() >= Level::BROADCAST { info } else { AboutWorker { queues: Vec::new(), ..info } }
+    }
+
+    /// Removes and returns the queues that do not exist or that the caller may not use. Fails if none remains.
+    async fn filter_queues(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        queues: &mut Vec<String>,
+    ) -> ServiceResult<Vec<RefusedQueue>> {
+        let mut refused = refused_queues(&self.view(), by, namespace, queues);
+        if refused.iter().any(|(_, ServiceError(why))| why.code != Code::Forbidden) {
+            // This node may be behind.
+            self.barrier(Consistency::Linearizable).await?;
+            refused = refused_queues(&self.view(), by, namespace, queues);
+        }
+        if refused.len() == queues.len() && !refused.is_empty() {
+            return Err(refused.swap_remove(0).1);
+        }
+        let remove_queue = |(index, ServiceError(why)): (usize, ServiceError)| RefusedQueue {
+            queue: queues.remove(index),
+            code: why.code.as_str().to_owned(),
+            detail: why.message,
+        };
+        // Remove from the back, so that the other indexes stay valid.
+        let mut refused: Vec<RefusedQueue> = refused.into_iter().rev().map(remove_queue).collect();
+        refused.reverse();
+        Ok(refused)
+    }
+
+    /// Returns whether local state has a run for a worker with these labels. A waiter that was not woken ignores runs
+    /// that others are claiming.
+    fn has_claimable(
+        &self,
+        namespace: &str,
+        queues: &[String],
+        labels: &Labels,
+        is_woken: bool,
+    ) -> ServiceResult<bool> {
+        for queue in queues {
+            let labels = Some(labels);
+            let runs = match is_woken {
+                true => self.claimable(namespace, queue, labels)?,
+                false => self.unclaimed(namespace, queue, labels)?,
+            };
+            if runs > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Like [`Self::claimable`], minus this node's claims in flight. Those may fail, so this also schedules another
+    /// check.
+    fn unclaimed(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> ServiceResult<u64> {
+        let claimable = self.claimable(namespace, queue, labels)?;
+        let left = claimable.saturating_sub(self.waiters.in_flight(namespace, queue));
+        if left < claimable {
+            self.waiters.wake_at(namespace, queue, self.clock.instant() + RECHECK_DELAY);
+        }
+        Ok(left)
+    }
+
+    /// Counts, from local state, the runs of a queue that a worker with these labels (or any worker) may claim. If only
+    /// the rate limit holds them back, schedules a wake-up for when it allows more.
+    fn claimable(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> ServiceResult<u64> {
+        let now = self.clock.now();
+        let Some(row) = self.view().queue_for_claim(namespace, queue)? else { return Ok(0) };
+        let (waiting, allowed) = (labels.map_or(row.waiting, |labels| row.waiting_for(labels)), row.allows(now));
+        if waiting > 0
+            && allowed == 0
+            && let Some(wait) = row.opens_in(now)
+        {
+            let (at, is_leader) = (self.clock.instant() + wait.to_std(), self.replica.leadership().borrow().is_leader);
+            self.waiters.wake_when_rate_allows(namespace, queue, at, is_leader);
+        }
+        Ok(waiting.min(allowed))
+    }
+
+    async fn propose_claim(
+        &self,
+        by: &Principal,
+        worker: &WorkerName,
+        queues: Vec<String>,
+        (request, max): (&ClaimRequest, u32),
+    ) -> ServiceResult<ClaimReply> {
+        let claim = Claim {
+            worker: worker.clone(),
+            id: request.claim_id.clone().filter(|id| !id.is_empty()),
+            queues,
+            max,
+            lease: request.lease,
+            about: self.worker_info(request),
+        };
+        match self.write(by, Command::Claim(Box::new(claim))).await {
+            Ok(Reply::Claimed(reply)) => Ok(reply),
+            Ok(other) => Err(unexpected_reply(&other, "a claim")),
+            // The leader found nothing to claim, and appended nothing.
+            Err(ServiceError(rejection)) if rejection.code == Code::Conflict => Ok(ClaimReply::default()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Builds the claimed runs for the response, and the deadline for their first heartbeat. Releases the runs that
+    /// would make the response too large.
+    async fn load_claimed_runs(
+        &self,
+        by: &Principal,
+        (worker, handle): (&WorkerName, &WaitHandle),
+        reply: ClaimReply,
+        request: &ClaimRequest,
+        waited: Duration,
+    ) -> ServiceResult<(Vec<ClaimedRun>, Millis)> {
+        let last = reply.runs.iter().map(|claimed| claimed.token.index()).max().unwrap_or_default();
+        if !self.replica.wait_applied(last, APPLY_TIMEOUT).await {
+            let message =
+                "this node is behind; repeat the claim with the same claim_id, or the runs return to their queue";
+            return Err(ServiceError::new(Code::OutcomeUnknown, message));
+        }
+        handle.claim_succeeded();
+        for queue in &request.queues {
+            // Runs may remain. Each successful claim wakes two more waiters, so that wake-ups spread quickly.
+            let left = self.unclaimed(&worker.namespace, queue, None)?;
+            (0..left.min(2)).for_each(|_| self.waiters.wake(&worker.namespace, queue));
+        }
+        // The worker counts the lease from when it sent the request, so add the whole seconds that it waited here.
+        let waited = Millis::from_secs(waited.as_secs());
+        let (view, mut definitions) = (self.view(), Definitions::new());
+        let (mut runs, mut surplus, mut bytes) = (Vec::with_capacity(reply.runs.len()), Vec::new(), 0);
+        let mut beat_within = knob!(ConfirmWithin, limits::CONFIRM_WITHIN);
+        for claimed in reply.runs.chunks(READ_BATCH) {
+            let ids: Vec<RunId> = claimed.iter().map(|claimed| claimed.run).collect();
+            let mut held = view.live_among(&ids)?;
+            // Some may have ended since.
+            let is_claimed = |run: &Run| claimed.iter().any(|claim| (claim.run, claim.token) == (run.id, run.token));
+            held.retain(|run| is_claimed(run) && run.lease().is_some());
+            if bytes < knob!(PageBytes, limits::PAGE_BYTES) {
+                read_definitions(&view, &held, &mut definitions)?;
+            }
+            for run in held {
+                // A caller may repeat another caller's claim id. Omit the runs of queues that it may not use.
+                if run.work.as_ref().is_some_and(|work| !by.rights().may_work(&worker.namespace, &work.route.queue)) {
+                    continue;
+                }
+                if bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
+                    surplus.push(CompleteItem { run: run.id, token: run.token, result: Completion::Released });
+                    continue;
+                }
+                let definition = &definitions[&(run.task, run.version)];
+                // The queue's settings may make the lease shorter than the default deadline.
+                beat_within = run.lease().map_or(beat_within, |lease| beat_within.min(lease.period));
+                let run = claimed_run(&view, run, definition, self.clock.now(), waited)?;
+                let length = |json: &Option<Json>| json.as_ref().map_or(0, |json| json.len());
+                bytes += length(&run.payload) + length(&run.checkpoint);
+                runs.push(run);
+            }
+        }
+        if !surplus.is_empty() {
+            let release = Complete { worker: worker.clone(), lines: surplus };
+            // If this fails, the runs return to their queue when no heartbeat arrives.
+            if let Err(ServiceError(rejection)) = self.report(by, Command::Complete(Box::new(release))).await {
+                tracing::debug!(%rejection, "cannot release the runs that did not fit in a claim response");
+            }
+        }
+        Ok((runs, beat_within))
+    }
+}
+
+/// Returns the index and error of each queue that does not exist in this view, or that the caller may not use.
+fn refused_queues(view: &View, by: &Principal, namespace: &str, queues: &[String]) -> Vec<(usize, ServiceError)> {
+    let check = |index: usize, queue: &str| -> ServiceResult<()> {
+        let with_field = |refused: Rejection| ServiceError(refused.with_field(format!("queues[{index}]")));
+        by.check_work(namespace, queue).map_err(with_field)?;
+        check_namespace(view, namespace)?;
+        if view.queue(namespace, queue)?.is_some() {
+            return Ok(());
+        }
+        let message = format!("there is no queue {queue:?}: create it with a PUT, or create a task that uses it");
+        Err(with_field(Rejection::new(Code::QueueNotFound, message)))
+    };
+    let queues = queues.iter().enumerate();
+    queues.filter_map(|(index, queue)| Some((index, check(index, queue).err()?))).collect()
+}
+
+/// Returns how long a claim that arrives at `now` waits. Long waits are rounded down to [`DEADLINE_GRANULARITY`].
+fn wait_timeout(wait: Millis, now: Timestamp) -> Duration {
+    let early = (now.as_millis().unsigned_abs() + wait.0) % DEADLINE_GRANULARITY.0;
+    Millis(if wait >= MIN_ROUNDED_WAIT { wait.0 - early } else { wait.0 }).to_std()
+}
+
+/// Returns `queues`, each preceded by the worker's private queue for it, if that exists.
+pub(super) fn with_private_queues(view: &View, worker: &WorkerName, queues: &[String]) -> ServiceResult<Vec<String>> {
+    let mut all = Vec::with_capacity(queues.len());
+    for queue in queues {
+        let private = private_queue(queue, &worker.name);
+        if view.queue(&worker.namespace, &private)?.is_some() {
+            all.push(private);
+        }
+        all.push(queue.clone());
+    }
+    Ok(all)
+}
+
+fn response(runs: Vec<ClaimedRun>, handle: &WaitHandle) -> Claimed {
+    let beat_within = knob!(ConfirmWithin, limits::CONFIRM_WITHIN);
+    Claimed { runs, beat_within, cancelled: handle.take_cancelled(), order: WorkerOrder::Work, refused: Vec::new() }
+}
+
+/// Adds the definitions of these runs to `definitions`, unless they are already there.
+fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) -> ServiceResult<()> {
+    let versions = runs.iter().map(|run| (run.task, run.version)).filter(|version| !definitions.contains_key(version));
+    let versions: Vec<(TaskId, u32)> = versions.collect::<BTreeSet<_>>().into_iter().collect();
+    let tasks: Vec<TaskId> = versions.iter().map(|(task, _)| *task).collect();
+    let found = view.specs(&versions)?.into_iter().zip(view.tasks(&tasks)?);
+    for ((task, version), (spec, state)) in versions.into_iter().zip(found) {
+        let missing =
+            || ServiceError::new(Code::Internal, format!("version {version} of task {task} has no definition"));
+        let name = state.map_or_else(|| task.to_string(), |state| state.display_name());
+        definitions.insert((task, version), (name, spec.ok_or_else(missing)?.payload));
+    }
+    Ok(())
+}
+
+fn claimed_run(
+    view: &View,
+    run: Run,
+    definition: &(String, Option<Json>),
+    now: Timestamp,
+    waited: Millis,
+) -> ServiceResult<ClaimedRun> {
+    // The lease applies after the first heartbeat; until then `beat_within` does. For a repeated claim, this node may
+    // not have applied the latest renewal yet.
+    let remaining = run.lease().map_or(Millis(0), |lease| {
+        let since = if lease.confirmed { lease.renewed_at.max(now) } else { lease.renewed_at };
+        lease.period.min(lease.times_out.since(since))
+    });
+    let expires_in = Millis(remaining.0 + waited.0);
+    let (task, mut payload) = definition.clone();
+    if run.own_payload {
+        payload = view.run_blob(run.id, RunBlob::Payload)?;
+    }
+    let work = run.work.as_ref();
+    let checkpoint = match work {
+        Some(work) if work.checkpoint => view.run_blob(run.id, RunBlob::Checkpoint)?,
+        _ => None,
+    };
+    Ok(ClaimedRun {
+        run: run.id,
+        token: run.token,
+        task: run.task_name(&task).to_owned(),
+        queue: work.map(|work| work.route.queue.clone()).unwrap_or_default(),
+        attempt: run.attempt,
+        scheduled_at: run.scheduled_for(),
+        occurrence: run.occurrence(),
+        payload,
+        checkpoint,
+        expires_in,
+        traceparent: run.trace().map(|(parent, _)| parent.to_owned()),
+        tracestate: run.trace().and_then(|(_, state)| state).map(str::to_owned),
+        part: run.part(),
+    })
+}
+
+fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
+    check_worker(&request.worker)?;
+    if let Some(id) = &request.claim_id {
+        check_bytes("claim_id", id, limits::WORKER_BYTES)?;
+    }
+    check_count("queues", request.queues.len(), limits::CLAIM_QUEUES)?;
+    for (index, queue) in request.queues.iter().enumerate() {
+        check_queue_name(&format!("queues[{index}]"), queue)?;
+    }
+    let within = |field: &str, value: u64, min: u64, max: u64, text: String| {
+        if (min..=max).contains(&value) { Ok(()) } else { Err(ServiceError::field(Code::LimitExceeded, field, text)) }
+    };
+    let max = limits::CLAIM_RUNS;
+    within("max", request.max.into(), 1, max.into(), format!("{} is not between 1 and {max}", request.max))?;
+    let spans = [
+        ("wait", request.wait, Millis(0), limits::CLAIM_WAIT),
+        ("lease", request.lease, limits::LEASE_MIN, limits::LEASE_MAX),
+    ];
+    for (field, span, min, max) in spans {
+        within(field, span.0, min.0, max.0, format!("{span} is not between {min} and {max}"))?;
+    }
+    if request.capacity == Some(0) {
+        return Err(ServiceError::field(Code::InvalidField, "capacity", "capacity must be at least 1"));
+    }
+    // Apply the same rules as for a task's labels: no task could select any others.
+    check_labels("labels", &request.labels)?;
+    for (field, text) in [("zone", &request.zone), ("version", &request.version)] {
+        check_bytes(field, text.as_deref().unwrap_or_default(), limits::LABEL_BYTES)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_waits_are_rounded_to_a_common_deadline() {
+        let ends = |wait: u64, at: i64| at as u128 + wait_timeout(Millis(wait), Timestamp::from_millis(at)).as_millis();
+        assert_eq!([1000, 1249].map(|at| ends(30_000, at)), [31_000, 31_000]);
+        assert_eq!(ends(30_000, 1250), 31_250);
+        assert_eq!(ends(10_001, 1000), 11_000, "never later than requested");
+        assert_eq!([0, 1, 9999].map(|wait| ends(wait, 1001)), [1001, 1002, 11_000], "short waits are exact");
+    }
+}

@@ -1,0 +1,433 @@
+//! Extracts bodies, query parameters, headers and page tokens from requests. Bodies are bounded in size and time.
+//! Invalid input becomes a problem response.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
+use axum::http::request::Parts;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use campanile_model::json::{MAX_DEPTH, check, object};
+use campanile_model::{Code, Idempotency, Level, PutMode, Rejection, TaskName, limits};
+use campanile_seam::{self as seam, knob};
+use http::HeaderMap;
+use http::header::{IF_MATCH, IF_NONE_MATCH};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::definition::json_errors::{humanize, invalid_body, invalid_json};
+use crate::service::{Consistency, ServiceError};
+
+/// Reads a body of at most `max` bytes, within the request read timeout.
+pub async fn body(body: Body, max: usize) -> Result<Bytes, ServiceError> {
+    let read = seam::timeout(limits::REQUEST_READ.to_std(), Limited::new(body, max).collect()).await;
+    match read {
+        None => Err(ServiceError::new(
+            Code::RequestTimeout,
+            format!("the body did not arrive within {}", limits::REQUEST_READ),
+        )),
+        Some(Ok(collected)) => Ok(collected.to_bytes()),
+        Some(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(max)),
+        Some(Err(error)) => Err(ServiceError::new(Code::MalformedJson, format!("cannot read the whole body: {error}"))),
+    }
+}
+
+pub fn too_large(max: usize) -> ServiceError {
+    ServiceError::new(Code::BodyTooLarge, format!("the body is larger than {max} bytes"))
+}
+
+/// Reads and drops up to `remaining` bytes of a body, for at most `timeout`, so that the client can finish sending and
+/// then read the response.
+pub async fn discard(body: &mut Body, mut remaining: usize, timeout: Duration) {
+    let reading = async {
+        while let Some(Ok(frame)) = body.frame().await {
+            let bytes = frame.data_ref().map_or(0, Bytes::len);
+            match remaining.checked_sub(bytes) {
+                Some(rest) => remaining = rest,
+                None => break,
+            }
+        }
+    };
+    // A client that sends more, or too slowly, loses its connection.
+    let _ = seam::timeout(timeout, reading).await;
+}
+
+/// Reads a JSON object of at most [`limits::BODY_BYTES`], ignoring the fields named in `read_only`.
+pub async fn json<T: DeserializeOwned>(request: Body, read_only: &[&str]) -> Result<T, ServiceError> {
+    read_json(&body(request, limits::BODY_BYTES).await?, read_only)
+}
+
+/// Parses a JSON object from a body that is already in memory, ignoring the fields named in `read_only`.
+pub fn read_json<T: DeserializeOwned>(bytes: &[u8], read_only: &[&str]) -> Result<T, ServiceError> {
+    let Some(mut fields) = check(bytes, MAX_DEPTH).map_err(|error| ServiceError(invalid_json(error)))?.fields() else {
+        return Err(ServiceError::new(Code::InvalidField, "the body must be a JSON object"));
+    };
+    fields.retain(|name, _| !read_only.contains(&name.as_str()));
+    serde_path_to_error::deserialize(object(fields)).map_err(|error| ServiceError(invalid_body(error)))
+}
+
+/// Extractor for requests that take no body. It accepts an empty body or `{}`.
+pub struct NoBody;
+
+impl<S: Send + Sync> FromRequest<S> for NoBody {
+    type Rejection = ServiceError;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, ServiceError> {
+        let bytes = body(request.into_body(), limits::BODY_BYTES).await?;
+        if !bytes.is_empty() {
+            let Empty {} = read_json(&bytes, &[])?;
+        }
+        Ok(Self)
+    }
+}
+
+/// Extractor for query parameters. Unknown ones are rejected, so that a misspelt filter is not silently ignored.
+pub struct Params<T>(pub T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = ServiceError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
+        if !decodes_to_utf8(parts.uri.query().unwrap_or_default()) {
+            return Err(ServiceError::new(
+                Code::InvalidField,
+                "in the query: the percent-encoded bytes are not valid UTF-8",
+            ));
+        }
+        let Query(params) = Query::try_from_uri(&parts.uri).map_err(|error| {
+            let message = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
+            let message = humanize(&message);
+            let code = if message.contains("unknown field") { Code::UnknownField } else { Code::InvalidField };
+            let (field, reason) = match message.split_once(": ") {
+                Some((field, reason)) if !field.contains(' ') => (Some(field), reason),
+                _ => {
+                    let duplicate = message.strip_prefix("duplicate field `").and_then(|rest| rest.strip_suffix('`'));
+                    (duplicate, message.as_str())
+                }
+            };
+            let reason = match reason {
+                "invalid digit found in string" | "cannot parse integer from empty string" => "not a whole number",
+                "number too large to fit in target type" => "the number is too large",
+                "provided string was not `true` or `false`" => "not true or false",
+                reason => reason.strip_suffix(", there are no fields").unwrap_or(reason),
+            };
+            // An unescaped `+` in a UTC offset is decoded as a space.
+            let has_plus = reason.contains("RFC 3339") && parts.uri.query().is_some_and(|query| query.contains('+'));
+            let hint = if has_plus { "; in a URL, + is written %2B" } else { "" };
+            let rejection = Rejection::new(code, format!("in the query: {reason}{hint}"));
+            ServiceError(match field {
+                Some(field) => rejection.with_field(field),
+                None => rejection,
+            })
+        })?;
+        Ok(Self(params))
+    }
+}
+
+/// Returns whether the query is valid UTF-8 after percent-decoding. The decoder would silently replace invalid bytes.
+fn decodes_to_utf8(query: &str) -> bool {
+    let mut parts = query.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        // Text that is not a valid escape is taken literally.
+        match part.get(..2).and_then(|code| u8::from_str_radix(code, 16).ok()) {
+            Some(byte) => {
+                bytes.push(byte);
+                bytes.extend_from_slice(&part.as_bytes()[2..]);
+            }
+            None => bytes.extend_from_slice(part.as_bytes()),
+        }
+    }
+    std::str::from_utf8(&bytes).is_ok()
+}
+
+/// An empty object: the query of a request without parameters, or the body of a request that takes none.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Empty {}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReadParams {
+    #[serde(default)]
+    pub consistency: Consistency,
+}
+
+/// Extractor for path parameters.
+pub struct Segments<T>(pub T);
+
+impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Segments<T> {
+    type Rejection = ServiceError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ServiceError> {
+        let Path(segments) = Path::from_request_parts(parts, state)
+            .await
+            .map_err(|error| ServiceError::new(Code::InvalidField, format!("path: {}", error.body_text())))?;
+        Ok(Self(segments))
+    }
+}
+
+/// The path parameters of a named resource in a namespace: a task, queue, worker or secret.
+#[derive(Deserialize)]
+pub struct ResourcePath {
+    ns: String,
+    name: String,
+}
+
+impl ResourcePath {
+    pub fn task(self) -> TaskName {
+        TaskName { namespace: self.ns, name: self.name }
+    }
+
+    /// Returns the namespace and the name.
+    pub fn parts(self) -> (String, String) {
+        (self.ns, self.name)
+    }
+}
+
+/// Derives the mode of a `PUT` from `If-Match` and `If-None-Match`. `if_version` is the version chosen from the result
+/// of [`if_match`].
+pub fn put_mode(headers: &HeaderMap, if_version: Option<u32>) -> Result<PutMode, ServiceError> {
+    match (headers.get(IF_MATCH), headers.get(IF_NONE_MATCH)) {
+        (None, None) => Ok(PutMode::Upsert),
+        (None, Some(value)) if value == "*" => Ok(PutMode::Create),
+        (Some(_), None) => Ok(if_version.map_or(PutMode::Update, PutMode::UpdateVersion)),
+        _ => Err(ServiceError::field(
+            Code::InvalidField,
+            "If-None-Match",
+            "send either If-Match with a version or *, or If-None-Match: *, but not both",
+        )),
+    }
+}
+
+/// Returns the versions that `If-Match` allows, written as `"3"`, `W/"3"` (compressing proxies weaken ETags) or a bare
+/// 3. The list is empty if the header is absent or `*`.
+pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, ServiceError> {
+    let lines: Vec<_> = headers.get_all(IF_MATCH).iter().map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
+    let list = lines.join(",");
+    if lines.is_empty() || list.trim() == "*" {
+        return Ok(Vec::new());
+    }
+    let version = |tag: &str| {
+        let tag = tag.strip_prefix("W/").unwrap_or(tag);
+        tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"')).unwrap_or(tag).parse().ok()
+    };
+    // Skip empty items, which are allowed, and foreign tags, which never match (RFC 9110, sections 5.6.1 and 13.1.1).
+    let versions: Vec<u32> = list.split(',').map(str::trim).filter_map(version).collect();
+    if versions.is_empty() {
+        return Err(ServiceError::field(
+            Code::InvalidField,
+            "If-Match",
+            format!("{list:?} is not a task version, such as \"3\""),
+        ));
+    }
+    Ok(versions)
+}
+
+/// Rejects conditional headers that the handler does not evaluate. Ignoring one would make a conditional write
+/// unconditional.
+pub fn reject_conditions(headers: &HeaderMap, conditions: &[&str]) -> Result<(), ServiceError> {
+    match conditions.iter().find(|name| headers.contains_key(**name)) {
+        Some(name) => {
+            Err(ServiceError::field(Code::InvalidField, *name, "this request does not support this conditional header"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns the `Idempotency-Key`, if any, with a fingerprint of the request.
+pub fn idempotency(headers: &HeaderMap, request: &[&[u8]]) -> Result<Option<Idempotency>, ServiceError> {
+    let key = idempotency_key(headers)?;
+    Ok(key.map(|key| Idempotency { key, fingerprint: fingerprint(request) }))
+}
+
+pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ServiceError> {
+    let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
+    let field = "Idempotency-Key";
+    let key =
+        value.to_str().map_err(|_| ServiceError::field(Code::InvalidField, field, "the key is not ASCII text"))?;
+    if key.is_empty() {
+        return Err(ServiceError::field(Code::InvalidField, field, "the key is empty"));
+    }
+    if key.len() > limits::IDEMPOTENCY_KEY_BYTES {
+        let message = format!("the key has {} bytes, the limit is {}", key.len(), limits::IDEMPOTENCY_KEY_BYTES);
+        return Err(ServiceError::field(Code::LimitExceeded, field, message));
+    }
+    Ok(Some(key.to_owned()))
+}
+
+/// Hashes the parts of a request, to detect an idempotency key that is reused for another request.
+pub fn fingerprint(request: &[&[u8]]) -> u128 {
+    let mut hash = xxhash_rust::xxh3::Xxh3::new();
+    for part in request {
+        hash.update(&(part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    hash.digest128()
+}
+
+/// Returns the request's `traceparent`. A malformed one counts as absent (W3C Trace Context, 3.2). From feature level
+/// 16 on, the `tracestate` is appended after a space.
+pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
+    let mut all = headers.get_all("traceparent").iter();
+    let (Some(parent), None) = (all.next(), all.next()) else { return None };
+    let parent = parent.to_str().ok()?;
+    let parts: Vec<&str> = parent.split('-').collect();
+    let [version, trace_id, parent_id, flags] = parts[..] else { return None };
+    let is_hex =
+        |part: &str, digits| part.len() == digits && part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let is_id = |part: &str, digits| is_hex(part, digits) && part.bytes().any(|byte| byte != b'0');
+    if !(is_hex(version, 2) && version != "ff" && is_id(trace_id, 32) && is_id(parent_id, 16) && is_hex(flags, 2)) {
+        return None;
+    }
+    // If the list is too long, drop whole entries from its end.
+    let entries =
+        headers.get_all("tracestate").iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+    let mut trace = parent.to_owned();
+    for entry in entries.map(str::trim).filter(|entry| level >= Level::V16 && entry.contains('=')) {
+        if trace.len() - parent.len() + entry.len() > limits::TRACESTATE_BYTES {
+            break;
+        }
+        trace.extend([if trace.len() == parent.len() { " " } else { "," }, entry]);
+    }
+    Some(trace)
+}
+
+/// Validates the requested page size, or returns the default.
+pub fn page_size(limit: Option<usize>) -> Result<usize, ServiceError> {
+    match limit {
+        None => Ok(knob!(PageItems, limits::PAGE_ITEMS_DEFAULT)),
+        Some(limit) if (1..=limits::PAGE_ITEMS).contains(&limit) => Ok(limit),
+        Some(limit) => Err(ServiceError::field(
+            Code::LimitExceeded,
+            "limit",
+            format!("{limit} is not between 1 and {}", limits::PAGE_ITEMS),
+        )),
+    }
+}
+
+/// Encodes a position as an opaque page token. Its checksum ties it to `list`, which names the list and its filters.
+pub fn page_token(list: &str, position: &[u8]) -> String {
+    let mut bytes = checksum(list, position).to_be_bytes().to_vec();
+    bytes.extend_from_slice(position);
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+/// Decodes the position in a page token. Fails if the token was issued for another list or other filters.
+pub fn page_position(list: &str, token: Option<&str>) -> Result<Option<Vec<u8>>, ServiceError> {
+    let Some(token) = token else { return Ok(None) };
+    let position = URL_SAFE_NO_PAD.decode(token).ok().and_then(|bytes| {
+        let (stored, position) = bytes.split_first_chunk::<4>()?;
+        (u32::from_be_bytes(*stored) == checksum(list, position)).then(|| position.to_vec())
+    });
+    match position {
+        Some(position) => Ok(Some(position)),
+        None => Err(ServiceError::field(
+            Code::InvalidPageToken,
+            "page_token",
+            "the token was not issued for this list with these filters",
+        )),
+    }
+}
+
+fn checksum(list: &str, position: &[u8]) -> u32 {
+    let mut hash = crc32fast::Hasher::new();
+    hash.update(list.as_bytes());
+    hash.update(&[0]);
+    hash.update(position);
+    hash.finalize()
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use std::collections::BTreeMap;
+
+    use campanile_model::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn queries_must_decode_to_utf8() {
+        assert!(
+            ["", "prefix=a%20b&label=%C3%BC%3d1", "a=%", "a=%zz", "a=100%&b=%C3%A9"].into_iter().all(decodes_to_utf8)
+        );
+        assert!(!["prefix=%ff", "a=%C3", "a=%C3x%BC", "a=%C3&b=%BC"].into_iter().any(decodes_to_utf8));
+    }
+
+    async fn query_error<T: DeserializeOwned>(uri: &str) -> Rejection {
+        let (mut parts, ()) = http::Request::builder().uri(uri).body(()).unwrap().into_parts();
+        let Err(ServiceError(rejection)) = Params::<T>::from_request_parts(&mut parts, &()).await else {
+            panic!("{uri} was accepted");
+        };
+        rejection
+    }
+
+    #[tokio::test]
+    async fn query_errors_are_readable() {
+        let word = query_error::<ReadParams>("/?consistency=maybe").await;
+        assert!(word.message.contains("unknown word `maybe`, expected `linearizable`"), "{word}");
+        let instant = query_error::<BTreeMap<String, Timestamp>>("/?after=2026-12-01T09:00:00+01:00").await;
+        assert!(instant.message.ends_with("+ is written %2B"), "{instant}");
+        assert_eq!(instant.field.as_deref(), Some("after"));
+    }
+
+    #[test]
+    fn page_tokens_belong_to_their_list() {
+        let token = page_token("tasks?prefix=a", b"position");
+        assert_eq!(page_position("tasks?prefix=a", Some(&token)).unwrap().as_deref(), Some(&b"position"[..]));
+        for (list, token) in
+            [("tasks?prefix=b", token.as_str()), ("tasks?prefix=a", "AAAA"), ("tasks", "%%%"), ("tasks", "")]
+        {
+            assert_eq!(page_position(list, Some(token)).unwrap_err().0.code, Code::InvalidPageToken, "{token}");
+        }
+    }
+
+    #[test]
+    fn versions_are_read_with_and_without_quotes() {
+        let header = |name: &str, value: &'static str| {
+            HeaderMap::from_iter([(name.parse().unwrap(), HeaderValue::from_static(value))])
+        };
+        for (value, versions) in
+            [("\"3\"", &[3][..]), ("3", &[3]), ("W/\"3\"", &[3]), ("\"1\", , W/\"2\"", &[1, 2]), ("*", &[])]
+        {
+            assert_eq!(if_match(&header("if-match", value)).unwrap(), versions, "{value}");
+        }
+        assert!(if_match(&header("if-match", "\"abc\"")).is_err() && if_match(&header("if-match", "")).is_err());
+        assert!(matches!(put_mode(&header("if-match", "3"), Some(3)), Ok(PutMode::UpdateVersion(3))));
+        assert!(matches!(put_mode(&header("if-match", "*"), None), Ok(PutMode::Update)));
+        assert!(matches!(put_mode(&header("if-none-match", "*"), None), Ok(PutMode::Create)));
+        assert!(put_mode(&header("if-none-match", "\"3\""), None).is_err());
+    }
+
+    #[test]
+    fn only_a_valid_trace_is_kept() {
+        let valid = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        let extracted = |parent: &str, state: &str, level| {
+            let headers = [("traceparent", parent), ("tracestate", state)];
+            trace(
+                &headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).into_iter().collect(),
+                level,
+            )
+        };
+        assert_eq!(extracted(valid, "a=1, b=2", Level::V16), Some(format!("{valid} a=1,b=2")));
+        assert_eq!(extracted(valid, &format!("a=1,b={}", "x".repeat(600)), Level::V16), Some(format!("{valid} a=1")));
+        assert_eq!(extracted(valid, "a=1", Level::FLOW).as_deref(), Some(valid));
+        let zero_trace = format!("00-{}-b7ad6b7169203331-01", "0".repeat(32));
+        for invalid in [valid.replacen("00", "ff", 1), valid.replace("b7ad6b7169203331", &"0".repeat(16)), zero_trace] {
+            assert_eq!(extracted(&invalid, "a=1", Level::V16), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn unsupported_conditional_headers_are_rejected() {
+        let headers = HeaderMap::from_iter([(IF_MATCH, HeaderValue::from_static("\"3\""))]);
+        assert!(reject_conditions(&headers, &["If-None-Match"]).is_ok());
+        let rejection = reject_conditions(&headers, &["If-Match", "If-None-Match"]).unwrap_err().0;
+        assert_eq!((rejection.code, rejection.field.as_deref()), (Code::InvalidField, Some("If-Match")));
+    }
+}

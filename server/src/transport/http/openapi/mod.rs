@@ -1,0 +1,207 @@
+//! Serves the OpenAPI document, which is generated from the handlers, and the pages that explain error codes.
+
+mod bodies;
+mod generators;
+mod parameters;
+
+use std::sync::LazyLock;
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use campanile_model::api::{
+    AddNode, AuditPage, AuditView, BatchLine, ClusterView, CreateToken, DigestView, EndedRun, EventId, LedgerView,
+    NamespaceView, Namespaces, Page, Preview, Problem, PutNamespace, RetryAsked, RoleBody, RoleView, RunView,
+    SecretBody, SecretView, TaskView, TaskWritten, TokenCreated, TokenView, TransferLeader, Triggered, Whoami,
+};
+use campanile_model::{
+    Code, Grant, Level, Millis, NetworkRules, NodeId, OccurrenceId, Quota, Rate, Ratio, Right, RunId, Schedule, TaskId,
+    TaskSpec, Timestamp, Token,
+};
+use http::header::{CONTENT_TYPE, HeaderValue};
+use serde_json::{Value, json};
+use utoipa::OpenApi;
+
+use super::extract::Segments;
+use super::{Api, ServiceResult, access, batch, cluster, events, logs, namespaces, runs, secrets, tasks, work};
+use crate::service::ServiceError;
+
+#[derive(OpenApi)]
+#[openapi(
+    info(title = "Campanile", description = "A job scheduler cluster with no external dependencies. Errors are RFC 9457 problem details with a stable `code`, explained at `/v1/errors/{code}`."),
+    paths(
+        tasks::put, tasks::post, tasks::get, tasks::list, tasks::delete, tasks::pause, tasks::resume, tasks::trigger,
+        tasks::preview, tasks::preview_definition, batch::post, runs::list, runs::get, runs::parts, runs::cancel, runs::prioritize, runs::retry_now, runs::ledger, events::follow, logs::read,
+        secrets::list, secrets::put, secrets::delete, access::whoami, access::list_tokens, access::create_token, access::get_token, access::revoke_token, access::revoke_tokens_made_by, access::replace_file_token, access::list_roles, access::put_role,
+        access::delete_role, access::list_audit,
+        namespaces::list, namespaces::get, namespaces::put, namespaces::delete, cluster::status, cluster::add, cluster::remove, cluster::transfer, cluster::digest,
+        work::claim, work::beat, work::complete, work::list_queues, work::get_queue, work::put_queue, work::delete_queue,
+        work::list_workers, work::pause_worker, work::drain_worker, work::resume_worker, work::why, work::list_queued, work::list_dead, work::replay_dead, work::purge_dead, work::retry,
+    ),
+    components(schemas(
+        NetworkRules, PutNamespace, SecretBody, Quota, SecretView, Page<SecretView>, AuditPage, AuditView, CreateToken, Grant, RoleBody, Right, RoleView, TokenCreated, TokenView, Whoami, Page<TokenView>, Page<RoleView>,
+        AddNode, BatchLine, ClusterView, DigestView, EndedRun, EventId, LedgerView, NamespaceView, Namespaces, Page<RunView>, Page<TaskView>, Preview, Problem, RunView,
+        TaskView, TaskWritten, TransferLeader, Triggered, TaskSpec, Schedule, Timestamp, Millis, Ratio, TaskId, RunId,
+        OccurrenceId, Token, NodeId, Level, Rate, RetryAsked,
+    ))
+)]
+struct Document;
+
+/// Serves the OpenAPI 3.1 document. It requires a token only if this node has authentication on. The route is public,
+/// so the document is built once and cached.
+pub async fn document(State(api): State<Api>) -> ServiceResult<Response> {
+    let text =
+        cached_document(api.service.auth.is_enabled()).map_err(|error| ServiceError::new(Code::Internal, error))?;
+    let mut response = text.into_response();
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(response)
+}
+
+fn cached_document(auth_enabled: bool) -> Result<Bytes, String> {
+    static WITH_AUTH: LazyLock<Result<Bytes, String>> = LazyLock::new(|| render(true));
+    static WITHOUT_AUTH: LazyLock<Result<Bytes, String>> = LazyLock::new(|| render(false));
+    if auth_enabled { WITH_AUTH.clone() } else { WITHOUT_AUTH.clone() }
+}
+
+fn render(auth_enabled: bool) -> Result<Bytes, String> {
+    let mut document = build_document().map_err(|error| error.to_string())?;
+    generators::adapt(&mut document);
+    if !auth_enabled {
+        document["security"] = json!([]);
+    }
+    serde_json::to_vec(&document).map(Bytes::from).map_err(|error| error.to_string())
+}
+
+/// Builds the document as a JSON value, before it is adapted to client generators.
+pub fn build_document() -> serde_json::Result<Value> {
+    let mut document = serde_json::to_value(Document::openapi())?;
+    bodies::add_constraints(&mut document["components"]["schemas"]);
+    let schemas = document["components"]["schemas"].clone();
+    fix_schemas(&mut document, &schemas);
+    bodies::add_request_schemas(&mut document["components"]["schemas"]);
+    let operations = document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut());
+    for operation in operations.filter_map(Value::as_object_mut).flat_map(|methods| methods.values_mut()) {
+        let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
+        let declared = operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten();
+        declared.for_each(|parameter| parameters::add_constraints(&id, parameter));
+        // An optional body may be omitted, but may not be `null`.
+        if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
+            && let Some(parts) = schema["anyOf"].as_array()
+            && let Some(body) = parts.iter().find(|part| part["$ref"].is_string()).cloned()
+        {
+            *schema = body;
+        }
+        if let Some(body) = operation.pointer_mut("/requestBody/content/application~1json/schema/$ref") {
+            bodies::use_request_schema(&id, body);
+        }
+        // Any request can fail, so every unlisted status is a problem response.
+        operation["responses"]["default"] = json!({
+            "description": "The request was rejected or failed: see `code`",
+            "content": {"application/json": {"schema": {"$ref": PROBLEM}}},
+        });
+        for response in operation["responses"].as_object_mut().into_iter().flat_map(|responses| responses.values_mut())
+        {
+            if response["content"]["application/json"]["schema"]["$ref"] == PROBLEM {
+                response["content"] = json!({"application/problem+json": {"schema": {"$ref": PROBLEM}}});
+            }
+        }
+    }
+    // Assume that authentication is on. Public routes are not in the document.
+    document["components"]["securitySchemes"] = json!({"token": {"type": "http", "scheme": "bearer"}});
+    document["security"] = json!([{"token": []}]);
+    Ok(document)
+}
+
+const PROBLEM: &str = "#/components/schemas/Problem";
+
+/// Corrects the derived schemas, recursively, where they do not match what the types accept.
+fn fix_schemas(value: &mut Value, schemas: &Value) {
+    match value {
+        Value::Object(schema) => {
+            // A task definition allows no additional properties, so `allOf` cannot extend it. Merge the parts into one
+            // object.
+            if let Some(Value::Array(parts)) = schema.remove("allOf") {
+                let mut merged = json!({"type": "object", "properties": {}, "required": []});
+                for part in &parts {
+                    let part = part["$ref"]
+                        .as_str()
+                        .and_then(|path| path.rsplit('/').next())
+                        .map_or(part, |name| &schemas[name]);
+                    let fields = part["properties"].as_object().into_iter().flatten();
+                    fields.for_each(|(name, field)| merged["properties"][name] = field.clone());
+                    let required = part["required"].as_array().into_iter().flatten().cloned();
+                    merged["required"].as_array_mut().into_iter().for_each(|all| all.extend(required.clone()));
+                }
+                schema.extend(merged.as_object().cloned().unwrap_or_default());
+            }
+            // `null` may match more than one variant, which `oneOf` would reject.
+            if schema
+                .get("oneOf")
+                .and_then(Value::as_array)
+                .is_some_and(|variants| variants.contains(&json!({"type": "null"})))
+                && let Some(variants) = schema.remove("oneOf")
+            {
+                schema.insert("anyOf".into(), variants);
+            }
+            // `int32` and `int64` are signed. For an unsigned type, state the maximum instead.
+            if schema.get("minimum").is_some_and(|min| min.as_i64() >= Some(0))
+                && let Some(format) = schema.remove("format")
+            {
+                let max = if format == "int32" { u32::MAX.into() } else { u64::MAX };
+                schema.entry("maximum").or_insert_with(|| max.into());
+            }
+            schema.values_mut().for_each(|part| fix_schemas(part, schemas));
+        }
+        Value::Array(parts) => parts.iter_mut().for_each(|part| fix_schemas(part, schemas)),
+        _ => {}
+    }
+}
+
+/// Serves the Markdown page of an error code.
+pub async fn error_page(Segments(code): Segments<String>) -> Response {
+    let Some(code) = Code::ALL.iter().copied().find(|known| known.as_str() == code) else {
+        return ServiceError::new(Code::NotFound, format!("there is no error code {code:?}")).into_response();
+    };
+    let mut response = super::error_pages::page(code).into_response();
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/markdown; charset=utf-8"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_document_is_cached() {
+        assert_eq!(cached_document(true).unwrap().as_ptr(), cached_document(true).unwrap().as_ptr());
+        assert_ne!(
+            cached_document(true),
+            cached_document(false),
+            "without authentication the document requires no token"
+        );
+    }
+
+    #[test]
+    fn references_resolve_and_operation_ids_are_unique() {
+        let document = build_document().unwrap();
+        assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
+        assert_eq!(document["components"]["securitySchemes"]["token"]["scheme"], "bearer");
+        let schemas = &document["components"]["schemas"];
+        let text = document.to_string();
+        for reference in text.split("\"#/components/schemas/").skip(1) {
+            let name = reference.split('"').next().unwrap();
+            assert!(schemas.get(name).is_some(), "schema {name} is referenced but not defined");
+        }
+        let mut ids = BTreeSet::new();
+        for (path, methods) in document["paths"].as_object().unwrap() {
+            for operation in methods.as_object().unwrap().values() {
+                assert!(ids.insert(operation["operationId"].as_str().unwrap()), "{path}: {}", operation["operationId"]);
+                for parameter in operation["parameters"].as_array().into_iter().flatten() {
+                    assert!(parameter["schema"].is_object(), "{path}: {parameter}");
+                }
+            }
+        }
+    }
+}

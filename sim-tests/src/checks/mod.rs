@@ -1,0 +1,295 @@
+//! The checkers: properties that must hold in every history, whatever the faults. Each has a module with the name that
+//! it has in reports.
+//!
+//! A checker never calls or copies the product's code. It reads a history through [`Facts`], in O(n log n) time. If a
+//! history lacks the data that a checker needs, the checker returns [`Finding::NotApplicable`] instead of passing.
+//!
+//! Terms used throughout:
+//!
+//! - The *lateness bound* is how late a fire may be; each history declares it.
+//! - A cluster is *calm* when no node or link fault has been active for one lateness bound.
+//! - The *final phase* is a fault-free workload at the end of a simulation.
+//! - The *final state* is what the API returns when a history ends.
+
+mod api_availability;
+mod as_set_up;
+mod attempt_exclusive;
+mod authorization;
+mod backoff_exact;
+mod bounded_lateness;
+mod bounded_retries;
+mod bounds;
+mod catch_up;
+mod catch_up_rate;
+mod caught_up_first;
+mod chronos;
+mod concurrency_order;
+mod connections;
+mod coverage;
+mod decided_once;
+mod dedup;
+mod delivery_availability;
+mod delivery_complete;
+mod delivery_content;
+mod durability;
+mod election_safety;
+mod events_seen;
+mod exclusive_programs;
+mod exclusive_work;
+mod failed_disk_stops;
+mod fence_after_lease;
+mod fence_monotonic;
+mod finality;
+mod followed_once;
+mod host_fairness;
+mod housekeeping;
+mod idle_log;
+mod index;
+mod integrity;
+mod leader_completeness;
+mod leader_lease;
+mod leases;
+mod ledger_balance;
+mod linearizable;
+mod liveness;
+mod log_matching;
+mod majority_serves;
+mod minimum_work;
+mod monotonic;
+mod namespaces;
+mod never_early;
+mod no_crash;
+mod no_deposed_fire;
+mod no_lost_fire;
+mod no_stale_send;
+mod nothing_after_the_end;
+mod operations;
+mod operators;
+mod overlap;
+mod parts_joined;
+mod paused_workers;
+mod postconditions;
+mod programs_found;
+mod queue_fairness;
+mod raft_order;
+mod raised_limits;
+mod rate_limit_order;
+mod reads;
+mod reasons;
+mod refusals;
+mod remaining_fires;
+mod replica_determinism;
+mod report;
+mod restored_tasks;
+mod retention_kept;
+mod run_ends;
+mod run_states;
+mod settled_first;
+mod shard_epochs;
+mod shards_spread;
+mod shared_keys;
+mod snapshot_equivalence;
+mod support;
+mod tables;
+mod task_ends;
+#[cfg(test)]
+mod testing;
+mod unique_fire;
+mod urgent_first;
+mod work_counted;
+mod work_done;
+mod work_found;
+mod work_kept;
+mod worker_labels;
+
+use crate::history::History;
+use crate::verdict::{Finding, Verdict, Violation};
+pub use delivery_complete::runs_at_end;
+pub use index::Facts;
+pub use minimum_work::NAME as MINIMUM_WORK;
+use support::fixtures;
+
+/// A checker that uses the shared index.
+pub type Check = fn(&Facts) -> Finding;
+
+/// A checker that builds its own indexes.
+pub type Oracle = fn(&History) -> Finding;
+
+/// The checkers that use the shared index, by their names in reports.
+pub const ALL: &[(&str, Check)] = &[
+    ("unique_fire", unique_fire::check),
+    ("decided_once", decided_once::check),
+    ("never_early", never_early::check),
+    ("bounded_lateness", bounded_lateness::check),
+    ("finality", finality::check),
+    ("durability", durability::check),
+    ("reads", reads::check),
+    ("refusals", refusals::check),
+    ("remaining_fires", remaining_fires::check),
+    ("run_states", run_states::check),
+    ("overlap", overlap::check),
+    ("delivery_complete", delivery_complete::check),
+    ("bounded_retries", bounded_retries::check),
+    ("run_ends", run_ends::check),
+    ("reasons", reasons::check),
+    ("nothing_after_the_end", nothing_after_the_end::check),
+    ("backoff_exact", backoff_exact::check),
+    ("connections", connections::check),
+    ("delivery_content", delivery_content::check),
+    ("task_ends", task_ends::check),
+    ("retention_kept", retention_kept::check),
+    ("fence_monotonic", fence_monotonic::check),
+    ("attempt_exclusive", attempt_exclusive::check),
+    ("no_stale_send", no_stale_send::check),
+    ("fence_after_lease", fence_after_lease::check),
+    ("leader_lease", leader_lease::check),
+    ("no_deposed_fire", no_deposed_fire::check),
+    ("replica_determinism", replica_determinism::check),
+    ("snapshot_equivalence", snapshot_equivalence::check),
+    ("election_safety", election_safety::check),
+    ("leader_completeness", leader_completeness::check),
+    ("log_matching", log_matching::check),
+    ("monotonic", monotonic::check),
+    ("raft_order", raft_order::check),
+    ("bounds", bounds::check),
+    ("housekeeping", housekeeping::check),
+    ("integrity", integrity::check),
+    ("postconditions", postconditions::check),
+    ("shards_spread", shards_spread::check),
+    ("shard_epochs", shard_epochs::check),
+    ("caught_up_first", caught_up_first::check),
+    ("settled_first", settled_first::check),
+    ("idle_log", idle_log::check),
+    ("failed_disk_stops", failed_disk_stops::check),
+    ("catch_up", catch_up::check),
+    ("catch_up_rate", catch_up_rate::check),
+    ("liveness", liveness::check),
+    ("majority_serves", majority_serves::check),
+    ("serves_in_calm", api_availability::check),
+    ("delivers_in_calm", delivery_availability::check),
+    ("operators", operators::check),
+    ("no_crash", no_crash::check),
+    ("namespaces", namespaces::check),
+    ("exclusive_work", exclusive_work::check),
+    ("exclusive_programs", exclusive_programs::check),
+    ("programs_found", programs_found::check),
+    ("work_counted", work_counted::check),
+    ("work_done", work_done::check),
+    ("work_found", work_found::check),
+    ("work_kept", work_kept::check),
+    ("urgent_first", urgent_first::check),
+    ("fair_turns", queue_fairness::check),
+    ("fair_lines", concurrency_order::check),
+    ("paced_lines", rate_limit_order::check),
+    ("eased_limits", raised_limits::check),
+    ("host_turns", host_fairness::check),
+    ("restored_tasks", restored_tasks::check),
+    ("paused_workers", paused_workers::check),
+    ("suited_workers", worker_labels::check),
+    ("shared_keys", shared_keys::check),
+    ("as_set_up", as_set_up::check),
+    ("followed_once", followed_once::check),
+    ("parts_joined", parts_joined::check),
+    ("access_kept", authorization::check),
+    ("events_seen", events_seen::check),
+];
+
+/// The checkers that follow each task or client through the whole history, with their own indexes.
+pub const ORACLES: &[(&str, Oracle)] = &[
+    (no_lost_fire::NAME, no_lost_fire::check),
+    (linearizable::NAME, linearizable::check),
+    (dedup::NAME, dedup::check),
+    (ledger_balance::NAME, ledger_balance::check),
+    (chronos::NAME, chronos::check),
+];
+
+/// Runs all checkers on a history.
+pub fn check(history: &History) -> Verdict {
+    let facts = Facts::new(history);
+    let by_facts = ALL.iter().map(|(name, check)| (*name, check(&facts)));
+    let by_oracles = ORACLES.iter().map(|(name, check)| (*name, check(history)));
+    let mut findings: Vec<(&'static str, Finding)> = by_facts.chain(by_oracles).collect();
+    let work = minimum_work::check(&facts, &findings);
+    findings.push((minimum_work::NAME, work));
+    Verdict { findings }
+}
+
+fn violation(invariant: &str, t: u64, what: impl Into<String>) -> Violation {
+    Violation { invariant: invariant.into(), t, what: what.into() }
+}
+
+fn finding(checked: u64, violations: Vec<Violation>) -> Finding {
+    if violations.is_empty() { Finding::Held { checked } } else { Finding::Violated(violations) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::testing::*;
+    use super::*;
+
+    /// Checkers that have nothing to check in a short, calm history.
+    const IDLE_WHEN_CALM: [&str; 27] = [
+        "postconditions",
+        "access_kept",
+        "caught_up_first",
+        "parts_joined",
+        "exclusive_programs",
+        "programs_found",
+        "as_set_up",
+        "suited_workers",
+        "events_seen",
+        "shared_keys",
+        "followed_once",
+        "catch_up_rate",
+        "failed_disk_stops",
+        "namespaces",
+        "exclusive_work",
+        "work_counted",
+        "work_done",
+        "work_found",
+        "work_kept",
+        "urgent_first",
+        "fair_turns",
+        "fair_lines",
+        "paced_lines",
+        "eased_limits",
+        "host_turns",
+        "restored_tasks",
+        "paused_workers",
+    ];
+
+    /// Runs all checkers except the oracles, because scripted tasks have no real schedule; see [`super::support::fixtures`].
+    fn by_facts(history: &History) -> Vec<(&'static str, Finding)> {
+        let facts = Facts::new(history);
+        ALL.iter().map(|(name, check)| (*name, check(&facts))).collect()
+    }
+
+    #[test]
+    fn a_good_history_holds_in_every_respect() {
+        for (name, finding) in by_facts(&calm()) {
+            let has_work = !IDLE_WHEN_CALM.contains(&name);
+            assert!(matches!(finding, Finding::Held { checked } if checked > 0) == has_work, "{name}: {finding:?}");
+            assert!(!matches!(finding, Finding::Violated(_)), "{name}: {finding:?}");
+        }
+    }
+
+    #[test]
+    fn an_empty_history_violates_nothing() {
+        assert!(check(&Script::new().real().done()).holds());
+    }
+
+    /// Checks 200,000 events in a few seconds even without optimisation, which a quadratic checker could not.
+    #[test]
+    fn long_history_is_checked_quickly() {
+        let history = long(22_000);
+        assert!(history.events.len() > 190_000, "{}", history.events.len());
+        for (name, finding) in by_facts(&history) {
+            assert!(!matches!(finding, Finding::Violated(_)), "{name}: {finding:?}");
+        }
+        let history = fixtures::minutely(|script| script.minutes = 40_000);
+        assert!(history.events.len() > 200_000);
+        for (name, check) in ORACLES {
+            assert!(!matches!(check(&history), Finding::Violated(_)), "{name}");
+        }
+    }
+}

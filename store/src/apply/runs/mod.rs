@@ -1,0 +1,480 @@
+//! The lifecycle of a run within its task: the overlap policy is applied, the run starts or is buffered, it ends, and
+//! the next buffered run starts.
+//!
+//! A task that tracks its runs lists the live ones in log order. Buffered runs (`overlap: buffer_*`) are always at the
+//! end of that list, because a run starts at once only if none is buffered.
+
+pub(crate) mod attempts;
+mod dead_letters;
+mod on_end;
+mod outcomes;
+pub(crate) mod parts;
+
+use campanile_model::codec::Trailing;
+use campanile_model::{
+    AttemptRecord, AttemptResult, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, NodeId, OnEndState, OnFinish,
+    Origin, Overlap, Parts, QueueStage, QueuedRun, Reason, Run, RunContext, RunId, RunPolicy, RunPolicyState, RunReply,
+    RunState, TaskState, TaskStatus, Timestamp, Token, WorkerName, limits,
+};
+use campanile_seam::{knob, sometimes};
+
+use super::context::{Apply, ApplyResult};
+use crate::effect::Effect;
+use crate::error::StoreResult;
+use crate::keys::RunBlob;
+use crate::{lookups, tables};
+
+/// What the overlap policy decides for a new occurrence.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OverlapDecision {
+    StartNow,
+    /// Wait until the live runs have ended.
+    Buffer,
+    Skip(Reason),
+}
+
+/// Extra input of a run that no schedule fired: a manual run, a retry or a successor.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RunInput {
+    /// Overrides the task's payload.
+    pub payload: Option<Json>,
+    pub carried: Option<RunContext>,
+    /// The run that this one retries.
+    pub retry_of: Option<RunId>,
+    /// The run whose end triggered this one.
+    pub caused_by: Option<RunId>,
+}
+
+impl RunInput {
+    /// Returns the task's run policy with this run's resolved keys, or `None` if that is the default policy.
+    pub fn policy_for(&self, task: &TaskState) -> Option<RunPolicy> {
+        let mut flow = task.flow.as_deref().cloned();
+        if let Some(carried) = &self.carried {
+            flow.get_or_insert_default().apply_context(carried);
+        }
+        flow.filter(|flow| *flow != RunPolicy::default())
+    }
+}
+
+/// Whether another run may be added to the task's list of live runs. Only `allow` and `skip` need a cap: the other
+/// overlap policies need the complete list, and bound it themselves.
+fn can_track_run(task: &TaskState) -> bool {
+    let needs_full_list = !matches!(task.overlap, Overlap::Allow | Overlap::Skip);
+    needs_full_list || task.live.len() < knob!(TrackedRuns, limits::TRACKED_RUNS)
+}
+
+impl Apply<'_> {
+    /// Applies the overlap policy before a new run is created. The policy may cancel live runs.
+    pub fn apply_overlap(&mut self, task: &mut TaskState, origin: Origin) -> StoreResult<OverlapDecision> {
+        if task.live.is_empty() {
+            return Ok(OverlapDecision::StartNow);
+        }
+        Ok(match task.overlap {
+            Overlap::Allow => OverlapDecision::StartNow,
+            Overlap::Skip if origin == Origin::Schedule => OverlapDecision::Skip(Reason::Overlap),
+            Overlap::Skip => OverlapDecision::StartNow,
+            Overlap::BufferOne => {
+                self.cancel_buffered_runs(task)?;
+                OverlapDecision::Buffer
+            }
+            Overlap::BufferAll if self.buffer_is_full(task)? => {
+                sometimes!(BufferFull);
+                OverlapDecision::Skip(Reason::BufferFull)
+            }
+            Overlap::BufferAll => OverlapDecision::Buffer,
+            Overlap::CancelOther => {
+                for id in std::mem::take(&mut task.live) {
+                    let run = tables::required_live_run(&self.read(), id)?;
+                    self.end_run_as_cancelled(run, &task.namespace)?;
+                }
+                OverlapDecision::StartNow
+            }
+        })
+    }
+
+    /// Whether the task has the maximum number of buffered runs. They are at the end of the list, so one lookup is
+    /// enough.
+    pub fn buffer_is_full(&self, task: &TaskState) -> StoreResult<bool> {
+        let Some(index) = task.live.len().checked_sub(knob!(BufferedRuns, limits::BUFFERED_RUNS)) else {
+            return Ok(false);
+        };
+        let run = tables::required_live_run(&self.read(), task.live[index])?;
+        Ok(run.is_buffered())
+    }
+
+    /// See [`lookups::live_runs_of`].
+    pub fn find_live_runs(&self, task: &TaskState, max: usize) -> StoreResult<Vec<RunId>> {
+        lookups::live_runs_of(&self.read(), task, max)
+    }
+
+    /// Creates the run and the ledger entry of an occurrence. Starts the first attempt unless the run is buffered.
+    pub fn start_run(
+        &mut self,
+        task: &mut TaskState,
+        (scheduled_at, due_at): (Timestamp, Timestamp),
+        origin: Origin,
+        is_buffered: bool,
+        input: &RunInput,
+    ) -> StoreResult<RunReply> {
+        let position = self.next_log_position();
+        let flow = input.policy_for(task).unwrap_or_default();
+        let dedup = flow.dedup.clone();
+        let is_parent = matches!(flow.fan, Some(FanOut::Whole { .. } | FanOut::Each(_)));
+        let fair = input.carried.as_ref().and_then(|carried| carried.fair.clone());
+        let has_flow = flow != RunPolicy::default() || input.caused_by.is_some();
+        let flow = has_flow.then(|| {
+            let (namespace, caused_by) = (task.namespace.clone(), input.caused_by);
+            let parts = is_parent.then(|| Box::new(Parts { fair: fair.clone(), ..Parts::default() }));
+            Box::new(RunPolicyState { flow, namespace, caused_by, parts: Trailing(parts), ..RunPolicyState::default() })
+        });
+        // A parent is never queued. Its parts are, so workers must be able to find the queue.
+        let mut route = task.route.clone().filter(|_| !is_parent);
+        if let Some(route) = task.route.as_ref().filter(|_| is_parent) {
+            self.ensure_queue(route);
+        }
+        if let (Some(route), Some(fair)) = (&mut route, &fair) {
+            route.share = FairnessBucket::of(fair);
+        }
+        let run = Run {
+            id: RunId::at(position),
+            task: task.id,
+            version: task.version,
+            scheduled_at,
+            origin,
+            due_at,
+            fired_at: self.time,
+            state: RunState::Pending,
+            attempt: 0,
+            token: Token::default(),
+            owner: NodeId::default(),
+            epoch: 0,
+            retry_at: None,
+            finished_at: None,
+            attempts: Vec::new(),
+            work: route.map(|route| Box::new(QueuedRun::new(route))),
+            retry_of: input.retry_of,
+            own_payload: input.payload.is_some(),
+            flow: Trailing(flow),
+        };
+        if let Some(payload) = &input.payload {
+            tables::put_run_blob(self.overlay, run.id, RunBlob::Payload, payload);
+        }
+        let started = RunReply { run: run.id, occurrence: run.occurrence() };
+        self.take_dedup_key(&task.namespace, dedup.as_ref(), &started, due_at)?;
+        self.update_counts(&task.namespace, |counts| counts.live_runs += 1);
+        sometimes!(RunNotListed, task.tracks_runs() && !can_track_run(task));
+        if task.tracks_runs() && can_track_run(task) {
+            task.live.push(run.id);
+        }
+        self.record_fired(task, &run);
+        if is_buffered {
+            self.arm_deadline(&run);
+            self.emit_run_changed(&run);
+            tables::put_live_run(self.overlay, &run);
+        } else {
+            self.start_attempt(run, Token::at(position))?;
+        }
+        Ok(started)
+    }
+
+    /// Starts the run's next attempt, unless a limit blocks it. The owner of the task's shard delivers the attempt
+    /// under `token`. A run for workers is enqueued instead, and gets its token when it is claimed. A parent run starts
+    /// its fan-out.
+    pub fn start_attempt(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
+        if run.shards().is_some() {
+            return self.start_fan_out(run, token);
+        }
+        if !self.admit(&mut run)? {
+            return Ok(());
+        }
+        if run.work.is_some() {
+            run.state = RunState::Pending;
+            run.retry_at = None;
+            self.enqueue(&mut run, self.time);
+            tables::put_live_run(self.overlay, &run);
+            return Ok(());
+        }
+        assert!(token > run.token, "the token of run {} must increase: it has {} and got {token}", run.id, run.token);
+        let shard = self.shard_owner(run.task);
+        run.state = RunState::Running;
+        run.attempt += 1;
+        run.token = token;
+        run.owner = shard.owner;
+        run.epoch = shard.epoch;
+        run.retry_at = None;
+        tables::put_live_run(self.overlay, &run);
+        self.emit_run_changed(&run);
+        self.emit(Effect::AttemptReady { run: Box::new(run) });
+        Ok(())
+    }
+
+    /// Appends the result of the current attempt to the run's history, dropping the oldest record if the history is
+    /// full.
+    pub fn record_attempt(&self, run: &mut Run, result: AttemptResult, status: Option<i32>, error: String) {
+        assert!(run.state == RunState::Running, "run {} has no attempt to record: it is {:?}", run.id, run.state);
+        if run.attempts.len() >= knob!(AttemptHistory, limits::ATTEMPT_HISTORY) {
+            sometimes!(AttemptForgotten);
+            run.attempts.remove(0);
+        }
+        // Older builds record no node for an attempt that a node claimed from a queue.
+        let records_claiming_node = self.cached.globals.level >= Level::ROOM;
+        let node = if records_claiming_node { run.node().unwrap_or_default() } else { run.owner };
+        run.attempts.push(AttemptRecord {
+            number: run.attempt,
+            token: run.token,
+            node,
+            ended_at: self.time,
+            result,
+            status,
+            error,
+        });
+    }
+
+    /// Moves a run to a final state. The caller must then update the task: see [`Self::on_run_ended`].
+    pub fn end_run(&mut self, mut run: Run, state: RunState, namespace: &str) -> StoreResult<Run> {
+        assert!(!run.state.is_finished(), "run {} has already ended", run.id);
+        assert!(state.is_finished(), "run {} cannot end as {state:?}, which is not a final state", run.id);
+        self.leave_queue(&run)?;
+        self.release_limits(&mut run)?;
+        let has_parts = |flow: &RunPolicyState| flow.parts.as_ref().is_some_and(|parts| !parts.tasks.is_empty());
+        if let Some(flow) = run.flow.as_mut().filter(|flow| flow.flow.is_followed || has_parts(flow)) {
+            flow.followed = OnEndState::Due;
+        }
+        if let Some(work) = &mut run.work {
+            if std::mem::take(&mut work.checkpoint) {
+                tables::delete_run_blob(self.overlay, run.id, RunBlob::Checkpoint);
+            }
+            if matches!(work.stage, QueueStage::Waiting { .. }) {
+                work.stage = QueueStage::Outside;
+            }
+        }
+        run.state = state;
+        run.retry_at = None;
+        run.finished_at = Some(self.time);
+        self.add_dead_letter(&run, namespace);
+        if run.never_began() && self.level() >= Level::V16 {
+            self.free_dedup_key(&run)?;
+            self.restore_dead_letter(&run, namespace)?;
+        }
+        tables::move_finished_run(self.overlay, &run);
+        self.update_counts(namespace, |counts| counts.live_runs -= 1);
+        self.emit_run_changed(&run);
+        self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });
+        self.arm_follow_up(&run);
+        Ok(run)
+    }
+
+    /// Ends a run as cancelled, and notifies the worker that holds its lease. The caller must then update the task.
+    pub fn end_run_as_cancelled(&mut self, mut run: Run, namespace: &str) -> StoreResult<Run> {
+        if let Some(lease) = run.lease() {
+            let worker = WorkerName { namespace: namespace.to_owned(), name: lease.worker.clone() };
+            self.emit(Effect::WorkCancelled { worker, run: run.id, token: run.token });
+        }
+        if run.state == RunState::Running {
+            self.record_attempt(&mut run, AttemptResult::Cancelled, None, String::new());
+        }
+        self.end_run(run, RunState::Cancelled, namespace)
+    }
+
+    /// Cancels the task's buffered runs, and returns their number.
+    pub fn cancel_buffered_runs(&mut self, task: &mut TaskState) -> StoreResult<u32> {
+        let mut cancelled = 0;
+        while let Some(id) = task.live.last() {
+            let run = tables::required_live_run(&self.read(), *id)?;
+            if !run.is_buffered() {
+                break;
+            }
+            task.live.pop();
+            self.end_run_as_cancelled(run, &task.namespace)?;
+            cancelled += 1;
+        }
+        Ok(cancelled)
+    }
+
+    /// Updates a task after one of its runs ended: counts the result, and starts the next buffered run. `gone` means
+    /// that the receiver answered 410, which pauses the task.
+    pub fn on_run_ended(&mut self, mut task: TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
+        if run.state == RunState::Missed {
+            sometimes!(RunMissed);
+            task.tally.add(Reason::NotStarted, 1);
+            self.save_task(&task);
+        }
+        if gone {
+            self.pause_parent_task(run)?;
+        }
+        if !task.tracks_runs() && !gone {
+            return Ok(());
+        }
+        task.live.retain(|id| *id != run.id);
+        task.last_ended = self.time;
+        self.count_failure(&mut task, run, gone)?;
+        self.start_next_buffered_run(&mut task)?;
+        if task.status == TaskStatus::Finished && self.may_expire(&task) && !task.one_shot {
+            self.arm_expiry(task.id, knob!(FinishedKept, FINISHED_KEPT));
+        }
+        self.save_task(&task);
+        Ok(())
+    }
+
+    /// Updates the count of consecutive failures, and pauses the task at its limit or on a 410. Ignores runs of older
+    /// versions, which may have had another target.
+    fn count_failure(&mut self, task: &mut TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
+        if run.version != task.version {
+            return Ok(());
+        }
+        match run.state {
+            RunState::Succeeded => task.failures = 0,
+            RunState::Failed | RunState::TimedOut => task.failures = task.failures.saturating_add(1),
+            _ => {}
+        }
+        let limit_met = task.pause_on_failure.is_some_and(|limit| task.failures >= limit);
+        if task.status == TaskStatus::Active && (gone || limit_met) {
+            self.set_paused(task)?;
+        }
+        Ok(())
+    }
+
+    /// Starts the first buffered run if no other run is live.
+    fn start_next_buffered_run(&mut self, task: &mut TaskState) -> StoreResult<()> {
+        let Some(first) = task.live.first() else { return Ok(()) };
+        let run = tables::required_live_run(&self.read(), *first)?;
+        if run.is_buffered() {
+            let token = Token::at(self.next_log_position());
+            self.start_attempt(run, token)?;
+        }
+        Ok(())
+    }
+
+    /// Marks a task that has no occurrence left as finished.
+    pub fn finish_task(&mut self, task: &mut TaskState) {
+        assert!(task.next.is_none(), "task {} cannot finish: it has an occurrence left", task.id);
+        task.status = TaskStatus::Finished;
+        task.open_line = None;
+        self.emit(Effect::TaskDisarmed { task: task.id });
+        if self.may_expire(task) {
+            self.arm_expiry(task.id, knob!(FinishedKept, FINISHED_KEPT));
+        }
+    }
+
+    /// Whether a finished task is removed automatically. A one-shot is removed with its run a day after it was decided,
+    /// once the run has ended. Any other task is removed only with `on_finish: delete`, a day after its last run ended.
+    pub fn may_expire(&self, task: &TaskState) -> bool {
+        task.one_shot || (task.on_finish == OnFinish::Delete && task.live.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::*;
+
+    use super::super::testing::*;
+
+    #[test]
+    fn run_records_its_occurrence_and_owner() {
+        let mut m = Machine::new();
+        let due = Some(Next { scheduled_at: at(60), due_at: at(61) });
+        let task = m.create("a", recurring(), due);
+        m.now = at(62);
+        let id = m.fire(task, next(120)).unwrap();
+        let expected = Run {
+            id,
+            task,
+            version: 1,
+            scheduled_at: at(60),
+            origin: Origin::Schedule,
+            due_at: at(61),
+            fired_at: at(62),
+            state: RunState::Running,
+            attempt: 1,
+            token: Token(id.0),
+            owner: NodeId(1),
+            epoch: 1,
+            retry_at: None,
+            finished_at: None,
+            attempts: Vec::new(),
+            work: None,
+            retry_of: None,
+            own_payload: false,
+            flow: Default::default(),
+        };
+        assert_eq!(m.get_run(id), expected);
+    }
+
+    #[test]
+    fn attempt_records_the_node_that_executed_it() {
+        for (level, expected) in [(Level::TENANCY, NodeId(0)), (Level::ROOM, NodeId(7))] {
+            let mut m = Machine::at_level(level).with_node();
+            m.create("a", TaskSpec::new(Vec::new(), Target::Exec(ExecTarget::new(vec!["/bin/true".into()]))), None);
+            let run = m.trigger("a");
+            let claim = Claim { queues: vec![EXEC_QUEUE.to_owned()], ..claim_of("node-7", None, 1) };
+            let token = m.claim(claim)[0].token;
+            m.complete("node-7", (run, token), Completion::Succeeded { output: None });
+            assert_eq!((m.get_run(run).attempts[0].node, m.get_run(run).node()), (expected, Some(NodeId(7))));
+        }
+    }
+
+    #[test]
+    fn manual_run_can_set_its_fair_key() {
+        let mut m = Machine::new();
+        m.create("a", queue_task(), None);
+        let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
+        let carried = RunContext { fair: Some("b".into()), ..RunContext::default() };
+        let start = StartRun { namespace, what, payload: None, carried, idempotency: None };
+        let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };
+        let buckets =
+            [started.run, m.trigger("a")].map(|run| m.get_run(run).work.expect("the run is for workers").route.share);
+        assert_eq!(buckets, [FairnessBucket::of("b"), FairnessBucket::of("")]);
+    }
+
+    #[test]
+    fn cancelled_run_leaves_its_queue() {
+        let mut m = Machine::new();
+        m.create("a", queue_task(), None);
+        let run = m.trigger("a");
+        assert!(m.get_run(run).is_in_queue());
+        m.run(Command::CancelRun { namespace: "default".into(), run });
+        assert!(!m.get_run(run).is_in_queue());
+    }
+
+    #[test]
+    fn task_stays_active_however_its_run_is_aborted() {
+        let dedup = Some(Dedup { key: "k".into(), ttl: Millis::from_secs(60), mode: DedupMode::Replace });
+        let (start_by, pause_on_failure) = (Some(Millis::from_secs(5)), Some(9));
+        let spec = TaskSpec { dedup, start_by, pause_on_failure, ..queue_task() };
+        let claim_and_stop = |m: &mut Machine, run: RunId| {
+            let token = m.claim(claim_of("w", None, 1))[0].token;
+            m.heartbeat("w", (run, token), None);
+            m.run(Command::StopRun { namespace: "default".into(), run, within: Millis::from_secs(9) });
+            token
+        };
+        type End<'a> = &'a dyn Fn(&mut Machine, RunId);
+        let ends: [End<'_>; 5] = [
+            &|m, run| assert_eq!(code(&m.run(Command::CancelRun { namespace: "default".into(), run })), None),
+            &|m, run| assert_ne!(m.trigger("a"), run, "the new run replaces the old one"),
+            &|m, run| {
+                m.now = at(6);
+                assert!(m.attempt(run, Token::default(), AttemptAction::Expire));
+            },
+            &|m, run| {
+                let token = claim_and_stop(m, run);
+                assert_eq!(
+                    m.complete("w", (run, token), Completion::Released),
+                    CompleteReply::Taken(RunState::Cancelled)
+                );
+            },
+            &|m, run| {
+                let token = claim_and_stop(m, run);
+                m.now = at(11);
+                assert!(m.attempt(run, token, AttemptAction::Cancel));
+            },
+        ];
+        for (number, end) in ends.iter().enumerate() {
+            let mut m = Machine::new();
+            let id = m.create("a", spec.clone(), None);
+            let run = m.trigger("a");
+            end(&mut m, run);
+            assert_eq!((m.get_run(run).state.is_finished(), m.task(id).status), (true, TaskStatus::Active), "{number}");
+            assert!(!m.task(id).live.contains(&run), "{number}: the task no longer lists the run as live");
+        }
+    }
+}

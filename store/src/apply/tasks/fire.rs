@@ -1,0 +1,276 @@
+//! Applies `Fire`: decides a task's next occurrence, and advances the task to the one after it.
+//!
+//! This is the hot path. For a due one-shot it reads and rewrites the task's row, writes the run and an expiry timer,
+//! and touches nothing else.
+
+use campanile_model::{Decision, FireItem, Next, Origin, Reason, Reply, TaskId, TaskState, TaskStatus, Timestamp};
+use campanile_seam::{planted, sometimes};
+
+use crate::TaskTimer;
+use crate::apply::context::{Apply, ApplyResult};
+use crate::apply::runs::{OverlapDecision, RunInput};
+use crate::effect::Effect;
+use crate::tables;
+
+/// How many task rows are fetched in one read. Reading them one by one would be half the cost of a fire.
+const READ_BATCH_SIZE: usize = 512;
+
+impl Apply<'_> {
+    pub fn fire(&mut self, items: &[FireItem]) -> ApplyResult {
+        let mut done = 0;
+        for items in items.chunks(READ_BATCH_SIZE) {
+            let tasks: Vec<TaskId> = items.iter().map(|item| item.task).collect();
+            for (item, base_task) in items.iter().zip(tables::tasks(self.base, &tasks)?) {
+                done += u32::from(self.apply_fire_item(item, base_task)?);
+            }
+        }
+        Ok(Reply::Lines { done })
+    }
+
+    /// Applies one item, and returns whether it took effect. `base_task` is the task as it was before this batch.
+    fn apply_fire_item(&mut self, item: &FireItem, base_task: Option<TaskState>) -> ApplyResult<bool> {
+        let Some(mut task) = tables::overlaid_task(self.overlay, base_task, item.task)? else { return Ok(false) };
+        let Some(next) = task.next.filter(|next| is_applicable(item, &task, *next) || planted!(SkipCompareAndSet))
+        else {
+            sometimes!(FireWasNoOp);
+            return Ok(false);
+        };
+        if next.due_at > self.time && !planted!(EarlyFire) {
+            // The leader's clock was ahead of log time. The timer's row is still in the time index.
+            let timer = TaskTimer::of(&task, next);
+            self.emit(Effect::TaskArmed { task: task.id, wake_at: next.due_at, timer });
+            return Ok(false);
+        }
+        let scheduled_at = item.scheduled_at;
+        assert!(
+            scheduled_at > task.decided_until || planted!(SkipCompareAndSet),
+            "task {} is already decided until {}, so {scheduled_at} cannot be decided",
+            task.id,
+            task.decided_until
+        );
+        match item.decision {
+            Decision::Fire => self.fire_occurrence(&mut task, next)?,
+            Decision::Lapse { last, count, reason } => {
+                self.record_skipped(&mut task, (scheduled_at, last), count, reason)?;
+            }
+        }
+        task.decided_until = last_decided(item);
+        task.next = item.next.filter(|_| task.remaining != Some(0));
+        match task.next {
+            Some(_) => self.arm_task_timer(&task),
+            None => self.finish_task(&mut task),
+        }
+        self.save_task(&task);
+        Ok(true)
+    }
+
+    fn fire_occurrence(&mut self, task: &mut TaskState, next: Next) -> ApplyResult<()> {
+        let dedup = task.flow.as_ref().and_then(|flow| flow.dedup.clone());
+        if self.apply_dedup(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some() {
+            let reason = Reason::Deduplicated;
+            return self.record_skipped(task, (next.scheduled_at, next.scheduled_at), 1, reason);
+        }
+        let start = self.apply_overlap(task, Origin::Schedule)?;
+        if let OverlapDecision::Skip(reason) = start {
+            return self.record_skipped(task, (next.scheduled_at, next.scheduled_at), 1, reason);
+        }
+        let (due, is_buffered) = ((next.scheduled_at, next.due_at), start == OverlapDecision::Buffer);
+        self.start_run(task, due, Origin::Schedule, is_buffered, &RunInput::default())?;
+        task.open_line = None;
+        task.remaining = task.remaining.map(|left| left.saturating_sub(1));
+        Ok(())
+    }
+}
+
+/// Returns the last occurrence that the item decides.
+fn last_decided(item: &FireItem) -> Timestamp {
+    match item.decision {
+        Decision::Fire => item.scheduled_at,
+        Decision::Lapse { last, .. } => last,
+    }
+}
+
+/// Returns whether the item matches the task's status, version and next occurrence, and advances its schedule.
+fn is_applicable(item: &FireItem, task: &TaskState, next: Next) -> bool {
+    let status = match item.decision {
+        Decision::Lapse { reason: Reason::Paused, .. } => TaskStatus::Paused,
+        _ if planted!(PausedFires) => task.status,
+        _ => TaskStatus::Active,
+    };
+    let last = last_decided(item);
+    let is_nonempty = !matches!(item.decision, Decision::Lapse { count: 0, .. });
+    (task.status, next.scheduled_at) == (status, item.scheduled_at)
+        && task.version == item.version
+        && last >= item.scheduled_at
+        && is_nonempty
+        && item.next.is_none_or(|next| next.scheduled_at > last)
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::*;
+
+    use crate::apply::testing::*;
+    use crate::{Effect, LedgerQuery, RunQuery};
+
+    #[test]
+    fn a_one_shot_fires_once_and_is_finished() {
+        let mut m = Machine::new();
+        let id = m.create("once", one_shot(10), next(10));
+        let item = m.fire_item(id, Decision::Fire, None);
+        let run = m.fire(id, None).expect("a run");
+        let task = m.task(id);
+        assert_eq!((task.status, task.next, task.lines), (TaskStatus::Finished, None, 0));
+        assert_eq!(task.one_shot_run, Some((at(10), run)));
+        assert_eq!(task.decided_until, at(10));
+        assert_eq!(m.ready_attempts(), [run]);
+        assert!(m.effects.iter().any(|effect| matches!(effect, Effect::ExpiryArmed { .. })));
+        let stored = m.get_run(run);
+        assert_eq!((stored.attempt, stored.owner, stored.epoch), (1, NodeId(1), 1));
+        assert_eq!(stored.token.0, run.0);
+        // Repeating the item is a no-op.
+        assert_eq!(m.run(Command::Fire { lines: vec![item] }), Reply::Lines { done: 0 });
+        assert_eq!(m.task(id), task);
+        let ledger = m.view().ledger(id, &LedgerQuery::default()).unwrap();
+        assert_eq!(ledger.items.len(), 1);
+        assert_eq!(ledger.items[0].run, Some(run));
+        assert_eq!(m.view().runs_of(id, &RunQuery::default()).unwrap().items, [stored]);
+    }
+
+    #[test]
+    fn stale_early_or_invalid_item_is_a_no_op() {
+        let mut m = Machine::new();
+        let id = m.create("a", recurring(), next(60));
+        m.now = at(60);
+        let good = m.fire_item(id, Decision::Fire, next(120));
+        let skip = |last, count, reason| Decision::Lapse { last: at(last), count, reason };
+        let bad = [
+            FireItem { task: TaskId(5), ..good.clone() },
+            FireItem { version: 2, ..good.clone() },
+            FireItem { scheduled_at: at(61), ..good.clone() },
+            FireItem { next: next(60), ..good.clone() },
+            FireItem { decision: skip(60, 0, Reason::Coalesced), ..good.clone() },
+            FireItem { decision: skip(59, 1, Reason::Coalesced), ..good.clone() },
+            FireItem { decision: skip(120, 2, Reason::Coalesced), ..good.clone() },
+            FireItem { decision: skip(60, 1, Reason::Paused), ..good.clone() },
+        ];
+        let before = m.task(id);
+        for item in bad {
+            assert_eq!(m.run(Command::Fire { lines: vec![item.clone()] }), Reply::Lines { done: 0 }, "{item:?}");
+        }
+        assert_eq!(m.task(id), before);
+        assert_eq!(m.run(Command::Fire { lines: vec![good.clone(), good] }), Reply::Lines { done: 1 });
+        // The occurrence at second 120 is not due yet: the item is dropped, and the timer is armed again.
+        let early = m.fire_item(id, Decision::Fire, next(180));
+        m.now = at(119);
+        assert_eq!(m.run(Command::Fire { lines: vec![early] }), Reply::Lines { done: 0 });
+        assert!(matches!(m.effects[..], [Effect::TaskArmed { wake_at, .. }] if wake_at == at(120)));
+    }
+
+    #[test]
+    fn adjacent_skips_with_one_reason_share_a_ledger_entry() {
+        let mut m = Machine::new();
+        let id = m.create("a", recurring(), next(60));
+        let skip = |last, count, reason| Decision::Lapse { last: at(last), count, reason };
+        m.decide(id, skip(180, 3, Reason::BeyondWindow), next(240));
+        m.decide(id, skip(300, 2, Reason::BeyondWindow), next(360));
+        m.decide(id, skip(360, 1, Reason::Coalesced), next(420));
+        m.fire(id, next(480));
+        m.decide(id, skip(480, 1, Reason::Coalesced), next(540));
+        let entries = m.view().ledger(id, &LedgerQuery::default()).unwrap().items;
+        let counts: Vec<_> = entries.iter().map(|entry| (entry.last, entry.count, entry.kind)).collect();
+        let expected = [
+            (at(300), 5, Kind::Missed),
+            (at(360), 1, Kind::Missed),
+            (at(420), 1, Kind::Fired),
+            (at(480), 1, Kind::Missed),
+        ];
+        assert_eq!(counts, expected);
+        let task = m.task(id);
+        assert_eq!((task.tally.total(), task.tally.beyond_window, task.tally.coalesced), (8, 5, 2));
+    }
+
+    #[test]
+    fn last_remaining_fire_finishes_the_task() {
+        let mut m = Machine::new();
+        let spec = TaskSpec { remaining: Some(2), on_finish: OnFinish::Delete, ..recurring() };
+        let id = m.create("a", spec, next(60));
+        m.decide(id, Decision::Lapse { last: at(60), count: 1, reason: Reason::Coalesced }, next(120));
+        let first = m.fire(id, next(180)).unwrap();
+        let second = m.fire(id, next(240)).unwrap();
+        let task = m.task(id);
+        assert_eq!((task.status, task.remaining, task.next), (TaskStatus::Finished, Some(0), None));
+        let expires = |m: &Machine| m.effects.iter().any(|effect| matches!(effect, Effect::ExpiryArmed { .. }));
+        assert!(!expires(&m), "its runs are live");
+        m.outcome(first, Outcome::Succeeded);
+        assert!(!expires(&m), "one of its runs is live");
+        m.outcome(second, Outcome::Failed);
+        assert!(expires(&m));
+    }
+
+    #[test]
+    fn skip_drops_overlapping_occurrences() {
+        let mut m = Machine::new();
+        let id = m.create("a", with_overlap(Overlap::Skip), next(60));
+        let run = m.fire(id, next(120)).unwrap();
+        assert_eq!(m.fire(id, next(180)), None);
+        assert_eq!(m.task(id).tally.overlap, 1);
+        m.outcome(run, Outcome::Succeeded);
+        assert!(m.fire(id, next(240)).is_some());
+    }
+
+    #[test]
+    fn buffer_one_keeps_the_latest() {
+        let mut m = Machine::new();
+        let id = m.create("a", with_overlap(Overlap::BufferOne), next(60));
+        let first = m.fire(id, next(120)).unwrap();
+        let second = m.fire(id, next(180)).unwrap();
+        assert_eq!(m.get_run(second).state, RunState::Pending);
+        let third = m.fire(id, next(240)).unwrap();
+        assert_eq!(m.get_run(second).state, RunState::Cancelled);
+        m.outcome(first, Outcome::Failed);
+        assert_eq!(m.ready_attempts(), [third]);
+        let run = m.get_run(third);
+        assert_eq!((run.state, run.attempt), (RunState::Running, 1));
+        assert!(run.token.0 > run.id.0);
+    }
+
+    #[test]
+    fn buffer_all_queues_runs_up_to_its_limit() {
+        let mut m = Machine::new();
+        let id = m.create("a", with_overlap(Overlap::BufferAll), next(60));
+        let runs: Vec<_> = (1..=1001).map(|n| m.fire(id, next(60 + 60 * n)).unwrap()).collect();
+        assert_eq!(runs.len(), limits::BUFFERED_RUNS + 1);
+        assert_eq!(m.fire(id, next(600_000)), None);
+        assert_eq!(m.task(id).tally.buffer_full, 1);
+        let trigger = Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None });
+        assert_eq!(code(&m.run(trigger)), Some(Code::Overloaded));
+        m.outcome(runs[0], Outcome::Succeeded);
+        assert_eq!(m.ready_attempts(), [runs[1]]);
+        m.outcome(runs[1], Outcome::TimedOut);
+        assert_eq!(m.ready_attempts(), [runs[2]]);
+    }
+
+    #[test]
+    fn cancel_other_cancels_the_live_run() {
+        let mut m = Machine::new();
+        let id = m.create("a", with_overlap(Overlap::CancelOther), next(60));
+        let first = m.fire(id, next(120)).unwrap();
+        let second = m.fire(id, next(180)).unwrap();
+        let cancelled = m.get_run(first);
+        assert_eq!(cancelled.state, RunState::Cancelled);
+        assert_eq!(cancelled.attempts[0].result, AttemptResult::Cancelled);
+        assert_eq!(m.ready_attempts(), [second]);
+        assert_eq!(m.task(id).live, [second]);
+    }
+
+    #[test]
+    fn fire_applies_more_items_than_one_read_batch() {
+        let mut m = Machine::new();
+        let tasks: Vec<TaskId> = (0..=super::READ_BATCH_SIZE).map(|_| m.create("", one_shot(10), next(10))).collect();
+        let lines: Vec<FireItem> = tasks.iter().map(|id| m.fire_item(*id, Decision::Fire, None)).collect();
+        m.now = at(10);
+        assert_eq!(m.run(Command::Fire { lines }), Reply::Lines { done: tasks.len() as u32 });
+        assert_eq!(m.ready_attempts().len(), tasks.len());
+    }
+}

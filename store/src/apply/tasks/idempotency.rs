@@ -1,0 +1,213 @@
+//! Stores the first reply to a request with an `Idempotency-Key`, and returns it for repeats. Dedup and rate keys share
+//! the same table and expire in the same way.
+
+use std::ops::Bound;
+
+use campanile_model::{Code, Idempotency, IdempotencyRow, Level, Partition, Reply, limits};
+use campanile_seam::{knob, planted, sometimes};
+
+use crate::apply::CachedNamespace;
+use crate::apply::context::{Apply, ApplyResult, reject};
+use crate::engine::Read;
+use crate::error::StoreResult;
+use crate::keys::{self, TtlKeyKind};
+use crate::tables;
+
+/// How many rate keys and dedup keys a namespace has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RunKeyCounts {
+    rates: u64,
+    dedups: u64,
+}
+
+impl RunKeyCounts {
+    pub fn load(read: &dyn Read, partition: Partition, namespace: &str) -> StoreResult<Self> {
+        let mut counts = Self::default();
+        for kind in [TtlKeyKind::Rate, TtlKeyKind::Dedup] {
+            let prefix = keys::ttl_key(partition, kind, namespace, "");
+            let end = keys::prefix_end(&prefix);
+            let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            for row in read.scan(keys::IDEM, Bound::Included(&prefix), upper, false) {
+                row?;
+                *counts.count_mut(kind) += 1;
+            }
+        }
+        Ok(counts)
+    }
+
+    pub fn count_mut(&mut self, kind: TtlKeyKind) -> &mut u64 {
+        match kind {
+            TtlKeyKind::Rate => &mut self.rates,
+            TtlKeyKind::Dedup => &mut self.dedups,
+        }
+    }
+}
+
+impl Apply<'_> {
+    /// Returns the stored reply for this key, if any. Rejects the command if the key was used for another request, or
+    /// if it is new and the namespace has too many keys.
+    pub fn stored_reply(&mut self, namespace: &str, idempotency: Option<&Idempotency>) -> ApplyResult<Option<Reply>> {
+        let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(None) };
+        let limit = knob!(IdempotencyKeys, limits::IDEMPOTENCY_KEYS);
+        let stored = tables::idempotency(&self.read(), &keys::namespaced_key(self.partition, namespace, key))?;
+        match stored {
+            Some(row) if row.expires_at > self.time && !planted!(IdempotencyForgotten) => {
+                if row.fingerprint != *fingerprint {
+                    return reject(
+                        Code::IdempotencyMismatch,
+                        format!("idempotency key {key:?} was used for another request; use a new key"),
+                    );
+                }
+                sometimes!(ResponseReplayed);
+                self.is_repeated = true;
+                Ok(Some(row.reply))
+            }
+            // The expired row will be overwritten, so it needs no quota.
+            Some(_) => Ok(None),
+            None if self.idempotency_key_count(namespace) >= limit => {
+                sometimes!(KeysFull);
+                reject(
+                    Code::QuotaExceeded,
+                    format!(
+                        "the namespace has reached its limit of {limit} idempotency keys; try again when some have \
+                     expired"
+                    ),
+                )
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// Stores the reply to an accepted request under its idempotency key.
+    pub fn store_reply(
+        &mut self,
+        namespace: &str,
+        idempotency: Option<&Idempotency>,
+        reply: &Reply,
+    ) -> ApplyResult<()> {
+        let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(()) };
+        let expires_at = self.time.saturating_add(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
+        let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: reply.clone() };
+        Ok(self.put_expiring_key(keys::namespaced_key(self.partition, namespace, key), &row)?)
+    }
+
+    /// Counts a namespace's idempotency keys.
+    fn idempotency_key_count(&self, namespace: &str) -> u64 {
+        let CachedNamespace { row, run_keys, .. } = &self.cached.namespaces[namespace];
+        // Below this level, dedup and rate keys count against the same limit.
+        let excluded = if self.cached.globals.level < Level::ROOM { 0 } else { run_keys.rates + run_keys.dedups };
+        row.counts.idempotency_keys - excluded
+    }
+
+    /// Updates the namespace's counts after a key was added or removed.
+    pub fn adjust_key_count(&mut self, row_key: &[u8], change: i64) -> StoreResult<()> {
+        let namespace = keys::parse_key_namespace(row_key).ok_or_else(|| tables::bad_key(keys::IDEM, row_key))?;
+        let add = |count: &mut u64| *count = count.saturating_add_signed(change);
+        self.update_counts(namespace, |counts| add(&mut counts.idempotency_keys));
+        if let (Some(kind), Some(cached)) = (keys::ttl_key_kind(row_key), self.cached.namespaces.get_mut(namespace)) {
+            add(cached.run_keys.count_mut(kind));
+        }
+        Ok(())
+    }
+
+    /// Writes a row that expires, replacing any row with the same key, and updates the expiry index.
+    pub fn put_expiring_key(&mut self, row_key: Vec<u8>, row: &IdempotencyRow) -> StoreResult<()> {
+        match tables::idempotency(&self.read(), &row_key)? {
+            Some(before) => self.overlay.delete(keys::IDEM_EXPIRY, keys::expiry_key(before.expires_at, &row_key)),
+            None => self.adjust_key_count(&row_key, 1)?,
+        }
+        self.overlay.put(keys::IDEM_EXPIRY, keys::expiry_key(row.expires_at, &row_key), Vec::new());
+        // Move the cursor back if needed: garbage collection would never find a row that expires before it.
+        self.cached.keys_expired_until = self.cached.keys_expired_until.min(row.expires_at);
+        tables::put_idempotency(self.overlay, row_key, row);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::*;
+
+    use super::RunKeyCounts;
+    use crate::apply::testing::*;
+
+    /// Builds a task whose runs take a dedup key and a rate key.
+    fn with_keys() -> TaskSpec {
+        let rate = Rate { count: 1, per: Millis::from_secs(9) };
+        TaskSpec {
+            dedup: Some(Dedup { key: "a".into(), ttl: Millis::from_secs(60), mode: DedupMode::Reject }),
+            rate_limit: Some(RateLimit { key: "b".into(), rate }),
+            ..manual_task()
+        }
+    }
+
+    /// Overwrites the namespace's cached key counts.
+    fn set_key_counts(m: &mut Machine, run_keys: RunKeyCounts, all: u64) {
+        let namespace = m.applier.pending_batch().unwrap().cached.namespaces.get_mut("default").unwrap();
+        (namespace.run_keys, namespace.row.counts.idempotency_keys) = (run_keys, all);
+    }
+
+    fn trigger(key: Option<&str>) -> Command {
+        let idempotency = key.map(|key| Idempotency { key: key.into(), fingerprint: 1 });
+        Command::TriggerTask(TriggerTask { task: named("a"), idempotency })
+    }
+
+    #[test]
+    fn idempotency_key_limit_excludes_dedup_and_rate_keys() {
+        let limit = limits::IDEMPOTENCY_KEYS;
+        let cases = [
+            (Level::ROOM, limit + 4, None),
+            (Level::ROOM, limit + 5, Some(Code::QuotaExceeded)),
+            (Level::TENANCY, limit - 1, None),
+            (Level::TENANCY, limit, Some(Code::QuotaExceeded)),
+        ];
+        for (level, all, rejected) in cases {
+            let mut m = Machine::at_level(level).with_node();
+            m.create("a", manual_task(), None);
+            set_key_counts(&mut m, RunKeyCounts { rates: 2, dedups: 3 }, all);
+            assert_eq!(code(&m.run(trigger(Some("new")))), rejected, "{all} keys at level {level}");
+        }
+    }
+
+    #[test]
+    fn dedup_and_rate_keys_are_limited_separately() {
+        let limit = limits::RUN_KEYS;
+        let cases = [
+            (Level::ROOM, limit - 1, limit - 1, false),
+            (Level::ROOM, limit, 0, true),
+            (Level::ROOM, 0, limit, true),
+            (Level::TENANCY, limit, limit, false),
+        ];
+        for (level, rates, dedups, rejected) in cases {
+            let mut m = Machine::at_level(level).with_node();
+            m.create("a", with_keys(), None);
+            set_key_counts(&mut m, RunKeyCounts { rates, dedups }, rates + dedups);
+            let actual = code(&m.run(trigger(None)));
+            let expected = rejected.then_some(Code::QuotaExceeded);
+            assert_eq!(actual, expected, "{rates} rates, {dedups} dedups at level {level}");
+        }
+        let mut m = Machine::new();
+        m.create("a", with_keys(), None);
+        m.run(trigger(None));
+        set_key_counts(&mut m, RunKeyCounts { rates: limit, dedups: limit }, 2 * limit);
+        assert_eq!(code(&m.run(trigger(None))), None, "existing keys need no quota");
+    }
+
+    #[test]
+    fn dedup_and_rate_keys_are_counted_separately() {
+        let mut m = Machine::new();
+        m.create("a", with_keys(), None);
+        let idempotency = Some(Idempotency { key: "c".into(), fingerprint: 1 });
+        m.run(Command::TriggerTask(TriggerTask { task: named("a"), idempotency }));
+        let counts = |m: &mut Machine| {
+            let cached = &m.applier.pending_batch().unwrap().cached.namespaces["default"];
+            let counts = (cached.run_keys, cached.row.counts.idempotency_keys);
+            assert_eq!(RunKeyCounts::load(m.view().read(), Partition::FIRST, "default").unwrap(), counts.0);
+            counts
+        };
+        assert_eq!(counts(&mut m), (RunKeyCounts { rates: 1, dedups: 1 }, 3));
+        m.now = at(3600);
+        assert_eq!(m.run(Command::ExpireKeys { before: at(3600), max_keys: 9 }), Reply::Lines { done: 3 });
+        assert_eq!(counts(&mut m), (RunKeyCounts::default(), 0));
+    }
+}

@@ -1,0 +1,8 @@
+//! Commands on tasks: definitions and their versions, fires, the ledger and operators' actions.
+
+mod fire;
+pub(crate) mod idempotency;
+mod ledger;
+pub(crate) mod lifecycle;
+mod put;
+mod versions;

@@ -1,0 +1,414 @@
+//! The worker protocol: claims, heartbeats and completions.
+//!
+//! An attempt belongs to the worker that holds the run's fencing token, until the log records the end of the lease.
+//! Only the leader proposes that end ([`super::runs::attempts`]). Before it, the worker's reports are accepted however late
+//! they are. After it, they are rejected.
+
+use std::collections::BTreeMap;
+
+use campanile_model::api::RetryAsked;
+use campanile_model::codec::Trailing;
+use campanile_model::{
+    Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion, Delivery,
+    HeartbeatItem, HeartbeatReply, Lease, LeasedRun, Level, Millis, NodeId, Outcome, QueueBinding, QueueStage, Reply,
+    Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkerName, WorkerOrder, limits,
+    parse_private_queue,
+};
+use campanile_seam::{knob, planted, sometimes};
+
+use super::context::{Apply, ApplyResult, reject};
+use crate::duplicate_completion::reply;
+use crate::effect::Effect;
+use crate::error::StoreResult;
+use crate::keys::{RunBlob, TimerKey};
+use crate::tables;
+
+/// Leased runs grouped by expiry time, so that leases that expire together share one timer.
+type LeaseExpiries = BTreeMap<Timestamp, Vec<RunId>>;
+
+impl Apply<'_> {
+    pub fn handle_claim(&mut self, claim: &Claim) -> ApplyResult {
+        let namespace = &claim.worker.namespace;
+        self.check_namespace(namespace)?;
+        // A private queue is deleted whenever it is empty, so a missing one is no error.
+        for queue in claim.queues.iter().filter(|queue| parse_private_queue(queue).is_none()) {
+            self.check_queue(namespace, queue)?;
+        }
+        let max = if self.is_suspect_with_leases(&claim.worker)? { claim.max.min(1) } else { claim.max };
+        let mut worker = self.touch_worker(&claim.worker)?;
+        self.update_worker(&claim.worker, &mut worker, (&claim.about, &claim.queues));
+        let (mut reply, mut expiries) = (ClaimReply::default(), LeaseExpiries::new());
+        let id = claim.id.as_deref().unwrap_or_default();
+        if let Some(previous) = self.stored_claim(&claim.worker, &worker, id)? {
+            reply.runs = self.replay_claim(&previous, &mut expiries)?;
+            sometimes!(ClaimAnsweredAgain, !reply.runs.is_empty());
+        }
+        if reply.runs.is_empty() && worker.order == WorkerOrder::Work {
+            self.claim_new_runs(claim, max, &mut reply, &mut expiries)?;
+            // Older builds do not store claims without an id.
+            let is_stored = claim.id.is_some() || self.cached.globals.level >= Level::ACCOUNTS;
+            if !reply.runs.is_empty() && is_stored {
+                self.store_claim(&claim.worker, &mut worker, id, &reply.runs);
+            }
+        }
+        self.arm_leases(expiries);
+        self.put_worker(&claim.worker, &worker);
+        Ok(Reply::Claimed(reply))
+    }
+
+    fn claim_new_runs(
+        &mut self,
+        claim: &Claim,
+        max: u32,
+        reply: &mut ClaimReply,
+        expiries: &mut LeaseExpiries,
+    ) -> StoreResult<()> {
+        for queue in &claim.queues {
+            let remaining = u64::from(max) - reply.runs.len() as u64;
+            if remaining == 0 {
+                break;
+            }
+            let is_other_workers_queue =
+                parse_private_queue(queue).is_some_and(|(_, worker)| worker != claim.worker.name);
+            if is_other_workers_queue {
+                continue;
+            }
+            let from = (claim.worker.namespace.as_str(), queue.as_str());
+            let (runs, retry_in) = self.dequeue_for_claim(from, &claim.about.labels, remaining)?;
+            reply.again_in = reply.again_in.into_iter().chain(retry_in).min();
+            for (run, id) in tables::live_runs(self.base, &runs)?.into_iter().zip(runs) {
+                let run = tables::overlaid_live_run(self.overlay, run, id)?;
+                reply.runs.push(self.grant_lease((run, id), claim, expiries)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers a repeated claim with the runs that the worker still holds. The first reply may have been lost, so
+    /// leases are renewed and unconfirmed attempts restart their timeout, though never past a cancel deadline. Once the
+    /// claim is old, unconfirmed runs are left out, so that they eventually return to the queue.
+    fn replay_claim(&mut self, claim: &ClaimRow, expiries: &mut LeaseExpiries) -> StoreResult<Vec<LeasedRun>> {
+        let now = self.time;
+        let replay_window = Millis(ClaimRow::REPEAT_WINDOW_FACTOR * knob!(ConfirmWithin, limits::CONFIRM_WITHIN).0);
+        let is_old = claim.since.as_deref().is_some_and(|since| now.since(*since) >= replay_window);
+        let honours_cancel_deadline = self.cached.globals.level >= Level::ACCOUNTS;
+        let mut held = Vec::new();
+        for (id, token) in &claim.runs {
+            let run = tables::live_run(&self.read(), *id)?;
+            let Some(mut run) = run.filter(|run| run.token == *token && run.lease().is_some()) else { continue };
+            let cancelled_by = run.flow.as_ref().and_then(|flow| flow.cancelled_by).filter(|_| honours_cancel_deadline);
+            let deadline = run.ends_by().into_iter().chain(cancelled_by).min();
+            if let Some(work) = &mut run.work
+                && let QueueStage::Leased(lease) = &mut work.stage
+                && !lease.confirmed
+            {
+                if is_old {
+                    continue;
+                }
+                lease.times_out = attempt_deadline(now, &work.route, deadline);
+            }
+            let claimed = LeasedRun { run: *id, token: *token, task: run.task, version: run.version };
+            // A confirmed attempt may have timed out in the meantime.
+            if self.renew_lease(&mut run, expiries) > Millis(0) {
+                held.push(claimed);
+            }
+        }
+        Ok(held)
+    }
+
+    /// Renews a run's lease and writes the run. Returns the remaining duration of the lease.
+    fn renew_lease(&mut self, run: &mut Run, expiries: &mut LeaseExpiries) -> Millis {
+        let now = self.time;
+        let Some(QueueStage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) else { return Millis(0) };
+        let max_silence = lease.max_silence(knob!(ConfirmWithin, limits::CONFIRM_WITHIN));
+        let duration = lease.renew(now, max_silence);
+        expiries.entry(lease.until).or_default().push(run.id);
+        tables::put_live_run(self.overlay, run);
+        duration
+    }
+
+    /// Leases a dequeued run to the claiming worker, which starts its next attempt.
+    fn grant_lease(
+        &mut self,
+        (run, id): (Option<Run>, RunId),
+        claim: &Claim,
+        expiries: &mut LeaseExpiries,
+    ) -> StoreResult<LeasedRun> {
+        let missing = || crate::StoreError::Corrupt(format!("run {id} is queued but not live"));
+        let mut run = run.ok_or_else(missing)?;
+        let token = Token::at(self.next_log_position());
+        assert!(token > run.token, "the token of run {id} must increase: it has {} and got {token}", run.token);
+        let deadline = run.ends_by();
+        let work = run.work.as_mut().expect("a queued run is for workers");
+        let lost_after = self.lost_after(&work.route);
+        let period = claim.lease.min(lost_after);
+        let times_out = attempt_deadline(self.time, &work.route, deadline);
+        let waited_since = if let QueueStage::Waiting { since } = work.stage { since } else { self.time };
+        let (worker, renewed_at, until) = (claim.worker.name.clone(), self.time, self.time);
+        // A node's claim confirms the lease at once. Other workers confirm it with their first heartbeat.
+        let (confirmed, progress) = (work.route.queue.starts_with('@'), None);
+        work.stage = QueueStage::Leased(Lease {
+            worker,
+            period,
+            renewed_at,
+            until,
+            times_out,
+            confirmed,
+            progress,
+            waited_since,
+        });
+        run.state = RunState::Running;
+        run.attempt += 1;
+        (run.token, run.owner, run.epoch) = (token, NodeId::default(), 0);
+        self.emit_run_changed(&run);
+        self.renew_lease(&mut run, expiries);
+        Ok(LeasedRun { run: id, token, task: run.task, version: run.version })
+    }
+
+    /// Renews a lease because there was no leader to receive the worker's heartbeats.
+    pub fn extend_lease(&mut self, mut run: Run) {
+        sometimes!(LeaseExtended);
+        let mut expiries = LeaseExpiries::new();
+        self.renew_lease(&mut run, &mut expiries);
+        self.arm_leases(expiries);
+    }
+
+    /// Cancels a leased run with a grace period: the worker must end it by `deadline`, or loses the lease.
+    pub fn end_lease_by(&mut self, run: &mut Run, deadline: Timestamp) {
+        if let Some(flow) = run.flow.as_mut() {
+            flow.cancelled_by = Some(deadline);
+        } else {
+            let namespace = run.work.as_ref().map(|work| work.route.namespace.clone()).unwrap_or_default();
+            run.flow = Trailing(Some(Box::new(RunPolicyState {
+                namespace,
+                cancelled_by: Some(deadline),
+                ..RunPolicyState::default()
+            })));
+        }
+        let Some(QueueStage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) else { return };
+        lease.end_by(deadline);
+        let (until, worker) = (lease.until, lease.worker.clone());
+        let namespace = run.work.as_ref().map(|work| work.route.namespace.clone()).unwrap_or_default();
+        self.arm_leases([(until, vec![run.id])].into());
+        tables::put_live_run(self.overlay, run);
+        let worker = WorkerName { namespace, name: worker };
+        self.emit(Effect::WorkCancelled { worker, run: run.id, token: run.token });
+    }
+
+    pub fn arm_leases(&mut self, expiries: LeaseExpiries) {
+        for (wake_at, runs) in expiries {
+            let place = self.next_log_position();
+            tables::put_lease_timer(self.overlay, TimerKey { wake_at, timer: Timer::Leases(place) }, runs);
+            self.emit(Effect::LeasesArmed { position: place, wake_at });
+        }
+    }
+
+    pub fn handle_heartbeat(&mut self, heartbeat: &Beat) -> ApplyResult {
+        self.check_namespace(&heartbeat.worker.namespace)?;
+        self.touch_worker_if_stale(&heartbeat.worker)?;
+        let mut expiries = LeaseExpiries::new();
+        let results =
+            heartbeat.lines.iter().map(|item| self.apply_heartbeat_item(item, &heartbeat.worker, &mut expiries));
+        let results = results.collect::<StoreResult<_>>()?;
+        self.arm_leases(expiries);
+        Ok(Reply::Beaten { lines: results })
+    }
+
+    fn apply_heartbeat_item(
+        &mut self,
+        item: &HeartbeatItem,
+        worker: &WorkerName,
+        expiries: &mut LeaseExpiries,
+    ) -> StoreResult<HeartbeatReply> {
+        let Some(mut run) = tables::live_run(&self.read(), item.run)? else {
+            let ended = tables::finished_run(&self.read(), item.run)?;
+            let has_token = |run: &Run| run.token == item.token;
+            let ended = ended.filter(|run| has_token(run) && self.is_visible_to_worker(run, worker));
+            return Ok(ended.map_or(HeartbeatReply::Lost, |run| HeartbeatReply::Ended(run.state)));
+        };
+        let is_held = self.holds_lease(&run, item.token, worker);
+        if let Some(checkpoint) = item.checkpoint.as_ref().filter(|_| is_held) {
+            tables::put_run_blob(self.overlay, run.id, RunBlob::Checkpoint, checkpoint);
+        }
+        if !is_held {
+            return Ok(HeartbeatReply::Lost);
+        }
+        if let Some(work) = &mut run.work {
+            work.checkpoint |= item.checkpoint.is_some();
+            if let QueueStage::Leased(lease) = &mut work.stage {
+                lease.confirmed = true;
+                lease.progress = item.progress.or(lease.progress);
+            }
+        }
+        let duration = self.renew_lease(&mut run, expiries);
+        let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
+        Ok(if is_cancelled { HeartbeatReply::ToStop(duration) } else { HeartbeatReply::Leased(duration) })
+    }
+
+    pub fn handle_complete(&mut self, complete: &Complete) -> ApplyResult {
+        self.check_namespace(&complete.worker.namespace)?;
+        for CompleteItem { run, token, result } in &complete.lines {
+            // The leader prepares the retry decision of a failure. It is missing if the leader did not see this lease
+            // yet.
+            if matches!(result, Completion::Failed { prepared: None, .. })
+                && tables::live_run(&self.read(), *run)?
+                    .is_some_and(|run| self.holds_lease(&run, *token, &complete.worker))
+            {
+                return reject(
+                    Code::Conflict,
+                    format!("run {run} was claimed while its completion was being prepared; try again"),
+                );
+            }
+        }
+        let runs: Vec<RunId> = complete.lines.iter().map(|item| item.run).collect();
+        let runs = tables::live_runs(self.base, &runs)?;
+        // Most completions end their run and update its task, so read the tasks in one batch.
+        let tasks: Vec<TaskId> = runs.iter().flatten().map(|run| run.task).collect();
+        let mut tasks = tables::tasks(self.base, &tasks)?.into_iter();
+        let mut results = Vec::with_capacity(complete.lines.len());
+        for (item, run) in complete.lines.iter().zip(runs) {
+            let task = run.as_ref().and_then(|_| tasks.next()).flatten();
+            results.push(self.apply_completion_item(item, (run, task), &complete.worker)?);
+        }
+        Ok(Reply::Completed { lines: results })
+    }
+
+    /// Applies one completion. `run` and `task` were read from the database, without the pending batch's writes.
+    fn apply_completion_item(
+        &mut self,
+        item: &CompleteItem,
+        (run, task): (Option<Run>, Option<TaskState>),
+        worker: &WorkerName,
+    ) -> ApplyResult<CompleteReply> {
+        let live = tables::overlaid_live_run(self.overlay, run, item.run)?;
+        let Some(mut run) = live.clone().filter(|run| self.holds_lease(run, item.token, worker)) else {
+            let stored = match live {
+                Some(run) => Some(run),
+                None => tables::finished_run(&self.read(), item.run)?,
+            };
+            return Ok(match stored.filter(|run| self.is_visible_to_worker(run, worker)) {
+                Some(stored) => reply(&self.read(), &stored, item)?,
+                None => CompleteReply::Lost,
+            });
+        };
+        if item.result.gives_back() && self.cached.globals.level >= Level::PACE {
+            let released = Some(item.token);
+            run.work.iter_mut().for_each(|work| work.released = released);
+        }
+        let state = match &item.result {
+            Completion::Released | Completion::Declined
+                if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) =>
+            {
+                let task = tables::required_task(&self.read(), run.task)?;
+                let run = self.end_run_as_cancelled(run, &task.namespace)?;
+                self.on_run_ended(task, &run, false)?;
+                run.state
+            }
+            Completion::Released if self.is_started_at_most_once(&run)? => {
+                let error = "its worker gave it back after it had begun, and it is delivered at most once";
+                self.finish_attempt(run, task, Outcome::Failed, None, error.to_owned())?
+            }
+            Completion::Released | Completion::Declined => {
+                let has_started = item.result == Completion::Released && self.has_worker_started(&run);
+                run.work.iter_mut().for_each(|work| work.begun |= has_started);
+                self.requeue(run)?;
+                RunState::Pending
+            }
+            Completion::Succeeded { output } => {
+                if let Some(output) = output.as_ref() {
+                    tables::put_run_blob(self.overlay, run.id, RunBlob::Output, output);
+                }
+                self.finish_attempt(run, task, Outcome::Succeeded, None, String::new())?
+            }
+            Completion::Failed { error, retry, prepared } => {
+                let not_reassigned =
+                    if *retry == RetryAsked::Elsewhere { self.reassign_unrunnable(run)? } else { Some(run) };
+                match not_reassigned {
+                    Some(run) => {
+                        self.finish_attempt(run, task, prepared.unwrap_or(Outcome::Failed), None, error.clone())?
+                    }
+                    None => RunState::Pending,
+                }
+            }
+        };
+        Ok(CompleteReply::Taken(state))
+    }
+
+    /// Whether the worker has started the run, which its first heartbeat shows. A node releases only runs that it has
+    /// not started. Always false at older levels.
+    fn has_worker_started(&self, run: &Run) -> bool {
+        let is_confirmed = run.node().is_none() && run.lease().is_some_and(|lease| lease.confirmed);
+        is_confirmed && self.cached.globals.level >= Level::ACCOUNTS
+    }
+
+    /// Whether the worker has started an at-most-once run, which no other worker may then start.
+    fn is_started_at_most_once(&self, run: &Run) -> StoreResult<bool> {
+        if !self.has_worker_started(run) {
+            return Ok(false);
+        }
+        let spec = tables::spec(&self.read(), run.task, run.version)?;
+        Ok(spec.is_some_and(|spec| spec.delivery == Delivery::AtMostOnce))
+    }
+
+    /// Whether this worker holds the run's current lease. Tokens are unique but can be guessed, so an external caller
+    /// must also give the worker's name.
+    fn holds_lease(&self, run: &Run, token: Token, worker: &WorkerName) -> bool {
+        let is_current = run.token == token || planted!(StaleWorkerAccepted);
+        let name_matches = |lease: &Lease| lease.worker == worker.name || !self.is_external;
+        is_current && run.lease().is_some_and(name_matches) && self.is_visible_to_worker(run, worker)
+    }
+
+    /// Whether the run is in the worker's namespace. External callers have no access to the runs of node queues.
+    fn is_visible_to_worker(&self, run: &Run, worker: &WorkerName) -> bool {
+        let work = run.work.as_ref().filter(|work| work.route.namespace == worker.namespace);
+        work.is_some_and(|work| !self.is_external || !work.route.queue.starts_with('@'))
+    }
+
+    /// Returns a run to its queue without counting the attempt, because its worker released it or never received it.
+    pub fn requeue(&mut self, mut run: Run) -> StoreResult<()> {
+        let since = run.lease().map_or(self.time, |lease| lease.waited_since);
+        self.undo_attempt(&mut run)?;
+        self.enqueue(&mut run, since);
+        tables::put_live_run(self.overlay, &run);
+        Ok(())
+    }
+
+    /// A worker has claimed a run and sent no heartbeat. The run goes back to its queue, after a delay if that keeps
+    /// happening: a worker that does the work and never sends a heartbeat would otherwise repeat it without a pause.
+    pub fn return_unconfirmed(&mut self, mut run: Run) -> StoreResult<()> {
+        let Some(work) = run.work.as_mut().filter(|_| self.level() >= Level::V16) else { return self.requeue(run) };
+        work.returns = work.returns.saturating_add(1);
+        let delay = work.return_delay();
+        if delay == Millis(0) {
+            return self.requeue(run);
+        }
+        self.undo_attempt(&mut run)?;
+        // `start_by` counts again, because the run has not begun.
+        self.arm_deadline(&run);
+        self.wait_for_attempt(run, RunState::Pending, delay)
+    }
+
+    fn undo_attempt(&mut self, run: &mut Run) -> StoreResult<()> {
+        self.leave_queue(run)?;
+        run.attempt -= 1;
+        // Restore the previous attempt's token, if any. Tokens are never reused, so the undone token stays invalid.
+        run.token = run.attempts.last().map_or(Token::default(), |last| last.token);
+        run.state = RunState::Pending;
+        Ok(())
+    }
+}
+
+/// Returns when an attempt that starts now times out: after its timeout, or at the run's deadline if that is earlier.
+fn attempt_deadline(now: Timestamp, route: &QueueBinding, deadline: Option<Timestamp>) -> Timestamp {
+    let timeout_at = now.saturating_add(route.timeout);
+    deadline.map_or(timeout_at, |deadline| timeout_at.min(deadline))
+}
+
+#[cfg(test)]
+#[path = "lease_tests.rs"]
+mod lease_tests;
+pub(crate) mod queues;
+#[cfg(test)]
+mod tests;
+mod unrunnable;
+pub(crate) mod workers;
