@@ -38,7 +38,7 @@ pub use internal::fixtures;
 pub use {
     base::ids::LogPosition,
     deprecated::*,
-    internal::{access::*, codec, command::*, namespace::*, run::*, state::*, work::*},
+    internal::{access::*, audit::*, codec, command::*, namespace::*, run::*, secret::*, state::*, tokens::*, work::*},
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},
 };

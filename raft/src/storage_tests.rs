@@ -71,12 +71,12 @@ async fn a_flipped_bit_in_the_log_is_detected_and_fatal() {
     hardware.power_off();
 
     let disk = hardware.attach();
-    let engine = disk.open("log", Purpose::Log, &[Family("entries"), Family("meta")]).unwrap();
+    let engine = disk.open("log", Purpose::Log, &[Family::new("entries"), Family::new("meta")]).unwrap();
     let key = [3, 0, 0, 0, 0, 0, 0, 0, 4];
-    let mut record = engine.get(Family("entries"), &key).unwrap().unwrap();
+    let mut record = engine.get(Family::new("entries"), &key).unwrap().unwrap();
     *record.last_mut().unwrap() ^= 1;
     let mut batch = Batch::default();
-    batch.put(Family("entries"), key.to_vec(), record);
+    batch.put(Family::new("entries"), key.to_vec(), record);
     engine.write_synced(batch).await.unwrap();
     drop(engine);
 

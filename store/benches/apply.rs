@@ -11,7 +11,7 @@ use campanile_model::{
     Timer, Timestamp,
 };
 use campanile_store::engine::{Disk, FsDisk, MemDisk};
-use campanile_store::keys::{self, TimerKey};
+use campanile_store::schema::{self, TimerKey};
 use campanile_store::{Applier, Effect, Store};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
@@ -139,11 +139,11 @@ fn time_index(criterion: &mut Criterion) {
     let key = |n: u64| TimerKey { wake_at: START.saturating_add(Millis(n)), timer: Timer::Task(TaskId(n)) };
     group.throughput(Throughput::Elements(BATCH_SIZE as u64));
     group.bench_function("encode timers", |bencher| {
-        bencher.iter(|| (0..BATCH_SIZE as u64).map(|n| keys::timer_key(black_box(key(n))).len()).sum::<usize>());
+        bencher.iter(|| (0..BATCH_SIZE as u64).map(|n| schema::timer_key(black_box(key(n))).len()).sum::<usize>());
     });
-    let encoded: Vec<Vec<u8>> = (0..BATCH_SIZE as u64).map(|n| keys::timer_key(key(n))).collect();
+    let encoded: Vec<Vec<u8>> = (0..BATCH_SIZE as u64).map(|n| schema::timer_key(key(n))).collect();
     group.bench_function("decode timers", |bencher| {
-        bencher.iter(|| encoded.iter().filter_map(|key| keys::parse_timer_key(black_box(key))).count());
+        bencher.iter(|| encoded.iter().filter_map(|key| schema::parse_timer_key(black_box(key))).count());
     });
     group.finish();
 }

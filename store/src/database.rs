@@ -8,8 +8,8 @@ use campanile_model::{LogPosition, Partition};
 use crate::engine::Engine;
 use crate::error::StoreResult;
 use crate::read_errors::ReadErrorReporter;
+use crate::schema;
 use crate::snapshot::Generation;
-use crate::tables;
 
 /// An open state database. It lives until a snapshot has replaced it and its last reader is gone.
 pub(crate) struct Database {
@@ -34,7 +34,7 @@ impl Database {
 
     /// Returns the last applied index and its Raft metadata, or `(0, None)` for an empty state.
     pub fn last_applied(&self) -> StoreResult<(u64, Option<Vec<u8>>)> {
-        let position = tables::applied_position(self.engine(), self.partition)?;
+        let position = schema::applied_position(self.engine(), self.partition)?;
         Ok(position.map_or((0, None), |position| (position.index, Some(position.applied_meta))))
     }
 }

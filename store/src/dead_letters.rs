@@ -5,7 +5,7 @@ use campanile_model::{HTTP_QUEUE, Level, QueueSettings, Run, RunState, Timestamp
 
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys;
+use crate::schema;
 
 /// Returns the queue in which the run is a dead letter, if it has failed permanently. A fan-out parent is never a dead
 /// letter; its parts are.
@@ -28,5 +28,5 @@ pub(crate) fn is_retained(
     let ended = run.finished_at.unwrap_or(Timestamp::MIN);
     let within_retention = settings.retention.is_some_and(|retention| ended.saturating_add(retention) > now);
     // The dead letter may have been replayed or purged.
-    Ok(within_retention && read.get(keys::NAMES, &keys::dead_letter_key(queue_key, run.id))?.is_some())
+    Ok(within_retention && read.get(schema::NAMES, &schema::dead_letter_key(queue_key, run.id))?.is_some())
 }

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys;
+use crate::schema;
 
 /// A hash of every replicated row. The applied position is excluded: its Raft metadata describes how the log was
 /// replicated, not what it contains.
@@ -22,11 +22,16 @@ impl fmt::Display for Digest {
 
 pub(crate) fn compute(read: &dyn Read) -> StoreResult<Digest> {
     let mut hash = Xxh3::new();
-    for family in keys::FAMILIES {
-        hash_field(&mut hash, family.0.as_bytes());
-        for row in read.scan(family, Bound::Unbounded, Bound::Unbounded, false) {
+    for family in schema::FAMILIES {
+        let mut rows = read.scan(family, Bound::Unbounded, Bound::Unbounded, false).peekable();
+        // An unused table of a newer level must not change the digest: nodes of an earlier release lack it.
+        if family.is_lazy && rows.peek().is_none() {
+            continue;
+        }
+        hash_field(&mut hash, family.name.as_bytes());
+        for row in rows {
             let (key, value) = row?;
-            if family == keys::META && key.ends_with(keys::POSITION) {
+            if family == schema::META && key.ends_with(schema::POSITION) {
                 continue;
             }
             hash_field(&mut hash, &key);

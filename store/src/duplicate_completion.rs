@@ -6,8 +6,7 @@ use campanile_seam::sometimes;
 
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::RunBlob;
-use crate::tables;
+use crate::schema::{self, RunBlob};
 
 /// Returns the reply to a completion for an attempt that the worker no longer holds.
 pub(crate) fn reply(read: &dyn Read, run: &Run, item: &CompleteItem) -> StoreResult<CompleteReply> {
@@ -44,7 +43,7 @@ pub(crate) fn reply(read: &dyn Read, run: &Run, item: &CompleteItem) -> StoreRes
 /// Returns whether a completion's output differs from the stored one.
 fn output_differs(read: &dyn Read, item: &CompleteItem) -> StoreResult<bool> {
     let Completion::Succeeded { output } = &item.result else { return Ok(false) };
-    let stored = tables::run_blob(read, item.run, RunBlob::Output)?;
+    let stored = schema::run_blob(read, item.run, RunBlob::Output)?;
     Ok(match (output, &stored) {
         (Some(reported), Some(stored)) => !reported.is_equivalent(stored),
         _ => *output != stored,

@@ -16,26 +16,25 @@ mod duplicate_completion;
 pub mod effect;
 pub mod engine;
 pub mod error;
-pub mod keys;
 mod lookups;
 mod overlay;
 mod read_errors;
 #[cfg(test)]
 mod readers_tests;
+pub mod schema;
 mod shared;
 pub mod snapshot;
 mod store;
-mod tables;
 mod view;
 
 pub use apply::Applier;
 pub use digest::Digest;
 pub use effect::{Effect, Effects, RunChange, TaskTimer};
 pub use error::{StoreError, StoreResult};
-pub use keys::{RunBlob, TimerKey};
+pub use schema::TimerRow;
+pub use schema::{RunBlob, TimerKey};
 pub use snapshot::{IncomingSnapshot, Manifest, ManifestFile, ReceivedSnapshot, Snapshot};
 pub use store::Store;
-pub use tables::TimerRow;
 pub use view::{
     AuditQuery, DeadLetterQuery, LedgerQuery, LedgerRecord, Page, RunQuery, ScrubCursor, TaskQuery, View, WorkerQuery,
 };

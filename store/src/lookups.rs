@@ -5,14 +5,13 @@ use campanile_model::{Json, LedgerRow, Level, Run, RunId, TaskId, TaskSpec, Task
 
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::RunBlob;
-use crate::tables;
+use crate::schema::{self, RunBlob};
 
 /// Reads a run, whether live or finished.
 pub fn run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
-    match tables::live_run(read, id)? {
+    match schema::live_run(read, id)? {
         Some(run) => Ok(Some(run)),
-        None => tables::finished_run(read, id),
+        None => schema::finished_run(read, id),
     }
 }
 
@@ -21,7 +20,7 @@ pub fn run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
 /// Searches the ledger, because only tasks that track their runs list them. If the task has fewer than `max` live runs,
 /// this reads its whole ledger.
 pub fn live_runs_of(read: &dyn Read, task: &TaskState, max: usize) -> StoreResult<Vec<RunId>> {
-    let ledger_runs = tables::newest_ledger_rows(read, task.id).filter_map(|row| match row {
+    let ledger_runs = schema::newest_ledger_rows(read, task.id).filter_map(|row| match row {
         Ok((_, LedgerRow::Fired { run })) => Some(Ok(run)),
         Ok((_, LedgerRow::Range { .. })) => None,
         Err(error) => Some(Err(error)),
@@ -33,7 +32,7 @@ pub fn live_runs_of(read: &dyn Read, task: &TaskState, max: usize) -> StoreResul
             break;
         }
         let run = run?;
-        if tables::is_live(read, run)? {
+        if schema::is_live(read, run)? {
             live.push(run);
         }
     }
@@ -56,7 +55,7 @@ pub fn original_payload(read: &dyn Read, run: &Run, spec: &TaskSpec, level: Leve
         return Ok(None);
     }
     let run_payload =
-        if run.own_payload { tables::run_blob(read, run.id, RunBlob::Payload)? } else { spec.payload.clone() };
+        if run.own_payload { schema::run_blob(read, run.id, RunBlob::Payload)? } else { spec.payload.clone() };
     let payload = match run.flow.as_ref().and_then(|flow| flow.caused_by) {
         Some(_) => run_payload.and_then(|outcome| Text::from(&outcome).fields()?.get("payload")?.as_str().parse().ok()),
         None => run_payload,

@@ -10,8 +10,8 @@ use std::ops::Bound;
 
 use campanile_model::Level;
 
+use crate::engine::is_empty_range;
 use crate::engine::{Batch, Family, KeyValue, Read, Rows};
-use crate::keys::is_empty_range;
 
 /// Changed rows by key. `None` is a deletion.
 type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -98,11 +98,11 @@ impl Overlay {
 /// Reports a written row to the simulator, unless rows of its family are reported in another way.
 #[cfg(madsim)]
 pub(crate) fn probe_row(family: Family, key: &[u8], value: Option<&[u8]>) {
-    use crate::keys::{IDEM, LEDGER, META, NAMES, NAMESPACES, RUNS};
+    use crate::schema::{IDEM, LEDGER, META, NAMES, NAMESPACES, RUNS};
     if [IDEM, LEDGER, META, NAMES, NAMESPACES, RUNS].contains(&family) {
         campanile_seam::probe_row!(
             Detail,
-            campanile_seam::sim::Detail::Stored(family.0, key.to_vec(), value.map(Vec::from))
+            campanile_seam::sim::Detail::Stored(family.name, key.to_vec(), value.map(Vec::from))
         );
     }
 }
@@ -181,7 +181,7 @@ mod tests {
     use crate::engine::Purpose;
     use crate::engine::mem::MemDisk;
 
-    const FAMILY: Family = Family("rows");
+    const FAMILY: Family = Family::new("rows");
 
     #[derive(Clone, Debug)]
     enum Change {

@@ -55,7 +55,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
-    use crate::keys;
+    use crate::schema;
 
     /// A disk on which every read fails.
     struct Broken;
@@ -74,15 +74,15 @@ mod tests {
     fn every_failed_read_is_reported() {
         let (reporter, reported) = (ReadErrorReporter::default(), Arc::new(AtomicU32::new(0)));
         let read = ReportingRead { read: Arc::new(Broken), reporter: reporter.clone() };
-        assert!(read.get(keys::TASKS, b"a").is_err(), "a read fails even without a listener");
+        assert!(read.get(schema::TASKS, b"a").is_err(), "a read fails even without a listener");
         let count = reported.clone();
         reporter.listen(move |error| {
             assert_eq!(error.to_string(), "broken");
             count.fetch_add(1, Ordering::Relaxed);
         });
-        assert!(read.get(keys::TASKS, b"a").is_err());
-        assert!(read.get_many(keys::TASKS, &[b"a"]).is_err());
-        assert!(read.scan(keys::TASKS, Bound::Unbounded, Bound::Unbounded, false).all(|row| row.is_err()));
+        assert!(read.get(schema::TASKS, b"a").is_err());
+        assert!(read.get_many(schema::TASKS, &[b"a"]).is_err());
+        assert!(read.scan(schema::TASKS, Bound::Unbounded, Bound::Unbounded, false).all(|row| row.is_err()));
         assert_eq!(reported.load(Ordering::Relaxed), 3);
     }
 }

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use crate::apply::testing::at;
 use crate::engine::{Batch, Disk, Engine, Family, MemDisk, Purpose, Read, Rows, Space, Statistic};
 use crate::shared::Shared;
-use crate::{ReceivedSnapshot, Snapshot, Store, tables};
+use crate::{ReceivedSnapshot, Snapshot, Store, schema};
 
 type Pause = Box<dyn Fn() + Send + Sync>;
 
@@ -31,7 +31,7 @@ impl ReaderProbe {
         if let Some(shared) = self.shared.get().and_then(Weak::upgrade) {
             let mut current = shared.current.try_lock().expect("a reader would block on disk I/O");
             let view = current.view();
-            let position = tables::applied_position(view.read(), Partition::FIRST).unwrap();
+            let position = schema::applied_position(view.read(), Partition::FIRST).unwrap();
             assert_eq!(
                 position.map_or(0, |position| position.index),
                 view.index(),

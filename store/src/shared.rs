@@ -10,10 +10,9 @@ use campanile_seam::planted;
 use crate::database::Database;
 use crate::engine::{Batch, Disk};
 use crate::error::{StoreError, StoreResult};
-use crate::keys;
 use crate::read_errors::ReadErrorReporter;
+use crate::schema::{self, Globals};
 use crate::snapshot::{Generation, ReceivedSnapshot, Snapshots};
-use crate::tables::{self, Globals};
 use crate::view::View;
 
 /// State shared by the store, its applier and its views.
@@ -44,15 +43,15 @@ impl Current {
         read_errors: ReadErrorReporter,
     ) -> StoreResult<Self> {
         let database = Arc::new(Database::new(partition, generation, read_errors));
-        let position = tables::applied_position(database.engine(), partition)?;
+        let position = schema::applied_position(database.engine(), partition)?;
         if position.is_none()
-            && let Some(row) = database.engine().scan(keys::META, Bound::Unbounded, Bound::Unbounded, false).next()
+            && let Some(row) = database.engine().scan(schema::META, Bound::Unbounded, Bound::Unbounded, false).next()
         {
             let stored = row?.0.first().copied().unwrap_or_default();
             return Err(StoreError::Corrupt(format!("the database belongs to partition {stored}, not {partition}")));
         }
         let index = position.map_or(0, |position| position.index);
-        let globals = tables::globals(database.engine(), partition)?;
+        let globals = schema::globals(database.engine(), partition)?;
         Ok(Self { database, index, globals, view: None })
     }
 
@@ -101,7 +100,7 @@ impl Shared {
         let generation = self.snapshots.install(received)?;
         if planted!(SnapshotWithoutKeys) {
             let mut batch = Batch::default();
-            batch.delete_range(keys::IDEM, vec![old.partition.0], vec![old.partition.0 + 1]);
+            batch.delete_range(schema::IDEM, vec![old.partition.0], vec![old.partition.0 + 1]);
             generation.engine().write(batch)?;
         }
         let new = Current::open(old.partition, generation, old.read_errors.clone())?;

@@ -8,11 +8,10 @@ use campanile_model::{Level, Partition};
 use crate::apply::Applier;
 use crate::engine::{Disk, Statistic};
 use crate::error::{StoreError, StoreResult};
-use crate::keys;
 use crate::read_errors::ReadErrorReporter;
+use crate::schema::{self};
 use crate::shared::{Current, Shared};
 use crate::snapshot::{IncomingSnapshot, Manifest, Snapshot, Snapshots};
-use crate::tables;
 use crate::view::View;
 
 /// The state on a disk. Clones refer to the same state.
@@ -24,7 +23,7 @@ pub struct Store {
 impl Store {
     /// Opens the state of a partition on this disk, or creates an empty one.
     pub fn open(disk: Arc<dyn Disk>, partition: Partition) -> StoreResult<Self> {
-        let (snapshots, generation) = Snapshots::open(disk.clone(), &keys::FAMILIES)?;
+        let (snapshots, generation) = Snapshots::open(disk.clone(), &schema::FAMILIES)?;
         let current = Mutex::new(Current::open(partition, generation, ReadErrorReporter::default())?);
         let applier_taken = AtomicBool::new(false);
         Ok(Self {
@@ -96,7 +95,7 @@ impl Store {
         }
         let database = self.shared.database();
         self.shared.snapshots.take(database.engine(), database.partition, |copy| {
-            let position = tables::applied_position(copy, database.partition)?.unwrap_or_default();
+            let position = schema::applied_position(copy, database.partition)?.unwrap_or_default();
             Ok((position.index, position.applied_meta))
         })
     }

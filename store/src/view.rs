@@ -29,9 +29,8 @@ use crate::database::Database;
 use crate::digest::{self, Digest};
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::{self, RunBlob, Subspace, TimerKey};
 use crate::read_errors::ReportingRead;
-use crate::tables::{self, Globals, TimerRow};
+use crate::schema::{self, Globals, RunBlob, Subspace, TimerKey, TimerRow};
 use crate::{duplicate_completion, lookups};
 
 /// A task and one of its versions.
@@ -121,38 +120,38 @@ impl View {
 
     /// Finds a task by name, or by the text of its id. Ignores deleted tasks.
     pub fn find_task(&self, name: &TaskName) -> StoreResult<Option<TaskState>> {
-        tables::find_task(self.read(), self.partition(), name)
+        schema::find_task(self.read(), self.partition(), name)
     }
 
     /// Reads a task by id, even a deleted one.
     pub fn task(&self, id: TaskId) -> StoreResult<Option<TaskState>> {
-        tables::task(self.read(), id)
+        schema::task(self.read(), id)
     }
 
     /// Reads several tasks, and returns them in the order of `ids`. Cheaper than reading them one by one.
     pub fn tasks(&self, ids: &[TaskId]) -> StoreResult<Vec<Option<TaskState>>> {
-        tables::tasks(self.read(), ids)
+        schema::tasks(self.read(), ids)
     }
 
     pub fn spec(&self, id: TaskId, version: u32) -> StoreResult<Option<TaskSpec>> {
-        tables::spec(self.read(), id, version)
+        schema::spec(self.read(), id, version)
     }
 
     /// Reads several task definitions, and returns them in the order of `versions`.
     pub fn specs(&self, versions: &[(TaskId, u32)]) -> StoreResult<Vec<Option<TaskSpec>>> {
-        tables::specs(self.read(), versions)
+        schema::specs(self.read(), versions)
     }
 
     /// Reads a page of all tasks' definitions after `after`, ordered by task id and version. The page ends at `max`
     /// definitions, or earlier if they are large.
     pub fn all_specs(&self, after: Option<Version>, max: usize) -> StoreResult<SpecPage> {
-        let after = after.map(|(id, version)| keys::version_key(id, version));
+        let after = after.map(|(id, version)| schema::version_key(id, version));
         let lower = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for row in self.read().scan(keys::SPECS, lower, Bound::Unbounded, false) {
+        for row in self.read().scan(schema::SPECS, lower, Bound::Unbounded, false) {
             let (key, spec) = row?;
-            let version = keys::parse_version_key(&key).ok_or_else(|| tables::bad_key(keys::SPECS, &key))?;
-            page.push((version, tables::decode(&spec)?));
+            let version = schema::parse_version_key(&key).ok_or_else(|| schema::bad_key(schema::SPECS, &key))?;
+            page.push((version, schema::decode(&spec)?));
             bytes += spec.len();
             if page.len() == max || bytes >= limits::PAGE_BYTES {
                 return Ok((page, Some(version)));
@@ -185,7 +184,7 @@ impl View {
 
     /// Reads those of `runs` that are live.
     pub fn live_among(&self, runs: &[RunId]) -> StoreResult<Vec<Run>> {
-        Ok(tables::live_runs(self.read(), runs)?.into_iter().flatten().collect())
+        Ok(schema::live_runs(self.read(), runs)?.into_iter().flatten().collect())
     }
 
     /// Reads at most `max` live runs after `after`, in log order.
@@ -194,16 +193,16 @@ impl View {
         // Runs finish roughly in id order, so the keys below the first live run are all tombstones. A reader that has
         // skipped them raises the floor, so that later readers start after them.
         let from_start = after.is_none_or(|after| after < floor);
-        let (floor_key, after_key) = (keys::run_key(floor), after.map(keys::run_key));
+        let (floor_key, after_key) = (schema::run_key(floor), after.map(schema::run_key));
         let lower = match &after_key {
             Some(after) if !from_start => Bound::Excluded(after.as_slice()),
             _ => Bound::Included(floor_key.as_slice()),
         };
         let runs: Vec<Run> = self
             .read()
-            .scan(keys::LIVE, lower, Bound::Unbounded, false)
+            .scan(schema::LIVE, lower, Bound::Unbounded, false)
             .take(max)
-            .map(|row| tables::decode(&row?.1))
+            .map(|row| schema::decode(&row?.1))
             .collect::<StoreResult<_>>()?;
         if from_start && max > 0 {
             let first =
@@ -215,14 +214,14 @@ impl View {
 
     /// Reads all runs after `run`, live and finished, in log order.
     pub fn runs_after(&self, run: RunId) -> StoreResult<Vec<Run>> {
-        let after = keys::run_key(run);
+        let after = schema::run_key(run);
         let rows = |family| self.read().scan(family, Bound::Excluded(after.as_slice()), Bound::Unbounded, false);
         let mut runs = Vec::new();
-        for row in rows(keys::LIVE).chain(rows(keys::RUNS)) {
+        for row in rows(schema::LIVE).chain(rows(schema::RUNS)) {
             let (key, run) = row?;
             // Longer keys are run blobs.
             if key.len() == after.len() {
-                runs.push(tables::decode::<Run>(&run)?);
+                runs.push(schema::decode::<Run>(&run)?);
             }
         }
         runs.sort_unstable_by_key(|run| run.id);
@@ -231,15 +230,15 @@ impl View {
 
     /// Reads at most `max` timers after `after` and before `until`, in key order. Includes stale timers.
     pub fn timers(&self, after: Option<TimerKey>, until: Timestamp, max: usize) -> StoreResult<Vec<TimerRow>> {
-        let trimmed = keys::instant_prefix(self.partition(), self.timers_trimmed_until()).to_vec();
-        let after = after.map(keys::timer_key);
+        let trimmed = schema::instant_prefix(self.partition(), self.timers_trimmed_until()).to_vec();
+        let after = after.map(schema::timer_key);
         let lower = match &after {
             Some(after) if *after >= trimmed => Bound::Excluded(after.as_slice()),
             _ => Bound::Included(trimmed.as_slice()),
         };
-        let upper = keys::instant_prefix(self.partition(), until);
-        let rows = self.read().scan(keys::TIME, lower, Bound::Excluded(&upper), false);
-        rows.take(max).map(|row| tables::decode_timer_row(row?)).collect()
+        let upper = schema::instant_prefix(self.partition(), until);
+        let rows = self.read().scan(schema::TIME, lower, Bound::Excluded(&upper), false);
+        rows.take(max).map(|row| schema::decode_timer_row(row?)).collect()
     }
 
     /// Returns whether a timer is still current, as opposed to stale. For a task's timer, pass the task as `task`.
@@ -276,25 +275,25 @@ impl View {
     }
 
     pub fn nodes(&self) -> StoreResult<Vec<NodeState>> {
-        tables::nodes(self.read())
+        schema::nodes(self.read())
     }
 
     pub fn shards(&self) -> StoreResult<ShardTable> {
-        tables::shards(self.read(), self.partition())
+        schema::shards(self.read(), self.partition())
     }
 
     pub fn idempotency(&self, namespace: &str, key: &str) -> StoreResult<Option<IdempotencyRow>> {
-        tables::idempotency(self.read(), &keys::namespaced_key(self.partition(), namespace, key))
+        schema::idempotency(self.read(), &schema::namespaced_key(self.partition(), namespace, key))
     }
 
     /// Returns the runs listed in a lease timer, or no runs if the timer has been removed.
     pub fn lease_timer_runs(&self, key: TimerKey) -> StoreResult<Vec<RunId>> {
-        tables::lease_timer_runs(self.read(), key)
+        schema::lease_timer_runs(self.read(), key)
     }
 
     pub fn queue(&self, namespace: &str, queue: &str) -> StoreResult<Option<Queue>> {
-        let key = keys::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
-        self.cached(|cache| &mut cache.queues, key, tables::queue)
+        let key = schema::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
+        self.cached(|cache| &mut cache.queues, key, schema::queue)
     }
 
     /// Reads a queue as a claim sees it: a worker's private queue is subject to the limits of its shared queue.
@@ -308,33 +307,33 @@ impl View {
     /// Reads a namespace's queues by name, excluding workers' private queues. [`campanile_model::limits::QUEUES`]
     /// bounds their number.
     pub fn queues(&self, namespace: &str) -> StoreResult<BTreeMap<String, Queue>> {
-        let prefix = keys::subspace_key(self.partition(), Subspace::Queue, namespace, "");
-        let rows = tables::queues(self.read(), &prefix)?.into_iter();
-        let named = rows.filter_map(|(key, queue)| Some((keys::parse_subspace_key(&key)?.1.to_owned(), queue)));
+        let prefix = schema::subspace_key(self.partition(), Subspace::Queue, namespace, "");
+        let rows = schema::queues(self.read(), &prefix)?.into_iter();
+        let named = rows.filter_map(|(key, queue)| Some((schema::parse_subspace_key(&key)?.1.to_owned(), queue)));
         Ok(named.filter(|(name, _)| parse_private_queue(name).is_none()).collect())
     }
 
     /// Reads the first `max` queues of all namespaces, ordered by namespace and name.
     pub fn first_queues(&self, max: usize) -> StoreResult<Vec<(String, String, Queue)>> {
-        let rows = tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::Queue));
+        let rows = schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), Subspace::Queue));
         rows.take(max)
             .map(|row| {
                 let (key, value) = row?;
                 let (namespace, name) =
-                    keys::parse_subspace_key(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?;
-                Ok((namespace.to_owned(), name.to_owned(), tables::decode(&value)?))
+                    schema::parse_subspace_key(&key).ok_or_else(|| schema::bad_key(schema::NAMES, &key))?;
+                Ok((namespace.to_owned(), name.to_owned(), schema::decode(&value)?))
             })
             .collect()
     }
 
     /// Reads the wait queue of a `concurrency` key.
     pub fn concurrency_wait_queue(&self, namespace: &str, key: &str) -> StoreResult<WaitQueue> {
-        tables::wait_queue(self.read(), &keys::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
+        schema::wait_queue(self.read(), &schema::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
     }
 
     /// Returns the first run of each priority in the wait queue of a `concurrency` key, highest priority first.
     pub fn wait_queue_heads(&self, namespace: &str, key: &str) -> StoreResult<Vec<Run>> {
-        self.heads_of(&keys::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
+        self.heads_of(&schema::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
     }
 
     /// Like [`Self::wait_queue_heads`], for the runs that share both the `concurrency` and the `rate_limit` key of
@@ -343,27 +342,28 @@ impl View {
         let flow = run.flow.as_deref();
         let limits = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?)));
         let Some((flow, concurrency, rate)) = limits else { return Ok(Vec::new()) };
-        self.heads_of(&keys::combined_wait_queue_key(self.partition(), &flow.namespace, &concurrency.key, &rate.key))
+        self.heads_of(&schema::combined_wait_queue_key(self.partition(), &flow.namespace, &concurrency.key, &rate.key))
     }
 
     fn heads_of(&self, queue_key: &[u8]) -> StoreResult<Vec<Run>> {
-        let mut after = keys::wait_entry_prefix(queue_key);
-        let end = keys::prefix_end(&after);
+        let mut after = schema::wait_entry_prefix(queue_key);
+        let end = schema::prefix_end(&after);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut heads = Vec::new();
         loop {
-            let next = self.read().scan(keys::NAMES, Bound::Excluded(&after), upper, false).next().transpose()?;
+            let next = self.read().scan(schema::NAMES, Bound::Excluded(&after), upper, false).next().transpose()?;
             let Some((row, _)) = next else { return Ok(heads) };
-            let (priority, run) = keys::parse_wait_entry_key(&row).ok_or_else(|| tables::bad_key(keys::NAMES, &row))?;
-            heads.push(tables::required_live_run(self.read(), run)?);
+            let (priority, run) =
+                schema::parse_wait_entry_key(&row).ok_or_else(|| schema::bad_key(schema::NAMES, &row))?;
+            heads.push(schema::required_live_run(self.read(), run)?);
             // Skip the other runs of this priority.
-            after = keys::wait_entry_key(queue_key, (priority, RunId(u64::MAX)));
+            after = schema::wait_entry_key(queue_key, (priority, RunId(u64::MAX)));
         }
     }
 
     /// Reads the wait queue of a `rate_limit` key.
     pub fn rate_wait_queue(&self, namespace: &str, key: &str) -> StoreResult<WaitQueue> {
-        tables::wait_queue(self.read(), &keys::rate_wait_queue_key(self.partition(), namespace, key))
+        schema::wait_queue(self.read(), &schema::rate_wait_queue_key(self.partition(), namespace, key))
     }
 
     /// Returns whether the run's timer at `at` is the wake-up timer of its rate wait queue.
@@ -375,37 +375,34 @@ impl View {
     }
 
     pub fn token(&self, name: &str) -> StoreResult<Option<AccessToken>> {
-        let key = keys::subspace_key(self.partition(), Subspace::Token, "", name);
-        self.cached(|cache| &mut cache.tokens, key, tables::token)
+        let key = schema::subspace_key(self.partition(), Subspace::Token, "", name);
+        self.cached(|cache| &mut cache.tokens, key, schema::token)
     }
 
     pub fn secret(&self, namespace: &str, name: &str) -> StoreResult<Option<Secret>> {
-        tables::secret(self.read(), &keys::subspace_key(self.partition(), Subspace::Secret, namespace, name))
+        schema::secret(self.read(), &schema::subspace_key(self.partition(), Subspace::Secret, namespace, name))
     }
 
     /// Reads a user-defined role.
     pub fn role(&self, name: &str) -> StoreResult<Option<Role>> {
-        tables::role(self.read(), &keys::subspace_key(self.partition(), Subspace::Role, "", name))
+        schema::role(self.read(), &schema::subspace_key(self.partition(), Subspace::Role, "", name))
     }
 
     /// Reads the secret that replaced those of a token defined in the nodes' token files.
     pub fn token_replacement(&self, name: &str) -> StoreResult<Option<campanile_model::Replacement>> {
-        tables::token_replacement(
-            self.read(),
-            &keys::subspace_key(self.partition(), Subspace::TokenReplacement, "", name),
-        )
+        schema::token_replacement(self.read(), self.partition(), name)
     }
 
     pub fn worker(&self, worker: &WorkerName) -> StoreResult<Option<WorkerState>> {
-        tables::worker(
+        schema::worker(
             self.read(),
-            &keys::subspace_key(self.partition(), Subspace::Worker, &worker.namespace, &worker.name),
+            &schema::subspace_key(self.partition(), Subspace::Worker, &worker.namespace, &worker.name),
         )
     }
 
     /// Reads a value stored next to a run, if it still exists.
     pub fn run_blob(&self, run: RunId, kind: RunBlob) -> StoreResult<Option<Json>> {
-        tables::run_blob(self.read(), run, kind)
+        schema::run_blob(self.read(), run, kind)
     }
 
     /// Returns the reply that `apply` would give to a completion, if the worker no longer holds the attempt. Tokens are
@@ -422,13 +419,13 @@ impl View {
         self.cached(
             |cache| &mut cache.namespaces,
             name.into(),
-            |read, _| tables::namespace(read, partition, globals, name),
+            |read, _| schema::namespace(read, partition, globals, name),
         )
     }
 
     /// Reads all namespaces by name. [`campanile_model::limits::NAMESPACES`] bounds their number.
     pub fn namespaces(&self) -> StoreResult<BTreeMap<String, Namespace>> {
-        tables::namespaces(self.read(), &self.inner.globals)
+        schema::namespaces(self.read(), &self.inner.globals)
     }
 
     /// Returns the totals over all namespaces.

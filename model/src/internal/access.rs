@@ -1,8 +1,10 @@
-//! Authorization: permissions, roles, tokens and their grants, secrets, audit rows, and the actor behind a command.
+//! Authorization: permissions, roles and grants.
 //!
 //! The node that receives a request and the leader both check permissions with this code, from replicated rows, and so
-//! reach the same result. This module never sees a token's secret, only its hash.
+//! reach the same result.
 
+use crate::AccessToken;
+use crate::Secret;
 use std::fmt;
 
 use bincode::de::Decoder;
@@ -13,8 +15,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use strum::VariantArray;
 
-use super::codec::{Extended, Versioned, decode_extended, encode_extended};
-use crate::{Code, Command, RunSource, Target, Timestamp};
+use super::codec::{Versioned, decode_extended, encode_extended};
 
 /// A permission. Every route requires one.
 #[derive(
@@ -146,71 +147,7 @@ fn non_empty_queues<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<St
     Ok(queues)
 }
 
-/// The SHA-256 hash of a token's secret.
-pub type SecretHash = [u8; 32];
-
-/// A token's row, keyed by the token's name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AccessToken {
-    pub hash: SecretHash,
-    pub grants: Vec<Grant>,
-    pub created_at: Timestamp,
-    /// The creator's [`Actor::name`]. For a chain of tokens that created each other, this is the first caller in the
-    /// chain that is not configured in the nodes' files.
-    pub created_by: String,
-    pub expires_at: Option<Timestamp>,
-    /// When the token was last used, accurate to a few minutes.
-    pub used_at: Option<Timestamp>,
-    /// If another token created this one: the chain of creators, the direct creator last. At most
-    /// [`crate::base::limits::TOKEN_MAKERS`], from [`crate::Level::V16`] on.
-    pub makers: Vec<String>,
-}
-
-impl Encode for AccessToken {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { hash, grants, created_at, created_by, expires_at, used_at, makers } = self;
-        let creators = Extended(created_by, (!makers.is_empty()).then_some(makers));
-        (hash, grants, created_at, creators, expires_at, used_at).encode(encoder)
-    }
-}
-
-impl<Context> Decode<Context> for AccessToken {
-    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (hash, grants, created_at, Extended(created_by, makers), expires_at, used_at) = Decode::decode(decoder)?;
-        Ok(Self { hash, grants, created_at, created_by, expires_at, used_at, makers: makers.unwrap_or_default() })
-    }
-}
-
 bincode::impl_borrow_decode!(AccessToken);
-
-/// The secret that replaced the secrets of a token in the nodes' files. It applies on every node, whatever its file says.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Replacement {
-    pub retired: Vec<SecretHash>,
-    pub current: SecretHash,
-}
-
-impl Versioned for Replacement {
-    const NAME: &'static str = "token replacement";
-}
-
-impl Versioned for AccessToken {
-    const NAME: &'static str = "token";
-}
-
-impl AccessToken {
-    /// Returns whether `maker` created this token, directly or through other tokens.
-    pub fn descends_from(&self, maker: &str) -> bool {
-        self.created_by == maker || self.makers.iter().any(|name| name == maker)
-    }
-
-    /// Returns the caller who is accountable for this token's use. Returns `None` if the creator is configured in the
-    /// nodes' files, and so is trusted with the whole cluster.
-    pub fn maker(&self) -> Option<&str> {
-        let is_accountable = ["token:", "jwt:"].iter().any(|kind| self.created_by.starts_with(kind));
-        is_accountable.then_some(&self.created_by)
-    }
-}
 
 /// A caller's effective permissions, with every role resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -303,211 +240,14 @@ impl Rights {
     }
 }
 
-/// The caller behind a command.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Actor {
-    /// For example `token:ci`; `file:admin` for a token in the nodes' files; `jwt:corp:anna` for a token from an
-    /// issuer; `cluster` for the nodes themselves.
-    pub name: String,
-    /// The address that the request came from.
-    pub from: Option<String>,
-    /// The reason that the caller gave, if any.
-    pub reason: Option<String>,
-    /// The request id that the caller gave, if any.
-    pub request: Option<String>,
-    /// For a token from an issuer: the caller's groups that affect permissions. For a cluster token: a value that
-    /// distinguishes it from later tokens of the same name and, in audit rows, its [creator](AccessToken::maker).
-    pub groups: Vec<String>,
-}
-
-/// The number of audit buckets shared by all callers of one issuer, or by all tokens of one creator.
-const BUCKETS_PER_SOURCE: u64 = 64;
-
-impl Actor {
-    /// Returns the audit quota bucket that this actor's rows count against.
-    ///
-    /// Each actor normally has its own. An issuer or a token creator can produce any number of names, so all of those
-    /// share a few buckets.
-    pub fn audit_bucket(&self) -> u64 {
-        // This hash must never change: every node has to compute the same bucket.
-        let hash = |text: &str| xxhash_rust::xxh3::xxh3_64(text.as_bytes());
-        let source = match self.name.strip_prefix("jwt:").and_then(|name| name.split_once(':')) {
-            Some((issuer, _)) => Some(issuer),
-            // Only the creator's name has a colon; the value that distinguishes tokens of the same name has none.
-            None => self.groups.iter().map(String::as_str).find(|group| group.contains(':')),
-        };
-        match source {
-            Some(source) => {
-                hash(source) / BUCKETS_PER_SOURCE * BUCKETS_PER_SOURCE + hash(&self.name) % BUCKETS_PER_SOURCE
-            }
-            None => hash(&self.name),
-        }
-    }
-}
-
-/// A command with its actor, so that the leader can check the actor's permissions again.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Authenticated {
-    pub by: Actor,
-    pub command: Command,
-}
-
-/// Describes a client's command: the permission that it requires and what the audit log records.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuditAction<'c> {
-    /// The action's name, such as `put_task`.
-    pub did: &'static str,
-    pub right: Right,
-    pub namespace: Option<&'c str>,
-    /// The task, run, queue or other resource that the command acts on.
-    pub to: String,
-}
-
-impl Command {
-    /// Describes the command for authorization and audit. Returns `None` for commands that only the cluster issues.
-    pub fn audit_action(&self) -> Option<AuditAction<'_>> {
-        use Right::{Access, Namespaces, Operate, Run, Work, Write};
-        let (did, right, namespace, to) = match self {
-            Self::PutTask(put) => ("put_task", Write, &put.task.namespace, put.task.name.clone()),
-            Self::PauseTask(pause) => ("pause_task", Write, &pause.task.namespace, pause.task.name.clone()),
-            Self::ResumeTask(resume) | Self::ResumeSkipping(resume) => {
-                ("resume_task", Write, &resume.task.namespace, resume.task.name.clone())
-            }
-            Self::DeleteTask(delete) => ("delete_task", Write, &delete.task.namespace, delete.task.name.clone()),
-            Self::TriggerTask(trigger) => ("trigger_task", Run, &trigger.task.namespace, trigger.task.name.clone()),
-            Self::StartRun(start) => match &start.what {
-                RunSource::Task(name) => ("trigger_task", Run, &start.namespace, name.clone()),
-                RunSource::Again(run) | RunSource::Letter(run) => ("retry_run", Run, &start.namespace, run.to_string()),
-            },
-            Self::RetryRun(retry) => ("retry_run", Run, &retry.namespace, retry.run.to_string()),
-            Self::CancelRun { namespace, run } | Self::StopRun { namespace, run, .. } => {
-                ("cancel_run", Run, namespace, run.to_string())
-            }
-            Self::PrioritizeRun { namespace, run, .. } => ("prioritize_run", Run, namespace, run.to_string()),
-            Self::RetryNow { namespace, run } => ("retry_run_now", Run, namespace, run.to_string()),
-            Self::PutQueue { namespace, queue, .. } => ("put_queue", Operate, namespace, queue.clone()),
-            Self::DeleteQueue { namespace, queue } => ("delete_queue", Operate, namespace, queue.clone()),
-            Self::ForgetDead { namespace, runs } => {
-                ("purge_dead_letters", Operate, namespace, format!("{} runs", runs.len()))
-            }
-            Self::OrderWorker { worker, .. } => ("order_worker", Operate, &worker.namespace, worker.name.clone()),
-            Self::Claim(claim) => ("claim", Work, &claim.worker.namespace, claim.worker.name.clone()),
-            Self::Beat(beat) => ("beat", Work, &beat.worker.namespace, beat.worker.name.clone()),
-            Self::Complete(complete) => ("complete", Work, &complete.worker.namespace, complete.worker.name.clone()),
-            Self::CreateNamespace { namespace } => ("create_namespace", Namespaces, namespace, String::new()),
-            Self::DeleteNamespace { namespace, .. } | Self::FinishNamespace { namespace, .. } => {
-                ("delete_namespace", Namespaces, namespace, String::new())
-            }
-            Self::PutSecret { namespace, name, .. } => ("put_secret", Operate, namespace, name.clone()),
-            Self::DeleteSecret { namespace, name } => ("delete_secret", Operate, namespace, name.clone()),
-            Self::SetQuota { namespace, .. } => ("set_quota", Namespaces, namespace, String::new()),
-            Self::SetNetworks { namespace, .. } => ("set_networks", Namespaces, namespace, String::new()),
-            Self::CreateToken { name, .. } => return Some(AuditAction::cluster_wide("create_token", Access, name)),
-            Self::RevokeToken { name } => return Some(AuditAction::cluster_wide("revoke_token", Access, name)),
-            Self::ReplaceFileToken { name, .. } => {
-                return Some(AuditAction::cluster_wide("replace_token", Access, name));
-            }
-            Self::PutRole { name, .. } => return Some(AuditAction::cluster_wide("put_role", Access, name)),
-            Self::DeleteRole { name } => return Some(AuditAction::cluster_wide("delete_role", Access, name)),
-            Self::By(authenticated) => return authenticated.command.audit_action(),
-            _ => return None,
-        };
-        Some(AuditAction { did, right, namespace: Some(namespace), to })
-    }
-
-    /// Returns the permissions that a `PutTask` needs in addition to `write`.
-    pub fn extra_rights(&self) -> Vec<Right> {
-        let Self::PutTask(put) = self else { return Vec::new() };
-        let is_exec = matches!(put.spec.target, Target::Exec(_));
-        let candidates = [(is_exec, Right::Exec), (put.spec.reaches_denied(), Right::Reach)];
-        candidates.into_iter().filter_map(|(is_needed, right)| is_needed.then_some(right)).collect()
-    }
-
-    /// Returns the command without its [`Authenticated`] wrapper.
-    pub fn inner(&self) -> &Self {
-        if let Self::By(authenticated) = self { &authenticated.command } else { self }
-    }
-}
-
-impl AuditAction<'_> {
-    fn cluster_wide(did: &'static str, right: Right, to: &str) -> Self {
-        Self { did, right, namespace: None, to: to.to_owned() }
-    }
-}
-
-/// A sealed secret of a namespace. Tasks refer to it by name, and the API never returns its value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Secret {
-    pub value: String,
-    /// The previous value, and until when webhooks are also signed with it.
-    pub before: Option<(String, Timestamp)>,
-    pub changed_at: Timestamp,
-    /// The only hosts that the secret may be sent to; see [`Secret::may_go_to`]. From [`crate::Level::V16`] on.
-    pub hosts: Vec<String>,
-}
-
-impl Secret {
-    /// Returns whether the secret may be sent to a host (in lower case) and port. `None` stands for a command, which
-    /// could send it anywhere.
-    pub fn may_go_to(&self, destination: Option<(&str, u16)>) -> bool {
-        let allows = |allowed: &String| {
-            let Some((host, port)) = destination else { return false };
-            let pattern = allowed.strip_suffix(&format!(":{port}")).unwrap_or(allowed);
-            pattern.strip_prefix('*').map_or(pattern == host, |suffix| host.ends_with(suffix))
-        };
-        self.hosts.is_empty() || self.hosts.iter().any(allows)
-    }
-}
-
-impl Encode for Secret {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { value, before, changed_at, hosts } = self;
-        encode_extended(encoder, &(value, before, changed_at), (!hosts.is_empty()).then_some(hosts))
-    }
-}
-
-impl<Context> Decode<Context> for Secret {
-    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((value, before, changed_at), hosts) = decode_extended(decoder)?;
-        Ok(Self { value, before, changed_at, hosts: hosts.unwrap_or_default() })
-    }
-}
-
 bincode::impl_borrow_decode!(Secret);
-
-impl Versioned for Secret {
-    const NAME: &'static str = "secret";
-}
-
-/// An audit record of an action that was performed or denied.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct AuditRow {
-    pub by: Actor,
-    /// The action's name, such as `put_task`.
-    pub did: String,
-    pub namespace: Option<String>,
-    /// The resource that was acted on.
-    pub to: String,
-    /// The task version that the action produced.
-    pub version: Option<u32>,
-    /// The error code, if the action was denied.
-    pub refused: Option<Code>,
-    /// How many times the action occurred in quick succession.
-    pub count: u32,
-}
-
-impl Versioned for AuditRow {
-    const NAME: &'static str = "audit row";
-}
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{ExecTarget, HttpTarget, Level, PutMode, PutTask, TaskName, TaskSpec, TaskStatus};
 
     fn any_grant() -> impl Strategy<Value = ResolvedGrant> {
         let right = proptest::sample::select(Right::ALL);
@@ -575,46 +315,11 @@ mod tests {
     }
 
     #[test]
-    fn exec_and_denied_networks_need_extra_permissions() {
-        let extra_rights = |target: Target, callback: Option<HttpTarget>| {
-            let task = TaskName { namespace: "a".into(), name: "b".into() };
-            let spec = TaskSpec { callback, ..TaskSpec::new(Vec::new(), target) };
-            let (mode, begins) = (PutMode::Create, TaskStatus::Active);
-            let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
-            Command::PutTask(Box::new(put)).extra_rights()
-        };
-        let webhook = |reach_denied| HttpTarget { reach_denied, ..HttpTarget::new("http://10.0.0.1/") };
-        let exec = || Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
-        assert!(extra_rights(Target::Http(webhook(false)), Some(webhook(false))).is_empty());
-        assert_eq!(extra_rights(Target::Http(webhook(true)), None), [Right::Reach]);
-        assert_eq!(extra_rights(exec(), Some(webhook(true))), [Right::Exec, Right::Reach]);
-        let put = Command::PutRole {
-            name: "inward".into(),
-            role: Role { tokens_expire_with_maker: false, rights: vec![Right::Reach] },
-        };
-        assert_eq!(put.since(), Level::ROOM, "older builds cannot read it");
-    }
-
-    #[test]
     fn an_empty_queue_list_is_rejected() {
         let read = |text: &str| serde_json::from_str::<Grant>(text);
         assert!(read(r#"{"role": "worker"}"#).is_ok_and(|grant| grant.queues.is_empty()));
         assert!(read(r#"{"role": "worker", "queues": ["a"]}"#).is_ok_and(|grant| grant.queues == ["a"]));
         assert!(read(r#"{"role": "worker", "queues": []}"#).unwrap_err().to_string().contains("no queue"));
-    }
-
-    #[test]
-    fn more_names_do_not_yield_more_audit_buckets() {
-        let bucket = |name: String| Actor { name, ..Actor::default() }.audit_bucket();
-        let buckets = |prefix: &str| (0..1000).map(|n| bucket(format!("{prefix}{n}"))).collect::<BTreeSet<_>>();
-        assert_eq!((buckets("jwt:corp:anna").len(), buckets("token:ci").len()), (64, 1000));
-        assert!(buckets("jwt:corp:").is_disjoint(&buckets("jwt:other:")));
-        let created_token =
-            |name: String| Actor { name, groups: vec!["0f".into(), "token:boss".into()], ..Actor::default() };
-        let created_buckets: BTreeSet<_> =
-            (0..1000).map(|n| created_token(format!("token:{n}")).audit_bucket()).collect();
-        assert_eq!(created_buckets.len(), 64);
-        assert_ne!(bucket("token:ci".into()), bucket("file:ci".into()));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! The codec is positional, so the order of fields and variants must never change.
 
 pub(crate) mod access;
+pub(crate) mod audit;
 pub mod codec;
 pub(crate) mod command;
 #[cfg(feature = "fixtures")]
@@ -10,5 +11,7 @@ pub mod fixtures;
 pub(crate) mod level;
 pub(crate) mod namespace;
 pub(crate) mod run;
+pub(crate) mod secret;
 pub(crate) mod state;
+pub(crate) mod tokens;
 pub(crate) mod work;

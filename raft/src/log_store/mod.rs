@@ -34,8 +34,8 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 use cache::Cache;
 use writer::Job;
 
-const ENTRIES: Family = Family("entries");
-const META: Family = Family("meta");
+const ENTRIES: Family = Family::new("entries");
+const META: Family = Family::new("meta");
 const KEY_VOTE: &[u8] = b"vote";
 const KEY_COMMITTED: &[u8] = b"committed";
 const KEY_PURGED: &[u8] = b"purged";

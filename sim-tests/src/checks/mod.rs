@@ -107,6 +107,7 @@ use crate::verdict::{Finding, Verdict, Violation};
 pub use delivery_complete::runs_at_end;
 pub use index::Facts;
 pub use minimum_work::NAME as MINIMUM_WORK;
+#[cfg(test)]
 use support::fixtures;
 
 /// A checker that uses the shared index.

@@ -1,7 +1,7 @@
 //! Postconditions of the commands that change tokens, roles and secrets.
 
 use campanile_model::{AccessToken, Command, Grant, Level, Role, Secret, TaskId, built_in_role};
-use campanile_store::keys::{NAMES, Subspace};
+use campanile_store::schema::{NAMES, Subspace};
 
 use super::Step;
 use super::stored::{RowView, prefix_of};

@@ -2,7 +2,7 @@
 //! queue. The `fair_lines` and `paced_lines` checkers cover the order and timing of wait queues.
 
 use campanile_model::{IdempotencyRow, Millis, RateLimit, Run, RunPolicyState, RunState, WaitQueue};
-use campanile_store::keys::{self, IDEM, NAMES, Subspace, TtlKeyKind};
+use campanile_store::schema::{self, IDEM, NAMES, Subspace, TtlKeyKind};
 
 use super::Step;
 use super::stored::{PARTITION, RowView, key_of};
@@ -38,10 +38,10 @@ fn check_admission(step: &Step, (run, flow): (&Run, &RunPolicyState), is_admitte
     let next = rate.map(|rate| (next_rate_slot(step.old_rows(), namespace, rate), rate.rate.interval_nanos()));
     let has_rate_slot = next
         .is_none_or(|(next, spacing)| next <= now + (u128::from(BURST.0) * NANOS_PER_MILLI).saturating_sub(spacing));
-    let rate_queue = rate.map(|policy| wait_queue(keys::rate_wait_queue_key(PARTITION, namespace, &policy.key)));
+    let rate_queue = rate.map(|policy| wait_queue(schema::rate_wait_queue_key(PARTITION, namespace, &policy.key)));
     let combined_queue = concurrency
         .zip(rate)
-        .map(|(concurrency, rate)| keys::combined_wait_queue_key(PARTITION, namespace, &concurrency.key, &rate.key));
+        .map(|(concurrency, rate)| schema::combined_wait_queue_key(PARTITION, namespace, &concurrency.key, &rate.key));
     let mut wait_queues =
         permits.map(|(wait_queue, _)| wait_queue).into_iter().chain(rate_queue).chain(combined_queue.map(wait_queue));
     if !wait_queues.all(|wait_queue| wait_queue.waiting == 0) {
@@ -69,7 +69,7 @@ fn check_admission(step: &Step, (run, flow): (&Run, &RunPolicyState), is_admitte
 /// Returns a key's next rate slot in nanoseconds, assuming even spacing. The row's fingerprint has that time in its low
 /// half, and the spacing at the time of writing in its high half.
 fn next_rate_slot(state: RowView, namespace: &str, rate: &RateLimit) -> u128 {
-    let row = state.get::<IdempotencyRow>(IDEM, &keys::ttl_key(PARTITION, TtlKeyKind::Rate, namespace, &rate.key));
+    let row = state.get::<IdempotencyRow>(IDEM, &schema::ttl_key(PARTITION, TtlKeyKind::Rate, namespace, &rate.key));
     row.map_or(0, |row| {
         u128::from(row.fingerprint as u64).saturating_sub(row.fingerprint >> 64) + rate.rate.interval_nanos()
     })

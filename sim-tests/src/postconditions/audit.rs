@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use campanile_model::{
     Actor, AuditRow, Code, Command, Level, NamespaceChange, Reply, Right, TaskChange, TaskId, Timestamp, limits,
 };
-use campanile_store::keys::{self, NAMES, Subspace};
+use campanile_store::schema::{self, NAMES, Subspace};
 
 use super::stored::prefix_of;
 use super::{Step, access};
@@ -24,7 +24,7 @@ pub(super) fn check(step: &Step) {
         _ => expected_row(step).into_iter().flat_map(|row| with_secrets_used(step, row)).collect(),
     };
     let is_expected = |((key, row), expected): (&(&[u8], AuditRow), &AuditRow)| {
-        keys::parse_audit_time(key) == Some(step.time) && *row == with_names(step, expected.clone())
+        schema::parse_audit_time(key) == Some(step.time) && *row == with_names(step, expected.clone())
     };
     let is_complete = new.len() == expected.len() && new.iter().zip(&expected).all(is_expected);
     step.require(is_complete, || format!("the audit log got {new:?}, expected {expected:?}"));
@@ -56,7 +56,7 @@ fn expected_row(step: &Step) -> Option<AuditRow> {
     let (task, refused) = match step.reply {
         Reply::Rejected(rejection) if rejection.code == Code::Conflict => return None,
         Reply::Rejected(rejection) => (None, Some(rejection.code)),
-        _ if super::keys::stored_reply(step).is_some() => return None,
+        _ if super::schema::stored_reply(step).is_some() => return None,
         Reply::Task(reply) if reply.change == TaskChange::Unchanged => return None,
         Reply::Namespace(NamespaceChange::Unchanged) => return None,
         Reply::Namespace(_) if matches!(step.command, Command::FinishNamespace { .. }) => return None,
@@ -100,7 +100,7 @@ fn check_trim(step: &Step, removed: &[&[u8]], (before, capacity, max_rows): (Tim
     let mut buckets: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();
     all.iter().for_each(|(key, row)| buckets.entry(row.by.audit_bucket()).or_default().push(key));
     let matches_removed = |rows: &[&[u8]], too_many: usize| {
-        let old = rows.iter().filter(|key| keys::parse_audit_time(key) < Some(before)).count();
+        let old = rows.iter().filter(|key| schema::parse_audit_time(key) < Some(before)).count();
         rows.get(..old.max(too_many).min(max_rows as usize)) == Some(removed)
     };
     let largest = buckets.values().map(Vec::len).max().unwrap_or_default();

@@ -3,14 +3,14 @@
 
 use campanile_model::{Command, Dedup, DedupMode, Idempotency, IdempotencyRow, Reply, Run, RunReply, limits};
 use campanile_seam::knob;
-use campanile_store::keys::{self, IDEM, TtlKeyKind};
+use campanile_store::schema::{self, IDEM, TtlKeyKind};
 
 use super::Step;
 use super::stored::PARTITION;
 
 pub(super) fn check(step: &Step) {
     if let Some((namespace, Idempotency { key, fingerprint })) = idempotency_of(step.command) {
-        let key = keys::namespaced_key(PARTITION, namespace, key);
+        let key = schema::namespaced_key(PARTITION, namespace, key);
         let expires_at = step.time.saturating_add(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
         let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: step.reply.clone() };
         step.require_all([
@@ -39,7 +39,7 @@ pub(super) fn check(step: &Step) {
             )]);
         }
         Command::DeleteNamespace { namespace, .. } | Command::FinishNamespace { namespace, .. } => {
-            let are_own = removed.iter().all(|key| keys::parse_key_namespace(key) == Some(namespace));
+            let are_own = removed.iter().all(|key| schema::parse_key_namespace(key) == Some(namespace));
             step.require_all([("only the namespace's own keys are removed", are_own)]);
         }
         _ => step.require_all([("no key is removed", removed.is_empty())]),
@@ -69,7 +69,7 @@ pub(super) fn idempotency_of(command: &Command) -> Option<(&str, &Idempotency)> 
 /// Returns the unexpired row stored under the command's idempotency key.
 pub(super) fn stored_reply(step: &Step) -> Option<IdempotencyRow> {
     let (namespace, idempotency) = idempotency_of(step.command)?;
-    unexpired_row(step, &keys::namespaced_key(PARTITION, namespace, &idempotency.key))
+    unexpired_row(step, &schema::namespaced_key(PARTITION, namespace, &idempotency.key))
 }
 
 fn unexpired_row(step: &Step, key: &[u8]) -> Option<IdempotencyRow> {
@@ -78,19 +78,19 @@ fn unexpired_row(step: &Step, key: &[u8]) -> Option<IdempotencyRow> {
 
 /// Returns whether a namespace was at its limit for a kind of key. `None` means idempotency keys.
 pub(super) fn is_full(step: &Step, namespace: &str, kind: Option<TtlKeyKind>) -> bool {
-    let all = step.old_rows().keys(IDEM, &keys::namespaced_key(PARTITION, namespace, ""));
+    let all = step.old_rows().keys(IDEM, &schema::namespaced_key(PARTITION, namespace, ""));
     let limit = match kind {
         Some(_) => knob!(RunKeys, limits::RUN_KEYS),
         None => knob!(IdempotencyKeys, limits::IDEMPOTENCY_KEYS),
     };
-    all.into_iter().filter(|key| keys::ttl_key_kind(key) == kind).count() as u64 >= limit
+    all.into_iter().filter(|key| schema::ttl_key_kind(key) == kind).count() as u64 >= limit
 }
 
 fn check_dedup_key(step: &Step, run: &Run) {
     let key_of = |run: &Run| {
         let flow = run.flow.as_deref()?;
         let Dedup { key, ttl, mode } = flow.flow.dedup.as_ref()?;
-        Some((keys::ttl_key(PARTITION, TtlKeyKind::Dedup, &flow.namespace, key), *ttl, *mode))
+        Some((schema::ttl_key(PARTITION, TtlKeyKind::Dedup, &flow.namespace, key), *ttl, *mode))
     };
     let Some((key, ttl, mode)) = key_of(run) else { return };
     // If several new runs share a key, the rows do not show what each one found.
@@ -126,7 +126,7 @@ fn check_deduplicated(step: &Step, earlier: &RunReply) {
         return step.require_all([("the task has a dedup key", false)]);
     };
     let rows =
-        step.old_rows().rows::<IdempotencyRow>(IDEM, &keys::ttl_key(PARTITION, TtlKeyKind::Dedup, namespace, ""));
+        step.old_rows().rows::<IdempotencyRow>(IDEM, &schema::ttl_key(PARTITION, TtlKeyKind::Dedup, namespace, ""));
     let held = rows.into_iter().find(|(_, row)| row.reply == Reply::Run(earlier.clone()) && row.expires_at > step.time);
     let expiry_matches = held.as_ref().is_some_and(|(key, old)| {
         let until = if dedup.mode == DedupMode::Extend { step.time.saturating_add(dedup.ttl) } else { old.expires_at };

@@ -35,7 +35,7 @@ use campanile_model::{
 };
 use campanile_seam::sim::{Detail, Hint, Row};
 use campanile_store::engine::Family;
-use campanile_store::keys::{NAMES, Subspace};
+use campanile_store::schema::{NAMES, Subspace};
 
 use self::stored::{RawRows, RowView};
 
@@ -157,7 +157,9 @@ impl Writes {
                 Row::Detail(Detail::Spec(task, version, spec)) => written.specs.push(((task, version), *spec)),
                 Row::Detail(Detail::Worker(name, row)) => drop(written.workers.insert(name, row.map(|row| *row))),
                 Row::Detail(Detail::Ended(run)) => written.ended.push(*run),
-                Row::Detail(Detail::Stored(family, key, value)) => written.stored.write(Family(family), key, value),
+                Row::Detail(Detail::Stored(family, key, value)) => {
+                    written.stored.write(Family::new(family), key, value)
+                }
                 Row::Detail(Detail::Hint(effect)) => written.effects.push(effect),
                 Row::Detail(Detail::CommandEnd) => break,
             }
@@ -183,10 +185,10 @@ impl Step<'_> {
         if let Reply::Rejected(rejection) = self.reply {
             return rejections::check(self, rejection.code);
         }
-        if let Some(row) = keys::stored_reply(self) {
-            return keys::check_repeated(self, &row);
+        if let Some(row) = schema::stored_reply(self) {
+            return schema::check_repeated(self, &row);
         }
-        keys::check(self);
+        schema::check(self);
         tasks::check(self);
         runs::check(self);
         effects::check(self);

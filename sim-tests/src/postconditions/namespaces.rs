@@ -4,7 +4,7 @@
 use campanile_model::{
     Command, Counts, DEFAULT_NAMESPACE, Json, Namespace, NamespaceChange, NetworkRules, Origin, Reply, TaskChange,
 };
-use campanile_store::keys::{self, IDEM, NAMES, Subspace};
+use campanile_store::schema::{self, IDEM, NAMES, Subspace};
 
 use super::stored::{PARTITION, RowView};
 use super::{Step, access};
@@ -109,14 +109,14 @@ fn check_created(step: &Step, name: &str, change: NamespaceChange) {
 
 fn check_deleted(step: &Step, name: &str, change: NamespaceChange, max_keys: u32) {
     let (old, new) = (step.old_rows(), step.new_rows());
-    let keys = |state: RowView| state.keys(IDEM, &keys::namespaced_key(PARTITION, name, "")).len();
+    let keys = |state: RowView| state.keys(IDEM, &schema::namespaced_key(PARTITION, name, "")).len();
     let exceeds_batch = keys(old).max(old.count(Subspace::Worker, name)) > max_keys as usize;
     if exceeds_batch || old.namespace(name).is_some_and(|row| !is_empty(&row)) {
         let is_closed = change == NamespaceChange::Closing && new.namespace(name).is_some_and(|row| row.closing);
         return step.require_all([("the namespace is closing, and remains until it is empty", is_closed)]);
     }
     let kinds = [Subspace::Queue, Subspace::Worker, Subspace::Claim, Subspace::Secret];
-    let is_own = |key: &[u8]| keys::parse_subspace_key(key).is_some_and(|(namespace, _)| namespace == name);
+    let is_own = |key: &[u8]| schema::parse_subspace_key(key).is_some_and(|(namespace, _)| namespace == name);
     let mut tokens = access::tokens(old);
     tokens.iter_mut().for_each(|token| token.grants.retain(|grant| grant.namespace.as_deref() != Some(name)));
     step.require_all([

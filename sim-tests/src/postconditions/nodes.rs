@@ -3,7 +3,7 @@
 
 use campanile_model::{Command, NodeId, NodeState, ShardId, ShardOwner, ShardTable};
 use campanile_seam::sim::Hint;
-use campanile_store::keys::{self, META, SHARDS};
+use campanile_store::schema::{self, META, SHARDS};
 
 use super::Step;
 use super::stored::{PARTITION, RowView};
@@ -51,7 +51,7 @@ fn node_row<'s>(step: &'s Step, id: NodeId) -> Option<&'s NodeState> {
 fn check_shard_moves(step: &Step, listed: &[(ShardId, NodeId)]) {
     let table = |state: RowView| {
         let unowned = || vec![ShardOwner::default(); ShardId::COUNT.into()];
-        state.get::<ShardTable>(META, &keys::meta_key(PARTITION, SHARDS)).map_or_else(unowned, |table| table.shards)
+        state.get::<ShardTable>(META, &schema::meta_key(PARTITION, SHARDS)).map_or_else(unowned, |table| table.shards)
     };
     let (old, new) = (table(step.old_rows()), table(step.new_rows()));
     let is_up = |id: NodeId| node_row(step, id).is_some_and(|node| node.up);

@@ -9,7 +9,7 @@ use campanile_model::{
 };
 use campanile_seam::knob;
 use campanile_seam::sim::Hint;
-use campanile_store::keys::{self, NAMES, Subspace};
+use campanile_store::schema::{self, NAMES, Subspace};
 
 use super::Step;
 use super::stored::{RowView, key_of, prefix_of};
@@ -53,10 +53,10 @@ pub(super) fn check(step: &Step) {
         _ => {}
     }
     for (key, exists) in step.written.stored.with_prefix(NAMES, &prefix_of(Subspace::Queue)) {
-        let Some((namespace, name)) = keys::parse_subspace_key(key).filter(|_| exists) else { continue };
+        let Some((namespace, name)) = schema::parse_subspace_key(key).filter(|_| exists) else { continue };
         // The private queues of single workers fall under this queue's limits.
         let private = new.keys(NAMES, &key_of(Subspace::Queue, namespace, &format!("{name}@")));
-        let private = private.into_iter().filter_map(keys::parse_subspace_key).map(|(_, name)| name);
+        let private = private.into_iter().filter_map(schema::parse_subspace_key).map(|(_, name)| name);
         private.chain([name]).for_each(|name| check_wakeups(step, namespace, name));
         let is_leftover =
             parse_private_queue(name).is_some() && new.queue(namespace, name).is_some_and(|row| row.waiting == 0);
@@ -193,7 +193,7 @@ fn confirm_within() -> Millis {
 /// Returns a worker's remembered claims, each with its slot.
 fn claims<'s>(state: RowView<'s>, claim: &Claim) -> impl Iterator<Item = (usize, ClaimRow)> + use<'s> {
     let worker = key_of(Subspace::Worker, &claim.worker.namespace, &claim.worker.name);
-    let row = move |slot: usize| Some((slot, state.get(NAMES, &keys::claim_key(&worker, slot as u8))?));
+    let row = move |slot: usize| Some((slot, state.get(NAMES, &schema::claim_key(&worker, slot as u8))?));
     (0..limits::CLAIMS_REMEMBERED).filter_map(row)
 }
 

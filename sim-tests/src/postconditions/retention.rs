@@ -8,7 +8,7 @@ use campanile_model::{
 use campanile_seam::knob;
 use campanile_seam::sim::Hint;
 use campanile_store::RunBlob;
-use campanile_store::keys::{self, LEDGER, NAMES, Subspace};
+use campanile_store::schema::{self, LEDGER, NAMES, Subspace};
 
 use super::Step;
 use super::stored::{RowView, key_of, prefix_of};
@@ -89,7 +89,7 @@ fn check_expiry(step: &Step, id: TaskId, max_lines: u32) {
             .require_all([("the task remains until it is due for removal, with a timer armed for then", waits)]);
     };
     let done = check_trim(step, task, Timestamp::from_millis(i64::MAX), max_lines);
-    let has_entries = !step.new_rows().keys(LEDGER, &keys::task_key(id)).is_empty();
+    let has_entries = !step.new_rows().keys(LEDGER, &schema::task_key(id)).is_empty();
     let is_needed = has_entries || task.one_shot_run.is_some_and(|(_, run)| is_needed(step, task, run));
     let holds = match (step.written.removed_tasks == [id], is_needed) {
         (false, true) if has_entries && done == max_lines as usize => step.reply_counts(done),
@@ -113,9 +113,9 @@ fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
 /// Checks that a trim removes the oldest ledger entries that end before `before` and are not needed. Returns how many
 /// it removed.
 fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) -> usize {
-    let entries = step.old_rows().rows::<LedgerRow>(LEDGER, &keys::task_key(task.id));
+    let entries = step.old_rows().rows::<LedgerRow>(LEDGER, &schema::task_key(task.id));
     let is_old = |(key, row): &(&[u8], LedgerRow)| match row {
-        LedgerRow::Fired { .. } => keys::parse_ledger_key(key).is_some_and(|entry| entry.scheduled_at < before),
+        LedgerRow::Fired { .. } => schema::parse_ledger_key(key).is_some_and(|entry| entry.scheduled_at < before),
         LedgerRow::Range { last, .. } => *last < before,
     };
     let run_of = |row: &LedgerRow| if let LedgerRow::Fired { run } = row { Some(*run) } else { None };
@@ -141,7 +141,7 @@ fn queue_of(run: &Run) -> &str {
 }
 
 pub(super) fn is_dead_letter(state: RowView, namespace: &str, run: &Run) -> bool {
-    state.bytes(NAMES, &keys::dead_letter_key(&key_of(Subspace::Queue, namespace, queue_of(run)), run.id)).is_some()
+    state.bytes(NAMES, &schema::dead_letter_key(&key_of(Subspace::Queue, namespace, queue_of(run)), run.id)).is_some()
 }
 
 /// Checks that a permanently failed run is a dead letter until it is replayed, purged or removed.
@@ -187,7 +187,7 @@ fn check_dead_letters(step: &Step) {
     let removed = step.written.stored.removed(NAMES, &prefix_of(Subspace::DeadLetter));
     let had_cause = |run: RunId| resolved.contains(&run) || new_rows.ended_run(run).is_none();
     let is_unlisted = |run: Run| !is_dead_letter(new_rows, namespace(&run), &run);
-    let holds = removed.into_iter().filter_map(keys::parse_dead_letter_key).all(had_cause)
+    let holds = removed.into_iter().filter_map(schema::parse_dead_letter_key).all(had_cause)
         && resolved.iter().filter_map(|run| old_rows.ended_run(*run)).all(is_unlisted);
     step.require_all([("exactly the resolved or removed runs stop being dead letters", holds)]);
 }

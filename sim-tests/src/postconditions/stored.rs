@@ -7,7 +7,7 @@ use campanile_model::codec::{self, Versioned};
 use campanile_model::{Json, Namespace, Partition, Queue, Run, RunId};
 use campanile_store::RunBlob;
 use campanile_store::engine::Family;
-use campanile_store::keys::{self, NAMES, NAMESPACES, RUNS, Subspace};
+use campanile_store::schema::{self, NAMES, NAMESPACES, RUNS, Subspace};
 
 /// The only partition.
 pub const PARTITION: Partition = Partition::FIRST;
@@ -72,13 +72,13 @@ impl RawRows {
 
 /// Returns the key prefix of all rows of a kind.
 pub fn prefix_of(kind: Subspace) -> [u8; 2] {
-    keys::subspace_prefix(PARTITION, kind)
+    schema::subspace_prefix(PARTITION, kind)
 }
 
 /// Returns the key of a row. With an empty name, it is the prefix of the namespace's rows of that kind. Tokens and
 /// roles have no namespace.
 pub fn key_of(kind: Subspace, namespace: &str, name: &str) -> Vec<u8> {
-    keys::subspace_key(PARTITION, kind, namespace, name)
+    schema::subspace_key(PARTITION, kind, namespace, name)
 }
 
 /// A view of the rows, optionally with changes applied on top.
@@ -128,7 +128,7 @@ impl<'a> RowView<'a> {
     }
 
     pub fn namespace(self, name: &str) -> Option<Namespace> {
-        self.get(NAMESPACES, &keys::namespace_key(PARTITION, name))
+        self.get(NAMESPACES, &schema::namespace_key(PARTITION, name))
     }
 
     pub fn is_open(self, namespace: &str) -> bool {
@@ -140,12 +140,12 @@ impl<'a> RowView<'a> {
     }
 
     pub fn ended_run(self, run: RunId) -> Option<Run> {
-        self.get(RUNS, &keys::run_key(run))
+        self.get(RUNS, &schema::run_key(run))
     }
 
     /// Returns the raw row of a run's payload, output or other blob. The row ends with the JSON text.
     pub fn run_blob(self, run: RunId, kind: RunBlob) -> Option<&'a [u8]> {
-        self.bytes(RUNS, &keys::run_blob_key(run, kind))
+        self.bytes(RUNS, &schema::run_blob_key(run, kind))
     }
 
     pub fn has_run_blob(self, run: RunId, kind: RunBlob, json: &Json) -> bool {

@@ -6,7 +6,7 @@ use campanile_model::*;
 use campanile_seam::sim::{Detail, Hint, Row};
 
 use campanile_store::engine::Family;
-use campanile_store::keys::{self, NAMES, Subspace};
+use campanile_store::schema::{self, NAMES, Subspace};
 
 use super::Tracker;
 use super::stored::key_of;
@@ -26,7 +26,7 @@ struct Applied {
 }
 
 fn stored<T: codec::Versioned>(family: Family, key: Vec<u8>, row: &T) -> Detail {
-    Detail::Stored(family.0, key, Some(codec::encode(row, Level::NEWEST)))
+    Detail::Stored(family.name, key, Some(codec::encode(row, Level::NEWEST)))
 }
 
 fn after(secs: u64) -> Timestamp {
@@ -130,7 +130,7 @@ fn claim() -> Applied {
         effects: vec![Hint::RunChanged(run.id, RunState::Running, 1), Hint::LeasesArmed(after(4))],
         others: vec![
             Detail::Worker(worker(), Some(Box::new(WorkerState { claims: vec![String::new()], ..worker_row() }))),
-            stored(NAMES, keys::claim_key(&key_of(Subspace::Worker, "default", "w"), 0), &remembered),
+            stored(NAMES, schema::claim_key(&key_of(Subspace::Worker, "default", "w"), 0), &remembered),
         ],
         run: Some(run),
     }

@@ -9,7 +9,7 @@ use campanile_seam::planted;
 
 use super::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
-use crate::tables;
+use crate::schema;
 
 impl Apply<'_> {
     pub fn node_up(&mut self, id: NodeId, incarnation: u64, shards: &[(ShardId, NodeId)]) -> ApplyResult {
@@ -62,7 +62,7 @@ impl Apply<'_> {
             // Runs that this entry admits from here on need a token above the fence.
             self.shared_position = None;
         }
-        tables::put_node(self.overlay, self.partition, &node);
+        schema::put_node(self.overlay, self.partition, &node);
         self.cached.nodes.insert(node.id, node);
     }
 
@@ -96,7 +96,7 @@ impl Apply<'_> {
         if !moved {
             return;
         }
-        tables::put_shards(self.overlay, self.partition, &self.cached.shards);
+        schema::put_shards(self.overlay, self.partition, &self.cached.shards);
         if adopted && self.cached.globals.counts.live_runs > 0 {
             // Attempts that started while their shard had no owner were never delivered.
             self.emit(Effect::NodeFenced { node: NodeId::default(), fence: token });

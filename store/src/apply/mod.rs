@@ -13,6 +13,7 @@
 
 mod cluster;
 mod context;
+mod dispatch;
 mod limits;
 mod retention;
 mod runs;
@@ -35,9 +36,9 @@ use crate::database::Database;
 use crate::effect::{Effect, Effects};
 use crate::error::StoreResult;
 use crate::overlay::Overlay;
+use crate::schema::{self, AccessCounts, AppliedPosition, Globals};
 use crate::shared::Shared;
 use crate::snapshot::ReceivedSnapshot;
-use crate::tables::{self, AccessCounts, AppliedPosition, Globals};
 
 use context::Apply;
 use tasks::idempotency::RunKeyCounts;
@@ -99,28 +100,28 @@ struct CachedNamespace {
 impl PendingBatch {
     fn load(database: Arc<Database>) -> StoreResult<Self> {
         let (read, partition) = (database.engine(), database.partition);
-        let globals = tables::globals(read, partition)?;
+        let globals = schema::globals(read, partition)?;
         let mut namespaces = BTreeMap::new();
-        for (name, row) in tables::namespaces(read, &globals)? {
+        for (name, row) in schema::namespaces(read, &globals)? {
             let run_keys = RunKeyCounts::load(read, partition, &name)?;
             namespaces.insert(name, CachedNamespace { row, changed: false, run_keys });
         }
         let cached = StateCache {
             globals,
             namespaces,
-            shards: tables::shards(read, partition)?,
-            nodes: tables::nodes(read)?.into_iter().map(|node| (node.id, node)).collect(),
+            shards: schema::shards(read, partition)?,
+            nodes: schema::nodes(read)?.into_iter().map(|node| (node.id, node)).collect(),
             queues: queues::load(read, partition)?,
             changed_queues: BTreeSet::new(),
             wait_queue_heads: limits::load(read, partition)?,
             workers: workers::count_by_namespace(read, partition)?,
-            access: tables::access_counts(read, partition)?,
+            access: schema::access_counts(read, partition)?,
             access_changed: false,
-            audit_counts: tables::audit_counts(read, partition)?,
+            audit_counts: schema::audit_counts(read, partition)?,
             changed_audit_buckets: BTreeSet::new(),
             keys_expired_until: Timestamp::MIN,
         };
-        let committed = tables::applied_position(read, partition)?.map(|position| position.index);
+        let committed = schema::applied_position(read, partition)?.map(|position| position.index);
         let (overlay, effects) = (Overlay::new(globals.level), Vec::new());
         Ok(Self { database, cached, overlay, effects, applied: committed, committed })
     }
@@ -168,29 +169,29 @@ impl Applier {
         assert!(applied.is_none_or(|last| index >= last), "commit of {index}, but {applied:?} is applied");
         let (globals, partition) = (batch.cached.globals, batch.database.partition);
         let mut overlay = std::mem::replace(&mut batch.overlay, Overlay::new(globals.level));
-        tables::put_applied_position(
+        schema::put_applied_position(
             &mut overlay,
             partition,
             &AppliedPosition { index, applied_meta: applied_meta.to_vec() },
         );
-        tables::put_globals(&mut overlay, partition, &globals);
+        schema::put_globals(&mut overlay, partition, &globals);
         if globals.level >= Level::NAMESPACES {
             for (name, namespace) in batch.cached.namespaces.iter_mut().filter(|(_, namespace)| namespace.changed) {
-                tables::put_namespace(&mut overlay, partition, name, &namespace.row);
+                schema::put_namespace(&mut overlay, partition, name, &namespace.row);
                 namespace.changed = false;
             }
         }
         for key in std::mem::take(&mut batch.cached.changed_queues) {
             if let Some(queue) = batch.cached.queues.get(&key) {
-                tables::put_queue(&mut overlay, key, &queue.row);
+                schema::put_queue(&mut overlay, key, &queue.row);
             }
         }
         if std::mem::take(&mut batch.cached.access_changed) {
-            tables::put_access_counts(&mut overlay, partition, &batch.cached.access);
+            schema::put_access_counts(&mut overlay, partition, &batch.cached.access);
         }
         for bucket in std::mem::take(&mut batch.cached.changed_audit_buckets) {
             let rows = batch.cached.audit_counts.get(&bucket).copied().unwrap_or_default();
-            tables::put_audit_count(&mut overlay, partition, bucket, rows);
+            schema::put_audit_count(&mut overlay, partition, bucket, rows);
         }
         shared.write(&batch.database, overlay.into_batch(), index, globals)?;
         (batch.applied, batch.committed) = (Some(index), Some(index));
@@ -224,21 +225,21 @@ fn report_command_applied(apply: &Apply<'_>) {
     use campanile_model::codec::encode;
     use campanile_seam::sim;
 
-    use crate::keys;
     use crate::overlay::probe_row;
+    use crate::schema;
     if !sim::wants_details() {
         return;
     }
     let StateCache { namespaces, queues, changed_queues, .. } = &*apply.cached;
     for (name, namespace) in namespaces.iter().filter(|(_, namespace)| namespace.changed) {
         probe_row(
-            keys::NAMESPACES,
-            &keys::namespace_key(apply.partition, name),
+            schema::NAMESPACES,
+            &schema::namespace_key(apply.partition, name),
             Some(&encode(&namespace.row, Level::NEWEST)),
         );
     }
     for (key, queue) in changed_queues.iter().filter_map(|key| queues.get_key_value(key)) {
-        probe_row(keys::NAMES, key, Some(&encode(&queue.row, Level::NEWEST)));
+        probe_row(schema::NAMES, key, Some(&encode(&queue.row, Level::NEWEST)));
     }
     sim::record_row(sim::Row::Detail(sim::Detail::CommandEnd));
 }

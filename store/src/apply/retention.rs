@@ -12,8 +12,7 @@ use campanile_model::{
 use campanile_seam::{knob, sometimes};
 
 use super::context::{Apply, ApplyResult};
-use crate::keys::{self, RunBlob};
-use crate::tables;
+use crate::schema::{self, RunBlob};
 
 impl Apply<'_> {
     /// Deletes the timers before `before`, capped at the log time. A timer is never armed earlier than the time of its
@@ -22,8 +21,8 @@ impl Apply<'_> {
     pub fn trim_timers(&mut self, before: Timestamp) -> ApplyResult {
         let before = before.min(self.time);
         if before > self.cached.globals.timers_trimmed_until {
-            let key = |at| keys::instant_prefix(self.partition, at).to_vec();
-            self.overlay.delete_range(keys::TIME, key(self.cached.globals.timers_trimmed_until), key(before));
+            let key = |at| schema::instant_prefix(self.partition, at).to_vec();
+            self.overlay.delete_range(schema::TIME, key(self.cached.globals.timers_trimmed_until), key(before));
             self.cached.globals.timers_trimmed_until = before;
         }
         Ok(Reply::Done)
@@ -31,7 +30,7 @@ impl Apply<'_> {
 
     /// Compacts a task's ledger, and replies with the number of entries removed.
     pub fn trim_ledger(&mut self, id: TaskId, before: Timestamp, max_entries: u32) -> ApplyResult {
-        let Some(mut task) = tables::task(&self.read(), id)? else { return Ok(Reply::Lines { done: 0 }) };
+        let Some(mut task) = schema::task(&self.read(), id)? else { return Ok(Reply::Lines { done: 0 }) };
         let done = self.compact_ledger(&mut task, before, max_entries)?;
         if done > 0 {
             sometimes!(LedgerTrimmed);
@@ -48,7 +47,7 @@ impl Apply<'_> {
         if task.lines as usize > scan_limit && self.has_dead_letter_retention(&task.namespace) {
             scan_limit += limits::DEAD_KEPT as usize;
         }
-        let rows = tables::oldest_ledger_rows(&self.read(), task.id, scan_limit)?;
+        let rows = schema::oldest_ledger_rows(&self.read(), task.id, scan_limit)?;
         let (mut done, mut dead_letters) = (0, VecDeque::new());
         for (entry_key, row) in rows {
             if done == max_entries {
@@ -56,9 +55,9 @@ impl Apply<'_> {
             }
             let (entry_key, version) = match row {
                 LedgerRow::Fired { .. } if entry_key.scheduled_at >= before => break,
-                LedgerRow::Fired { run } if tables::is_live(&self.read(), run)? => continue,
+                LedgerRow::Fired { run } if schema::is_live(&self.read(), run)? => continue,
                 LedgerRow::Fired { run } => {
-                    let run = tables::required_finished_run(&self.read(), run)?;
+                    let run = schema::required_finished_run(&self.read(), run)?;
                     if run.is_on_end_due() {
                         continue;
                     }
@@ -87,7 +86,7 @@ impl Apply<'_> {
                     (entry_key, version)
                 }
             };
-            tables::delete_ledger_row(self.overlay, entry_key);
+            schema::delete_ledger_row(self.overlay, entry_key);
             self.release_version(task, version)?;
             done += 1;
         }
@@ -98,7 +97,7 @@ impl Apply<'_> {
     /// Removes an expired task in batches. Replies with the number of ledger entries removed while more remain, and
     /// `Done` once the task is gone or has to stay.
     pub fn expire_task(&mut self, id: TaskId, max_entries: u32) -> ApplyResult {
-        let Some(mut task) = tables::task(&self.read(), id)? else { return Ok(Reply::Done) };
+        let Some(mut task) = schema::task(&self.read(), id)? else { return Ok(Reply::Done) };
         match expires_at(&task) {
             Some(at) if at <= self.time => {}
             Some(at) => {
@@ -116,7 +115,7 @@ impl Apply<'_> {
         }
         let one_shot_run = task.one_shot_run.map(|(_, run)| run);
         let one_shot_stays = match one_shot_run {
-            Some(run) => match tables::finished_run(&self.read(), run)? {
+            Some(run) => match schema::finished_run(&self.read(), run)? {
                 Some(run) => run.is_on_end_due() || self.is_retained_dead_letter(&run, &task)?,
                 None => true,
             },
@@ -131,7 +130,7 @@ impl Apply<'_> {
             return Ok(Reply::Done);
         }
         if let Some(run) = one_shot_run {
-            let run = tables::required_finished_run(&self.read(), run)?;
+            let run = schema::required_finished_run(&self.read(), run)?;
             self.remove_run(&run, &task.namespace);
         }
         self.remove_task(&task);
@@ -140,46 +139,46 @@ impl Apply<'_> {
 
     /// Removes a finished run and the rows that belong to it.
     fn remove_run(&mut self, run: &Run, namespace: &str) {
-        tables::delete_finished_run(self.overlay, run.id);
+        schema::delete_finished_run(self.overlay, run.id);
         if self.remove_dead_letter(run, namespace) {
-            tables::delete_run_blob(self.overlay, run.id, RunBlob::Replay);
+            schema::delete_run_blob(self.overlay, run.id, RunBlob::Replay);
         }
         if run.own_payload {
-            tables::delete_run_blob(self.overlay, run.id, RunBlob::Payload);
+            schema::delete_run_blob(self.overlay, run.id, RunBlob::Payload);
         }
         if run.work.is_some() {
-            tables::delete_run_blob(self.overlay, run.id, RunBlob::Output);
+            schema::delete_run_blob(self.overlay, run.id, RunBlob::Output);
         }
         if run.parts().is_some() {
-            tables::delete_run_blob(self.overlay, run.id, RunBlob::Workers);
+            schema::delete_run_blob(self.overlay, run.id, RunBlob::Workers);
         }
     }
 
     fn remove_task(&mut self, task: &TaskState) {
         // Superseded versions were deleted with their last ledger entry.
-        tables::delete_spec(self.overlay, task.id, task.version);
+        schema::delete_spec(self.overlay, task.id, task.version);
         sometimes!(DeletedTaskRemoved, task.status == TaskStatus::Deleted);
         sometimes!(FinishedTaskRemoved, task.status == TaskStatus::Finished);
         if task.status != TaskStatus::Deleted {
             self.update_counts(&task.namespace, |counts| counts.tasks -= 1);
-            tables::delete_task_name(self.overlay, task);
+            schema::delete_task_name(self.overlay, task);
         }
-        tables::delete_task(self.overlay, task.id);
+        schema::delete_task(self.overlay, task.id);
     }
 
     /// Deletes expired idempotency and dedup keys, and replies with their number. Keys that are still valid stay.
     pub fn expire_keys(&mut self, before: Timestamp, max_keys: u32) -> ApplyResult {
         let before = before.min(self.time);
         let (lower, upper) = (
-            keys::instant_prefix(self.partition, self.cached.keys_expired_until),
-            keys::instant_prefix(self.partition, before),
+            schema::instant_prefix(self.partition, self.cached.keys_expired_until),
+            schema::instant_prefix(self.partition, before),
         );
         if lower >= upper {
             return Ok(Reply::Lines { done: 0 });
         }
         let expired: Vec<Vec<u8>> = crate::engine::Read::scan(
             &self.read(),
-            keys::IDEM_EXPIRY,
+            schema::IDEM_EXPIRY,
             Bound::Included(&lower),
             Bound::Excluded(&upper),
             false,
@@ -196,14 +195,14 @@ impl Apply<'_> {
         for key in expired {
             let corrupt =
                 || crate::StoreError::Corrupt(format!("malformed key {key:02x?} in column family idem_expiry"));
-            let (at, idem_key) = keys::parse_expiry_key(&key).ok_or_else(corrupt)?;
+            let (at, idem_key) = schema::parse_expiry_key(&key).ok_or_else(corrupt)?;
             if done == max_keys {
                 // The batch is full, so more keys may have expired. All keys before this one are deleted.
                 self.cached.keys_expired_until = at;
             }
-            self.overlay.delete(keys::IDEM, idem_key.to_vec());
+            self.overlay.delete(schema::IDEM, idem_key.to_vec());
             self.adjust_key_count(idem_key, -1)?;
-            self.overlay.delete(keys::IDEM_EXPIRY, key);
+            self.overlay.delete(schema::IDEM_EXPIRY, key);
         }
         Ok(Reply::Lines { done })
     }

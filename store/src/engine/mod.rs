@@ -23,9 +23,26 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-/// A key-ordered table of a database. Its name must never change: it is the name of a RocksDB column family on disk.
+/// A key-ordered table of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Family(pub &'static str);
+pub struct Family {
+    /// Must never change: it is the name of a RocksDB column family on disk.
+    pub name: &'static str,
+    /// Whether the first write creates the family. Until then it reads as empty.
+    pub is_lazy: bool,
+}
+
+impl Family {
+    /// A family that is created when its database is opened.
+    pub const fn new(name: &'static str) -> Self {
+        Self { name, is_lazy: false }
+    }
+
+    /// A family that its first write creates. Until then, a build that does not know it can open the database.
+    pub const fn lazy(name: &'static str) -> Self {
+        Self { name, is_lazy: true }
+    }
+}
 
 pub type KeyValue = (Vec<u8>, Vec<u8>);
 
@@ -174,4 +191,13 @@ pub trait Disk: Send + Sync {
 pub struct Space {
     pub free_bytes: u64,
     pub total_bytes: u64,
+}
+
+/// Returns whether no key can lie between the bounds. An ordered map panics on such a range.
+pub fn is_empty_range(lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> bool {
+    match (lower, upper) {
+        (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
+        (Bound::Included(a), Bound::Included(b)) => a > b,
+        (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b) | Bound::Excluded(b)) => a >= b,
+    }
 }

@@ -10,9 +10,9 @@ use campanile_seam::knob;
 
 use super::View;
 use super::lists::{DeadLetterQuery, Page, PageBuilder, part_of};
+use crate::engine::is_empty_range;
 use crate::error::StoreResult;
-use crate::keys::{self, LedgerKey, is_empty_range};
-use crate::tables;
+use crate::schema::{self, LedgerKey};
 
 /// Selects runs of a task.
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ impl View {
     /// Lists a task's retained runs, live and finished, newest first.
     pub fn runs_of(&self, id: TaskId, query: &RunQuery) -> StoreResult<Page<Run>> {
         let mut paging = PageBuilder::new(query.max);
-        let (start, end) = (keys::task_key(id), keys::prefix_end(&keys::task_key(id)));
+        let (start, end) = (schema::task_key(id), schema::prefix_end(&schema::task_key(id)));
         let after = query.after.as_deref();
         if after.is_some_and(|after| !after.starts_with(&start)) {
             return Ok(paging.page);
@@ -106,7 +106,7 @@ impl View {
             };
             let matches_state = |run: &Run| query.state.is_none_or(|state| run.state == state);
             let run = run.filter(matches_state);
-            Ok(paging.push(run, || keys::ledger_key(entry)))
+            Ok(paging.push(run, || schema::ledger_key(entry)))
         })?;
         Ok(paging.page)
     }
@@ -123,7 +123,7 @@ impl View {
         if !self.task_exists(id)? {
             return Ok(paging.page);
         }
-        let (start, end) = (keys::task_key(id), keys::prefix_end(&keys::task_key(id)));
+        let (start, end) = (schema::task_key(id), schema::prefix_end(&schema::task_key(id)));
         let lower = match query.after.as_deref() {
             Some(after) if after.starts_with(&start) => Bound::Excluded(after),
             _ => Bound::Included(start.as_slice()),
@@ -132,13 +132,13 @@ impl View {
         self.walk_ledger(id, (lower, upper), false, |entry, row| {
             let run = match row {
                 LedgerRow::Fired { run }
-                    if self.read().get(keys::NAMES, &keys::dead_letter_key(queue_key, run))?.is_some() =>
+                    if self.read().get(schema::NAMES, &schema::dead_letter_key(queue_key, run))?.is_some() =>
                 {
                     Some(self.required_run(run)?)
                 }
                 _ => None,
             };
-            Ok(paging.push(run, || keys::ledger_key(entry)))
+            Ok(paging.push(run, || schema::ledger_key(entry)))
         })?;
         Ok(paging.page)
     }
@@ -152,14 +152,14 @@ impl View {
         if parent.shards().is_none() || parent.attempt == 0 {
             return Ok(paging.page);
         }
-        let first_key = keys::task_key(TaskId::at(LogPosition::new(self.partition(), parent.token.index(), 0)));
+        let first_key = schema::task_key(TaskId::at(LogPosition::new(self.partition(), parent.token.index(), 0)));
         let lower = match after {
             Some(after) if after >= first_key.as_slice() => Bound::Excluded(after),
             _ => Bound::Included(first_key.as_slice()),
         };
-        for row in self.read().scan(keys::TASKS, lower, Bound::Unbounded, false) {
+        for row in self.read().scan(schema::TASKS, lower, Bound::Unbounded, false) {
             let (key, row) = row?;
-            let task: TaskState = tables::decode(&row)?;
+            let task: TaskState = schema::decode(&row)?;
             if parent.finished_at.is_some_and(|ended| task.created_at > ended) {
                 break;
             }
@@ -181,11 +181,11 @@ impl View {
         let mut paging = PageBuilder::new(query.max);
         let first = match query.from {
             Some(from) => self.ledger_scan_start(id, from)?,
-            None => keys::task_key(id).to_vec(),
+            None => schema::task_key(id).to_vec(),
         };
         let end = match query.until {
-            Some(until) => Some(keys::ledger_prefix(id, until)),
-            None => keys::prefix_end(&keys::task_key(id)),
+            Some(until) => Some(schema::ledger_prefix(id, until)),
+            None => schema::prefix_end(&schema::task_key(id)),
         };
         let lower = match &query.after {
             Some(after) if *after >= first => Bound::Excluded(after.as_slice()),
@@ -195,7 +195,7 @@ impl View {
         self.walk_ledger(id, (lower, upper), false, |entry, row| {
             let item = LedgerRecord::new(entry, row);
             let item = Some(item).filter(|item| query.from.is_none_or(|from| item.last >= from));
-            Ok(paging.push(item, || keys::ledger_key(entry)))
+            Ok(paging.push(item, || schema::ledger_key(entry)))
         })?;
         Ok(paging.page)
     }
@@ -203,7 +203,7 @@ impl View {
     /// Returns at most `max` of the oldest ledger rows, which retention may compact. Excludes a one-shot's entry, which
     /// is stored in the task's row.
     pub fn oldest_ledger_rows(&self, task: TaskId, max: usize) -> StoreResult<Vec<LedgerRecord>> {
-        let rows = tables::oldest_ledger_rows(self.read(), task, max)?;
+        let rows = schema::oldest_ledger_rows(self.read(), task, max)?;
         Ok(rows.into_iter().map(|(entry, row)| LedgerRecord::new(entry, row)).collect())
     }
 
@@ -211,13 +211,13 @@ impl View {
     /// entry before `from` if that is a range, otherwise `from` itself. Ranges do not overlap, so no earlier one can
     /// reach `from`, and manual triggers are single points.
     fn ledger_scan_start(&self, id: TaskId, from: Timestamp) -> StoreResult<Vec<u8>> {
-        let (start, end) = (keys::task_key(id), keys::ledger_prefix(id, from));
-        let rows = self.read().scan(keys::LEDGER, Bound::Included(&start), Bound::Excluded(&end), true);
+        let (start, end) = (schema::task_key(id), schema::ledger_prefix(id, from));
+        let rows = self.read().scan(schema::LEDGER, Bound::Included(&start), Bound::Excluded(&end), true);
         for row in rows.take(knob!(ScanRows, limits::SCAN_ROWS)) {
-            let (entry, row) = tables::decode_ledger_row(row?)?;
+            let (entry, row) = schema::decode_ledger_row(row?)?;
             if entry.origin == Origin::Schedule {
                 return Ok(match row {
-                    LedgerRow::Range { .. } => keys::ledger_key(entry),
+                    LedgerRow::Range { .. } => schema::ledger_key(entry),
                     LedgerRow::Fired { .. } => end,
                 });
             }
@@ -254,9 +254,9 @@ impl View {
         let mut one_shot = task.one_shot_run.map(|(scheduled_at, run)| {
             (LedgerKey { task: id, scheduled_at, origin: Origin::Schedule }, LedgerRow::Fired { run })
         });
-        one_shot = one_shot.filter(|(entry, _)| within(&keys::ledger_key(*entry)));
-        for row in self.read().scan(keys::LEDGER, lower, upper, reverse) {
-            let (entry, row) = tables::decode_ledger_row(row?)?;
+        one_shot = one_shot.filter(|(entry, _)| within(&schema::ledger_key(*entry)));
+        for row in self.read().scan(schema::LEDGER, lower, upper, reverse) {
+            let (entry, row) = schema::decode_ledger_row(row?)?;
             if let Some((one_shot_entry, one_shot_row)) =
                 one_shot.take_if(|(one_shot, _)| (*one_shot < entry) != reverse)
                 && !visit(one_shot_entry, one_shot_row)?

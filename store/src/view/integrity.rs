@@ -21,8 +21,7 @@ use super::View;
 use crate::TaskTimer;
 use crate::engine::{Family, KeyValue};
 use crate::error::StoreResult;
-use crate::keys::{self, LedgerKey, Subspace};
-use crate::tables::{self, AccessCounts, Globals, TimerRow};
+use crate::schema::{self, AccessCounts, Globals, LedgerKey, Subspace, TimerRow};
 
 /// The rows that are checked against each other.
 struct Rows {
@@ -58,9 +57,9 @@ impl View {
         for task in rows.tasks.values() {
             self.check_task(task, &rows, &mut violations);
             check_ledger(task, &rows, &mut violations);
-            versions.insert(keys::version_key(task.id, task.version));
+            versions.insert(schema::version_key(task.id, task.version));
             for (version, entries) in rows.entries_by_version(task) {
-                versions.insert(keys::version_key(task.id, version));
+                versions.insert(schema::version_key(task.id, version));
                 if version == task.version {
                     violations.require(task.version_lines == entries, || {
                         format!(
@@ -69,7 +68,7 @@ impl View {
                         )
                     });
                 } else {
-                    superseded.insert(keys::version_key(task.id, version), entries);
+                    superseded.insert(schema::version_key(task.id, version), entries);
                 }
             }
         }
@@ -109,28 +108,29 @@ impl View {
         let runs = |family| -> StoreResult<BTreeMap<RunId, Run>> {
             // Longer keys are run blobs.
             let rows = self.scan_all(family).filter(|row| row.as_ref().map_or(true, |(key, _)| key.len() == 8));
-            rows.map(|row| tables::decode::<Run>(&row?.1).map(|run| (run.id, run))).collect()
+            rows.map(|row| schema::decode::<Run>(&row?.1).map(|run| (run.id, run))).collect()
         };
         let tasks =
-            self.scan_all(keys::TASKS).map(|row| tables::decode::<TaskState>(&row?.1).map(|task| (task.id, task)));
-        let specs = self.scan_all(keys::SPECS).map(|row| row.and_then(|(key, spec)| Ok((key, tables::decode(&spec)?))));
-        let versions = self.scan_all(keys::VERSIONS);
-        let versions = versions.map(|row| row.and_then(|(key, row)| Ok((key, tables::decode_version_refs(&row)?))));
+            self.scan_all(schema::TASKS).map(|row| schema::decode::<TaskState>(&row?.1).map(|task| (task.id, task)));
+        let specs =
+            self.scan_all(schema::SPECS).map(|row| row.and_then(|(key, spec)| Ok((key, schema::decode(&spec)?))));
+        let versions = self.scan_all(schema::VERSIONS);
+        let versions = versions.map(|row| row.and_then(|(key, row)| Ok((key, schema::decode_version_refs(&row)?))));
         let mut rows = Rows {
             tasks: tasks.collect::<StoreResult<_>>()?,
             specs: specs.collect::<StoreResult<_>>()?,
             versions: versions.collect::<StoreResult<_>>()?,
-            live: runs(keys::LIVE)?,
-            finished: runs(keys::RUNS)?,
+            live: runs(schema::LIVE)?,
+            finished: runs(schema::RUNS)?,
             ledger: BTreeMap::new(),
             timers: BTreeMap::new(),
         };
-        for row in self.scan_all(keys::LEDGER) {
-            let (entry, row) = tables::decode_ledger_row(row?)?;
+        for row in self.scan_all(schema::LEDGER) {
+            let (entry, row) = schema::decode_ledger_row(row?)?;
             rows.ledger.entry(entry.task).or_default().push((entry, row));
         }
-        for row in self.scan_all(keys::TIME) {
-            let row = tables::decode_timer_row(row?)?;
+        for row in self.scan_all(schema::TIME) {
+            let row = schema::decode_timer_row(row?)?;
             rows.timers.entry(row.key.timer).or_default().push(row);
         }
         Ok(rows)
@@ -155,7 +155,7 @@ impl View {
             let armed = timers.iter().any(|row| row.task == Some(timer) && row.key.wake_at >= next.due_at);
             violations.require(armed || task.is_held(self.level()), || format!("task {id} has no timer for {next:?}"));
         }
-        let Some(spec) = rows.specs.get(&keys::version_key(id, task.version)) else {
+        let Some(spec) = rows.specs.get(&schema::version_key(id, task.version)) else {
             return violations.require(false, || format!("task {id} has no definition for its current version"));
         };
         let copied = (task.overlap, task.pause_on_failure, task.retention, task.on_finish, task.grace, task.one_shot);
@@ -268,12 +268,13 @@ impl View {
 
     /// Checks that `names` has a row for every task that is not deleted, and for no other.
     fn check_names(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
-        let names =
-            self.scan_all(keys::NAMES).filter(|row| row.as_ref().map_or(true, |(key, _)| Subspace::of(key).is_none()));
-        let names = names.map(|row| row.and_then(|(key, row)| Ok((key, tables::decode_name_row(&row)?))));
+        let names = self
+            .scan_all(schema::NAMES)
+            .filter(|row| row.as_ref().map_or(true, |(key, _)| Subspace::of(key).is_none()));
+        let names = names.map(|row| row.and_then(|(key, row)| Ok((key, schema::decode_name_row(&row)?))));
         let names: BTreeMap<Vec<u8>, TaskId> = names.collect::<StoreResult<_>>()?;
         let visible = rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted);
-        let expected = visible.map(|task| (tables::task_name_key(task), task.id)).collect();
+        let expected = visible.map(|task| (schema::task_name_key(task), task.id)).collect();
         violations.require(names == expected, || {
             format!("names resolve to {:?}, expected {:?}", names.values(), expected.values())
         });
@@ -282,12 +283,12 @@ impl View {
 
     fn check_expiring_keys(&self, violations: &mut Violations) -> StoreResult<()> {
         let mut expiries = BTreeSet::new();
-        for row in self.scan_all(keys::IDEM) {
+        for row in self.scan_all(schema::IDEM) {
             let (key, row) = row?;
-            expiries.insert(keys::expiry_key(tables::decode::<IdempotencyRow>(&row)?.expires_at, &key));
+            expiries.insert(schema::expiry_key(schema::decode::<IdempotencyRow>(&row)?.expires_at, &key));
         }
         let indexed: BTreeSet<Vec<u8>> =
-            self.scan_all(keys::IDEM_EXPIRY).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
+            self.scan_all(schema::IDEM_EXPIRY).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
         let counted = self.counts()?.idempotency_keys;
         violations.require(counted == expiries.len() as u64, || {
             format!("the idempotency key count is {counted}, but there are {} keys", expiries.len())
@@ -310,9 +311,9 @@ impl View {
             counts.tasks += u64::from(task.status != TaskStatus::Deleted);
             counts.live_runs += rows.live.values().filter(|run| run.task == task.id).count() as u64;
         }
-        for row in self.scan_all(keys::IDEM) {
+        for row in self.scan_all(schema::IDEM) {
             let key = row?.0;
-            let namespace = keys::parse_key_namespace(&key).unwrap_or_default();
+            let namespace = schema::parse_key_namespace(&key).unwrap_or_default();
             counted.entry(namespace.to_owned()).or_default().idempotency_keys += 1;
         }
         let namespaces = self.namespaces()?;
@@ -326,7 +327,7 @@ impl View {
         violations.require(counted.values().all(|counts| *counts == Counts::default()), || {
             format!("rows belong to namespaces that do not exist: {counted:?}")
         });
-        let globals = self.read().get(keys::META, &keys::meta_key(self.partition(), keys::GLOBALS))?;
+        let globals = self.read().get(schema::META, &schema::meta_key(self.partition(), schema::GLOBALS))?;
         let version = globals.and_then(|row| row.first().copied());
         let expected = codec::version_at::<Globals>(self.level());
         violations.require(version.is_none_or(|version| version == expected), || {
@@ -337,15 +338,15 @@ impl View {
 
     /// Checks the audit's index, its total and per-bucket counts, and the token count.
     fn check_audit(&self, violations: &mut Violations) -> StoreResult<()> {
-        let scan = |kind| tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), kind));
+        let scan = |kind| schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), kind));
         let index: BTreeSet<Vec<u8>> = scan(Subspace::AuditIndex).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
         let (mut rows, mut indexed, mut expected) = (0, 0, BTreeMap::<u64, u64>::new());
         for row in scan(Subspace::Audit) {
             let (key, row) = row?;
             rows += 1;
-            let bucket = tables::decode::<AuditRow>(&row)?.by.audit_bucket();
+            let bucket = schema::decode::<AuditRow>(&row)?.by.audit_bucket();
             // Rows written before the index existed are not in it.
-            if index.contains(&keys::audit_index_key(bucket, &key)) {
+            if index.contains(&schema::audit_index_key(bucket, &key)) {
                 indexed += 1;
                 *expected.entry(bucket).or_default() += 1;
             }
@@ -353,9 +354,9 @@ impl View {
         violations.require(index.len() == indexed, || {
             format!("the audit index has {} entries, but only {indexed} of them have a row", index.len())
         });
-        let counts = tables::audit_counts(self.read(), self.partition())?;
+        let counts = schema::audit_counts(self.read(), self.partition())?;
         violations.require(counts == expected, || format!("audit bucket counts are {counts:?}, expected {expected:?}"));
-        let AccessCounts { rows: counted, tokens } = tables::access_counts(self.read(), self.partition())?;
+        let AccessCounts { rows: counted, tokens } = schema::access_counts(self.read(), self.partition())?;
         let actual = scan(Subspace::Token).count() as u64;
         violations.require(tokens == actual, || format!("the token count is {tokens}, but there are {actual} tokens"));
         violations.require(counted == rows, || format!("the audit row count is {counted}, but there are {rows} rows"));

@@ -14,9 +14,10 @@ use campanile_model::{
 use campanile_seam::{knob, sometimes};
 
 use super::View;
+use crate::dead_letters;
+use crate::engine::is_empty_range;
 use crate::error::StoreResult;
-use crate::keys::{self, RunBlob, Subspace, is_empty_range};
-use crate::{dead_letters, tables};
+use crate::schema::{self, RunBlob, Subspace};
 
 /// Definitions read in one batch. Kept small, because they may be large.
 const SPEC_BATCH_SIZE: usize = 64;
@@ -175,13 +176,13 @@ impl View {
     /// Lists named tasks by name, then unnamed tasks by id.
     pub fn list_tasks(&self, query: &TaskQuery) -> StoreResult<Page<TaskState>> {
         let mut builder = PageBuilder::new(query.max);
-        let mut prefixes = vec![keys::namespaced_key(self.partition(), &query.namespace, &query.name_prefix)];
+        let mut prefixes = vec![schema::namespaced_key(self.partition(), &query.namespace, &query.name_prefix)];
         // An unnamed task is displayed as its id, which starts with `t`.
         if query.name_prefix.is_empty() || query.name_prefix.starts_with('t') {
-            prefixes.push(keys::unnamed_task_prefix(self.partition(), &query.namespace));
+            prefixes.push(schema::unnamed_task_prefix(self.partition(), &query.namespace));
         }
         for prefix in prefixes {
-            let end = keys::prefix_end(&prefix);
+            let end = schema::prefix_end(&prefix);
             let lower = match query.after.as_deref() {
                 Some(after) if after >= prefix.as_slice() => Bound::Excluded(after),
                 _ => Bound::Included(prefix.as_slice()),
@@ -190,15 +191,15 @@ impl View {
             if is_empty_range(lower, upper) {
                 continue;
             }
-            let mut names = self.read().scan(keys::NAMES, lower, upper, false);
+            let mut names = self.read().scan(schema::NAMES, lower, upper, false);
             loop {
                 let rows = names.by_ref().take(builder.remaining()).collect::<Result<Vec<_>, _>>()?;
                 if rows.is_empty() {
                     break;
                 }
                 let ids =
-                    rows.iter().map(|(_, value)| tables::decode_name_row(value)).collect::<StoreResult<Vec<_>>>()?;
-                let matched = self.matching(query, tables::required_tasks(self.read(), &ids)?)?;
+                    rows.iter().map(|(_, value)| schema::decode_name_row(value)).collect::<StoreResult<Vec<_>>>()?;
+                let matched = self.matching(query, schema::required_tasks(self.read(), &ids)?)?;
                 for ((key, _), task) in rows.into_iter().zip(matched) {
                     if !builder.push(task, || key) {
                         return Ok(builder.page);
@@ -216,7 +217,7 @@ impl View {
         if let Some((key, value)) = &query.label {
             for chunk in matched.chunks_mut(SPEC_BATCH_SIZE) {
                 let versions: Vec<_> = chunk.iter().flatten().map(|task| (task.id, task.version)).collect();
-                let mut specs = tables::required_specs(self.read(), &versions)?.into_iter();
+                let mut specs = schema::required_specs(self.read(), &versions)?.into_iter();
                 for task in chunk {
                     let has_label =
                         task.is_some() && specs.next().is_some_and(|spec| spec.labels.get(key) == Some(value));
@@ -230,8 +231,8 @@ impl View {
     /// Lists a namespace's workers by name.
     pub fn list_workers(&self, query: &WorkerQuery) -> StoreResult<Page<(String, WorkerState)>> {
         let mut builder = PageBuilder::new(query.max);
-        let prefix = keys::subspace_key(self.partition(), Subspace::Worker, &query.namespace, "");
-        let end = keys::prefix_end(&prefix);
+        let prefix = schema::subspace_key(self.partition(), Subspace::Worker, &query.namespace, "");
+        let end = schema::prefix_end(&prefix);
         let lower = match query.after.as_deref() {
             Some(after) if after >= prefix.as_slice() => Bound::Excluded(after),
             _ => Bound::Included(prefix.as_slice()),
@@ -240,10 +241,10 @@ impl View {
         if is_empty_range(lower, upper) {
             return Ok(builder.page);
         }
-        for row in self.read().scan(keys::NAMES, lower, upper, false) {
+        for row in self.read().scan(schema::NAMES, lower, upper, false) {
             let (key, row) = row?;
-            let name = keys::parse_subspace_key(&key).map(|(_, name)| name.to_owned()).unwrap_or_default();
-            if !builder.push(Some((name, tables::decode(&row)?)), || key) {
+            let name = schema::parse_subspace_key(&key).map(|(_, name)| name.to_owned()).unwrap_or_default();
+            if !builder.push(Some((name, schema::decode(&row)?)), || key) {
                 break;
             }
         }
@@ -253,17 +254,18 @@ impl View {
     /// Lists audit rows, newest first.
     pub fn list_audit(&self, query: &AuditQuery) -> StoreResult<Page<(Timestamp, AuditRow)>> {
         let mut builder = PageBuilder::new(query.max);
-        let from = keys::audit_prefix(self.partition(), query.from.unwrap_or(Timestamp::MIN));
-        let audit_end = keys::prefix_end(&keys::subspace_prefix(self.partition(), Subspace::Audit)).unwrap_or_default();
-        let until = query.until.map_or(audit_end, |until| keys::audit_prefix(self.partition(), until));
+        let from = schema::audit_prefix(self.partition(), query.from.unwrap_or(Timestamp::MIN));
+        let audit_end =
+            schema::prefix_end(&schema::subspace_prefix(self.partition(), Subspace::Audit)).unwrap_or_default();
+        let until = query.until.map_or(audit_end, |until| schema::audit_prefix(self.partition(), until));
         let until = query.after.clone().map_or(until.clone(), |after| after.min(until));
         if until <= from {
             return Ok(builder.page);
         }
-        for row in self.read().scan(keys::NAMES, Bound::Included(&from), Bound::Excluded(&until), true) {
+        for row in self.read().scan(schema::NAMES, Bound::Included(&from), Bound::Excluded(&until), true) {
             let (key, row) = row?;
-            let at = keys::parse_audit_time(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?;
-            let row: AuditRow = tables::decode(&row)?;
+            let at = schema::parse_audit_time(&key).ok_or_else(|| schema::bad_key(schema::NAMES, &key))?;
+            let row: AuditRow = schema::decode(&row)?;
             if !builder.push(query.matches(&row).then_some((at, row)), || key) {
                 break;
             }
@@ -273,36 +275,36 @@ impl View {
 
     /// Returns whether the audit has rows older than `before`, or more than `max_rows` rows.
     pub fn has_old_audit(&self, before: Timestamp, max_rows: u64) -> StoreResult<bool> {
-        if tables::access_counts(self.read(), self.partition())?.rows > max_rows {
+        if schema::access_counts(self.read(), self.partition())?.rows > max_rows {
             return Ok(true);
         }
-        let first = tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::Audit))
+        let first = schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), Subspace::Audit))
             .next()
             .transpose()?;
-        Ok(first.and_then(|(key, _)| keys::parse_audit_time(&key)).is_some_and(|at| at < before))
+        Ok(first.and_then(|(key, _)| schema::parse_audit_time(&key)).is_some_and(|at| at < before))
     }
 
     /// Lists all tokens by name. [`limits::TOKENS`] bounds their number.
     pub fn tokens(&self) -> StoreResult<Vec<(String, AccessToken)>> {
-        self.named_rows(&keys::subspace_prefix(self.partition(), Subspace::Token))
+        self.named_rows(&schema::subspace_prefix(self.partition(), Subspace::Token))
     }
 
     /// Lists the user-defined roles by name. [`limits::ROLES`] bounds their number.
     pub fn roles(&self) -> StoreResult<Vec<(String, Role)>> {
-        self.named_rows(&keys::subspace_prefix(self.partition(), Subspace::Role))
+        self.named_rows(&schema::subspace_prefix(self.partition(), Subspace::Role))
     }
 
     /// Lists a namespace's secrets by name. [`limits::SECRETS`] bounds their number.
     pub fn secrets(&self, namespace: &str) -> StoreResult<Vec<(String, Secret)>> {
-        self.named_rows(&keys::subspace_key(self.partition(), Subspace::Secret, namespace, ""))
+        self.named_rows(&schema::subspace_key(self.partition(), Subspace::Secret, namespace, ""))
     }
 
     fn named_rows<T: Versioned>(&self, prefix: &[u8]) -> StoreResult<Vec<(String, T)>> {
-        let rows = tables::scan_names(self.read(), prefix);
+        let rows = schema::scan_names(self.read(), prefix);
         rows.map(|row| {
             let (key, row) = row?;
-            let (_, name) = keys::parse_subspace_key(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?;
-            Ok((name.to_owned(), tables::decode(&row)?))
+            let (_, name) = schema::parse_subspace_key(&key).ok_or_else(|| schema::bad_key(schema::NAMES, &key))?;
+            Ok((name.to_owned(), schema::decode(&row)?))
         })
         .collect()
     }
@@ -310,12 +312,12 @@ impl View {
     /// Lists a queue's dead letters, oldest first: runs that failed permanently and can be replayed. The query may
     /// limit them to one task.
     pub fn dead_letters(&self, query: &DeadLetterQuery) -> StoreResult<Page<Run>> {
-        let queue = keys::subspace_key(self.partition(), Subspace::Queue, &query.namespace, &query.queue);
+        let queue = schema::subspace_key(self.partition(), Subspace::Queue, &query.namespace, &query.queue);
         if let Some(task) = query.task {
             return self.dead_letters_of(task, &queue, query);
         }
-        let (mut builder, prefix) = (PageBuilder::new(query.max), keys::dead_letter_prefix(&queue));
-        let end = keys::prefix_end(&prefix);
+        let (mut builder, prefix) = (PageBuilder::new(query.max), schema::dead_letter_prefix(&queue));
+        let end = schema::prefix_end(&prefix);
         let lower = match query.after.as_deref() {
             Some(after) if after >= prefix.as_slice() => Bound::Excluded(after),
             _ => Bound::Included(prefix.as_slice()),
@@ -324,9 +326,9 @@ impl View {
         if is_empty_range(lower, upper) {
             return Ok(builder.page);
         }
-        for row in self.read().scan(keys::NAMES, lower, upper, false) {
+        for row in self.read().scan(schema::NAMES, lower, upper, false) {
             let (key, _) = row?;
-            let run = keys::parse_dead_letter_key(&key).map(|id| self.required_run(id)).transpose()?;
+            let run = schema::parse_dead_letter_key(&key).map(|id| self.required_run(id)).transpose()?;
             let has_task = run.as_ref().map(|run| self.task_exists(run.task)).transpose()?;
             if !builder.push(run.filter(|_| has_task == Some(true)), || key) {
                 break;
@@ -342,14 +344,14 @@ impl View {
 
     /// Lists a queue's unfinished runs, both waiting and leased, oldest first.
     pub fn runs_in_queue(&self, queue: (&str, &str), after: Option<Vec<u8>>, max: usize) -> StoreResult<Page<Run>> {
-        let (mut builder, first) = (PageBuilder::new(max), keys::run_key(self.inner.live_floor));
+        let (mut builder, first) = (PageBuilder::new(max), schema::run_key(self.inner.live_floor));
         let lower = match after.as_deref() {
             Some(after) if after >= first.as_slice() => Bound::Excluded(after),
             _ => Bound::Included(first.as_slice()),
         };
-        for row in self.read().scan(keys::LIVE, lower, Bound::Unbounded, false) {
+        for row in self.read().scan(schema::LIVE, lower, Bound::Unbounded, false) {
             let (key, value) = row?;
-            let run: Run = tables::decode(&value)?;
+            let run: Run = schema::decode(&value)?;
             let in_queue = run.work.as_ref().is_some_and(|work| {
                 let route = &work.route;
                 (route.namespace.as_str(), route.queue.as_str()) == queue
@@ -363,8 +365,8 @@ impl View {
 
     /// Returns whether a run is one of a queue's dead letters.
     pub fn is_dead_letter(&self, namespace: &str, queue: &str, run: RunId) -> StoreResult<bool> {
-        let queue = keys::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
-        let has_row = self.read().get(keys::NAMES, &keys::dead_letter_key(&queue, run))?.is_some();
+        let queue = schema::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
+        let has_row = self.read().get(schema::NAMES, &schema::dead_letter_key(&queue, run))?.is_some();
         Ok(has_row && self.task_exists(self.required_run(run)?.task)?)
     }
 
@@ -377,10 +379,10 @@ impl View {
     /// Returns whether a run is a dead letter that its queue still retains at `now`, even if the task's retention would
     /// remove it.
     pub fn is_retained_dead_letter(&self, task: &TaskState, run: RunId, now: Timestamp) -> StoreResult<bool> {
-        let Some(run) = tables::finished_run(self.read(), run)? else { return Ok(false) };
+        let Some(run) = schema::finished_run(self.read(), run)? else { return Ok(false) };
         let Some(queue) = dead_letters::queue_of(&run, self.level()) else { return Ok(false) };
-        let key = keys::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
-        let Some(row) = tables::queue(self.read(), &key)? else { return Ok(false) };
+        let key = schema::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
+        let Some(row) = schema::queue(self.read(), &key)? else { return Ok(false) };
         dead_letters::is_retained(self.read(), (&key, &row.settings), &run, now)
     }
 }

@@ -8,8 +8,7 @@ use campanile_model::{LedgerRow, TaskId, TaskState, Timer, Timestamp};
 use super::View;
 use crate::engine::Family;
 use crate::error::StoreResult;
-use crate::keys;
-use crate::tables;
+use crate::schema::{self};
 
 /// A summary of the rows in a state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,33 +40,33 @@ impl View {
     pub fn row_counts(&self) -> StoreResult<RowCounts> {
         let mut counts = RowCounts::default();
         let all = |family: Family| self.read().scan(family, Bound::Unbounded, Bound::Unbounded, false);
-        for row in all(keys::TASKS) {
-            let task: TaskState = tables::decode(&row?.1)?;
+        for row in all(schema::TASKS) {
+            let task: TaskState = schema::decode(&row?.1)?;
             counts.tasks.entry(task.id).or_default();
         }
-        for row in all(keys::LEDGER) {
-            let (entry, row) = tables::decode_ledger_row(row?)?;
+        for row in all(schema::LEDGER) {
+            let (entry, row) = schema::decode_ledger_row(row?)?;
             let rows = counts.tasks.entry(entry.task).or_default();
             match row {
                 LedgerRow::Fired { .. } => rows.fired += 1,
                 LedgerRow::Range { .. } => rows.ranges += 1,
             }
         }
-        for row in all(keys::SPECS) {
+        for row in all(schema::SPECS) {
             let (key, _) = row?;
             if let Some(id) = key.first_chunk() {
                 counts.tasks.entry(TaskId(u64::from_be_bytes(*id))).or_default().versions += 1;
             }
         }
-        for row in all(keys::RUNS) {
+        for row in all(schema::RUNS) {
             // Longer keys are run blobs.
             counts.runs += u64::from(row?.0.len() == 8);
         }
-        if let Some(row) = all(keys::IDEM_EXPIRY).next() {
-            counts.first_key = keys::parse_expiry_key(&row?.0).map(|(at, _)| at);
+        if let Some(row) = all(schema::IDEM_EXPIRY).next() {
+            counts.first_key = schema::parse_expiry_key(&row?.0).map(|(at, _)| at);
         }
-        for row in all(keys::TIME) {
-            let Some(key) = keys::parse_timer_key(&row?.0) else { continue };
+        for row in all(schema::TIME) {
+            let Some(key) = schema::parse_timer_key(&row?.0) else { continue };
             if *counts.first_timer.get_or_insert(key.wake_at) < key.wake_at {
                 break;
             }

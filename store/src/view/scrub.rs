@@ -4,12 +4,12 @@ use std::ops::Bound;
 
 use super::View;
 use crate::error::StoreResult;
-use crate::keys;
+use crate::schema;
 
 /// Where a scrub continues. The default is the beginning. A cursor from one view is also valid in later views.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubCursor {
-    /// An index into [`keys::FAMILIES`].
+    /// An index into [`schema::FAMILIES`].
     family: usize,
     after: Option<Vec<u8>>,
 }
@@ -19,7 +19,7 @@ impl View {
     /// been read.
     pub fn scrub(&self, from: ScrubCursor, bytes: usize) -> StoreResult<Option<ScrubCursor>> {
         let (mut after, mut budget) = (from.after, bytes);
-        for (index, family) in keys::FAMILIES.into_iter().enumerate().skip(from.family) {
+        for (index, family) in schema::FAMILIES.into_iter().enumerate().skip(from.family) {
             let last = after.take();
             let lower = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             for row in self.read().scan(family, lower, Bound::Unbounded, false) {
@@ -47,7 +47,7 @@ mod tests {
         }
         let view = m.view();
         let rows = |family| view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false).count();
-        let all: usize = keys::FAMILIES.into_iter().map(rows).sum();
+        let all: usize = schema::FAMILIES.into_iter().map(rows).sum();
         let (mut cursor, mut read) = (ScrubCursor::default(), 0);
         while let Some(next_cursor) = view.scrub(cursor, 0).unwrap() {
             (cursor, read) = (next_cursor, read + 1);

@@ -28,6 +28,7 @@ on_both!(
     a_checkpoint_rejects_an_existing_or_invalid_directory,
     synced_writes_survive_reopening,
     families_can_be_added_but_not_omitted,
+    a_lazy_family_exists_only_after_its_first_write,
     statistics_have_unique_names_and_reflect_writes,
 );
 
@@ -44,11 +45,11 @@ fn a_row_is_read_back_and_deleted(fixture: Fixture) {
     batch.delete(A, "never there".into());
     engine.write(batch).unwrap();
     assert_eq!(get(&*engine, A, "k"), None);
-    let unknown = engine.get(Family("unknown"), b"k").unwrap_err();
+    let unknown = engine.get(Family::new("unknown"), b"k").unwrap_err();
     assert_eq!(unknown.kind(), ErrorKind::InvalidInput);
-    assert!(engine.get_many(Family("unknown"), &[b"k"]).is_err());
+    assert!(engine.get_many(Family::new("unknown"), &[b"k"]).is_err());
     assert!(engine.get_many(A, &[]).unwrap().is_empty());
-    assert!(engine.scan(Family("unknown"), Unbounded, Unbounded, false).next().unwrap().is_err());
+    assert!(engine.scan(Family::new("unknown"), Unbounded, Unbounded, false).next().unwrap().is_err());
 }
 
 /// A missed row would be a dropped fire, so read from several files and blocks as well as from the memtable.
@@ -142,7 +143,7 @@ fn a_batch_is_applied_in_order_and_across_families(fixture: Fixture) {
 fn a_batch_with_an_unknown_family_changes_nothing(fixture: Fixture) {
     let engine = open(&fixture.disk, "db", Purpose::State);
     let mut batch = put(A, "k", "v");
-    batch.put(Family("unknown"), "k".into(), "v".into());
+    batch.put(Family::new("unknown"), "k".into(), "v".into());
     assert_eq!(engine.write(batch).unwrap_err().kind(), ErrorKind::InvalidInput);
     assert_eq!(rows(&*engine, A), [""; 0]);
 }
@@ -289,9 +290,30 @@ fn synced_writes_survive_reopening(fixture: Fixture) {
 fn families_can_be_added_but_not_omitted(fixture: Fixture) {
     drop(open(&fixture.disk, "db", Purpose::State));
     assert!(fixture.disk.open("db", Purpose::State, &[A]).is_err(), "omitting a family must fail");
-    let more = fixture.disk.open("db", Purpose::State, &[A, B, Family("c")]).unwrap();
-    more.write(put(Family("c"), "k", "v")).unwrap();
-    assert_eq!(rows(&*more, Family("c")), ["k=v"]);
+    let more = fixture.disk.open("db", Purpose::State, &[A, B, Family::new("c")]).unwrap();
+    more.write(put(Family::new("c"), "k", "v")).unwrap();
+    assert_eq!(rows(&*more, Family::new("c")), ["k=v"]);
+}
+
+fn a_lazy_family_exists_only_after_its_first_write(fixture: Fixture) {
+    const LAZY: Family = Family::lazy("lazy");
+    let open_new = |name| fixture.disk.open(name, Purpose::State, &[A, B, LAZY]).unwrap();
+    let engine = open_new("db");
+    assert_eq!((engine.get(LAZY, b"k").unwrap(), rows(&*engine, LAZY).len()), (None, 0));
+    engine.flush().unwrap();
+    drop(engine);
+    drop(open(&fixture.disk, "db", Purpose::State));
+
+    let engine = open_new("db");
+    let before = engine.snapshot();
+    engine.write(put(LAZY, "k", "v")).unwrap();
+    assert_eq!(before.get_many(LAZY, &[b"k"]).unwrap(), [None]);
+    assert_eq!(rows(&*engine.checkpoint("copy").unwrap(), LAZY), ["k=v"]);
+    drop((before, engine));
+    for name in ["db", "copy"] {
+        assert_eq!(rows(&*open_new(name), LAZY), ["k=v"], "{name}");
+    }
+    assert!(fixture.disk.open("db", Purpose::State, &[A, B]).is_err(), "an earlier build cannot open it now");
 }
 
 fn statistics_have_unique_names_and_reflect_writes(fixture: Fixture) {

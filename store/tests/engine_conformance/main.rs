@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use campanile_store::engine::{Batch, Disk, Engine, Family, KeyValue, MemDisk, Purpose, Read};
 
-pub const A: Family = Family("a");
-pub const B: Family = Family("b");
+pub const A: Family = Family::new("a");
+pub const B: Family = Family::new("b");
 pub const FAMILIES: [Family; 2] = [A, B];
 
 /// A disk, and the temporary directory that must live as long as it does.

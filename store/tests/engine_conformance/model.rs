@@ -53,10 +53,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 fn apply(model: &mut Model, ops: &[Op]) {
     for op in ops.iter().cloned() {
         match op {
-            Op::Put { family, key, value } => drop(model.insert((family.0, key), value)),
-            Op::Delete { family, key } => drop(model.remove(&(family.0, key))),
+            Op::Put { family, key, value } => drop(model.insert((family.name, key), value)),
+            Op::Delete { family, key } => drop(model.remove(&(family.name, key))),
             Op::DeleteRange { family, start, end } => {
-                model.retain(|(name, key), _| *name != family.0 || *key < start || *key >= end);
+                model.retain(|(name, key), _| *name != family.name || *key < start || *key >= end);
             }
         }
     }
@@ -73,7 +73,7 @@ fn scan_model(model: &Model, lower: &Bound<Vec<u8>>, upper: &Bound<Vec<u8>>, rev
         Bound::Included(bound) => key <= bound,
         Bound::Excluded(bound) => key < bound,
     };
-    let rows = model.iter().filter(|((family, key), _)| *family == A.0 && above(key) && below(key));
+    let rows = model.iter().filter(|((family, key), _)| *family == A.name && above(key) && below(key));
     let mut rows: Vec<_> = rows.map(|((_, key), value)| (key.clone(), value.clone())).collect();
     if reverse {
         rows.reverse();
@@ -84,11 +84,11 @@ fn scan_model(model: &Model, lower: &Bound<Vec<u8>>, upper: &Bound<Vec<u8>>, rev
 fn assert_same(reader: &dyn Read, model: &Model) {
     for family in [A, B] {
         let rows = reader.scan(family, Bound::Unbounded, Bound::Unbounded, false).map(|row| row.unwrap());
-        let expected = model.iter().filter(|((name, _), _)| *name == family.0);
-        assert!(rows.eq(expected.map(|((_, key), value)| (key.clone(), value.clone()))), "family {}", family.0);
+        let expected = model.iter().filter(|((name, _), _)| *name == family.name);
+        assert!(rows.eq(expected.map(|((_, key), value)| (key.clone(), value.clone()))), "family {}", family.name);
     }
     for ((family, key), value) in model {
-        let family = if *family == A.0 { A } else { B };
+        let family = if *family == A.name { A } else { B };
         assert_eq!(reader.get(family, key).unwrap().as_ref(), Some(value));
     }
     // A batched read with unsorted keys, missing keys and a duplicate.

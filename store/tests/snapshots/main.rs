@@ -10,8 +10,8 @@ use campanile_store::engine::{Batch, Disk, Engine, Family, MemDisk, Read};
 use campanile_store::snapshot::{Generation, Manifest, ReceivedSnapshot, Snapshot, Snapshots};
 use campanile_store::{StoreError, StoreResult};
 
-const ROWS: Family = Family("rows");
-const EMPTY: Family = Family("empty");
+const ROWS: Family = Family::new("rows");
+const EMPTY: Family = Family::new("empty");
 const FAMILIES: [Family; 2] = [ROWS, EMPTY];
 
 fn open(disk: &Arc<dyn Disk>) -> (Snapshots, Arc<Generation>) {

@@ -3,7 +3,7 @@
 use campanile_model::*;
 use campanile_seam::sim::{Detail, Row};
 use campanile_store::engine::Family;
-use campanile_store::keys::{self, IDEM, LEDGER, NAMES, NAMESPACES, Subspace};
+use campanile_store::schema::{self, IDEM, LEDGER, NAMES, NAMESPACES, Subspace};
 
 use super::super::Tracker;
 use super::super::stored::{PARTITION, key_of};
@@ -14,7 +14,7 @@ fn violations(before: &[Detail], (command, reply): (&Command, Reply), written: &
     let mut tracker = Tracker { level: Some(Level::NEWEST), ..Tracker::default() };
     for row in before.iter().cloned() {
         let Detail::Stored(family, key, value) = row else { panic!("{row:?}") };
-        tracker.stored.write(Family(family), key, value);
+        tracker.stored.write(Family::new(family), key, value);
     }
     let entry = Entry { time: NOW, commands: vec![command.clone()] };
     tracker.check_entry(INDEX, &entry, &[reply], written.iter().cloned().map(Row::Detail).collect()).violations
@@ -39,7 +39,7 @@ fn deletion(row: &Detail) -> Detail {
 }
 
 fn namespace(name: &str) -> Detail {
-    stored(NAMESPACES, keys::namespace_key(PARTITION, name), &Namespace::new(NOW, Counts::default()))
+    stored(NAMESPACES, schema::namespace_key(PARTITION, name), &Namespace::new(NOW, Counts::default()))
 }
 
 fn role() -> Detail {
@@ -50,7 +50,7 @@ fn audit(index: u64, by: &str) -> Detail {
     let (by, did, to) = (Actor { name: by.into(), ..Actor::default() }, "delete_role".into(), "reader".into());
     stored(
         NAMES,
-        keys::audit_key(PARTITION, NOW, position(index)),
+        schema::audit_key(PARTITION, NOW, position(index)),
         &AuditRow { by, did, to, count: 1, ..AuditRow::default() },
     )
 }
@@ -79,7 +79,7 @@ fn a_full_audit_log_drops_the_busiest_callers_oldest_row() {
 fn only_expired_keys_are_removed() {
     let key = |name, expires_at| {
         let row = IdempotencyRow { fingerprint: 1, expires_at, reply: Reply::Done };
-        stored(IDEM, keys::namespaced_key(PARTITION, "default", name), &row)
+        stored(IDEM, schema::namespaced_key(PARTITION, "default", name), &row)
     };
     let rows = [key("old", NOW.saturating_sub(Millis(1))), key("young", after(1))];
     let done = (Command::ExpireKeys { before: after(5), max_keys: 9 }, Reply::Lines { done: 1 });

@@ -16,8 +16,7 @@ use campanile_seam::sometimes;
 use super::{MAX_ADMITTED_PER_RELEASE, has_capacity, set_gate, waiting_since};
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
-use crate::keys;
-use crate::tables;
+use crate::schema::{self};
 
 impl Apply<'_> {
     /// Returns the key of the combined queue for a run's two keys. `None` unless the run has both limits and the level
@@ -26,13 +25,13 @@ impl Apply<'_> {
         let (concurrency, rate) = (flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?);
         let level_reached = self.cached.globals.level >= Level::ACCOUNTS;
         level_reached
-            .then(|| keys::combined_wait_queue_key(self.partition, &flow.namespace, &concurrency.key, &rate.key))
+            .then(|| schema::combined_wait_queue_key(self.partition, &flow.namespace, &concurrency.key, &rate.key))
     }
 
     /// Returns whether a run with both limits may start its next attempt now. Otherwise the run is stored as waiting.
     pub(super) fn admit_combined(&mut self, run: &mut Run, combined_key: &[u8]) -> StoreResult<bool> {
         let had_permit = run.flow.as_deref().is_some_and(|flow| flow.gate == Admission::Through);
-        let queue = tables::wait_queue(&self.read(), combined_key)?;
+        let queue = schema::wait_queue(&self.read(), combined_key)?;
         let may_start =
             !had_permit && queue.waiting == 0 && self.can_bypass_rate_queue(run)? && self.is_permit_available(run)?;
         if may_start && self.try_take_rate_slot(run, false, true)?.is_none() {
@@ -45,14 +44,14 @@ impl Apply<'_> {
             queue,
             Admission::Both { since: self.time, lacks: BlockedOn::Turn },
         )?;
-        tables::put_live_run(self.overlay, run);
+        schema::put_live_run(self.overlay, run);
         // A run whose attempt was lost still holds a permit. It releases the permit, because the next attempt needs a
         // new slot.
         let released_key = run.flow.as_deref().filter(|_| had_permit).and_then(|flow| self.permit_wait_queue(flow));
         if let Some(key) = &released_key {
-            let mut queue = tables::wait_queue(&self.read(), key)?;
+            let mut queue = schema::wait_queue(&self.read(), key)?;
             queue.under_way -= 1;
-            tables::put_wait_queue(self.overlay, key, &queue);
+            schema::put_wait_queue(self.overlay, key, &queue);
         }
         self.advance_combined_queue(run)?;
         if let Some(key) = &released_key {
@@ -81,7 +80,7 @@ impl Apply<'_> {
             return Ok(());
         };
         self.leave_current_wait_queue(run)?;
-        let mut queue = tables::wait_queue(&self.read(), &combined_key)?;
+        let mut queue = schema::wait_queue(&self.read(), &combined_key)?;
         self.remove_run_and_wakeup(run, &combined_key, &mut queue)?;
         self.promote_combined_head(&combined_key)
     }
@@ -119,9 +118,9 @@ impl Apply<'_> {
         self.leave_current_wait_queue(&run)?;
         let since = waiting_since(&run);
         set_gate(&mut run, Admission::Both { since, lacks: blocked_on });
-        tables::put_live_run(self.overlay, &run);
+        schema::put_live_run(self.overlay, &run);
         if let Some(key) = run.flow.as_deref().and_then(|flow| self.current_wait_queue(flow)) {
-            let queue = tables::wait_queue(&self.read(), &key)?;
+            let queue = schema::wait_queue(&self.read(), &key)?;
             self.insert_waiting_run(&run, &key, queue)?;
         }
         Ok(run)
@@ -130,7 +129,7 @@ impl Apply<'_> {
     /// Returns whether a permit is free and no other run waits for it.
     pub(super) fn is_permit_available(&self, run: &Run) -> StoreResult<bool> {
         let Some(key) = run.flow.as_deref().and_then(|flow| self.permit_wait_queue(flow)) else { return Ok(true) };
-        let (queue, limit) = (tables::wait_queue(&self.read(), &key)?, self.concurrency_limit_of(run)?);
+        let (queue, limit) = (schema::wait_queue(&self.read(), &key)?, self.concurrency_limit_of(run)?);
         // A run whose limit was removed bypasses the wait queue.
         Ok(limit.is_none() || (queue.waiting == 0 && has_capacity(&queue, limit)))
     }
@@ -138,12 +137,12 @@ impl Apply<'_> {
     /// Returns whether a run's rate queue is empty, or no rate applies to the run any more.
     fn can_bypass_rate_queue(&self, run: &Run) -> StoreResult<bool> {
         let Some(key) = run.flow.as_deref().and_then(|flow| self.rate_wait_queue(flow)) else { return Ok(true) };
-        Ok(tables::wait_queue(&self.read(), &key)?.waiting == 0 || self.rate_limit_of(run)?.is_none())
+        Ok(schema::wait_queue(&self.read(), &key)?.waiting == 0 || self.rate_limit_of(run)?.is_none())
     }
 
     /// Puts the head of a combined queue into the rate queue, unless it already waits for a slot or a permit.
     fn promote_combined_head(&mut self, combined_key: &[u8]) -> StoreResult<()> {
-        let Some(first) = tables::wait_queue(&self.read(), combined_key)?.first else { return Ok(()) };
+        let Some(first) = schema::wait_queue(&self.read(), combined_key)?.first else { return Ok(()) };
         let (_, run) = self.next_waiting_run(combined_key, first)?;
         if run.blocked_on() == Some(BlockedOn::Turn) {
             self.move_to_wait_queue(run, BlockedOn::Time)?;
@@ -163,15 +162,15 @@ impl Apply<'_> {
         let Some(flow) = run.flow.as_mut() else { return Ok(()) };
         (flow.gate, flow.is_paced) = (Admission::Through, true);
         let Some(key) = self.permit_wait_queue(flow) else { return Ok(()) };
-        let mut queue = tables::wait_queue(&self.read(), &key)?;
+        let mut queue = schema::wait_queue(&self.read(), &key)?;
         queue.under_way += 1;
-        tables::put_wait_queue(self.overlay, &key, &queue);
+        schema::put_wait_queue(self.overlay, &key, &queue);
         Ok(())
     }
 
     fn leave_current_wait_queue(&mut self, run: &Run) -> StoreResult<()> {
         let Some(key) = run.flow.as_deref().and_then(|flow| self.current_wait_queue(flow)) else { return Ok(()) };
-        let mut queue = tables::wait_queue(&self.read(), &key)?;
+        let mut queue = schema::wait_queue(&self.read(), &key)?;
         self.remove_run_and_wakeup(run, &key, &mut queue)
     }
 }

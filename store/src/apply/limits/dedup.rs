@@ -10,10 +10,9 @@ use campanile_model::{
 use campanile_seam::sometimes;
 
 use crate::apply::context::{Apply, ApplyResult};
-use crate::apply::tasks::lifecycle::quota_for_run;
+use crate::apply::runs::manual::quota_for_run;
 use crate::error::{StoreError, StoreResult};
-use crate::keys::{self, TtlKeyKind};
-use crate::tables;
+use crate::schema::{self, TtlKeyKind};
 
 impl Apply<'_> {
     /// Applies the dedup mode to an occurrence that is due at `due_at`. Returns the run that holds the key, if that
@@ -29,7 +28,7 @@ impl Apply<'_> {
         let Some((row, holder)) = self.dedup_holder(&task.namespace, dedup, due_at)? else { return Ok(None) };
         let key = self.dedup_key(&task.namespace, dedup);
         if dedup.mode == DedupMode::Replace
-            && let Some(run) = tables::live_run(&self.read(), holder.run)?
+            && let Some(run) = schema::live_run(&self.read(), holder.run)?
             && run.state == RunState::Pending
             && !run.has_begun()
         {
@@ -40,12 +39,12 @@ impl Apply<'_> {
             sometimes!(RunReplaced);
             sometimes!(ReplacedAtQuota, self.exceeded_quota(&task.namespace, quota_for_run(task), 0).is_some());
             let run = self.end_run_as_cancelled(run, &task.namespace)?;
-            self.on_run_ended(tables::required_task(&self.read(), run.task)?, &run, false)?;
+            self.on_run_ended(schema::required_task(&self.read(), run.task)?, &run, false)?;
             if self.level() >= Level::V16 {
                 // The cancel has freed the key, but `take_dedup_key` needs the row to find the replaced run.
                 self.put_expiring_key(key, &row)?;
             }
-            *task = tables::required_task(&self.read(), task.id)?;
+            *task = schema::required_task(&self.read(), task.id)?;
             return Ok(None);
         }
         if dedup.mode == DedupMode::Extend {
@@ -66,7 +65,7 @@ impl Apply<'_> {
             let lateness = Millis(row.fingerprint as u64);
             row.expires_at > self.time && row.expires_at.saturating_sub(lateness) > due_at
         };
-        let row = tables::idempotency(&self.read(), &self.dedup_key(namespace, dedup))?;
+        let row = schema::idempotency(&self.read(), &self.dedup_key(namespace, dedup))?;
         let Some(row) = row.filter(is_taken) else { return Ok(None) };
         match row.reply.clone() {
             Reply::Run(holder) => Ok(Some((row, holder))),
@@ -96,14 +95,14 @@ impl Apply<'_> {
         let Some(dedup) = &flow.flow.dedup else { return Ok(()) };
         let key = self.dedup_key(&flow.namespace, dedup);
         let is_own = |row: &IdempotencyRow| matches!(&row.reply, Reply::Run(holder) if holder.run == run.id);
-        match tables::idempotency(&self.read(), &key)?.filter(|row| is_own(row) && row.expires_at > self.time) {
+        match schema::idempotency(&self.read(), &key)?.filter(|row| is_own(row) && row.expires_at > self.time) {
             Some(row) => self.put_expiring_key(key, &IdempotencyRow { expires_at: self.time, ..row }),
             None => Ok(()),
         }
     }
 
     fn dedup_key(&self, namespace: &str, dedup: &Dedup) -> Vec<u8> {
-        keys::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, &dedup.key)
+        schema::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, &dedup.key)
     }
 
     /// Builds the row of a dedup key. It stays for a whole `ttl` from now, because other occurrences with the key may
@@ -131,13 +130,13 @@ impl Apply<'_> {
 
     /// Records in the key's previous holder, if this entry cancelled it, which run replaced it.
     fn mark_replaced(&mut self, key: &[u8], replacement: RunId) -> StoreResult<()> {
-        let row = tables::idempotency(&self.read(), key)?.filter(|row| row.expires_at > self.time);
+        let row = schema::idempotency(&self.read(), key)?.filter(|row| row.expires_at > self.time);
         let Some(Reply::Run(previous)) = row.map(|row| row.reply) else { return Ok(()) };
-        let previous = tables::finished_run(&self.read(), previous.run)?;
+        let previous = schema::finished_run(&self.read(), previous.run)?;
         let was_replaced = |run: &Run| run.state == RunState::Cancelled && run.finished_at == Some(self.time);
         if let Some(mut run) = previous.filter(was_replaced) {
             run.flow.iter_mut().for_each(|flow| flow.gate = Admission::Replaced { by: replacement });
-            tables::put_finished_run(self.overlay, &run);
+            schema::put_finished_run(self.overlay, &run);
         }
         Ok(())
     }

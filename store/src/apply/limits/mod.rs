@@ -26,8 +26,8 @@ use super::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::{self, Subspace, TtlKeyKind};
-use crate::{lookups, tables};
+use crate::lookups;
+use crate::schema::{self, Subspace, TtlKeyKind};
 
 /// The most runs that releasing a permit admits: one for that permit, and one more in case the limit was raised.
 const MAX_ADMITTED_PER_RELEASE: u32 = 2;
@@ -49,12 +49,12 @@ type Heads = BTreeMap<i8, (RunId, Timestamp)>;
 /// Rebuilds the cache from the rows of all wait queues.
 pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<LowerPriorityHeads> {
     let (mut heads, mut previous) = (LowerPriorityHeads::new(), (Vec::new(), 0));
-    for row in tables::scan_names(read, &keys::subspace_prefix(partition, Subspace::WaitQueueEntry)) {
+    for row in schema::scan_names(read, &schema::subspace_prefix(partition, Subspace::WaitQueueEntry)) {
         let (mut prefix, _) = row?;
         let (priority, run) = decode_wait_position(&prefix)?;
-        prefix.truncate(prefix.len() - keys::WAIT_ENTRY_SUFFIX_BYTES);
+        prefix.truncate(prefix.len() - schema::WAIT_ENTRY_SUFFIX_BYTES);
         if previous.0 == prefix && previous.1 != priority {
-            let since = waiting_since(&tables::required_live_run(read, run)?);
+            let since = waiting_since(&schema::required_live_run(read, run)?);
             heads.entry(prefix.clone()).or_default().insert(priority, (run, since));
         }
         previous = (prefix, priority);
@@ -73,21 +73,21 @@ impl Apply<'_> {
         let (namespace, concurrency) = (flow.namespace.clone(), flow.flow.concurrency.clone());
         if let Some(concurrency) = concurrency.filter(|_| flow.gate != Admission::Through) {
             let key = self.concurrency_queue_key(&namespace, &concurrency.key);
-            let mut queue = tables::wait_queue(&self.read(), &key)?;
+            let mut queue = schema::wait_queue(&self.read(), &key)?;
             let limit = self.concurrency_limit_of(run)?;
             let has_permit = has_capacity(&queue, limit);
             // A run whose limit was removed bypasses the wait queue.
             if !has_permit || (queue.waiting > 0 && limit.is_some()) {
                 sometimes!(RunQueuedOnKey);
                 self.block_in_wait_queue(run, &key, queue, Admission::InLine { since: self.time })?;
-                tables::put_live_run(self.overlay, run);
+                schema::put_live_run(self.overlay, run);
                 if has_permit {
                     self.admit_waiting_runs(&key, MAX_ADMITTED_PER_RELEASE)?;
                 }
                 return Ok(false);
             }
             queue.under_way += 1;
-            tables::put_wait_queue(self.overlay, &key, &queue);
+            schema::put_wait_queue(self.overlay, &key, &queue);
             set_gate(run, Admission::Through);
         }
         self.admit_by_rate(run)
@@ -111,14 +111,14 @@ impl Apply<'_> {
         let (Some(concurrency), false) = (&flow.flow.concurrency, gate == Admission::Outside) else { return Ok(()) };
         let position = (flow.flow.priority, run.id);
         let key = self.concurrency_queue_key(&flow.namespace, &concurrency.key);
-        let mut queue = tables::wait_queue(&self.read(), &key)?;
+        let mut queue = schema::wait_queue(&self.read(), &key)?;
         if let Admission::InLine { .. } = gate {
             self.remove_waiting_run(&key, position, &mut queue)?;
-            tables::put_wait_queue(self.overlay, &key, &queue);
+            schema::put_wait_queue(self.overlay, &key, &queue);
             return Ok(());
         }
         queue.under_way -= 1;
-        tables::put_wait_queue(self.overlay, &key, &queue);
+        schema::put_wait_queue(self.overlay, &key, &queue);
         self.admit_waiting_runs(&key, MAX_ADMITTED_PER_RELEASE).map(drop)
     }
 
@@ -140,7 +140,7 @@ impl Apply<'_> {
         let read = self.read();
         let (id, version) = lookups::definition_of(&read, run, self.level())?;
         let task =
-            tables::task(&read, id)?.filter(|task| task.version != version && self.uses_aging_and_current_limits());
+            schema::task(&read, id)?.filter(|task| task.version != version && self.uses_aging_and_current_limits());
         let Some(task) = task else { return Ok(original) };
         let current = task.flow.as_deref().and_then(limit);
         if current == original {
@@ -150,7 +150,7 @@ impl Apply<'_> {
             return Ok(None);
         }
         // The new limit may be for another key.
-        let key_of = |version| -> StoreResult<Option<String>> { Ok(tables::spec(&read, id, version)?.and_then(key)) };
+        let key_of = |version| -> StoreResult<Option<String>> { Ok(schema::spec(&read, id, version)?.and_then(key)) };
         Ok(if key_of(version)? == key_of(task.version)? { current } else { original })
     }
 
@@ -194,7 +194,7 @@ impl Apply<'_> {
             (self.concurrency_queue_key(&flow.namespace, &concurrency.key), (flow.flow.priority, run.id));
         if self.concurrency_limit_of(&run)?.is_none() {
             // The runs ahead of it may still have to wait.
-            let queue = tables::wait_queue(&self.read(), &key)?;
+            let queue = schema::wait_queue(&self.read(), &key)?;
             self.grant_permit(run, &key, position, queue)?;
             return Ok(true);
         }
@@ -210,7 +210,7 @@ impl Apply<'_> {
     }
 
     fn concurrency_queue_key(&self, namespace: &str, key: &str) -> Vec<u8> {
-        keys::subspace_key(self.partition, Subspace::WaitQueue, namespace, key)
+        schema::subspace_key(self.partition, Subspace::WaitQueue, namespace, key)
     }
 
     /// Returns the key of the concurrency or rate wait queue that a run is in. The combined queue does not count.
@@ -232,7 +232,7 @@ impl Apply<'_> {
     }
 
     fn rate_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
-        Some(keys::rate_wait_queue_key(self.partition, &flow.namespace, &flow.flow.rate.as_ref()?.key))
+        Some(schema::rate_wait_queue_key(self.partition, &flow.namespace, &flow.flow.rate.as_ref()?.key))
     }
 
     /// Makes a run pending in a wait queue, and arms its deadline. The caller writes the run.
@@ -249,27 +249,27 @@ impl Apply<'_> {
     fn insert_waiting_run(&mut self, run: &Run, key: &[u8], mut queue: WaitQueue) -> StoreResult<()> {
         let since = waiting_since(run);
         let position = (run.flow.as_ref().map_or(0, |flow| flow.flow.priority), run.id);
-        self.overlay.put(keys::NAMES, keys::wait_entry_key(key, position), Vec::new());
+        self.overlay.put(schema::NAMES, schema::wait_entry_key(key, position), Vec::new());
         queue.waiting += 1;
         let is_first =
-            queue.first.is_none_or(|first| keys::wait_entry_key(key, position) < keys::wait_entry_key(key, first));
+            queue.first.is_none_or(|first| schema::wait_entry_key(key, position) < schema::wait_entry_key(key, first));
         let not_first = if is_first { queue.first.replace(position) } else { Some(position) };
         if let (Some((priority, id)), Some(first)) = (not_first, queue.first)
             && priority != first.0
         {
-            let since = if is_first { waiting_since(&tables::required_live_run(&self.read(), id)?) } else { since };
-            let heads = self.cached.wait_queue_heads.entry(keys::wait_entry_prefix(key)).or_default();
+            let since = if is_first { waiting_since(&schema::required_live_run(&self.read(), id)?) } else { since };
+            let heads = self.cached.wait_queue_heads.entry(schema::wait_entry_prefix(key)).or_default();
             let head = heads.entry(priority).or_insert((id, since));
             *head = (id, since).min(*head);
         }
-        tables::put_wait_queue(self.overlay, key, &queue);
+        schema::put_wait_queue(self.overlay, key, &queue);
         Ok(())
     }
 
     /// Removes a run from a wait queue, and updates the cached heads. The caller writes the queue's row.
     fn remove_waiting_run(&mut self, key: &[u8], position: WaitPosition, queue: &mut WaitQueue) -> StoreResult<()> {
-        let (row, prefix) = (keys::wait_entry_key(key, position), keys::wait_entry_prefix(key));
-        self.overlay.delete(keys::NAMES, row.clone());
+        let (row, prefix) = (schema::wait_entry_key(key, position), schema::wait_entry_prefix(key));
+        self.overlay.delete(schema::NAMES, row.clone());
         queue.waiting -= 1;
         let is_first = queue.first == Some(position);
         let is_head = |heads: &Heads| heads.get(&position.0).is_some_and(|(id, _)| *id == position.1);
@@ -277,15 +277,15 @@ impl Apply<'_> {
             return Ok(());
         }
         // Scan only this priority, and start after the removed row to avoid the tombstones of earlier runs.
-        let end = keys::prefix_end(&row[..=prefix.len()]);
+        let end = schema::prefix_end(&row[..=prefix.len()]);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let next = self.read().scan(keys::NAMES, Bound::Excluded(&row), upper, false).next().transpose()?;
+        let next = self.read().scan(schema::NAMES, Bound::Excluded(&row), upper, false).next().transpose()?;
         let next = next.map(|(key, _)| decode_wait_position(&key)).transpose()?;
         let mut heads = self.cached.wait_queue_heads.remove(&prefix).unwrap_or_default();
         if is_first {
             queue.first = next.or_else(|| heads.pop_last().map(|(priority, (id, _))| (priority, id)));
         } else if let Some((priority, id)) = next {
-            let since = waiting_since(&tables::required_live_run(&self.read(), id)?);
+            let since = waiting_since(&schema::required_live_run(&self.read(), id)?);
             heads.insert(priority, (id, since));
         } else {
             heads.remove(&position.0);
@@ -299,12 +299,12 @@ impl Apply<'_> {
     /// Returns the next run of a non-empty wait queue, by priority and age.
     fn next_waiting_run(&self, key: &[u8], first: WaitPosition) -> StoreResult<(WaitPosition, Run)> {
         let read = self.read();
-        let run = tables::required_live_run(&read, first.1)?;
+        let run = schema::required_live_run(&read, first.1)?;
         let (mut next, mut earliest) = (first, effective_wait_start(first.0, waiting_since(&run)));
         let heads = self
             .cached
             .wait_queue_heads
-            .get(&keys::wait_entry_prefix(key))
+            .get(&schema::wait_entry_prefix(key))
             .filter(|_| self.uses_aging_and_current_limits());
         for (priority, (id, since)) in heads.into_iter().flatten().rev() {
             let since = effective_wait_start(*priority, *since);
@@ -312,7 +312,7 @@ impl Apply<'_> {
                 (next, earliest) = ((*priority, *id), since);
             }
         }
-        let run = if next == first { run } else { tables::required_live_run(&read, next.1)? };
+        let run = if next == first { run } else { schema::required_live_run(&read, next.1)? };
         Ok((next, run))
     }
 
@@ -320,7 +320,7 @@ impl Apply<'_> {
     fn admit_waiting_runs(&mut self, key: &[u8], max: u32) -> StoreResult<u32> {
         let mut admitted = 0;
         while admitted < max {
-            let queue = tables::wait_queue(&self.read(), key)?;
+            let queue = schema::wait_queue(&self.read(), key)?;
             let Some(first) = queue.first else { return Ok(admitted) };
             let (position, run) = self.next_waiting_run(key, first)?;
             if !has_capacity(&queue, self.concurrency_limit_of(&run)?) {
@@ -329,7 +329,7 @@ impl Apply<'_> {
             let before = queue.under_way;
             self.grant_permit(run, key, position, queue)?;
             // A run that still needs a rate slot leaves the permit to the next run.
-            admitted += u32::from(tables::wait_queue(&self.read(), key)?.under_way > before);
+            admitted += u32::from(schema::wait_queue(&self.read(), key)?.under_way > before);
         }
         Ok(admitted)
     }
@@ -350,7 +350,7 @@ impl Apply<'_> {
         // rate slot.
         let has_both = run.flow.as_deref().is_some_and(|flow| self.combined_wait_queue(flow).is_some());
         queue.under_way += u64::from(!has_both);
-        tables::put_wait_queue(self.overlay, key, &queue);
+        schema::put_wait_queue(self.overlay, key, &queue);
         set_gate(&mut run, if has_both { Admission::Outside } else { Admission::Through });
         let token = self.shared_token();
         self.start_attempt(run, token)
@@ -367,7 +367,7 @@ impl Apply<'_> {
                 flow.flow.priority = priority;
             }
             for key in queue_keys {
-                let mut queue = tables::wait_queue(&self.read(), &key)?;
+                let mut queue = schema::wait_queue(&self.read(), &key)?;
                 self.remove_waiting_run(&key, position, &mut queue)?;
                 self.block_in_wait_queue(run, &key, queue, gate)?;
             }
@@ -378,7 +378,7 @@ impl Apply<'_> {
     /// Arms the timer that gives up on a waiting run: see [`Run::expires_at`].
     pub fn arm_deadline(&mut self, run: &Run) {
         if let Some(wake_at) = run.expires_at().map(|at| at.max(self.time)) {
-            tables::put_retry_timer(self.overlay, wake_at, run.id, run.token);
+            schema::put_retry_timer(self.overlay, wake_at, run.id, run.token);
             self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at });
         }
     }
@@ -391,8 +391,8 @@ impl Apply<'_> {
         let dedup = flow.dedup.as_ref().map(|dedup| (TtlKeyKind::Dedup, "dedup", &dedup.key));
         let rate = flow.rate.as_ref().map(|rate| (TtlKeyKind::Rate, "rate_limit", &rate.key));
         for (kind, field, key) in dedup.into_iter().chain(rate) {
-            let row_key = keys::ttl_key(self.partition, kind, namespace, key);
-            let is_new = tables::idempotency(&self.read(), &row_key)?.is_none();
+            let row_key = schema::ttl_key(self.partition, kind, namespace, key);
+            let is_new = schema::idempotency(&self.read(), &row_key)?.is_none();
             let used = *used.count_mut(kind);
             if is_new && used >= limit {
                 sometimes!(RunKeysFull);
@@ -443,7 +443,7 @@ fn waiting_since(run: &Run) -> Timestamp {
 }
 
 fn decode_wait_position(key: &[u8]) -> StoreResult<WaitPosition> {
-    keys::parse_wait_entry_key(key).ok_or_else(|| tables::bad_key(keys::NAMES, key))
+    schema::parse_wait_entry_key(key).ok_or_else(|| schema::bad_key(schema::NAMES, key))
 }
 
 #[cfg(test)]

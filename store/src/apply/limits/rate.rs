@@ -19,8 +19,7 @@ use super::MAX_ADMITTED_PER_ENTRY;
 use crate::apply::context::Apply;
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::keys::{self, TtlKeyKind};
-use crate::tables;
+use crate::schema::{self, TtlKeyKind};
 
 /// The burst allowed after an idle period: the slots of this time span, and at least one.
 const BURST: Millis = Millis(250);
@@ -35,13 +34,13 @@ impl Apply<'_> {
         let Some(flow) = run.flow.as_deref().filter(|flow| !flow.is_paced) else { return Ok(true) };
         let Some(limit) = &flow.flow.rate else { return Ok(true) };
         if self.cached.globals.level < Level::PACE {
-            let row_key = keys::ttl_key(self.partition, TtlKeyKind::Rate, &flow.namespace, &limit.key);
+            let row_key = schema::ttl_key(self.partition, TtlKeyKind::Rate, &flow.namespace, &limit.key);
             let rate = limit.rate;
             return self.reserve_rate_slot(run, row_key, rate);
         }
         let (key, priority) =
-            (keys::rate_wait_queue_key(self.partition, &flow.namespace, &limit.key), flow.flow.priority);
-        let queue = tables::wait_queue(&self.read(), &key)?;
+            (schema::rate_wait_queue_key(self.partition, &flow.namespace, &limit.key), flow.flow.priority);
+        let queue = schema::wait_queue(&self.read(), &key)?;
         // A run whose rate limit was removed bypasses the wait queue.
         let bypasses_queue = queue.waiting == 0 || self.rate_limit_of(run)?.is_none();
         if bypasses_queue && self.try_take_rate_slot(run, false, true)?.is_none() {
@@ -54,7 +53,7 @@ impl Apply<'_> {
         // A new head's task may have another rate, so its slot may come before the queue's timer expires.
         let is_new_head = queue.first.is_none_or(|(first, _)| priority > first);
         self.block_in_wait_queue(run, &key, queue, Admission::Slowed { since: self.time })?;
-        tables::put_live_run(self.overlay, run);
+        schema::put_live_run(self.overlay, run);
         if is_new_head {
             self.grant_rate_slots(&key)?;
         }
@@ -64,11 +63,11 @@ impl Apply<'_> {
     /// Handles the expiry of a rate queue's timer, or a changed rate. Returns whether any run advanced.
     pub(super) fn wake_rate_queue(&mut self, run: Run) -> StoreResult<bool> {
         let Some(key) = run.flow.as_deref().and_then(|flow| self.current_wait_queue(flow)) else { return Ok(false) };
-        let mut queue = tables::wait_queue(&self.read(), &key)?;
+        let mut queue = schema::wait_queue(&self.read(), &key)?;
         if queue.bell.as_ref().is_some_and(|timer| timer.run == run.id) {
             // If the leader's clock was ahead of log time, the timer is armed again below.
             queue.bell = Trailing::default();
-            tables::put_wait_queue(self.overlay, &key, &queue);
+            schema::put_wait_queue(self.overlay, &key, &queue);
         }
         if self.rate_limit_of(&run)?.is_none() {
             // The runs ahead of it may still have to wait.
@@ -83,7 +82,7 @@ impl Apply<'_> {
     pub(super) fn leave_rate_queue(&mut self, run: &Run) -> StoreResult<()> {
         let Some(flow) = run.flow.as_deref() else { return Ok(()) };
         let Some(key) = self.current_wait_queue(flow) else { return Ok(()) };
-        let mut queue = tables::wait_queue(&self.read(), &key)?;
+        let mut queue = schema::wait_queue(&self.read(), &key)?;
         let owns_timer = queue.bell.as_ref().is_some_and(|timer| timer.run == run.id);
         self.remove_run_and_wakeup(run, &key, &mut queue)?;
         // The queue's timer was this run's. The next run takes over, at its own task's rate.
@@ -100,7 +99,7 @@ impl Apply<'_> {
         let current = task.flow.as_ref().and_then(|flow| flow.rate.as_ref()).map(|limit| limit.rate);
         if current.is_none_or(|current| current.interval_nanos() < before.rate.interval_nanos()) {
             self.emit(Effect::LimitRaised);
-            self.grant_rate_slots(&keys::rate_wait_queue_key(self.partition, &task.namespace, &before.key))?;
+            self.grant_rate_slots(&schema::rate_wait_queue_key(self.partition, &task.namespace, &before.key))?;
         }
         Ok(())
     }
@@ -110,7 +109,7 @@ impl Apply<'_> {
     pub(super) fn grant_rate_slots(&mut self, key: &[u8]) -> StoreResult<u32> {
         let mut granted = 0;
         loop {
-            let queue = tables::wait_queue(&self.read(), key)?;
+            let queue = schema::wait_queue(&self.read(), key)?;
             let Some(first) = queue.first else { return Ok(granted) };
             let (_, run) = self.next_waiting_run(key, first)?;
             // Runs over this entry's limit wait for the next entry. A run past its deadline is given up then, and uses
@@ -135,10 +134,10 @@ impl Apply<'_> {
         if queue.bell.as_ref().is_some_and(|timer| timer.at <= at) {
             return;
         }
-        tables::put_retry_timer(self.overlay, at, run.id, run.token);
+        schema::put_retry_timer(self.overlay, at, run.id, run.token);
         self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at: at });
         queue.bell = Trailing(Some(Box::new(WakeTimer { run: run.id, at })));
-        tables::put_wait_queue(self.overlay, key, &queue);
+        schema::put_wait_queue(self.overlay, key, &queue);
     }
 
     /// Starts a waiting run whose slot is due, unless it still needs a permit.
@@ -162,7 +161,7 @@ impl Apply<'_> {
         if queue.bell.as_ref().is_some_and(|timer| timer.run == run.id) {
             queue.bell = Trailing::default();
         }
-        tables::put_wait_queue(self.overlay, key, queue);
+        schema::put_wait_queue(self.overlay, key, queue);
         Ok(())
     }
 
@@ -171,7 +170,7 @@ impl Apply<'_> {
     pub(super) fn rate_limit_of(&self, run: &Run) -> StoreResult<Option<(Vec<u8>, Rate)>> {
         let Some(flow) = run.flow.as_deref() else { return Ok(None) };
         let Some(limit) = &flow.flow.rate else { return Ok(None) };
-        let row_key = keys::ttl_key(self.partition, TtlKeyKind::Rate, &flow.namespace, &limit.key);
+        let row_key = schema::ttl_key(self.partition, TtlKeyKind::Rate, &flow.namespace, &limit.key);
         let rate =
             self.effective_limit(run, |flow| Some(flow.rate.as_ref()?.rate), |spec| Some(spec.rate_limit?.key))?;
         Ok(rate.map(|rate| (row_key, rate)))
@@ -190,7 +189,7 @@ impl Apply<'_> {
         let [burst, coalesce, late] =
             [BURST, COALESCE_WINDOW, LATE_TOLERANCE].map(|span| u128::from(span.0) * NANOS_PER_MILLI);
         let burst_allowance = burst.saturating_sub(interval);
-        let last = tables::idempotency(&self.read(), &row_key)?.map_or(0, |last| last.fingerprint);
+        let last = schema::idempotency(&self.read(), &row_key)?.map_or(0, |last| last.fingerprint);
         // The low 64 bits hold the next free slot, and the high bits the interval at that time, so that the slot can be
         // adjusted to a new rate. Rows of older levels have no interval, and their slot stands.
         let (free, old_interval) = (last & u128::from(u64::MAX), last >> 64);
@@ -215,7 +214,7 @@ impl Apply<'_> {
     /// used up whatever happens to the run. Returns whether the slot is due.
     fn reserve_rate_slot(&mut self, run: &mut Run, row_key: Vec<u8>, rate: Rate) -> StoreResult<bool> {
         let (now, interval) = (nanos(self.time), rate.interval_nanos());
-        let next_free = tables::idempotency(&self.read(), &row_key)?.map_or(0, |row| row.fingerprint);
+        let next_free = schema::idempotency(&self.read(), &row_key)?.map_or(0, |row| row.fingerprint);
         let burst_allowance = (u128::from(BURST.0) * NANOS_PER_MILLI).saturating_sub(interval);
         let begins_at = instant(now.max(next_free.saturating_sub(burst_allowance)));
         let free = next_free.max(now) + interval;
@@ -228,11 +227,11 @@ impl Apply<'_> {
             return Ok(true);
         }
         (run.state, run.retry_at) = (RunState::Pending, Some(begins_at));
-        tables::put_retry_timer(self.overlay, begins_at, run.id, run.token);
+        schema::put_retry_timer(self.overlay, begins_at, run.id, run.token);
         self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at: begins_at });
         self.arm_deadline(run);
         self.emit_run_changed(run);
-        tables::put_live_run(self.overlay, run);
+        schema::put_live_run(self.overlay, run);
         Ok(false)
     }
 }

@@ -9,7 +9,7 @@ use campanile_seam::sometimes;
 
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
-use crate::tables;
+use crate::schema;
 
 impl Apply<'_> {
     pub fn handle_attempts(&mut self, items: &[AttemptItem]) -> ApplyResult {
@@ -28,7 +28,7 @@ impl Apply<'_> {
         if item.action == AttemptAction::Parts {
             return self.advance_fan_out(item);
         }
-        let Some(mut run) = tables::live_run(&self.read(), item.run)? else { return Ok(false) };
+        let Some(mut run) = schema::live_run(&self.read(), item.run)? else { return Ok(false) };
         if run.token != item.expected {
             return Ok(false);
         }
@@ -92,7 +92,7 @@ impl Apply<'_> {
                 self.start_attempt(run, token)?;
             }
             AttemptAction::Cancel if lost && leased_until.is_some() => {
-                let task = tables::required_task(&self.read(), run.task)?;
+                let task = schema::required_task(&self.read(), run.task)?;
                 let run = self.end_run_as_cancelled(run, &task.namespace)?;
                 self.on_run_ended(task, &run, false)?;
             }
@@ -135,7 +135,7 @@ impl Apply<'_> {
             );
         }
         let reply = Reply::Run(RunReply { run: id, occurrence: run.occurrence() });
-        let spec = tables::spec(&self.read(), run.task, run.version)?;
+        let spec = schema::spec(&self.read(), run.task, run.version)?;
         // A run past its deadline is given up when its timer expires.
         let within_deadline =
             |spec: TaskSpec| spec.deadline.is_none_or(|deadline| self.time.since(run.fired_at) <= deadline);
@@ -159,7 +159,7 @@ impl Apply<'_> {
 
     /// Ends a run that will get no further attempt, and updates its task.
     fn give_up_run(&mut self, run: Run) -> ApplyResult<()> {
-        let task = tables::required_task(&self.read(), run.task)?;
+        let task = schema::required_task(&self.read(), run.task)?;
         let state = run.expiry_state();
         let run = self.end_run(run, state, &task.namespace)?;
         self.on_run_ended(task, &run, false)

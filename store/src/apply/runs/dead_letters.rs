@@ -9,15 +9,15 @@ use super::RunInput;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::RunBlob;
-use crate::{dead_letters, keys, tables};
+use crate::schema::RunBlob;
+use crate::{dead_letters, schema};
 
 impl Apply<'_> {
     /// Adds a finished run of this namespace to the dead letters, if it failed permanently.
     pub fn add_dead_letter(&mut self, run: &Run, namespace: &str) {
         let key = self.dead_letter_key(run, namespace);
         if let Some(key) = key {
-            self.overlay.put(keys::NAMES, key, Vec::new());
+            self.overlay.put(schema::NAMES, key, Vec::new());
         }
     }
 
@@ -29,14 +29,14 @@ impl Apply<'_> {
         }
         if let Some(dedup) = input.policy_for(task).and_then(|flow| flow.dedup)
             && let Some((_, holder)) = self.dedup_holder(&task.namespace, &dedup, self.time)?
-            && tables::is_live(&self.read(), holder.run)?
+            && schema::is_live(&self.read(), holder.run)?
         {
             return Ok(Some(holder));
         }
         let Some(&newest) = task.live.last() else { return Ok(None) };
         let would_cancel = match task.overlap {
             Overlap::CancelOther => true,
-            Overlap::BufferOne => tables::required_live_run(&self.read(), newest)?.is_buffered(),
+            Overlap::BufferOne => schema::required_live_run(&self.read(), newest)?.is_buffered(),
             Overlap::Allow | Overlap::Skip | Overlap::BufferAll => false,
         };
         if would_cancel {
@@ -49,10 +49,10 @@ impl Apply<'_> {
     pub fn restore_dead_letter(&mut self, replay: &Run, namespace: &str) -> StoreResult<()> {
         // A replay that has failed is a dead letter itself.
         let Some(id) = replay.retry_of.filter(|_| replay.state != RunState::Failed) else { return Ok(()) };
-        let successor = tables::run_blob(&self.read(), id, RunBlob::Replay)?;
+        let successor = schema::run_blob(&self.read(), id, RunBlob::Replay)?;
         let is_latest = successor.is_some_and(|name| name.as_str().trim_matches('"') == replay.id.to_string());
-        if is_latest && let Some(failed) = tables::finished_run(&self.read(), id)? {
-            tables::delete_run_blob(self.overlay, id, RunBlob::Replay);
+        if is_latest && let Some(failed) = schema::finished_run(&self.read(), id)? {
+            schema::delete_run_blob(self.overlay, id, RunBlob::Replay);
             self.add_dead_letter(&failed, namespace);
         }
         Ok(())
@@ -63,7 +63,7 @@ impl Apply<'_> {
         let key = self.dead_letter_key(run, namespace);
         let has_failed = key.is_some();
         if let Some(key) = key {
-            self.overlay.delete(keys::NAMES, key);
+            self.overlay.delete(schema::NAMES, key);
         }
         has_failed
     }
@@ -71,11 +71,11 @@ impl Apply<'_> {
     /// Returns whether a run of this namespace failed permanently and has not been replayed or purged since.
     pub fn is_dead_letter(&self, run: &Run, namespace: &str) -> StoreResult<bool> {
         let Some(key) = self.dead_letter_key(run, namespace) else { return Ok(false) };
-        Ok(self.read().get(keys::NAMES, &key)?.is_some())
+        Ok(self.read().get(schema::NAMES, &key)?.is_some())
     }
 
     fn dead_letter_key(&self, run: &Run, namespace: &str) -> Option<Vec<u8>> {
-        Some(keys::dead_letter_key(&self.dead_letter_queue_key(run, namespace)?, run.id))
+        Some(schema::dead_letter_key(&self.dead_letter_queue_key(run, namespace)?, run.id))
     }
 
     fn dead_letter_queue_key(&self, run: &Run, namespace: &str) -> Option<Vec<u8>> {
@@ -97,8 +97,8 @@ impl Apply<'_> {
         self.check_namespace(namespace)?;
         let mut done = 0;
         for id in runs {
-            let Some(run) = tables::finished_run(&self.read(), *id)? else { continue };
-            let task = tables::required_task(&self.read(), run.task)?;
+            let Some(run) = schema::finished_run(&self.read(), *id)? else { continue };
+            let task = schema::required_task(&self.read(), run.task)?;
             if task.namespace != namespace {
                 continue;
             }

@@ -6,6 +6,7 @@
 
 pub(crate) mod attempts;
 mod dead_letters;
+pub(crate) mod manual;
 mod on_end;
 mod outcomes;
 pub(crate) mod parts;
@@ -21,8 +22,8 @@ use campanile_seam::{knob, sometimes};
 use super::context::{Apply, ApplyResult};
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::keys::RunBlob;
-use crate::{lookups, tables};
+use crate::schema::RunBlob;
+use crate::{lookups, schema};
 
 /// What the overlap policy decides for a new occurrence.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,7 +85,7 @@ impl Apply<'_> {
             Overlap::BufferAll => OverlapDecision::Buffer,
             Overlap::CancelOther => {
                 for id in std::mem::take(&mut task.live) {
-                    let run = tables::required_live_run(&self.read(), id)?;
+                    let run = schema::required_live_run(&self.read(), id)?;
                     self.end_run_as_cancelled(run, &task.namespace)?;
                 }
                 OverlapDecision::StartNow
@@ -98,7 +99,7 @@ impl Apply<'_> {
         let Some(index) = task.live.len().checked_sub(knob!(BufferedRuns, limits::BUFFERED_RUNS)) else {
             return Ok(false);
         };
-        let run = tables::required_live_run(&self.read(), task.live[index])?;
+        let run = schema::required_live_run(&self.read(), task.live[index])?;
         Ok(run.is_buffered())
     }
 
@@ -157,7 +158,7 @@ impl Apply<'_> {
             flow: Trailing(flow),
         };
         if let Some(payload) = &input.payload {
-            tables::put_run_blob(self.overlay, run.id, RunBlob::Payload, payload);
+            schema::put_run_blob(self.overlay, run.id, RunBlob::Payload, payload);
         }
         let started = RunReply { run: run.id, occurrence: run.occurrence() };
         self.take_dedup_key(&task.namespace, dedup.as_ref(), &started, due_at)?;
@@ -170,7 +171,7 @@ impl Apply<'_> {
         if is_buffered {
             self.arm_deadline(&run);
             self.emit_run_changed(&run);
-            tables::put_live_run(self.overlay, &run);
+            schema::put_live_run(self.overlay, &run);
         } else {
             self.start_attempt(run, Token::at(position))?;
         }
@@ -191,7 +192,7 @@ impl Apply<'_> {
             run.state = RunState::Pending;
             run.retry_at = None;
             self.enqueue(&mut run, self.time);
-            tables::put_live_run(self.overlay, &run);
+            schema::put_live_run(self.overlay, &run);
             return Ok(());
         }
         assert!(token > run.token, "the token of run {} must increase: it has {} and got {token}", run.id, run.token);
@@ -202,7 +203,7 @@ impl Apply<'_> {
         run.owner = shard.owner;
         run.epoch = shard.epoch;
         run.retry_at = None;
-        tables::put_live_run(self.overlay, &run);
+        schema::put_live_run(self.overlay, &run);
         self.emit_run_changed(&run);
         self.emit(Effect::AttemptReady { run: Box::new(run) });
         Ok(())
@@ -242,7 +243,7 @@ impl Apply<'_> {
         }
         if let Some(work) = &mut run.work {
             if std::mem::take(&mut work.checkpoint) {
-                tables::delete_run_blob(self.overlay, run.id, RunBlob::Checkpoint);
+                schema::delete_run_blob(self.overlay, run.id, RunBlob::Checkpoint);
             }
             if matches!(work.stage, QueueStage::Waiting { .. }) {
                 work.stage = QueueStage::Outside;
@@ -256,7 +257,7 @@ impl Apply<'_> {
             self.free_dedup_key(&run)?;
             self.restore_dead_letter(&run, namespace)?;
         }
-        tables::move_finished_run(self.overlay, &run);
+        schema::move_finished_run(self.overlay, &run);
         self.update_counts(namespace, |counts| counts.live_runs -= 1);
         self.emit_run_changed(&run);
         self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });
@@ -280,7 +281,7 @@ impl Apply<'_> {
     pub fn cancel_buffered_runs(&mut self, task: &mut TaskState) -> StoreResult<u32> {
         let mut cancelled = 0;
         while let Some(id) = task.live.last() {
-            let run = tables::required_live_run(&self.read(), *id)?;
+            let run = schema::required_live_run(&self.read(), *id)?;
             if !run.is_buffered() {
                 break;
             }
@@ -337,7 +338,7 @@ impl Apply<'_> {
     /// Starts the first buffered run if no other run is live.
     fn start_next_buffered_run(&mut self, task: &mut TaskState) -> StoreResult<()> {
         let Some(first) = task.live.first() else { return Ok(()) };
-        let run = tables::required_live_run(&self.read(), *first)?;
+        let run = schema::required_live_run(&self.read(), *first)?;
         if run.is_buffered() {
             let token = Token::at(self.next_log_position());
             self.start_attempt(run, token)?;

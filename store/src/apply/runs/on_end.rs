@@ -16,8 +16,8 @@ use campanile_seam::sometimes;
 use super::RunInput;
 use crate::apply::context::{Apply, ApplyError, ApplyResult};
 use crate::effect::Effect;
-use crate::keys::RunBlob;
-use crate::{lookups, tables};
+use crate::schema::RunBlob;
+use crate::{lookups, schema};
 
 /// The retry policy of callbacks. The receiver may be down for long, so retries last a day and slow down to one an
 /// hour.
@@ -33,7 +33,7 @@ impl Apply<'_> {
     /// Arms an immediate timer for the follow-up work of a finished run, if it has any.
     pub fn arm_follow_up(&mut self, run: &Run) {
         if run.is_on_end_due() {
-            tables::put_retry_timer(self.overlay, self.time, run.id, run.token);
+            schema::put_retry_timer(self.overlay, self.time, run.id, run.token);
             self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at: self.time });
         }
     }
@@ -41,12 +41,12 @@ impl Apply<'_> {
     /// Triggers the successors of a finished run, creates its callback, and counts it toward its fan-out parent.
     /// Returns whether the item took effect.
     pub fn apply_follow_up(&mut self, item: &AttemptItem) -> ApplyResult<bool> {
-        let run = tables::finished_run(&self.read(), item.run)?;
+        let run = schema::finished_run(&self.read(), item.run)?;
         let is_pending = |run: &Run| run.token == item.expected && run.is_on_end_due();
         let Some(mut run) = run.filter(is_pending) else { return Ok(false) };
-        let task = tables::required_task(&self.read(), run.task)?;
-        let spec = tables::required_spec(&self.read(), run.task, run.version)?;
-        let output = if run.work.is_some() { tables::run_blob(&self.read(), run.id, RunBlob::Output)? } else { None };
+        let task = schema::required_task(&self.read(), run.task)?;
+        let spec = schema::required_spec(&self.read(), run.task, run.version)?;
+        let output = if run.work.is_some() { schema::run_blob(&self.read(), run.id, RunBlob::Output)? } else { None };
         let ended = EndedRun::new(&run, task.display_name(), output);
         let outcome = ended.to_json(self.level());
         let next = match run.state {
@@ -61,7 +61,7 @@ impl Apply<'_> {
             let mut triggered = None;
             for name in next.into_iter().chain(&spec.on_end) {
                 let name = TaskName { namespace: task.namespace.clone(), name: name.clone() };
-                let Some(successor) = tables::find_task(&self.read(), self.partition, &name)? else { continue };
+                let Some(successor) = schema::find_task(&self.read(), self.partition, &name)? else { continue };
                 // Two fields may name the same task.
                 if triggered.replace(successor.id) == Some(successor.id) && self.level() >= Level::V16 {
                     continue;
@@ -78,7 +78,7 @@ impl Apply<'_> {
         if let Some(flow) = run.flow.as_mut() {
             flow.followed = OnEndState::Done { runs, callback };
         }
-        tables::put_finished_run(self.overlay, &run);
+        schema::put_finished_run(self.overlay, &run);
         Ok(true)
     }
 
@@ -139,7 +139,7 @@ impl Apply<'_> {
         let mut seen = BTreeSet::new();
         while let Some((field, name)) = to_visit.pop_front() {
             let task_name = TaskName { namespace: put.task.namespace.clone(), name: name.clone() };
-            let next = tables::find_task(&self.read(), self.partition, &task_name)?;
+            let next = schema::find_task(&self.read(), self.partition, &task_name)?;
             let is_itself = next.as_ref().map_or(name == put.task.name, |next| Some(next.id) == current);
             if is_itself {
                 let message = format!("successors form a cycle: task {name:?} would trigger itself forever");
@@ -154,7 +154,7 @@ impl Apply<'_> {
                 return reject_field(Code::LimitExceeded, field, message);
             }
             if let Some(next) = next {
-                let spec = tables::required_spec(&self.read(), next.id, next.version)?;
+                let spec = schema::required_spec(&self.read(), next.id, next.version)?;
                 to_visit.extend(spec.successors().map(|(_, name)| (field, name.clone())));
             }
         }

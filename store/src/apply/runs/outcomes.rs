@@ -8,16 +8,16 @@ use campanile_seam::{planted, sometimes};
 use crate::apply::context::{Apply, ApplyResult};
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::tables;
+use crate::schema;
 
 impl Apply<'_> {
     pub fn handle_outcomes(&mut self, items: &[OutcomeItem]) -> ApplyResult {
         let mut accepted = Vec::with_capacity(items.len());
         let runs: Vec<RunId> = items.iter().map(|item| item.run).collect();
-        let runs = tables::live_runs(self.base, &runs)?;
+        let runs = schema::live_runs(self.base, &runs)?;
         // Only accepted outcomes need the task, but most are accepted, so all tasks are fetched in one read.
         let tasks: Vec<TaskId> = runs.iter().flatten().map(|run| run.task).collect();
-        let mut tasks = tables::tasks(self.base, &tasks)?.into_iter();
+        let mut tasks = schema::tasks(self.base, &tasks)?.into_iter();
         for (item, run) in items.iter().zip(runs) {
             let task = run.as_ref().and_then(|_| tasks.next()).flatten();
             accepted.push(self.apply_outcome(item, run, task)?);
@@ -30,7 +30,7 @@ impl Apply<'_> {
     ///
     /// `run` and `task` are as they were before this batch.
     fn apply_outcome(&mut self, item: &OutcomeItem, run: Option<Run>, task: Option<TaskState>) -> ApplyResult<bool> {
-        let Some(run) = tables::overlaid_live_run(self.overlay, run, item.run)? else { return Ok(false) };
+        let Some(run) = schema::overlaid_live_run(self.overlay, run, item.run)? else { return Ok(false) };
         let stale = run.token != item.token && !planted!(StaleTokenAccepted);
         let fenced = self.is_fenced(run.owner, run.token);
         if fenced {
@@ -77,8 +77,8 @@ impl Apply<'_> {
             Outcome::Missed => (RunState::Missed, false),
         };
         // The caller may not have read the task, for example if this batch created the run.
-        let prefetched = tables::overlaid_task(self.overlay, task, run.task)?;
-        let task = prefetched.map_or_else(|| tables::required_task(&self.read(), run.task), Ok)?;
+        let prefetched = schema::overlaid_task(self.overlay, task, run.task)?;
+        let task = prefetched.map_or_else(|| schema::required_task(&self.read(), run.task), Ok)?;
         let run = self.end_run(run, state, &task.namespace)?;
         self.on_run_ended(task, &run, gone)?;
         Ok(state)
@@ -94,8 +94,8 @@ impl Apply<'_> {
         run.state = state;
         run.retry_at = Some(wake_at);
         self.emit_run_changed(&run);
-        tables::put_live_run(self.overlay, &run);
-        tables::put_retry_timer(self.overlay, wake_at, run.id, run.token);
+        schema::put_live_run(self.overlay, &run);
+        schema::put_retry_timer(self.overlay, wake_at, run.id, run.token);
         self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at });
         Ok(())
     }

@@ -16,8 +16,8 @@ use super::RunInput;
 use crate::apply::context::{Apply, ApplyResult};
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::keys::{self, RunBlob, Subspace};
-use crate::{lookups, tables};
+use crate::lookups;
+use crate::schema::{self, RunBlob, Subspace};
 
 /// A catch-up policy under which a part fires however overdue it is.
 const ALWAYS_CATCH_UP: CatchUp =
@@ -68,23 +68,23 @@ impl Apply<'_> {
         let start_at = self.fan_out_start_time(&run)?;
         (run.state, run.token, run.retry_at) = (RunState::Running, token, None);
         run.attempt += 1;
-        tables::put_live_run(self.overlay, &run);
+        schema::put_live_run(self.overlay, &run);
         self.emit_run_changed(&run);
         self.arm_parts_timer(&run, start_at);
         Ok(())
     }
 
     fn arm_parts_timer(&mut self, run: &Run, wake_at: Timestamp) {
-        tables::put_retry_timer(self.overlay, wake_at, run.id, run.token);
+        schema::put_retry_timer(self.overlay, wake_at, run.id, run.token);
         self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at });
     }
 
     /// Creates the next batch of a run's parts, or cancels the next batch if the run was cancelled or has ended.
     /// Returns false if the item is stale.
     pub fn advance_fan_out(&mut self, item: &AttemptItem) -> ApplyResult<bool> {
-        let run = match tables::live_run(&self.read(), item.run)? {
+        let run = match schema::live_run(&self.read(), item.run)? {
             Some(run) => Some(run),
-            None => tables::finished_run(&self.read(), item.run)?,
+            None => schema::finished_run(&self.read(), item.run)?,
         };
         let is_current = |run: &Run| run.token == item.expected && run.has_pending_parts();
         let Some(run) = run.filter(is_current) else { return Ok(false) };
@@ -97,10 +97,10 @@ impl Apply<'_> {
     }
 
     fn create_next_parts(&mut self, mut run: Run) -> ApplyResult<()> {
-        let task = tables::required_task(&self.read(), run.task)?;
-        let spec = tables::required_spec(&self.read(), run.task, run.version)?;
+        let task = schema::required_task(&self.read(), run.task)?;
+        let spec = schema::required_spec(&self.read(), run.task, run.version)?;
         let own_payload =
-            if run.own_payload { tables::run_blob(&self.read(), run.id, RunBlob::Payload)? } else { None };
+            if run.own_payload { schema::run_blob(&self.read(), run.id, RunBlob::Payload)? } else { None };
         let workers = match self.plan_parts(&mut run, &task, &spec)? {
             Ok(workers) => workers,
             Err(error) => {
@@ -143,7 +143,7 @@ impl Apply<'_> {
             parts.tasks.extend(first.map(|first| (first, count)));
         }
         sometimes!(ChildRunsCreatedInSteps, created > 0);
-        tables::put_live_run(self.overlay, &run);
+        schema::put_live_run(self.overlay, &run);
         if run.has_pending_parts() {
             self.arm_parts_timer(&run, self.time);
         }
@@ -161,7 +161,7 @@ impl Apply<'_> {
         let (id, version) = lookups::definition_of(&self.read(), part, self.level())?;
         let is_current = |task: &TaskState| task.version == version && task.status == TaskStatus::Active;
         if id != part.task
-            && let Some(mut task) = tables::task(&self.read(), id)?.filter(is_current)
+            && let Some(mut task) = schema::task(&self.read(), id)?.filter(is_current)
         {
             self.set_paused(&mut task)?;
             self.save_task(&task);
@@ -173,13 +173,13 @@ impl Apply<'_> {
     pub fn prioritize_parts(&mut self, parent: &Run, priority: i8) -> ApplyResult<()> {
         let task_ranges = parent.parts().map_or(&[][..], |parts| &parts.tasks);
         for id in task_ranges.iter().flat_map(|(first, count)| first.0..first.0 + u64::from(*count)) {
-            let Some(mut task) = tables::task(&self.read(), TaskId(id))? else { continue };
+            let Some(mut task) = schema::task(&self.read(), TaskId(id))? else { continue };
             // The part may not have fired yet.
             task.route.iter_mut().for_each(|route| route.priority = priority);
             task.flow.iter_mut().for_each(|flow| flow.priority = priority);
             self.save_task(&task);
             for run in self.find_live_runs(&task, usize::MAX)? {
-                let run = tables::required_live_run(&self.read(), run)?;
+                let run = schema::required_live_run(&self.read(), run)?;
                 self.change_priority(run, priority)?;
             }
         }
@@ -192,13 +192,13 @@ impl Apply<'_> {
         let Some(FanOut::Part(part)) = task.flow.as_ref().and_then(|flow| flow.fan) else { return Ok(task) };
         let read = self.read();
         let parent = lookups::run(&read, part.of)?.filter(|_| self.level() >= Level::V16 && task.next.is_none());
-        let parent_task = parent.map(|parent| tables::task(&read, parent.task)).transpose()?.flatten();
+        let parent_task = parent.map(|parent| schema::task(&read, parent.task)).transpose()?.flatten();
         let Some(parent_task) = parent_task.filter(|parent_task| parent_task.status != TaskStatus::Deleted) else {
             return Ok(task);
         };
-        let before = tables::required_spec(&read, task.id, task.version)?;
+        let before = schema::required_spec(&read, task.id, task.version)?;
         let TaskSpec { target, timeout, retry, delivery, .. } =
-            tables::required_spec(&read, parent_task.id, parent_task.version)?;
+            schema::required_spec(&read, parent_task.id, parent_task.version)?;
         let spec = TaskSpec { target, timeout, retry, delivery, ..before.clone() };
         // A broadcast part is bound to one worker of one queue, so its queue must not change.
         if spec == before || (spec.for_worker.is_some() && spec.target.queue() != before.target.queue()) {
@@ -229,7 +229,7 @@ impl Apply<'_> {
         let Some(FanOut::Each(ratio)) = run.flow.as_ref().and_then(|flow| flow.flow.fan) else {
             let (total, _) = run.shards().unwrap_or_default();
             let remaining = total - run.parts().map_or(0, |parts| parts.made);
-            let workers = tables::run_blob(&self.read(), run.id, RunBlob::Workers)?.map(|names| names.names());
+            let workers = schema::run_blob(&self.read(), run.id, RunBlob::Workers)?.map(|names| names.names());
             return Ok(check_quota(self, remaining, 0).map(|()| workers));
         };
         let workers = self.broadcast_workers(&task.namespace, spec)?.and_then(|workers| {
@@ -251,16 +251,16 @@ impl Apply<'_> {
             return Ok(Err(format!("the namespace remembers {worker_count} workers, and {max} can be looked at")));
         }
         let selectors = || spec.target.labels().into_iter().chain([&broadcast.labels]);
-        let prefix = keys::subspace_key(self.partition, Subspace::Worker, namespace, "");
+        let prefix = schema::subspace_key(self.partition, Subspace::Worker, namespace, "");
         let (read, mut found) = (self.read(), Vec::new());
-        for row in tables::scan_names(&read, &prefix) {
+        for row in schema::scan_names(&read, &prefix) {
             let (key, row) = row?;
-            let row: WorkerState = tables::decode(&row)?;
+            let row: WorkerState = schema::decode(&row)?;
             let has_labels = selectors().all(|selector| labels_match(selector, &row.about.labels));
             let serves_queue = row.about.queues.contains(&queue);
             sometimes!(NodeNotSelected, serves_queue && !has_labels && queue.starts_with('@'));
             if has_labels && serves_queue {
-                let name = keys::parse_subspace_key(&key).map(|(_, name)| name.to_owned());
+                let name = schema::parse_subspace_key(&key).map(|(_, name)| name.to_owned());
                 found.extend(name.filter(|name| self.is_worker_available(&queue, name, &row)));
             }
         }
@@ -319,7 +319,7 @@ impl Apply<'_> {
     /// not have registered for it yet.
     fn fan_out_start_time(&self, run: &Run) -> StoreResult<Timestamp> {
         let is_broadcast = run.flow.as_ref().is_some_and(|flow| matches!(flow.flow.fan, Some(FanOut::Each(_))));
-        let task = if is_broadcast { Some(tables::required_task(&self.read(), run.task)?) } else { None };
+        let task = if is_broadcast { Some(schema::required_task(&self.read(), run.task)?) } else { None };
         let route = task.and_then(|task| task.route).filter(|route| self.is_node_queue(&route.queue));
         let created_at = route.and_then(|route| self.queue_created_at(&route));
         Ok(created_at.map_or(self.time, |created_at| created_at.saturating_add(NODE_REGISTRATION_DELAY).max(self.time)))
@@ -331,7 +331,7 @@ impl Apply<'_> {
         if let Some(flow) = run.flow.as_mut() {
             flow.flow.fan = Some(FanOut::whole(workers.len() as u32, ratio));
         }
-        tables::put_run_blob(self.overlay, run.id, RunBlob::Workers, &Json::from_names(&workers));
+        schema::put_run_blob(self.overlay, run.id, RunBlob::Workers, &Json::from_names(&workers));
         workers
     }
 
@@ -340,14 +340,14 @@ impl Apply<'_> {
         // Running a part again by hand does not change the parent's counts.
         let is_original = ended.origin == Origin::Schedule;
         let Some(part) = ended.part().filter(|_| is_original) else { return Ok(()) };
-        let Some(mut parent) = tables::live_run(&self.read(), part.of)? else { return Ok(()) };
+        let Some(mut parent) = schema::live_run(&self.read(), part.of)? else { return Ok(()) };
         let (total, needed) = parent.shards().unwrap_or_default();
         let Some(parts) = parent.flow.as_mut().and_then(|flow| flow.parts.as_mut()) else { return Ok(()) };
         let has_succeeded = ended.state == RunState::Succeeded;
         *(if has_succeeded { &mut parts.succeeded } else { &mut parts.failed }) += 1;
         let (succeeded, failed) = (parts.succeeded, parts.failed);
         if succeeded + failed < total {
-            tables::put_live_run(self.overlay, &parent);
+            schema::put_live_run(self.overlay, &parent);
             return Ok(());
         }
         parts.tasks.clear();
@@ -370,7 +370,7 @@ impl Apply<'_> {
         flow.cancelled_by = Some(deadline);
         // From here on, `made` counts the parts that have been notified of the cancel.
         flow.parts.iter_mut().for_each(|parts| parts.made = 0);
-        tables::put_live_run(self.overlay, run);
+        schema::put_live_run(self.overlay, run);
         self.arm_parts_timer(run, self.time);
         true
     }
@@ -383,7 +383,7 @@ impl Apply<'_> {
         let batch: Vec<u64> =
             parts.tasks.iter().flat_map(task_ids).skip(parts.made as usize).take(batch_size).collect();
         parts.made += batch.len() as u32;
-        tables::put_live_run(self.overlay, &run);
+        schema::put_live_run(self.overlay, &run);
         if run.has_pending_parts() {
             self.arm_parts_timer(&run, self.time);
         }
@@ -405,14 +405,14 @@ impl Apply<'_> {
             self.cancel_part(TaskId(first.0 + offset), None)?;
         }
         sometimes!(ChildRunsCancelled);
-        tables::put_finished_run(self.overlay, &run);
+        schema::put_finished_run(self.overlay, &run);
         self.arm_follow_up(&run);
         Ok(())
     }
 
     /// Cancels a part. If a deadline is given, a worker that holds the part's lease may finish until then.
     fn cancel_part(&mut self, id: TaskId, deadline: Option<Timestamp>) -> ApplyResult<()> {
-        let Some(mut task) = tables::task(&self.read(), id)? else { return Ok(()) };
+        let Some(mut task) = schema::task(&self.read(), id)? else { return Ok(()) };
         if let Some(next) = task.next.take() {
             // The part has not fired yet. Fire its only occurrence as a waiting run, which is cancelled below.
             let due = (next.scheduled_at, next.due_at);
@@ -422,13 +422,13 @@ impl Apply<'_> {
             self.save_task(&task);
         }
         for run in self.find_live_runs(&task, usize::MAX)? {
-            let mut run = tables::required_live_run(&self.read(), run)?;
+            let mut run = schema::required_live_run(&self.read(), run)?;
             if let Some(deadline) = deadline.filter(|_| run.lease().is_some()) {
                 self.end_lease_by(&mut run, deadline);
                 continue;
             }
             let run = self.end_run_as_cancelled(run, &task.namespace)?;
-            self.on_run_ended(tables::required_task(&self.read(), id)?, &run, false)?;
+            self.on_run_ended(schema::required_task(&self.read(), id)?, &run, false)?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use crate::TaskTimer;
 use crate::apply::context::{Apply, ApplyResult};
 use crate::apply::runs::{OverlapDecision, RunInput};
 use crate::effect::Effect;
-use crate::tables;
+use crate::schema;
 
 /// How many task rows are fetched in one read. Reading them one by one would be half the cost of a fire.
 const READ_BATCH_SIZE: usize = 512;
@@ -20,7 +20,7 @@ impl Apply<'_> {
         let mut done = 0;
         for items in items.chunks(READ_BATCH_SIZE) {
             let tasks: Vec<TaskId> = items.iter().map(|item| item.task).collect();
-            for (item, base_task) in items.iter().zip(tables::tasks(self.base, &tasks)?) {
+            for (item, base_task) in items.iter().zip(schema::tasks(self.base, &tasks)?) {
                 done += u32::from(self.apply_fire_item(item, base_task)?);
             }
         }
@@ -29,7 +29,7 @@ impl Apply<'_> {
 
     /// Applies one item, and returns whether it took effect. `base_task` is the task as it was before this batch.
     fn apply_fire_item(&mut self, item: &FireItem, base_task: Option<TaskState>) -> ApplyResult<bool> {
-        let Some(mut task) = tables::overlaid_task(self.overlay, base_task, item.task)? else { return Ok(false) };
+        let Some(mut task) = schema::overlaid_task(self.overlay, base_task, item.task)? else { return Ok(false) };
         let Some(next) = task.next.filter(|next| is_applicable(item, &task, *next) || planted!(SkipCompareAndSet))
         else {
             sometimes!(FireWasNoOp);

@@ -10,8 +10,7 @@ use crate::apply::CachedNamespace;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::{self, TtlKeyKind};
-use crate::tables;
+use crate::schema::{self, TtlKeyKind};
 
 /// How many rate keys and dedup keys a namespace has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,10 +23,10 @@ impl RunKeyCounts {
     pub fn load(read: &dyn Read, partition: Partition, namespace: &str) -> StoreResult<Self> {
         let mut counts = Self::default();
         for kind in [TtlKeyKind::Rate, TtlKeyKind::Dedup] {
-            let prefix = keys::ttl_key(partition, kind, namespace, "");
-            let end = keys::prefix_end(&prefix);
+            let prefix = schema::ttl_key(partition, kind, namespace, "");
+            let end = schema::prefix_end(&prefix);
             let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            for row in read.scan(keys::IDEM, Bound::Included(&prefix), upper, false) {
+            for row in read.scan(schema::IDEM, Bound::Included(&prefix), upper, false) {
                 row?;
                 *counts.count_mut(kind) += 1;
             }
@@ -49,7 +48,7 @@ impl Apply<'_> {
     pub fn stored_reply(&mut self, namespace: &str, idempotency: Option<&Idempotency>) -> ApplyResult<Option<Reply>> {
         let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(None) };
         let limit = knob!(IdempotencyKeys, limits::IDEMPOTENCY_KEYS);
-        let stored = tables::idempotency(&self.read(), &keys::namespaced_key(self.partition, namespace, key))?;
+        let stored = schema::idempotency(&self.read(), &schema::namespaced_key(self.partition, namespace, key))?;
         match stored {
             Some(row) if row.expires_at > self.time && !planted!(IdempotencyForgotten) => {
                 if row.fingerprint != *fingerprint {
@@ -88,7 +87,7 @@ impl Apply<'_> {
         let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(()) };
         let expires_at = self.time.saturating_add(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
         let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: reply.clone() };
-        Ok(self.put_expiring_key(keys::namespaced_key(self.partition, namespace, key), &row)?)
+        Ok(self.put_expiring_key(schema::namespaced_key(self.partition, namespace, key), &row)?)
     }
 
     /// Counts a namespace's idempotency keys.
@@ -101,10 +100,10 @@ impl Apply<'_> {
 
     /// Updates the namespace's counts after a key was added or removed.
     pub fn adjust_key_count(&mut self, row_key: &[u8], change: i64) -> StoreResult<()> {
-        let namespace = keys::parse_key_namespace(row_key).ok_or_else(|| tables::bad_key(keys::IDEM, row_key))?;
+        let namespace = schema::parse_key_namespace(row_key).ok_or_else(|| schema::bad_key(schema::IDEM, row_key))?;
         let add = |count: &mut u64| *count = count.saturating_add_signed(change);
         self.update_counts(namespace, |counts| add(&mut counts.idempotency_keys));
-        if let (Some(kind), Some(cached)) = (keys::ttl_key_kind(row_key), self.cached.namespaces.get_mut(namespace)) {
+        if let (Some(kind), Some(cached)) = (schema::ttl_key_kind(row_key), self.cached.namespaces.get_mut(namespace)) {
             add(cached.run_keys.count_mut(kind));
         }
         Ok(())
@@ -112,14 +111,14 @@ impl Apply<'_> {
 
     /// Writes a row that expires, replacing any row with the same key, and updates the expiry index.
     pub fn put_expiring_key(&mut self, row_key: Vec<u8>, row: &IdempotencyRow) -> StoreResult<()> {
-        match tables::idempotency(&self.read(), &row_key)? {
-            Some(before) => self.overlay.delete(keys::IDEM_EXPIRY, keys::expiry_key(before.expires_at, &row_key)),
+        match schema::idempotency(&self.read(), &row_key)? {
+            Some(before) => self.overlay.delete(schema::IDEM_EXPIRY, schema::expiry_key(before.expires_at, &row_key)),
             None => self.adjust_key_count(&row_key, 1)?,
         }
-        self.overlay.put(keys::IDEM_EXPIRY, keys::expiry_key(row.expires_at, &row_key), Vec::new());
+        self.overlay.put(schema::IDEM_EXPIRY, schema::expiry_key(row.expires_at, &row_key), Vec::new());
         // Move the cursor back if needed: garbage collection would never find a row that expires before it.
         self.cached.keys_expired_until = self.cached.keys_expired_until.min(row.expires_at);
-        tables::put_idempotency(self.overlay, row_key, row);
+        schema::put_idempotency(self.overlay, row_key, row);
         Ok(())
     }
 }

@@ -5,8 +5,7 @@ use campanile_seam::{knob, probe_row};
 
 use crate::apply::context::{Apply, ApplyResult};
 use crate::effect::Effect;
-use crate::keys::LedgerKey;
-use crate::tables;
+use crate::schema::{self, LedgerKey};
 
 /// While a ledger is over its retention, `TrimDue` is emitted once per this many new entries.
 const TRIM_EVERY: u32 = 64;
@@ -43,14 +42,14 @@ impl Apply<'_> {
             && (open.reason, open.version) == (reason, version)
         {
             let key = LedgerKey { task: task.id, scheduled_at: open.first, origin: Origin::Schedule };
-            match tables::ledger_row(&self.read(), key)? {
+            match schema::ledger_row(&self.read(), key)? {
                 Some(LedgerRow::Range { last: previous_last, count: previous_count, .. }) => {
                     assert!(
                         previous_last < first,
                         "ledger entry {key:?} ends at {previous_last} and cannot be extended from {first}"
                     );
                     let row = LedgerRow::Range { last, count: previous_count + count, reason, version };
-                    tables::put_ledger_row(self.overlay, key, &row);
+                    schema::put_ledger_row(self.overlay, key, &row);
                 }
                 row => panic!("open ledger entry {key:?} is not a range: {row:?}"),
             }
@@ -72,7 +71,7 @@ impl Apply<'_> {
     }
 
     fn add_ledger_entry(&mut self, task: &mut TaskState, key: LedgerKey, row: &LedgerRow) {
-        tables::put_ledger_row(self.overlay, key, row);
+        schema::put_ledger_row(self.overlay, key, row);
         task.lines += 1;
         let retained = task.retention.runs.min(knob!(LedgerEntries, limits::LEDGER_LINES));
         if task.lines > retained && (task.lines - retained - 1).is_multiple_of(knob!(TrimEvery, TRIM_EVERY)) {

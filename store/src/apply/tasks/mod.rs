@@ -5,4 +5,5 @@ pub(crate) mod idempotency;
 mod ledger;
 pub(crate) mod lifecycle;
 mod put;
+mod timers;
 mod versions;

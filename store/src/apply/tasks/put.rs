@@ -8,7 +8,7 @@ use campanile_model::{
 use campanile_seam::knob;
 
 use crate::apply::context::{Apply, ApplyResult, reject};
-use crate::tables;
+use crate::schema;
 
 impl Apply<'_> {
     pub fn put_task(&mut self, put: &PutTask) -> ApplyResult {
@@ -19,7 +19,7 @@ impl Apply<'_> {
         }
         let name = &put.task.name;
         // A put without a name always creates a new task.
-        let current = if name.is_empty() { None } else { tables::find_task(&self.read(), self.partition, &put.task)? };
+        let current = if name.is_empty() { None } else { schema::find_task(&self.read(), self.partition, &put.task)? };
         match (put.mode, &current) {
             (PutMode::Create, Some(_)) => return reject(Code::TaskExists, format!("task {name:?} already exists")),
             (PutMode::UpdateVersion(expected), Some(task)) => {
@@ -107,7 +107,7 @@ impl Apply<'_> {
             route: None,
             flow: Trailing(None),
         };
-        tables::put_task_name(self.overlay, &task);
+        schema::put_task_name(self.overlay, &task);
         self.update_counts(&task.namespace, |counts| counts.tasks += 1);
         self.set_version(&mut task, put, prepared);
         task
@@ -119,7 +119,7 @@ impl Apply<'_> {
         // A held occurrence stays if the times stay. Otherwise it is recorded as paused.
         let (mut decided_until, mut skips_held) = (task.decided_until, false);
         if let Some(held) = task.overdue_held(self.level(), self.time) {
-            let current = tables::required_spec(&self.read(), task.id, task.version)?;
+            let current = schema::required_spec(&self.read(), task.id, task.version)?;
             skips_held = !current.has_same_times(&put.spec) || put.spec.remaining == Some(0);
             if skips_held {
                 decided_until = held.scheduled_at;
@@ -168,7 +168,7 @@ impl Apply<'_> {
         if !task.tracks_runs() {
             task.live.clear();
         }
-        tables::put_spec(self.overlay, task.id, task.version, spec);
+        schema::put_spec(self.overlay, task.id, task.version, spec);
 
         // The schedules have no occurrence left. A task without schedules stays active for manual runs.
         let exhausted = task.next.is_none() && !spec.schedules.is_empty();

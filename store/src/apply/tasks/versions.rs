@@ -8,15 +8,15 @@ use campanile_model::TaskState;
 
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
-use crate::tables;
+use crate::schema;
 
 impl Apply<'_> {
     /// Retires the current version before an update: deletes it if no ledger entry refers to it, and otherwise stores
     /// its count.
     pub fn supersede_version(&mut self, task: &mut TaskState) {
         match std::mem::take(&mut task.version_lines) {
-            0 => tables::delete_spec(self.overlay, task.id, task.version),
-            entries => tables::put_version_refs(self.overlay, task.id, task.version, entries),
+            0 => schema::delete_spec(self.overlay, task.id, task.version),
+            entries => schema::put_version_refs(self.overlay, task.id, task.version, entries),
         }
     }
 
@@ -26,9 +26,9 @@ impl Apply<'_> {
             task.version_lines -= 1;
             return Ok(());
         }
-        match tables::required_version_refs(&self.read(), task.id, version)? - 1 {
-            0 => tables::delete_version(self.overlay, task.id, version),
-            entries => tables::put_version_refs(self.overlay, task.id, version, entries),
+        match schema::required_version_refs(&self.read(), task.id, version)? - 1 {
+            0 => schema::delete_version(self.overlay, task.id, version),
+            entries => schema::put_version_refs(self.overlay, task.id, version, entries),
         }
         Ok(())
     }

@@ -12,8 +12,7 @@ use campanile_seam::sometimes;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::engine::Read;
 use crate::error::{StoreError, StoreResult};
-use crate::keys::{self, Subspace};
-use crate::tables::{self, AccessCounts};
+use crate::schema::{self, AccessCounts, Subspace};
 
 /// The actor name of the nodes themselves. Their commands are not audited: they continue work that was audited when a
 /// caller started it.
@@ -103,14 +102,14 @@ impl Apply<'_> {
             self.add_token_creator(&mut row.by)?;
         }
         let position = self.next_log_position();
-        let key = keys::audit_key(self.partition, self.time, position);
+        let key = schema::audit_key(self.partition, self.time, position);
         self.access_counts_mut().rows += 1;
         if self.cached.globals.level >= Level::ROOM {
             let bucket = row.by.audit_bucket();
-            self.overlay.put(keys::NAMES, keys::audit_index_key(bucket, &key), Vec::new());
+            self.overlay.put(schema::NAMES, schema::audit_index_key(bucket, &key), Vec::new());
             self.adjust_audit_count(bucket, 1);
         }
-        tables::put_audit(self.overlay, key, &row);
+        schema::put_audit(self.overlay, key, &row);
         Ok(())
     }
 
@@ -122,7 +121,7 @@ impl Apply<'_> {
         };
         let is_named_in_namespace =
             |task: &TaskState| row.namespace.as_ref() == Some(&task.namespace) && !task.name.is_empty();
-        if let Some(task) = tables::task(&self.read(), id)?.filter(is_named_in_namespace) {
+        if let Some(task) = schema::task(&self.read(), id)?.filter(is_named_in_namespace) {
             row.to = format!("{} ({id})", task.name);
         }
         Ok(())
@@ -132,7 +131,7 @@ impl Apply<'_> {
     /// revoked tokens count as having one creator. Otherwise each token that revokes itself would get its own bucket.
     fn add_token_creator(&self, by: &mut Actor) -> StoreResult<()> {
         let Some(name) = by.name.strip_prefix("token:") else { return Ok(()) };
-        let creator = match tables::token(&self.read(), &self.token_key(name))? {
+        let creator = match schema::token(&self.read(), &self.token_key(name))? {
             Some(token) => token.maker().map(str::to_owned),
             None => Some("token:".to_owned()),
         };
@@ -166,20 +165,20 @@ impl Apply<'_> {
     pub fn trim_audit(&mut self, before: Timestamp, max_kept: u64, max_rows: u32) -> ApplyResult {
         let (fullest, max_kept) = self.fullest_audit_bucket(max_kept);
         let prefix = match fullest {
-            Some(bucket) => keys::audit_bucket_key(self.partition, Subspace::AuditIndex, bucket),
-            None => keys::subspace_prefix(self.partition, Subspace::Audit).to_vec(),
+            Some(bucket) => schema::audit_bucket_key(self.partition, Subspace::AuditIndex, bucket),
+            None => schema::subspace_prefix(self.partition, Subspace::Audit).to_vec(),
         };
         let mut to_remove = Vec::new();
-        for row in tables::scan_names(&self.read(), &prefix).take(max_rows as usize) {
+        for row in schema::scan_names(&self.read(), &prefix).take(max_rows as usize) {
             let (key, row) = row.map_err(StoreError::from)?;
             let (key, bucket) = match fullest {
                 Some(bucket) => {
-                    (keys::audit_key_from_index(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?, bucket)
+                    (schema::audit_key_from_index(&key).ok_or_else(|| schema::bad_key(schema::NAMES, &key))?, bucket)
                 }
-                None => (key, tables::decode::<AuditRow>(&row)?.by.audit_bucket()),
+                None => (key, schema::decode::<AuditRow>(&row)?.by.audit_bucket()),
             };
             let is_over_limit = self.cached.access.rows - to_remove.len() as u64 > max_kept;
-            if !is_over_limit && keys::parse_audit_time(&key).is_none_or(|at| at >= before) {
+            if !is_over_limit && schema::parse_audit_time(&key).is_none_or(|at| at >= before) {
                 break;
             }
             to_remove.push((key, bucket));
@@ -191,13 +190,13 @@ impl Apply<'_> {
         sometimes!(AuditTrimmed, done > 0);
         sometimes!(AuditCrowded, done > 0 && fullest.is_some());
         for (key, bucket) in to_remove {
-            let bucket_key = keys::audit_index_key(bucket, &key);
+            let bucket_key = schema::audit_index_key(bucket, &key);
             // Rows written before buckets existed have no index row.
-            if self.read().get(keys::NAMES, &bucket_key).map_err(StoreError::from)?.is_some() {
-                self.overlay.delete(keys::NAMES, bucket_key);
+            if self.read().get(schema::NAMES, &bucket_key).map_err(StoreError::from)?.is_some() {
+                self.overlay.delete(schema::NAMES, bucket_key);
                 self.adjust_audit_count(bucket, -1);
             }
-            self.overlay.delete(keys::NAMES, key);
+            self.overlay.delete(schema::NAMES, key);
         }
         Ok(Reply::Lines { done })
     }
@@ -227,17 +226,17 @@ impl Apply<'_> {
     /// Reads all tokens with their keys.
     fn tokens(&self) -> StoreResult<Vec<(Vec<u8>, AccessToken)>> {
         let read = self.read();
-        let rows = tables::scan_names(&read, &keys::subspace_prefix(self.partition, Subspace::Token));
-        rows.map(|row| row.map_err(StoreError::from).and_then(|(key, row)| Ok((key, tables::decode(&row)?)))).collect()
+        let rows = schema::scan_names(&read, &schema::subspace_prefix(self.partition, Subspace::Token));
+        rows.map(|row| row.map_err(StoreError::from).and_then(|(key, row)| Ok((key, schema::decode(&row)?)))).collect()
     }
 
     fn token_key(&self, name: &str) -> Vec<u8> {
-        keys::subspace_key(self.partition, Subspace::Token, "", name)
+        schema::subspace_key(self.partition, Subspace::Token, "", name)
     }
 
     pub fn create_token(&mut self, name: &str, token: &AccessToken) -> ApplyResult {
         let key = self.token_key(name);
-        if tables::token(&self.read(), &key)?.is_some() {
+        if schema::token(&self.read(), &key)?.is_some() {
             return reject(
                 Code::TokenExists,
                 format!("token {name:?} already exists; revoke it or choose another name"),
@@ -258,25 +257,24 @@ impl Apply<'_> {
             }
         }
         let token = AccessToken { created_at: self.time, ..token.clone() };
-        tables::put_token(self.overlay, key, &token);
+        schema::put_token(self.overlay, key, &token);
         self.access_counts_mut().tokens += 1;
         Ok(Reply::Done)
     }
 
     pub fn revoke_token(&mut self, name: &str) -> ApplyResult {
         let key = self.token_key(name);
-        if tables::token(&self.read(), &key)?.is_none() {
+        if schema::token(&self.read(), &key)?.is_none() {
             return reject(Code::TokenNotFound, format!("there is no token {name:?}"));
         }
-        self.overlay.delete(keys::NAMES, key);
+        self.overlay.delete(schema::NAMES, key);
         self.access_counts_mut().tokens -= 1;
         sometimes!(TokenRevoked);
         Ok(Reply::Done)
     }
 
     pub fn replace_file_token(&mut self, name: &str, retired: SecretHash, current: SecretHash) -> ApplyResult {
-        let key = keys::subspace_key(self.partition, Subspace::TokenReplacement, "", name);
-        let mut row = tables::token_replacement(&self.read(), &key)?
+        let mut row = schema::token_replacement(&self.read(), self.partition, name)?
             .unwrap_or(Replacement { retired: Vec::new(), current: retired });
         for hash in [row.current, retired] {
             if hash != current && !row.retired.contains(&hash) {
@@ -290,7 +288,7 @@ impl Apply<'_> {
             );
             return reject(Code::LimitExceeded, message);
         }
-        tables::put_token_replacement(self.overlay, key, &Replacement { current, ..row });
+        schema::put_token_replacement(self.overlay, self.partition, name, &Replacement { current, ..row });
         Ok(Reply::Done)
     }
 
@@ -298,8 +296,8 @@ impl Apply<'_> {
         let mut done = 0;
         for name in names {
             let key = self.token_key(name);
-            if let Some(token) = tables::token(&self.read(), &key)? {
-                tables::put_token(self.overlay, key, &AccessToken { used_at: Some(self.time), ..token });
+            if let Some(token) = schema::token(&self.read(), &key)? {
+                schema::put_token(self.overlay, key, &AccessToken { used_at: Some(self.time), ..token });
                 done += 1;
             }
         }
@@ -313,27 +311,27 @@ impl Apply<'_> {
         expected: Option<&String>,
     ) -> ApplyResult {
         self.check_namespace_open(namespace)?;
-        let key = keys::subspace_key(self.partition, Subspace::Secret, namespace, name);
-        let prefix = keys::subspace_key(self.partition, Subspace::Secret, namespace, "");
-        let existing = tables::secret(&self.read(), &key)?;
+        let key = schema::subspace_key(self.partition, Subspace::Secret, namespace, name);
+        let prefix = schema::subspace_key(self.partition, Subspace::Secret, namespace, "");
+        let existing = schema::secret(&self.read(), &key)?;
         if expected.is_some() && existing.as_ref().map(|existing| &existing.value) != expected {
             return Ok(Reply::Done);
         }
         let is_new = existing.is_none();
-        if is_new && tables::scan_names(&self.read(), &prefix).count() >= limits::SECRETS {
+        if is_new && schema::scan_names(&self.read(), &prefix).count() >= limits::SECRETS {
             return reject(
                 Code::LimitExceeded,
                 format!("the namespace has reached its limit of {} secrets; delete one first", limits::SECRETS),
             );
         }
-        tables::put_secret(self.overlay, key, secret);
+        schema::put_secret(self.overlay, key, secret);
         Ok(Reply::Done)
     }
 
     /// Replaces encrypted values in one version of a task with their re-encrypted forms. Replies with the number of
     /// values found and replaced.
     pub fn reseal_task_secrets(&mut self, (task, version): (TaskId, u32), sealed: &[(String, String)]) -> ApplyResult {
-        let Some(mut spec) = tables::spec(&self.read(), task, version)? else { return Ok(Reply::Lines { done: 0 }) };
+        let Some(mut spec) = schema::spec(&self.read(), task, version)? else { return Ok(Reply::Lines { done: 0 }) };
         let mut done = 0;
         for (_, text) in spec.secrets_mut(self.cached.globals.level) {
             if let Some((_, new)) = sealed.iter().find(|(old, _)| *old == *text) {
@@ -342,50 +340,50 @@ impl Apply<'_> {
             }
         }
         if done > 0 {
-            tables::put_spec(self.overlay, task, version, &spec);
+            schema::put_spec(self.overlay, task, version, &spec);
         }
         Ok(Reply::Lines { done })
     }
 
     pub fn delete_secret(&mut self, namespace: &str, name: &str) -> ApplyResult {
         self.check_namespace(namespace)?;
-        let key = keys::subspace_key(self.partition, Subspace::Secret, namespace, name);
-        if tables::secret(&self.read(), &key)?.is_none() {
+        let key = schema::subspace_key(self.partition, Subspace::Secret, namespace, name);
+        if schema::secret(&self.read(), &key)?.is_none() {
             return reject(Code::SecretNotFound, format!("there is no secret {name:?}"));
         }
-        self.overlay.delete(keys::NAMES, key);
+        self.overlay.delete(schema::NAMES, key);
         Ok(Reply::Done)
     }
 
     /// Deletes the secrets of a deleted namespace.
     pub fn delete_namespace_secrets(&mut self, namespace: &str) -> StoreResult<()> {
-        let prefix = keys::subspace_key(self.partition, Subspace::Secret, namespace, "");
+        let prefix = schema::subspace_key(self.partition, Subspace::Secret, namespace, "");
         let secret_keys: Vec<Vec<u8>> = {
             let read = self.read();
-            tables::scan_names(&read, &prefix).map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?
+            schema::scan_names(&read, &prefix).map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?
         };
-        secret_keys.into_iter().for_each(|key| self.overlay.delete(keys::NAMES, key));
+        secret_keys.into_iter().for_each(|key| self.overlay.delete(schema::NAMES, key));
         Ok(())
     }
 
     fn role_key(&self, name: &str) -> Vec<u8> {
-        keys::subspace_key(self.partition, Subspace::Role, "", name)
+        schema::subspace_key(self.partition, Subspace::Role, "", name)
     }
 
     fn role(&self, name: &str) -> StoreResult<Option<Role>> {
-        tables::role(&self.read(), &self.role_key(name))
+        schema::role(&self.read(), &self.role_key(name))
     }
 
     pub fn put_role(&mut self, name: &str, role: &Role) -> ApplyResult {
-        let prefix = keys::subspace_prefix(self.partition, Subspace::Role);
-        if self.role(name)?.is_none() && tables::scan_names(&self.read(), &prefix).count() >= limits::ROLES {
+        let prefix = schema::subspace_prefix(self.partition, Subspace::Role);
+        if self.role(name)?.is_none() && schema::scan_names(&self.read(), &prefix).count() >= limits::ROLES {
             return reject(
                 Code::LimitExceeded,
                 format!("the limit of {} roles is reached; delete one first", limits::ROLES),
             );
         }
         let key = self.role_key(name);
-        tables::put_role(self.overlay, key, role);
+        schema::put_role(self.overlay, key, role);
         Ok(Reply::Done)
     }
 
@@ -395,7 +393,7 @@ impl Apply<'_> {
         }
         for (key, token) in self.tokens()? {
             if token.grants.iter().any(|grant| grant.role == name) {
-                let token_name = keys::parse_subspace_key(&key).map_or("", |(_, name)| name);
+                let token_name = schema::parse_subspace_key(&key).map_or("", |(_, name)| name);
                 return reject(
                     Code::RoleInUse,
                     format!("token {token_name:?} has the role {name:?}; revoke the token first"),
@@ -403,7 +401,7 @@ impl Apply<'_> {
             }
         }
         let key = self.role_key(name);
-        self.overlay.delete(keys::NAMES, key);
+        self.overlay.delete(schema::NAMES, key);
         Ok(Reply::Done)
     }
 
@@ -413,7 +411,7 @@ impl Apply<'_> {
             let before = token.grants.len();
             token.grants.retain(|grant| grant.namespace.as_deref() != Some(namespace));
             if token.grants.len() < before {
-                tables::put_token(self.overlay, key, &token);
+                schema::put_token(self.overlay, key, &token);
             }
         }
         Ok(())

@@ -12,7 +12,7 @@ use crate::apply::CachedNamespace;
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::apply::tasks::idempotency::RunKeyCounts;
 use crate::engine::Read;
-use crate::{keys, tables};
+use crate::schema;
 
 impl Apply<'_> {
     pub fn check_namespace(&self, name: &str) -> ApplyResult<()> {
@@ -165,22 +165,22 @@ impl Apply<'_> {
         self.remove_namespace_grants(name)?;
         self.delete_namespace_secrets(name)?;
         self.cached.namespaces.remove(name);
-        tables::delete_namespace(self.overlay, self.partition, name);
+        schema::delete_namespace(self.overlay, self.partition, name);
         Ok(Reply::Namespace(NamespaceChange::Deleted))
     }
 
     /// Deletes up to `max_keys` of a namespace's idempotency, dedup and rate keys. Returns whether none is left.
     fn delete_namespace_keys(&mut self, name: &str, max_keys: u32) -> ApplyResult<bool> {
-        let prefix = keys::namespaced_key(self.partition, name, "");
-        let end = keys::prefix_end(&prefix);
+        let prefix = schema::namespaced_key(self.partition, name, "");
+        let end = schema::prefix_end(&prefix);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let read = self.read();
-        let rows = read.scan(keys::IDEM, Bound::Included(&prefix), upper, false).take(max_keys as usize);
+        let rows = read.scan(schema::IDEM, Bound::Included(&prefix), upper, false).take(max_keys as usize);
         let rows: Vec<_> = rows.collect::<Result<_, _>>().map_err(crate::StoreError::from)?;
         for (row_key, row) in &rows {
-            let expires_at = tables::decode::<IdempotencyRow>(row)?.expires_at;
-            self.overlay.delete(keys::IDEM_EXPIRY, keys::expiry_key(expires_at, row_key));
-            self.overlay.delete(keys::IDEM, row_key.clone());
+            let expires_at = schema::decode::<IdempotencyRow>(row)?.expires_at;
+            self.overlay.delete(schema::IDEM_EXPIRY, schema::expiry_key(expires_at, row_key));
+            self.overlay.delete(schema::IDEM, row_key.clone());
             self.adjust_key_count(row_key, -1)?;
         }
         Ok(self.cached.namespaces[name].row.counts.idempotency_keys == 0)

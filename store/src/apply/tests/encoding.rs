@@ -10,10 +10,9 @@ use proptest::sample::Index;
 use super::properties::{any_step, run_history};
 use crate::effect::TaskTimer;
 use crate::engine::Family;
-use crate::keys::{self, Subspace};
-use crate::tables::{
-    AccessCounts, AppliedPosition, AuditCount, Globals, LeaseTimer, NameRow, QueueEntryRow, RetryTimer, RunBlobRow,
-    VersionRow,
+use crate::schema::{
+    self, AccessCounts, AppliedPosition, AuditCount, Globals, LeaseTimer, NameRow, QueueEntryRow, RetryTimer,
+    RunBlobRow, Subspace, VersionRow,
 };
 
 /// Decodes bytes as one type and encodes them again in the same format version. Returns `None` if they do not decode.
@@ -54,13 +53,13 @@ const TYPES: [Recode; 24] = [
 ];
 
 fn recoder_for(family: Family, key: &[u8]) -> Recode {
-    let name = if family == keys::META { &key[1..] } else { key };
+    let name = if family == schema::META { &key[1..] } else { key };
     match (family, name) {
-        (keys::META, keys::POSITION) => recode::<AppliedPosition>,
-        (keys::META, keys::GLOBALS) => recode::<Globals>,
-        (keys::META, keys::ACCESS) => recode::<AccessCounts>,
-        (keys::META, _) => recode::<ShardTable>,
-        (keys::NAMES, _) => match Subspace::of(key) {
+        (schema::META, schema::POSITION) => recode::<AppliedPosition>,
+        (schema::META, schema::GLOBALS) => recode::<Globals>,
+        (schema::META, schema::ACCESS) => recode::<AccessCounts>,
+        (schema::META, _) => recode::<ShardTable>,
+        (schema::NAMES, _) => match Subspace::of(key) {
             None => recode::<NameRow>,
             Some(Subspace::Queue) => recode::<Queue>,
             Some(Subspace::QueueEntry) => recode::<QueueEntryRow>,
@@ -69,7 +68,6 @@ fn recoder_for(family: Family, key: &[u8]) -> Recode {
             Some(Subspace::WaitQueue) => recode::<WaitQueue>,
             Some(Subspace::Token) => recode::<AccessToken>,
             Some(Subspace::Secret) => recode::<Secret>,
-            Some(Subspace::TokenReplacement) => recode::<campanile_model::Replacement>,
             Some(Subspace::Role) => recode::<Role>,
             Some(Subspace::Audit) => recode::<AuditRow>,
             Some(Subspace::AuditCount) => recode::<AuditCount>,
@@ -77,23 +75,24 @@ fn recoder_for(family: Family, key: &[u8]) -> Recode {
                 |bytes| Some(bytes.to_vec())
             }
         },
-        (keys::TASKS, _) => recode::<TaskState>,
-        (keys::SPECS, _) => recode::<TaskSpec>,
-        (keys::VERSIONS, _) => recode::<VersionRow>,
-        (keys::TIME, key) => match keys::parse_timer_key(key).expect("a timer's key").timer {
+        (schema::TASKS, _) => recode::<TaskState>,
+        (schema::SPECS, _) => recode::<TaskSpec>,
+        (schema::VERSIONS, _) => recode::<VersionRow>,
+        (schema::TIME, key) => match schema::parse_timer_key(key).expect("a timer's key").timer {
             Timer::Task(_) => recode::<TaskTimer>,
             Timer::Retry(_) => recode::<RetryTimer>,
             Timer::Expire(_) => |bytes| Some(bytes.to_vec()),
             Timer::Leases(_) => recode::<LeaseTimer>,
         },
-        (keys::RUNS, key) if key.len() > 8 => recode::<RunBlobRow>,
-        (keys::LIVE | keys::RUNS, _) => recode::<Run>,
-        (keys::LEDGER, _) => recode::<LedgerRow>,
-        (keys::IDEM, _) => recode::<IdempotencyRow>,
-        (keys::IDEM_EXPIRY, _) => |bytes| Some(bytes.to_vec()),
-        (keys::NODES, _) => recode::<NodeState>,
-        (keys::NAMESPACES, _) => recode::<Namespace>,
-        (family, _) => panic!("no decoder for column family {}", family.0),
+        (schema::RUNS, key) if key.len() > 8 => recode::<RunBlobRow>,
+        (schema::LIVE | schema::RUNS, _) => recode::<Run>,
+        (schema::LEDGER, _) => recode::<LedgerRow>,
+        (schema::IDEM, _) => recode::<IdempotencyRow>,
+        (schema::IDEM_EXPIRY, _) => |bytes| Some(bytes.to_vec()),
+        (schema::TOKEN_REPLACEMENTS, _) => recode::<campanile_model::Replacement>,
+        (schema::NODES, _) => recode::<NodeState>,
+        (schema::NAMESPACES, _) => recode::<Namespace>,
+        (family, _) => panic!("no decoder for column family {}", family.name),
     }
 }
 
@@ -110,7 +109,7 @@ proptest! {
             written.push((recode::<Entry>, codec::encode(entry, Level::NEWEST)));
         }
         let view = m.view();
-        for family in keys::FAMILIES {
+        for family in schema::FAMILIES {
             for row in view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false) {
                 let (key, value) = row?;
                 written.push((recoder_for(family, &key), value));

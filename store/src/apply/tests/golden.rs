@@ -15,7 +15,7 @@ use strum::VariantNames;
 use crate::apply::testing::*;
 use crate::effect::TaskTimer;
 use crate::engine::Family;
-use crate::keys::{self, Subspace};
+use crate::schema::{self, Subspace};
 use crate::{Effect, Manifest, ManifestFile};
 
 struct Transcript {
@@ -66,41 +66,44 @@ impl Transcript {
     fn dump_rows(&mut self, title: &str) {
         let view = self.m.view();
         writeln!(self.text, "\n## {title}\nrows at index {}, time {}", view.index(), view.time()).unwrap();
-        for family in keys::FAMILIES {
+        for family in schema::FAMILIES {
             for row in view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false) {
                 let (key, value) = row.unwrap();
                 let (key, value) = match family {
-                    keys::META if key.ends_with(keys::SHARDS) => ("shards".into(), format!("{} bytes", value.len())),
-                    keys::META if key.ends_with(keys::GLOBALS) => {
-                        ("globals".into(), row_text::<crate::tables::Globals>(&value))
+                    schema::META if key.ends_with(schema::SHARDS) => {
+                        ("shards".into(), format!("{} bytes", value.len()))
                     }
-                    keys::META if key.ends_with(keys::ACCESS) => {
-                        ("access".into(), row_text::<crate::tables::AccessCounts>(&value))
+                    schema::META if key.ends_with(schema::GLOBALS) => {
+                        ("globals".into(), row_text::<crate::schema::Globals>(&value))
                     }
-                    keys::META => ("position".into(), row_text::<crate::tables::AppliedPosition>(&value)),
-                    keys::NAMES => (escaped(&key), subspace_row_text(&key, &value)),
-                    keys::TASKS => (hex(&key), row_text::<TaskState>(&value)),
-                    keys::SPECS => (hex(&key), row_text::<TaskSpec>(&value)),
-                    keys::VERSIONS => (hex(&key), row_text::<crate::tables::VersionRow>(&value)),
-                    keys::TIME => {
-                        let timer = keys::parse_timer_key(&key).unwrap();
+                    schema::META if key.ends_with(schema::ACCESS) => {
+                        ("access".into(), row_text::<crate::schema::AccessCounts>(&value))
+                    }
+                    schema::META => ("position".into(), row_text::<crate::schema::AppliedPosition>(&value)),
+                    schema::NAMES => (escaped(&key), subspace_row_text(&key, &value)),
+                    schema::TASKS => (hex(&key), row_text::<TaskState>(&value)),
+                    schema::SPECS => (hex(&key), row_text::<TaskSpec>(&value)),
+                    schema::VERSIONS => (hex(&key), row_text::<crate::schema::VersionRow>(&value)),
+                    schema::TIME => {
+                        let timer = schema::parse_timer_key(&key).unwrap();
                         let value = match timer.timer {
                             Timer::Task(_) => row_text::<TaskTimer>(&value),
-                            Timer::Retry(_) => row_text::<crate::tables::RetryTimer>(&value),
+                            Timer::Retry(_) => row_text::<crate::schema::RetryTimer>(&value),
                             Timer::Expire(_) => String::new(),
-                            Timer::Leases(_) => row_text::<crate::tables::LeaseTimer>(&value),
+                            Timer::Leases(_) => row_text::<crate::schema::LeaseTimer>(&value),
                         };
                         (format!("{} {:?}", timer.wake_at, timer.timer), value)
                     }
-                    keys::RUNS if key.len() > 8 => (hex(&key), row_text::<crate::tables::RunBlobRow>(&value)),
-                    keys::LIVE | keys::RUNS => (hex(&key), row_text::<Run>(&value)),
-                    keys::LEDGER => (short(&keys::parse_ledger_key(&key).unwrap()), row_text::<LedgerRow>(&value)),
-                    keys::IDEM => (escaped(&key), row_text::<IdempotencyRow>(&value)),
-                    keys::IDEM_EXPIRY => (hex(&key), String::new()),
-                    keys::NAMESPACES => (escaped(&key), row_text::<Namespace>(&value)),
+                    schema::RUNS if key.len() > 8 => (hex(&key), row_text::<crate::schema::RunBlobRow>(&value)),
+                    schema::LIVE | schema::RUNS => (hex(&key), row_text::<Run>(&value)),
+                    schema::LEDGER => (short(&schema::parse_ledger_key(&key).unwrap()), row_text::<LedgerRow>(&value)),
+                    schema::IDEM => (escaped(&key), row_text::<IdempotencyRow>(&value)),
+                    schema::TOKEN_REPLACEMENTS => (escaped(&key), row_text::<campanile_model::Replacement>(&value)),
+                    schema::IDEM_EXPIRY => (hex(&key), String::new()),
+                    schema::NAMESPACES => (escaped(&key), row_text::<Namespace>(&value)),
                     _ => (hex(&key), row_text::<NodeState>(&value)),
                 };
-                writeln!(self.text, "  {:<11} {key} = {value}", family.0).unwrap();
+                writeln!(self.text, "  {:<11} {key} = {value}", family.name).unwrap();
             }
         }
         writeln!(self.text, "  digest {}", view.digest().unwrap()).unwrap();
@@ -109,18 +112,17 @@ impl Transcript {
 
 fn subspace_row_text(key: &[u8], value: &[u8]) -> String {
     match Subspace::of(key) {
-        None => row_text::<crate::tables::NameRow>(value),
+        None => row_text::<crate::schema::NameRow>(value),
         Some(Subspace::Queue) => row_text::<Queue>(value),
-        Some(Subspace::QueueEntry) => row_text::<crate::tables::QueueEntryRow>(value),
+        Some(Subspace::QueueEntry) => row_text::<crate::schema::QueueEntryRow>(value),
         Some(Subspace::Worker) => row_text::<WorkerState>(value),
         Some(Subspace::Claim) => row_text::<ClaimRow>(value),
         Some(Subspace::WaitQueue) => row_text::<WaitQueue>(value),
         Some(Subspace::Token) => row_text::<AccessToken>(value),
         Some(Subspace::Secret) => row_text::<Secret>(value),
-        Some(Subspace::TokenReplacement) => row_text::<campanile_model::Replacement>(value),
         Some(Subspace::Role) => row_text::<Role>(value),
         Some(Subspace::Audit) => row_text::<AuditRow>(value),
-        Some(Subspace::AuditCount) => row_text::<crate::tables::AuditCount>(value),
+        Some(Subspace::AuditCount) => row_text::<crate::schema::AuditCount>(value),
         Some(Subspace::DeadLetter | Subspace::WaitQueueEntry | Subspace::AuditIndex) => String::new(),
     }
 }
@@ -504,7 +506,7 @@ fn every_stored_format_still_decodes() {
         }
         replayed.applier.commit(replayed.index, b"mark").unwrap();
         let view = replayed.view();
-        for family in keys::FAMILIES {
+        for family in schema::FAMILIES {
             for row in view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false) {
                 let (key, value) = row.unwrap();
                 add_row(&mut all, family, &key, &value);
@@ -519,40 +521,40 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
         all.add(&codec::decode::<T>(value).unwrap());
     }
     match family {
-        keys::META if key.ends_with(keys::SHARDS) => add::<ShardTable>(all, value),
-        keys::META if key.ends_with(keys::GLOBALS) => add::<crate::tables::Globals>(all, value),
-        keys::META if key.ends_with(keys::ACCESS) => add::<crate::tables::AccessCounts>(all, value),
-        keys::META => add::<crate::tables::AppliedPosition>(all, value),
-        keys::NAMES => match Subspace::of(key) {
-            None => add::<crate::tables::NameRow>(all, value),
+        schema::META if key.ends_with(schema::SHARDS) => add::<ShardTable>(all, value),
+        schema::META if key.ends_with(schema::GLOBALS) => add::<crate::schema::Globals>(all, value),
+        schema::META if key.ends_with(schema::ACCESS) => add::<crate::schema::AccessCounts>(all, value),
+        schema::META => add::<crate::schema::AppliedPosition>(all, value),
+        schema::TOKEN_REPLACEMENTS => add::<campanile_model::Replacement>(all, value),
+        schema::NAMES => match Subspace::of(key) {
+            None => add::<crate::schema::NameRow>(all, value),
             Some(Subspace::Queue) => add::<Queue>(all, value),
-            Some(Subspace::QueueEntry) => add::<crate::tables::QueueEntryRow>(all, value),
+            Some(Subspace::QueueEntry) => add::<crate::schema::QueueEntryRow>(all, value),
             Some(Subspace::Worker) => add::<WorkerState>(all, value),
             Some(Subspace::Claim) => add::<ClaimRow>(all, value),
             Some(Subspace::WaitQueue) => add::<WaitQueue>(all, value),
             Some(Subspace::Token) => add::<AccessToken>(all, value),
             Some(Subspace::Secret) => add::<Secret>(all, value),
-            Some(Subspace::TokenReplacement) => add::<campanile_model::Replacement>(all, value),
             Some(Subspace::Role) => add::<Role>(all, value),
             Some(Subspace::Audit) => add::<AuditRow>(all, value),
-            Some(Subspace::AuditCount) => add::<crate::tables::AuditCount>(all, value),
+            Some(Subspace::AuditCount) => add::<crate::schema::AuditCount>(all, value),
             Some(Subspace::DeadLetter | Subspace::WaitQueueEntry | Subspace::AuditIndex) => {}
         },
-        keys::TASKS => add::<TaskState>(all, value),
-        keys::SPECS => add::<TaskSpec>(all, value),
-        keys::VERSIONS => add::<crate::tables::VersionRow>(all, value),
-        keys::TIME => match keys::parse_timer_key(key).unwrap().timer {
+        schema::TASKS => add::<TaskState>(all, value),
+        schema::SPECS => add::<TaskSpec>(all, value),
+        schema::VERSIONS => add::<crate::schema::VersionRow>(all, value),
+        schema::TIME => match schema::parse_timer_key(key).unwrap().timer {
             Timer::Task(_) => add::<TaskTimer>(all, value),
-            Timer::Retry(_) => add::<crate::tables::RetryTimer>(all, value),
+            Timer::Retry(_) => add::<crate::schema::RetryTimer>(all, value),
             Timer::Expire(_) => {}
-            Timer::Leases(_) => add::<crate::tables::LeaseTimer>(all, value),
+            Timer::Leases(_) => add::<crate::schema::LeaseTimer>(all, value),
         },
-        keys::RUNS if key.len() > 8 => add::<crate::tables::RunBlobRow>(all, value),
-        keys::LIVE | keys::RUNS => add::<Run>(all, value),
-        keys::LEDGER => add::<LedgerRow>(all, value),
-        keys::IDEM => add::<IdempotencyRow>(all, value),
-        keys::NODES => add::<NodeState>(all, value),
-        keys::NAMESPACES => add::<Namespace>(all, value),
+        schema::RUNS if key.len() > 8 => add::<crate::schema::RunBlobRow>(all, value),
+        schema::LIVE | schema::RUNS => add::<Run>(all, value),
+        schema::LEDGER => add::<LedgerRow>(all, value),
+        schema::IDEM => add::<IdempotencyRow>(all, value),
+        schema::NODES => add::<NodeState>(all, value),
+        schema::NAMESPACES => add::<Namespace>(all, value),
         _ => {}
     }
 }

@@ -578,10 +578,10 @@ fn ids_and_keys_of_two_partitions_cannot_collide() {
     }
     applier.commit(first.index, b"mark").unwrap();
     let keys = |view: &View| -> BTreeSet<(&'static str, Vec<u8>)> {
-        let families = crate::keys::FAMILIES.into_iter();
+        let families = crate::schema::FAMILIES.into_iter();
         let rows = families.flat_map(|family| {
             let rows = view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false);
-            rows.map(|row| (family.0, row.unwrap().0)).collect::<Vec<_>>()
+            rows.map(|row| (family.name, row.unwrap().0)).collect::<Vec<_>>()
         });
         rows.collect()
     };

@@ -20,8 +20,7 @@ use super::context::{Apply, ApplyResult, reject};
 use crate::duplicate_completion::reply;
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::keys::{RunBlob, TimerKey};
-use crate::tables;
+use crate::schema::{self, RunBlob, TimerKey};
 
 /// Leased runs grouped by expiry time, so that leases that expire together share one timer.
 type LeaseExpiries = BTreeMap<Timestamp, Vec<RunId>>;
@@ -76,8 +75,8 @@ impl Apply<'_> {
             let from = (claim.worker.namespace.as_str(), queue.as_str());
             let (runs, retry_in) = self.dequeue_for_claim(from, &claim.about.labels, remaining)?;
             reply.again_in = reply.again_in.into_iter().chain(retry_in).min();
-            for (run, id) in tables::live_runs(self.base, &runs)?.into_iter().zip(runs) {
-                let run = tables::overlaid_live_run(self.overlay, run, id)?;
+            for (run, id) in schema::live_runs(self.base, &runs)?.into_iter().zip(runs) {
+                let run = schema::overlaid_live_run(self.overlay, run, id)?;
                 reply.runs.push(self.grant_lease((run, id), claim, expiries)?);
             }
         }
@@ -94,7 +93,7 @@ impl Apply<'_> {
         let honours_cancel_deadline = self.cached.globals.level >= Level::ACCOUNTS;
         let mut held = Vec::new();
         for (id, token) in &claim.runs {
-            let run = tables::live_run(&self.read(), *id)?;
+            let run = schema::live_run(&self.read(), *id)?;
             let Some(mut run) = run.filter(|run| run.token == *token && run.lease().is_some()) else { continue };
             let cancelled_by = run.flow.as_ref().and_then(|flow| flow.cancelled_by).filter(|_| honours_cancel_deadline);
             let deadline = run.ends_by().into_iter().chain(cancelled_by).min();
@@ -123,7 +122,7 @@ impl Apply<'_> {
         let max_silence = lease.max_silence(knob!(ConfirmWithin, limits::CONFIRM_WITHIN));
         let duration = lease.renew(now, max_silence);
         expiries.entry(lease.until).or_default().push(run.id);
-        tables::put_live_run(self.overlay, run);
+        schema::put_live_run(self.overlay, run);
         duration
     }
 
@@ -190,7 +189,7 @@ impl Apply<'_> {
         let (until, worker) = (lease.until, lease.worker.clone());
         let namespace = run.work.as_ref().map(|work| work.route.namespace.clone()).unwrap_or_default();
         self.arm_leases([(until, vec![run.id])].into());
-        tables::put_live_run(self.overlay, run);
+        schema::put_live_run(self.overlay, run);
         let worker = WorkerName { namespace, name: worker };
         self.emit(Effect::WorkCancelled { worker, run: run.id, token: run.token });
     }
@@ -198,7 +197,7 @@ impl Apply<'_> {
     pub fn arm_leases(&mut self, expiries: LeaseExpiries) {
         for (wake_at, runs) in expiries {
             let place = self.next_log_position();
-            tables::put_lease_timer(self.overlay, TimerKey { wake_at, timer: Timer::Leases(place) }, runs);
+            schema::put_lease_timer(self.overlay, TimerKey { wake_at, timer: Timer::Leases(place) }, runs);
             self.emit(Effect::LeasesArmed { position: place, wake_at });
         }
     }
@@ -220,15 +219,15 @@ impl Apply<'_> {
         worker: &WorkerName,
         expiries: &mut LeaseExpiries,
     ) -> StoreResult<HeartbeatReply> {
-        let Some(mut run) = tables::live_run(&self.read(), item.run)? else {
-            let ended = tables::finished_run(&self.read(), item.run)?;
+        let Some(mut run) = schema::live_run(&self.read(), item.run)? else {
+            let ended = schema::finished_run(&self.read(), item.run)?;
             let has_token = |run: &Run| run.token == item.token;
             let ended = ended.filter(|run| has_token(run) && self.is_visible_to_worker(run, worker));
             return Ok(ended.map_or(HeartbeatReply::Lost, |run| HeartbeatReply::Ended(run.state)));
         };
         let is_held = self.holds_lease(&run, item.token, worker);
         if let Some(checkpoint) = item.checkpoint.as_ref().filter(|_| is_held) {
-            tables::put_run_blob(self.overlay, run.id, RunBlob::Checkpoint, checkpoint);
+            schema::put_run_blob(self.overlay, run.id, RunBlob::Checkpoint, checkpoint);
         }
         if !is_held {
             return Ok(HeartbeatReply::Lost);
@@ -251,7 +250,7 @@ impl Apply<'_> {
             // The leader prepares the retry decision of a failure. It is missing if the leader did not see this lease
             // yet.
             if matches!(result, Completion::Failed { prepared: None, .. })
-                && tables::live_run(&self.read(), *run)?
+                && schema::live_run(&self.read(), *run)?
                     .is_some_and(|run| self.holds_lease(&run, *token, &complete.worker))
             {
                 return reject(
@@ -261,10 +260,10 @@ impl Apply<'_> {
             }
         }
         let runs: Vec<RunId> = complete.lines.iter().map(|item| item.run).collect();
-        let runs = tables::live_runs(self.base, &runs)?;
+        let runs = schema::live_runs(self.base, &runs)?;
         // Most completions end their run and update its task, so read the tasks in one batch.
         let tasks: Vec<TaskId> = runs.iter().flatten().map(|run| run.task).collect();
-        let mut tasks = tables::tasks(self.base, &tasks)?.into_iter();
+        let mut tasks = schema::tasks(self.base, &tasks)?.into_iter();
         let mut results = Vec::with_capacity(complete.lines.len());
         for (item, run) in complete.lines.iter().zip(runs) {
             let task = run.as_ref().and_then(|_| tasks.next()).flatten();
@@ -280,11 +279,11 @@ impl Apply<'_> {
         (run, task): (Option<Run>, Option<TaskState>),
         worker: &WorkerName,
     ) -> ApplyResult<CompleteReply> {
-        let live = tables::overlaid_live_run(self.overlay, run, item.run)?;
+        let live = schema::overlaid_live_run(self.overlay, run, item.run)?;
         let Some(mut run) = live.clone().filter(|run| self.holds_lease(run, item.token, worker)) else {
             let stored = match live {
                 Some(run) => Some(run),
-                None => tables::finished_run(&self.read(), item.run)?,
+                None => schema::finished_run(&self.read(), item.run)?,
             };
             return Ok(match stored.filter(|run| self.is_visible_to_worker(run, worker)) {
                 Some(stored) => reply(&self.read(), &stored, item)?,
@@ -299,7 +298,7 @@ impl Apply<'_> {
             Completion::Released | Completion::Declined
                 if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) =>
             {
-                let task = tables::required_task(&self.read(), run.task)?;
+                let task = schema::required_task(&self.read(), run.task)?;
                 let run = self.end_run_as_cancelled(run, &task.namespace)?;
                 self.on_run_ended(task, &run, false)?;
                 run.state
@@ -316,7 +315,7 @@ impl Apply<'_> {
             }
             Completion::Succeeded { output } => {
                 if let Some(output) = output.as_ref() {
-                    tables::put_run_blob(self.overlay, run.id, RunBlob::Output, output);
+                    schema::put_run_blob(self.overlay, run.id, RunBlob::Output, output);
                 }
                 self.finish_attempt(run, task, Outcome::Succeeded, None, String::new())?
             }
@@ -346,7 +345,7 @@ impl Apply<'_> {
         if !self.has_worker_started(run) {
             return Ok(false);
         }
-        let spec = tables::spec(&self.read(), run.task, run.version)?;
+        let spec = schema::spec(&self.read(), run.task, run.version)?;
         Ok(spec.is_some_and(|spec| spec.delivery == Delivery::AtMostOnce))
     }
 
@@ -369,7 +368,7 @@ impl Apply<'_> {
         let since = run.lease().map_or(self.time, |lease| lease.waited_since);
         self.undo_attempt(&mut run)?;
         self.enqueue(&mut run, since);
-        tables::put_live_run(self.overlay, &run);
+        schema::put_live_run(self.overlay, &run);
         Ok(())
     }
 

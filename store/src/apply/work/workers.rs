@@ -14,20 +14,19 @@ use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::effect::Effect;
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::{self, Subspace};
-use crate::tables;
+use crate::schema::{self, Subspace};
 
 /// Heartbeats update a worker's last-seen time at most this often, unless its queues set a short `weak_after`.
 const TOUCH_INTERVAL: Millis = Millis::from_secs(5);
 
 impl Apply<'_> {
     fn worker_key(&self, worker: &WorkerName) -> Vec<u8> {
-        keys::subspace_key(self.partition, Subspace::Worker, &worker.namespace, &worker.name)
+        schema::subspace_key(self.partition, Subspace::Worker, &worker.namespace, &worker.name)
     }
 
     /// Returns the worker's row marked as seen now, or a new row for an unknown worker. The caller writes it.
     pub fn touch_worker(&mut self, worker: &WorkerName) -> ApplyResult<WorkerState> {
-        let stored = tables::worker(&self.read(), &self.worker_key(worker))?;
+        let stored = schema::worker(&self.read(), &self.worker_key(worker))?;
         self.touch_worker_row(worker, stored)
     }
 
@@ -104,13 +103,13 @@ impl Apply<'_> {
     /// one run.
     pub fn is_suspect_with_leases(&self, worker: &WorkerName) -> StoreResult<bool> {
         let key = self.worker_key(worker);
-        let stored = tables::worker(&self.read(), &key)?;
+        let stored = schema::worker(&self.read(), &key)?;
         let is_suspect = |row: &WorkerState| self.cached.globals.level >= Level::COMMANDS && row.is_weak(self.time);
         let Some(row) = stored.filter(is_suspect) else { return Ok(false) };
         for slot in 0..row.claims.len() {
-            let Some(claim) = tables::claim(&self.read(), &key, slot as u8)? else { continue };
+            let Some(claim) = schema::claim(&self.read(), &key, slot as u8)? else { continue };
             for (run, token) in claim.runs {
-                let run = tables::live_run(&self.read(), run)?;
+                let run = schema::live_run(&self.read(), run)?;
                 if run.is_some_and(|run| run.token == token && run.lease().is_some()) {
                     sometimes!(SuspectWorkerClaimed);
                     return Ok(true);
@@ -122,12 +121,12 @@ impl Apply<'_> {
 
     pub fn put_worker(&mut self, worker: &WorkerName, row: &WorkerState) {
         let key = self.worker_key(worker);
-        tables::put_worker(self.overlay, key, row);
+        schema::put_worker(self.overlay, key, row);
     }
 
     /// Marks the worker as seen, but writes its row only if the stored time is old enough.
     pub fn touch_worker_if_stale(&mut self, worker: &WorkerName) -> ApplyResult<()> {
-        let stored = tables::worker(&self.read(), &self.worker_key(worker))?;
+        let stored = schema::worker(&self.read(), &self.worker_key(worker))?;
         // Write more often if `weak_after` is short, so that an active worker never looks suspect.
         let refresh_at =
             |stored: WorkerState| stored.heard_at.saturating_add(TOUCH_INTERVAL.min(Millis(stored.weak_after().0 / 3)));
@@ -141,7 +140,7 @@ impl Apply<'_> {
     /// Returns the stored claim with this id, if there is one.
     pub fn stored_claim(&self, worker: &WorkerName, row: &WorkerState, id: &str) -> StoreResult<Option<ClaimRow>> {
         let slot = claim_slot(row, id);
-        slot.map_or(Ok(None), |slot| tables::claim(&self.read(), &self.worker_key(worker), slot as u8))
+        slot.map_or(Ok(None), |slot| schema::claim(&self.read(), &self.worker_key(worker), slot as u8))
     }
 
     /// Stores a claim in place of the one with the same id, or else of the oldest. A claim without an id is never
@@ -160,23 +159,23 @@ impl Apply<'_> {
         let runs = runs.iter().map(|claimed| (claimed.run, claimed.token)).collect();
         let key = self.worker_key(worker);
         let since = Trailing((self.cached.globals.level >= Level::ACCOUNTS).then(|| Box::new(self.time)));
-        tables::put_claim(self.overlay, &key, slot as u8, &ClaimRow { runs, since });
+        schema::put_claim(self.overlay, &key, slot as u8, &ClaimRow { runs, since });
     }
 
     pub fn handle_touch_workers(&mut self, workers: &[(WorkerName, AboutWorker)]) -> ApplyResult {
         let keys: Vec<Vec<u8>> = workers.iter().map(|(worker, _)| self.worker_key(worker)).collect();
-        let rows = tables::workers(self.base, &keys)?;
+        let rows = schema::workers(self.base, &keys)?;
         let mut done = 0;
         for ((worker, about), (key, row)) in workers.iter().zip(keys.into_iter().zip(rows)) {
             // Skip a worker whose namespace is gone or full: no caller waits for a rejection.
             if self.check_namespace_open(&worker.namespace).is_err() {
                 continue;
             }
-            let stored = tables::overlaid_worker(self.overlay, row, &key)?;
+            let stored = schema::overlaid_worker(self.overlay, row, &key)?;
             match self.touch_worker_row(worker, stored) {
                 Ok(mut row) => {
                     self.update_worker(worker, &mut row, (about, &about.queues));
-                    tables::put_worker(self.overlay, key, &row);
+                    schema::put_worker(self.overlay, key, &row);
                 }
                 Err(ApplyError::Rejected(_)) => continue,
                 Err(failed) => return Err(failed),
@@ -188,7 +187,7 @@ impl Apply<'_> {
 
     pub fn set_worker_mode(&mut self, worker: &WorkerName, order: WorkerOrder) -> ApplyResult {
         self.check_namespace(&worker.namespace)?;
-        let Some(stored) = tables::worker(&self.read(), &self.worker_key(worker))? else {
+        let Some(stored) = schema::worker(&self.read(), &self.worker_key(worker))? else {
             return reject(Code::WorkerNotFound, format!("no worker {:?} was seen in the last day", worker.name));
         };
         if stored.order != order {
@@ -203,7 +202,7 @@ impl Apply<'_> {
         let mut done = 0;
         for worker in workers {
             let key = self.worker_key(worker);
-            let row = tables::worker(&self.read(), &key)?;
+            let row = schema::worker(&self.read(), &key)?;
             if row.is_some_and(|row| {
                 row.heard_at.saturating_add(knob!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER)) <= self.time
             }) {
@@ -217,9 +216,9 @@ impl Apply<'_> {
 
     fn delete_worker(&mut self, namespace: &str, key: Vec<u8>) {
         for slot in 0..limits::CLAIMS_REMEMBERED as u8 {
-            self.overlay.delete(keys::NAMES, keys::claim_key(&key, slot));
+            self.overlay.delete(schema::NAMES, schema::claim_key(&key, slot));
         }
-        tables::delete_worker(self.overlay, key);
+        schema::delete_worker(self.overlay, key);
         if let Some(count) = self.cached.workers.get_mut(namespace) {
             *count -= 1;
         }
@@ -227,10 +226,10 @@ impl Apply<'_> {
 
     /// Deletes up to `max` workers of a namespace that is being deleted. Returns whether none is left.
     pub fn delete_namespace_workers(&mut self, namespace: &str, max: u32) -> StoreResult<bool> {
-        let prefix = keys::subspace_key(self.partition, Subspace::Worker, namespace, "");
+        let prefix = schema::subspace_key(self.partition, Subspace::Worker, namespace, "");
         let worker_keys: Vec<Vec<u8>> = {
             let read = self.read();
-            let rows = tables::scan_names(&read, &prefix).take(max as usize);
+            let rows = schema::scan_names(&read, &prefix).take(max as usize);
             rows.map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?
         };
         worker_keys.into_iter().for_each(|key| self.delete_worker(namespace, key));
@@ -246,10 +245,10 @@ fn claim_slot(row: &WorkerState, id: &str) -> Option<usize> {
 /// Counts the workers of each namespace.
 pub(crate) fn count_by_namespace(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMap<String, u64>> {
     let mut counts = BTreeMap::new();
-    for row in tables::scan_names(read, &keys::subspace_prefix(partition, Subspace::Worker)) {
+    for row in schema::scan_names(read, &schema::subspace_prefix(partition, Subspace::Worker)) {
         let (key, _) = row?;
         let corrupt = || crate::StoreError::Corrupt(format!("malformed key {key:02x?} in column family names"));
-        let (namespace, _) = keys::parse_subspace_key(&key).ok_or_else(corrupt)?;
+        let (namespace, _) = schema::parse_subspace_key(&key).ok_or_else(corrupt)?;
         *counts.entry(namespace.to_owned()).or_default() += 1;
     }
     Ok(counts)
@@ -257,11 +256,11 @@ pub(crate) fn count_by_namespace(read: &dyn Read, partition: Partition) -> Store
 
 #[cfg(test)]
 mod tests {
+    use crate::schema::Subspace;
     use campanile_model::*;
 
     use crate::apply::testing::*;
-    use crate::keys::{self, Subspace};
-    use crate::tables;
+    use crate::schema;
 
     fn row(m: &Machine) -> WorkerState {
         m.view().worker(&worker("w")).unwrap().expect("the worker exists")
@@ -293,7 +292,7 @@ mod tests {
         m.claim(claim_of("w", Some("1"), 1));
         let claims = |m: &Machine| {
             let view = m.view();
-            let rows = tables::scan_names(view.read(), &keys::subspace_prefix(Partition::FIRST, Subspace::Claim));
+            let rows = schema::scan_names(view.read(), &schema::subspace_prefix(Partition::FIRST, Subspace::Claim));
             rows.count()
         };
         assert_eq!(claims(&m), 1);

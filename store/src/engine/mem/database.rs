@@ -22,8 +22,12 @@ struct Tables {
 }
 
 impl Tables {
-    fn table(&self, family: Family) -> io::Result<&Table> {
-        self.families.get(&family).ok_or_else(|| unknown_family(family))
+    /// Returns `None` for a lazy family that has not been written yet.
+    fn table(&self, family: Family) -> io::Result<Option<&Table>> {
+        match self.families.get(&family) {
+            None if !family.is_lazy => Err(unknown_family(family)),
+            table => Ok(table),
+        }
     }
 
     fn apply(&mut self, batch: &Batch) {
@@ -40,7 +44,7 @@ impl Tables {
         }
     }
 
-    /// Modifies one family. [`Tables::check`] has verified that the family exists.
+    /// Modifies one family. [`Tables::check`] has verified that the family exists or is lazy.
     fn change(&mut self, family: Family, change: impl FnOnce(&mut Table)) {
         change(self.families.entry(family).or_default());
     }
@@ -54,14 +58,15 @@ impl Tables {
     }
 
     fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let value = self.table(family)?.get(key).map(|value| value.to_vec());
+        let value = self.table(family)?.and_then(|table| table.get(key)).map(|value| value.to_vec());
         self.counters.record_read();
         Ok(value)
     }
 
     fn scan(&self, family: Family, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Rows<'static> {
         match self.table(family) {
-            Ok(table) => {
+            Ok(None) => Box::new(std::iter::empty()),
+            Ok(Some(table)) => {
                 let counters = self.counters.clone();
                 Box::new(table.scan(lower, upper, reverse).inspect(move |_| counters.record_read()))
             }
@@ -75,7 +80,7 @@ impl Tables {
 }
 
 fn unknown_family(family: Family) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, format!("family {} was not opened", family.0))
+    io::Error::new(io::ErrorKind::InvalidInput, format!("family {} was not opened", family.name))
 }
 
 #[derive(Default)]
@@ -112,7 +117,7 @@ impl Database {
 
     /// Loads one file of a checkpoint.
     pub fn load(&mut self, directory: &str, file: &str, families: &[Family], rows: &[u8]) -> io::Result<()> {
-        let family = file.strip_suffix(ROWS_SUFFIX).and_then(|name| families.iter().find(|family| family.0 == name));
+        let family = file.strip_suffix(ROWS_SUFFIX).and_then(|name| families.iter().find(|family| family.name == name));
         let Some(&family) = family else {
             let message = format!("{directory}: {file} does not belong to any of the requested families");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
@@ -133,16 +138,16 @@ impl Database {
         if let Some((family, key)) = self.damaged.first() {
             let message = format!(
                 "{directory}: a row of {} with a key of {} bytes does not match its checksum",
-                family.0,
+                family.name,
                 key.len()
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         if let Some(family) = self.current.families.keys().find(|family| !families.contains(family)) {
-            let message = format!("{directory} has family {}, which was not requested", family.0);
+            let message = format!("{directory} has family {}, which was not requested", family.name);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        for family in families {
+        for family in families.iter().filter(|family| !family.is_lazy) {
             self.durable.families.entry(*family).or_default();
             self.current.families.entry(*family).or_default();
         }
@@ -319,7 +324,7 @@ impl Engine for MemEngine {
         for (family, table) in &tables.families {
             let content = encode_rows(table);
             let durable = Some(content.len());
-            state.files.insert(format!("{name}/{}{ROWS_SUFFIX}", family.0), File { content, durable });
+            state.files.insert(format!("{name}/{}{ROWS_SUFFIX}", family.name), File { content, durable });
         }
         Ok(Arc::new(MemSnapshot { tables, _open: self.open.clone() }))
     }

@@ -16,8 +16,8 @@ use futures::future::BoxFuture;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::{self, PropName};
 use rocksdb::{
-    ColumnFamily, ColumnFamilyDescriptor, DB, DBPinnableSlice, DBRawIterator, ErrorKind, FlushOptions, ReadOptions,
-    Snapshot, WriteBatch, WriteOptions,
+    BoundColumnFamily, ColumnFamilyDescriptor, DB, DBPinnableSlice, DBRawIterator, ErrorKind, FlushOptions, Options,
+    ReadOptions, Snapshot, WriteBatch, WriteOptions,
 };
 use self_cell::self_cell;
 
@@ -64,6 +64,7 @@ pub struct RocksEngine {
     /// The disk's root directory, under which checkpoints are written.
     root: PathBuf,
     purpose: Purpose,
+    memory: SharedMemory,
 }
 
 /// An open database. It closes when the engine and all snapshots have been dropped.
@@ -75,11 +76,20 @@ struct Database {
 }
 
 impl Database {
-    fn family(&self, family: Family) -> io::Result<&ColumnFamily> {
-        self.db.cf_handle(family.0).ok_or_else(|| {
-            let message = format!("database {}: family {} was not opened", self.name, family.0);
-            io::Error::new(io::ErrorKind::InvalidInput, message)
-        })
+    /// Returns `None` for a lazy family that has not been written yet.
+    fn family(&self, family: Family) -> io::Result<Option<Arc<BoundColumnFamily<'_>>>> {
+        match self.db.cf_handle(family.name) {
+            None if !family.is_lazy => {
+                let message = format!("database {}: family {} was not opened", self.name, family.name);
+                Err(io::Error::new(io::ErrorKind::InvalidInput, message))
+            }
+            handle => Ok(handle),
+        }
+    }
+
+    /// Returns the families that exist.
+    fn handles(&self) -> Vec<Arc<BoundColumnFamily<'_>>> {
+        self.families.iter().filter_map(|family| self.db.cf_handle(family.name)).collect()
     }
 
     fn error(&self, error: rocksdb::Error) -> io::Error {
@@ -87,12 +97,13 @@ impl Database {
     }
 
     fn get(&self, family: Family, key: &[u8], options: &ReadOptions) -> io::Result<Option<Vec<u8>>> {
-        self.db.get_cf_opt(self.family(family)?, key, options).map_err(|error| self.error(error))
+        let Some(handle) = self.family(family)? else { return Ok(None) };
+        self.db.get_cf_opt(&handle, key, options).map_err(|error| self.error(error))
     }
 
     fn get_many(&self, family: Family, keys: &[&[u8]], options: &ReadOptions) -> io::Result<Vec<Option<Vec<u8>>>> {
-        let rows =
-            self.db.batched_multi_get_cf_opt(self.family(family)?, keys.iter().copied(), keys.is_sorted(), options);
+        let Some(handle) = self.family(family)? else { return Ok(vec![None; keys.len()]) };
+        let rows = self.db.batched_multi_get_cf_opt(&handle, keys.iter().copied(), keys.is_sorted(), options);
         let copy = |row: Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>| Ok(row?.map(|row| row.to_vec()));
         rows.into_iter().map(|row| copy(row).map_err(|error| self.error(error))).collect()
     }
@@ -106,7 +117,8 @@ impl Database {
         mut options: ReadOptions,
     ) -> Rows<'a> {
         let handle = match self.family(family) {
-            Ok(handle) => handle,
+            Ok(Some(handle)) => handle,
+            Ok(None) => return Box::new(std::iter::empty()),
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
         // RocksDB's lower bound is inclusive and its upper bound exclusive. The smallest key after `k` is `k` plus a
@@ -131,7 +143,7 @@ impl Database {
         if !start.is_empty() {
             options.set_iterate_lower_bound(start);
         }
-        let mut rows = self.db.raw_iterator_cf_opt(handle, options);
+        let mut rows = self.db.raw_iterator_cf_opt(&handle, options);
         if reverse {
             rows.seek_to_last();
         } else {
@@ -154,6 +166,14 @@ fn to_io_error(name: &str, error: rocksdb::Error) -> io::Error {
         _ => io::ErrorKind::Other,
     };
     io::Error::new(kind, format!("database {name}: {hint}{error}"))
+}
+
+/// Returns the names to open the database at `path` with: all of `families` except the lazy ones that it lacks.
+fn names_to_open(path: &Path, families: &[Family]) -> Vec<&'static str> {
+    // A new database has no list. If the list is unreadable, opening the database reports why.
+    let existing = DB::list_cf(&Options::default(), path).unwrap_or_default();
+    let is_opened = |family: &&Family| !family.is_lazy || existing.iter().any(|name| name == family.name);
+    families.iter().filter(is_opened).map(|family| family.name).collect()
 }
 
 fn read_options() -> ReadOptions {
@@ -204,7 +224,7 @@ impl RocksEngine {
             Ok(ColumnFamilyDescriptor::new(family, options))
         };
         let open = || -> Result<DB, rocksdb::Error> {
-            let names = families.iter().map(|family| family.0).chain([DEFAULT_FAMILY]);
+            let names = names_to_open(&root.join(name), families).into_iter().chain([DEFAULT_FAMILY]);
             let descriptors = names.map(descriptor).collect::<Result<Vec<_>, _>>()?;
             DB::open_cf_descriptors(&tuning::database_options(purpose, memory), root.join(name), descriptors)
         };
@@ -226,19 +246,32 @@ impl RocksEngine {
         }
         let db = opened.map_err(|error| to_io_error(name, error))?;
         let database = Database { db, name: name.to_owned(), families: families.to_vec() };
-        Ok(RocksEngine { database: Arc::new(database), root: root.to_owned(), purpose })
+        Ok(RocksEngine { database: Arc::new(database), root: root.to_owned(), purpose, memory: memory.clone() })
+    }
+
+    /// Returns a family to write to, and creates it if it is lazy and missing.
+    fn writable(&self, family: Family) -> io::Result<Arc<BoundColumnFamily<'_>>> {
+        let database = &self.database;
+        loop {
+            if let Some(handle) = database.family(family)? {
+                return Ok(handle);
+            }
+            tuning::family_options(family.name, self.purpose, &self.memory)
+                .and_then(|options| database.db.create_cf(family.name, &options))
+                .map_err(|error| database.error(error))?;
+        }
     }
 
     fn write_with(&self, batch: Batch, options: &WriteOptions) -> io::Result<()> {
         let mut rows = WriteBatch::default();
         for op in batch.ops {
             match op {
-                Op::Put { family, key, value } => rows.put_cf(self.database.family(family)?, key, value),
-                Op::Delete { family, key } => rows.delete_cf(self.database.family(family)?, key),
+                Op::Put { family, key, value } => rows.put_cf(&self.writable(family)?, key, value),
+                Op::Delete { family, key } => rows.delete_cf(&self.writable(family)?, key),
                 // RocksDB treats an inverted range as an error, so skip it like an empty one.
                 Op::DeleteRange { start, end, .. } if start >= end => {}
                 Op::DeleteRange { family, start, end } => {
-                    rows.delete_range_cf(self.database.family(family)?, start, end);
+                    rows.delete_range_cf(&self.writable(family)?, start, end);
                 }
             }
         }
@@ -291,8 +324,8 @@ impl Engine for RocksEngine {
 
     fn flush(&self) -> io::Result<()> {
         let database = &self.database;
-        let families =
-            database.families.iter().map(|family| database.family(*family)).collect::<io::Result<Vec<_>>>()?;
+        let handles = database.handles();
+        let families: Vec<_> = handles.iter().collect();
         let mut options = FlushOptions::default();
         options.set_wait(true);
         database.db.flush_cfs_opt(&families, &options).map_err(|error| database.error(error))
@@ -312,18 +345,23 @@ impl Engine for RocksEngine {
 
         // A read-only open adds no files to the checkpoint.
         let families = self.database.families.clone();
-        let names = families.iter().map(|family| family.0);
+        let names = names_to_open(&target, &families);
         let db = DB::open_cf_for_read_only(&tuning::checkpoint_options(), &target, names, false)
             .map_err(|error| to_io_error(name, error))?;
         let database = Arc::new(Database { db, name: name.to_owned(), families });
-        Ok(Arc::new(RocksEngine { database, root: self.root.clone(), purpose: self.purpose }))
+        Ok(Arc::new(RocksEngine {
+            database,
+            root: self.root.clone(),
+            purpose: self.purpose,
+            memory: self.memory.clone(),
+        }))
     }
 
     fn statistics(&self) -> Vec<Statistic> {
         let database = &self.database;
         let of_family = |family: &Family, property: &PropName| {
-            let handle = database.db.cf_handle(family.0)?;
-            database.db.property_int_value_cf(handle, property).ok().flatten()
+            let handle = database.db.cf_handle(family.name)?;
+            database.db.property_int_value_cf(&handle, property).ok().flatten()
         };
         let sum = |property| database.families.iter().filter_map(|family| of_family(family, property)).sum();
         let shared = |property| database.families.first().and_then(|family| of_family(family, property)).unwrap_or(0);

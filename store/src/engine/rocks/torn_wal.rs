@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::engine::{Batch, Disk, Engine, Family, FsDisk, Purpose};
 
-    const ROWS: Family = Family("rows");
+    const ROWS: Family = Family::new("rows");
 
     fn put(key: &str, bytes: usize) -> Batch {
         let mut batch = Batch::default();

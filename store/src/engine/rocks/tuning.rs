@@ -11,8 +11,7 @@ use rocksdb::{
     LogLevel, Options, WriteBufferManager,
 };
 
-use crate::engine::{Family, Purpose};
-use crate::keys;
+use crate::engine::Purpose;
 
 const MIB: usize = 1 << 20;
 const GIB: usize = 1 << 30;
@@ -52,7 +51,9 @@ const WAL_BYTES: u64 = 128 << 20;
 /// slowest, so tasks and definitions use 4 KiB. At twice that size, scattered fires of 500,000 tasks were half as fast.
 const BLOCK_BYTES: usize = 16 << 10;
 const POINT_READ_BLOCK_BYTES: usize = 4 << 10;
-const POINT_READ_FAMILIES: [Family; 2] = [keys::TASKS, keys::SPECS];
+/// The families that every fire reads by key.
+const POINT_READ_FAMILIES: [&str; 2] = [TASKS, "specs"];
+const TASKS: &str = "tasks";
 
 /// Each file's index and filter are partitioned into blocks of this size. Unpartitioned, they take up to 110 kB a file:
 /// reading one row from an uncached file evicted up to thirty data blocks, and the large short-lived allocations
@@ -82,6 +83,7 @@ const DELETIONS_WINDOW: usize = 4_096;
 const DELETIONS_RATIO: f64 = 0.5;
 
 /// The block cache and memtable budget that the databases on a disk share.
+#[derive(Clone)]
 pub struct SharedMemory {
     blocks: Cache,
     memtables: WriteBufferManager,
@@ -179,14 +181,14 @@ pub fn family_options(name: &str, purpose: Purpose, memory: &SharedMemory) -> Re
         Purpose::State => {
             options.set_write_buffer_size(STATE_MEMTABLE_BYTES);
             options.set_compression_type(DBCompressionType::Lz4);
-            if POINT_READ_FAMILIES.iter().any(|family| family.0 == name) {
+            if POINT_READ_FAMILIES.contains(&name) {
                 blocks.set_block_size(POINT_READ_BLOCK_BYTES);
                 blocks.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
                 blocks.set_data_block_hash_ratio(BLOCK_HASH_RATIO);
             } else {
                 blocks.set_block_size(BLOCK_BYTES);
             }
-            if name == keys::TASKS.0 {
+            if name == TASKS {
                 options.set_memtable_prefix_bloom_ratio(TASKS_FILTER_RATIO);
                 options.set_memtable_whole_key_filtering(true);
             }
@@ -209,11 +211,11 @@ mod tests {
         const ROWS: u32 = 100_000;
         let directory = tempfile::tempdir().unwrap();
         let memory = SharedMemory::default();
-        let name = keys::TASKS.0;
+        let name = TASKS;
         let family = ColumnFamilyDescriptor::new(name, family_options(name, Purpose::State, &memory).unwrap());
         let options = database_options(Purpose::State, &memory);
         let db = DB::open_cf_descriptors(&options, directory.path(), [family]).unwrap();
-        let family = db.cf_handle(name).unwrap();
+        let family = &db.cf_handle(name).unwrap();
         for row in 0..ROWS {
             db.put_cf(family, row.to_be_bytes(), [7; 32]).unwrap();
         }

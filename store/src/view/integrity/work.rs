@@ -6,20 +6,20 @@ use campanile_model::{Admission, BlockedOn, QueueStage, QueuedRun, RunId, RunSta
 
 use super::{Rows, Violations};
 use crate::View;
+use crate::dead_letters;
 use crate::error::StoreResult;
-use crate::keys::{self, QueuePosition, Rank, Subspace};
-use crate::{dead_letters, tables};
+use crate::schema::{self, QueuePosition, Rank, Subspace};
 
 impl View {
     /// Checks that each queue's entries and counts match its runs, that every lease has a timer, and that dead letters
     /// and run blobs belong to existing runs.
     pub(super) fn check_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let (mut waiting, mut leased) = (BTreeMap::<Vec<u8>, u64>::new(), BTreeMap::<Vec<u8>, u64>::new());
-        let queues = tables::queues(self.read(), &keys::subspace_prefix(self.partition(), Subspace::Queue))?;
+        let queues = schema::queues(self.read(), &schema::subspace_prefix(self.partition(), Subspace::Queue))?;
         let (mut entry_keys, mut by_selector) = (BTreeSet::new(), BTreeMap::<(Vec<u8>, usize), u64>::new());
         for run in rows.live.values() {
             let Some(QueuedRun { route, stage, .. }) = run.work.as_deref() else { continue };
-            let queue = keys::subspace_key(self.partition(), Subspace::Queue, &route.namespace, &route.queue_name());
+            let queue = schema::subspace_key(self.partition(), Subspace::Queue, &route.namespace, &route.queue_name());
             if let QueueStage::Waiting { .. } = stage {
                 let selectors = queues.get(&queue).map_or(&[][..], |row| row.selectors());
                 let labels = selectors.iter().position(|selector| selector.labels == route.labels);
@@ -31,13 +31,13 @@ impl View {
                 }
                 let labels = labels.map_or(0, |index| index as u16 + 1);
                 let position = QueuePosition { rank: Rank::new(route.priority, route.share, labels), run: run.id };
-                entry_keys.insert(keys::queue_entry_key(&queue, position));
+                entry_keys.insert(schema::queue_entry_key(&queue, position));
                 violations.require(run.state == RunState::Pending, || {
                     format!("run {} is in a queue but is {:?}", run.id, run.state)
                 });
                 *waiting.entry(queue).or_default() += 1;
             } else if let Some(lease) = run.lease() {
-                let queue = keys::subspace_key(self.partition(), Subspace::Queue, &route.namespace, &route.queue);
+                let queue = schema::subspace_key(self.partition(), Subspace::Queue, &route.namespace, &route.queue);
                 *leased.entry(queue).or_default() += 1;
                 let expiring = self.leases_at(rows, lease.until)?;
                 violations.require(expiring.contains(&run.id), || {
@@ -45,7 +45,7 @@ impl View {
                 });
             }
         }
-        let entries = tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::QueueEntry));
+        let entries = schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), Subspace::QueueEntry));
         let actual: BTreeSet<Vec<u8>> = entries.map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
         violations.require(actual == entry_keys, || {
             format!("queues have {} entries, which do not match the {} waiting runs", actual.len(), entry_keys.len())
@@ -67,17 +67,17 @@ impl View {
             });
         }
         violations.require(waiting.is_empty() && leased.is_empty(), || "runs belong to queues that do not exist");
-        for row in tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::DeadLetter)) {
+        for row in schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), Subspace::DeadLetter)) {
             let (key, _) = row?;
-            let run = keys::parse_dead_letter_key(&key).and_then(|id| rows.finished.get(&id));
+            let run = schema::parse_dead_letter_key(&key).and_then(|id| rows.finished.get(&id));
             let expected = run.and_then(|run| {
                 let (queue, task) = (dead_letters::queue_of(run, self.level())?, rows.tasks.get(&run.task)?);
-                let queue = keys::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
-                Some(keys::dead_letter_key(&queue, run.id))
+                let queue = schema::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
+                Some(schema::dead_letter_key(&queue, run.id))
             });
             violations.require(expected == Some(key), || format!("a dead letter row does not match its run {run:?}"));
         }
-        for row in self.scan_all(keys::RUNS) {
+        for row in self.scan_all(schema::RUNS) {
             let (key, _) = row?;
             let id = key.first_chunk().map(|id| RunId(u64::from_be_bytes(*id))).unwrap_or_default();
             let exists = rows.live.contains_key(&id) || rows.finished.contains_key(&id);
@@ -95,12 +95,12 @@ impl View {
             let Some(flow) = run.flow.as_deref().filter(|flow| flow.gate != Admission::Outside) else { continue };
             let limit = flow.flow.concurrency.as_ref().map(|config| &config.key);
             let concurrency_queue =
-                limit.map(|key| keys::subspace_key(self.partition(), Subspace::WaitQueue, &flow.namespace, key));
+                limit.map(|key| schema::subspace_key(self.partition(), Subspace::WaitQueue, &flow.namespace, key));
             let rate = flow.flow.rate.as_ref().map(|config| &config.key);
-            let rate_queue = rate.map(|key| keys::rate_wait_queue_key(self.partition(), &flow.namespace, key));
+            let rate_queue = rate.map(|key| schema::rate_wait_queue_key(self.partition(), &flow.namespace, key));
             let combined_queue = limit.zip(rate).filter(|_| run.blocked_on().is_some());
             let combined_queue = combined_queue.map(|(concurrency_key, rate_key)| {
-                keys::combined_wait_queue_key(self.partition(), &flow.namespace, concurrency_key, rate_key)
+                schema::combined_wait_queue_key(self.partition(), &flow.namespace, concurrency_key, rate_key)
             });
             let (permit_in, blocked_in) = match flow.gate {
                 Admission::InLine { .. } | Admission::Both { lacks: BlockedOn::Place, .. } => (None, concurrency_queue),
@@ -124,18 +124,18 @@ impl View {
                 let queue = expected.entry(key.clone()).or_default();
                 queue.waiting += 1;
                 let position = (flow.flow.priority, run.id);
-                entry_keys.insert(keys::wait_entry_key(&key, position));
+                entry_keys.insert(schema::wait_entry_key(&key, position));
                 let is_first = queue
                     .first
-                    .is_none_or(|first| keys::wait_entry_key(&key, position) < keys::wait_entry_key(&key, first));
+                    .is_none_or(|first| schema::wait_entry_key(&key, position) < schema::wait_entry_key(&key, first));
                 if is_first {
                     queue.first = Some(position);
                 }
             }
         }
-        let scan = |kind| tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), kind));
+        let scan = |kind| schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), kind));
         let mut queues: BTreeMap<Vec<u8>, WaitQueue> = scan(Subspace::WaitQueue)
-            .map(|row| row.map_err(crate::StoreError::from).and_then(|(key, row)| Ok((key, tables::decode(&row)?))))
+            .map(|row| row.map_err(crate::StoreError::from).and_then(|(key, row)| Ok((key, schema::decode(&row)?))))
             .collect::<StoreResult<_>>()?;
         for (key, queue) in &mut queues {
             let has_wakeup = queue.bell.take().is_some_and(|wakeup| {

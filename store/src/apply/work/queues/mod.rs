@@ -22,8 +22,7 @@ use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
 use crate::engine::{KeyValue, Read, Rows};
 use crate::error::StoreResult;
-use crate::keys::{self, QueuePosition, Rank, Subspace};
-use crate::tables;
+use crate::schema::{self, QueuePosition, Rank, Subspace};
 use picking::Picker;
 
 /// Number of runs of a rank that are read and cached together, because a seek costs as much as dozens of rows.
@@ -85,7 +84,7 @@ pub(super) struct WaitingRun {
 
 impl CachedQueue {
     fn new(key: &[u8], row: Queue) -> Self {
-        let is_private = keys::parse_subspace_key(key).is_some_and(|(_, name)| parse_private_queue(name).is_some());
+        let is_private = schema::parse_subspace_key(key).is_some_and(|(_, name)| parse_private_queue(name).is_some());
         Self { row, is_private, heads: BTreeMap::new() }
     }
 
@@ -130,15 +129,15 @@ impl CachedQueue {
 
 /// Loads all queues and builds their indexes.
 pub(crate) fn load(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMap<Vec<u8>, CachedQueue>> {
-    let rows = tables::queues(read, &keys::subspace_prefix(partition, Subspace::Queue))?.into_iter();
+    let rows = schema::queues(read, &schema::subspace_prefix(partition, Subspace::Queue))?.into_iter();
     let mut queues: BTreeMap<Vec<u8>, CachedQueue> = rows
         .map(|(key, row)| {
             let queue = CachedQueue::new(&key, row);
             (key, queue)
         })
         .collect();
-    for row in tables::scan_names(read, &keys::subspace_prefix(partition, Subspace::QueueEntry)) {
-        let (queue, QueuePosition { rank, run }, since) = tables::decode_queue_entry(row?)?;
+    for row in schema::scan_names(read, &schema::subspace_prefix(partition, Subspace::QueueEntry)) {
+        let (queue, QueuePosition { rank, run }, since) = schema::decode_queue_entry(row?)?;
         let missing = || crate::StoreError::Corrupt(format!("run {run} waits in a queue that does not exist"));
         let queue = queues.get_mut(&queue).ok_or_else(missing)?;
         queue.heads.entry(rank).or_default().add(WaitingRun { run, since });
@@ -148,19 +147,19 @@ pub(crate) fn load(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMa
 
 /// Scans the rows of the same rank that come after `position`.
 fn rows_after<'a>(read: &'a dyn Read, queue: &[u8], position: QueuePosition) -> Rows<'a> {
-    let end = keys::prefix_end(&keys::queue_rank_prefix(queue, position.rank));
+    let end = schema::prefix_end(&schema::queue_rank_prefix(queue, position.rank));
     let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-    read.scan(keys::NAMES, Bound::Excluded(&keys::queue_entry_key(queue, position)), upper, false)
+    read.scan(schema::NAMES, Bound::Excluded(&schema::queue_entry_key(queue, position)), upper, false)
 }
 
 fn decode_waiting_run(row: KeyValue) -> StoreResult<WaitingRun> {
-    let (_, position, since) = tables::decode_queue_entry(row)?;
+    let (_, position, since) = schema::decode_queue_entry(row)?;
     Ok(WaitingRun { run: position.run, since })
 }
 
 impl Apply<'_> {
     pub fn queue_key(&self, namespace: &str, queue: &str) -> Vec<u8> {
-        keys::subspace_key(self.partition, Subspace::Queue, namespace, queue)
+        schema::subspace_key(self.partition, Subspace::Queue, namespace, queue)
     }
 
     pub fn check_queue(&self, namespace: &str, queue: &str) -> ApplyResult<()> {
@@ -310,7 +309,7 @@ impl Apply<'_> {
             return reject(Code::QueueNotEmpty, message);
         }
         self.cached.queues.remove(&key);
-        self.overlay.delete(keys::NAMES, key);
+        self.overlay.delete(schema::NAMES, key);
         Ok(Reply::Done)
     }
 
@@ -321,7 +320,7 @@ impl Apply<'_> {
         let keys: Vec<_> = from.map(|(key, _)| key.clone()).take_while(|key| key.starts_with(&prefix)).collect();
         for key in keys {
             self.cached.queues.remove(&key);
-            self.overlay.delete(keys::NAMES, key);
+            self.overlay.delete(schema::NAMES, key);
         }
     }
 
@@ -362,7 +361,7 @@ impl Apply<'_> {
         }
         let key = self.queue_key(&route.namespace, &name);
         let position = QueuePosition { rank: self.queue_mut(key.clone()).rank_of(&route), run: id };
-        tables::put_queue_entry(self.overlay, &key, position, since);
+        schema::put_queue_entry(self.overlay, &key, position, since);
         let cached = self.queue_mut(key);
         cached.adjust_waiting(position.rank, 1);
         cached.heads.entry(position.rank).or_default().add(WaitingRun { run: id, since });
@@ -415,20 +414,20 @@ impl Apply<'_> {
         let prefix = self.queue_key(namespace, &private_queue(queue, ""));
         let keys = self.cached.queues.range(prefix.clone()..).map(|(key, _)| key);
         let keys = keys.take_while(|key| key.starts_with(&prefix));
-        keys.filter_map(|key| Some(keys::parse_subspace_key(key)?.1.to_owned())).collect()
+        keys.filter_map(|key| Some(schema::parse_subspace_key(key)?.1.to_owned())).collect()
     }
 
     /// Deletes a private queue once no run waits in it.
     fn delete_private_queue_if_empty(&mut self, key: Vec<u8>) {
         if self.cached.queues.get(&key).is_some_and(|cached| cached.is_private && cached.row.waiting == 0) {
             self.cached.queues.remove(&key);
-            self.overlay.delete(keys::NAMES, key);
+            self.overlay.delete(schema::NAMES, key);
         }
     }
 
     /// Removes one run from any position in a queue.
     fn dequeue(&mut self, key: Vec<u8>, position: QueuePosition) -> StoreResult<()> {
-        self.overlay.delete(keys::NAMES, keys::queue_entry_key(&key, position));
+        self.overlay.delete(schema::NAMES, schema::queue_entry_key(&key, position));
         let head = self.cached.queues[&key].heads[&position.rank].clone();
         let remaining = head.without(position, &self.read(), &key)?;
         let cached = self.queue_mut(key);
@@ -477,7 +476,7 @@ impl Apply<'_> {
         };
         let picked = picker.pick(max)?;
         for position in &picked.runs {
-            self.overlay.delete(keys::NAMES, keys::queue_entry_key(&key, *position));
+            self.overlay.delete(schema::NAMES, schema::queue_entry_key(&key, *position));
         }
         let cached = self.queue_mut(key.clone());
         for (rank, head) in picked.heads {

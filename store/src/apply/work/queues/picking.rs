@@ -9,7 +9,7 @@ use campanile_model::{FairnessBucket, Timestamp, effective_wait_start};
 use super::{CachedQueue, RankHead, WaitingRun};
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::{QueuePosition, Rank};
+use crate::schema::{QueuePosition, Rank};
 
 /// The picked runs in order, and the resulting changes to the queue's index.
 pub(super) struct PickResult {

@@ -1,0 +1,74 @@
+//! Routes each command to its handler.
+
+use campanile_model::{Command, Reply};
+
+use super::context::{Apply, ApplyError};
+use crate::error::StoreResult;
+
+impl<'a> Apply<'a> {
+    /// Dispatches a command to its handler. A rejection becomes a reply; only storage errors are returned as errors.
+    pub fn command(&mut self, command: &Command) -> StoreResult<Reply> {
+        let result = match command {
+            Command::PutTask(put) => self.put_task(put),
+            Command::PauseTask(pause) => self.pause_task(pause),
+            Command::ResumeTask(resume) => self.resume_task(resume, false),
+            Command::ResumeSkipping(resume) => self.resume_task(resume, true),
+            Command::DeleteTask(delete) => self.delete_task(delete),
+            Command::TriggerTask(trigger) => self.trigger_task(trigger),
+            Command::CancelRun { namespace, run } => self.cancel_run(namespace, *run),
+            Command::Fire { lines: items } => self.fire(items),
+            Command::Outcomes { lines: items } => self.handle_outcomes(items),
+            Command::Attempts { lines: items } => self.handle_attempts(items),
+            Command::NodeUp { node, incarnation, shards } => self.node_up(*node, *incarnation, shards),
+            Command::NodeLost { node, shards } => self.node_lost(*node, shards),
+            Command::MoveShards { shards } => self.handle_move_shards(shards),
+            Command::NodeRemoved { node } => self.node_removed(*node),
+            Command::TrimTimers { before } => self.trim_timers(*before),
+            Command::TrimLedger { task, before, max_lines } => self.trim_ledger(*task, *before, *max_lines),
+            Command::ExpireTask { task, max_lines } => self.expire_task(*task, *max_lines),
+            Command::ExpireKeys { before, max_keys } => self.expire_keys(*before, *max_keys),
+            Command::PostponeTimer { task, version, wake_at } => self.postpone_timer(*task, *version, *wake_at),
+            Command::RaiseLevel { to } => self.raise_level(*to),
+            Command::CreateNamespace { namespace } => self.create_namespace(namespace),
+            Command::FinishNamespace { namespace, max_keys } => self.finish_namespace(namespace, *max_keys),
+            Command::DeleteNamespace { namespace, force, max_keys } => {
+                self.remove_namespace(namespace, *force, *max_keys)
+            }
+            Command::PutQueue { namespace, queue, settings } => self.put_queue(namespace, queue, *settings),
+            Command::DeleteQueue { namespace, queue } => self.delete_queue(namespace, queue),
+            Command::Claim(claim) => self.handle_claim(claim),
+            Command::Beat(beat) => self.handle_heartbeat(beat),
+            Command::Complete(complete) => self.handle_complete(complete),
+            Command::RetryRun(retry) => self.retry_run(retry),
+            Command::ForgetDead { namespace, runs } => self.purge_dead_letters(namespace, runs),
+            Command::HearWorkers { workers } => self.handle_touch_workers(workers),
+            Command::ForgetWorkers { workers } => self.expire_workers(workers),
+            Command::OrderWorker { worker, order } => self.set_worker_mode(worker, *order),
+            Command::StartRun(start) => self.handle_start_run(start),
+            Command::StopRun { namespace, run, within } => self.handle_stop_run(namespace, *run, *within),
+            Command::PrioritizeRun { namespace, run, priority } => self.prioritize_run(namespace, *run, *priority),
+            Command::RetryNow { namespace, run } => self.retry_now(namespace, *run),
+            Command::By(request) => return self.apply_authenticated(request),
+            Command::CreateToken { name, token } => self.create_token(name, token),
+            Command::ReplaceFileToken { name, retired, current } => self.replace_file_token(name, **retired, **current),
+            Command::RevokeToken { name } => self.revoke_token(name),
+            Command::UseTokens { names } => self.use_tokens(names),
+            Command::PutSecret { namespace, name, secret, instead_of } => {
+                self.put_secret((namespace, name), secret, instead_of.as_ref())
+            }
+            Command::DeleteSecret { namespace, name } => self.delete_secret(namespace, name),
+            Command::SetQuota { namespace, quota } => self.set_quota(namespace, *quota),
+            Command::SetNetworks { namespace, networks } => self.set_networks(namespace, networks),
+            Command::SealTask { task, version, sealed } => self.reseal_task_secrets((*task, *version), sealed),
+            Command::PutRole { name, role } => self.put_role(name, role),
+            Command::DeleteRole { name } => self.delete_role(name),
+            Command::Audit { rows } => self.audit(rows),
+            Command::TrimAudit { before, kept, max_rows } => self.trim_audit(*before, *kept, *max_rows),
+        };
+        match result {
+            Ok(reply) => Ok(reply),
+            Err(ApplyError::Rejected(rejection)) => Ok(Reply::Rejected(rejection)),
+            Err(ApplyError::Failed(error)) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,398 @@
+//! Operators' commands on runs: trigger, start, retry, stop, prioritize and cancel.
+
+use campanile_model::{
+    Code, Counts, FanOut, Json, Level, Millis, Origin, Reply, RetryRun, Run, RunContext, RunId, RunReply, RunSource,
+    RunState, StartRun, TaskName, TaskState, TaskStatus, TriggerTask, templates,
+};
+
+use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
+use crate::apply::runs::{OverlapDecision, RunInput};
+use crate::schema::{self, RunBlob};
+
+impl Apply<'_> {
+    /// Starts a manual run, even if the task is paused or finished.
+    ///
+    /// A manual run overrides `overlap: skip` and starts beside the live run. Under `buffer_one` and `buffer_all` it is
+    /// buffered like any other, and is rejected where a scheduled run would be dropped.
+    pub fn trigger_task(&mut self, trigger: &TriggerTask) -> ApplyResult {
+        let namespace = &trigger.task.namespace;
+        self.check_namespace(namespace)?;
+        if let Some(reply) = self.stored_reply(namespace, trigger.idempotency.as_ref())? {
+            return Ok(reply);
+        }
+        let task = self.existing_task(&trigger.task)?;
+        let reply = self.start_manual_run(task, &RunInput::default())?;
+        self.store_reply(namespace, trigger.idempotency.as_ref(), &reply)?;
+        Ok(reply)
+    }
+
+    /// Starts a manual run. If its dedup key is taken, starts nothing and replies with the run that holds the key. A
+    /// retry is not blocked by a holder that has finished.
+    pub fn start_manual_run(&mut self, mut task: TaskState, input: &RunInput) -> ApplyResult {
+        let flow = input.policy_for(&task);
+        self.check_run_keys(&task.namespace, flow.as_ref())?;
+        let dedup = flow.and_then(|flow| flow.dedup);
+        if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), Origin::Manual(0), self.time)?
+            && (input.retry_of.is_none() || schema::is_live(&self.read(), holder.run)?)
+        {
+            // Below this level the reply does not reveal the deduplication.
+            let reports_dedup = self.cached.globals.level >= Level::ACCOUNTS;
+            return Ok(if reports_dedup { Reply::Deduplicated(holder) } else { Reply::Run(holder) });
+        }
+        self.check_quota(&task.namespace, quota_for_run(&task))?;
+        let origin = Origin::Manual(task.triggers + 1);
+        let start = self.apply_overlap(&mut task, origin)?;
+        if let OverlapDecision::Skip(_) = start {
+            return reject(
+                Code::Overloaded,
+                "the task's buffer of waiting runs is full; try again when some have finished",
+            );
+        }
+        task.triggers += 1;
+        let now = (self.time, self.time);
+        let started = self.start_run(&mut task, now, origin, start == OverlapDecision::Buffer, input)?;
+        self.save_task(&task);
+        Ok(Reply::Run(started))
+    }
+
+    /// Applies `StartRun`: a manual run, retry or replay with its own payload, keys or trace context.
+    pub fn handle_start_run(&mut self, start: &StartRun) -> ApplyResult {
+        let StartRun { namespace, what: source, payload, carried: context, idempotency } = start;
+        self.check_namespace(namespace)?;
+        if let Some(reply) = self.stored_reply(namespace, idempotency.as_ref())? {
+            return Ok(reply);
+        }
+        self.check_payload(namespace, payload.as_ref())?;
+        let input = RunInput { payload: payload.clone(), carried: Some(context.clone()), ..RunInput::default() };
+        let reply = match source {
+            RunSource::Task(name) => {
+                let task = self.existing_task(&TaskName { namespace: namespace.clone(), name: name.clone() })?;
+                self.start_manual_run(task, &input)?
+            }
+            RunSource::Again(run) => self.start_retry_run(namespace, *run, input, false)?,
+            RunSource::Letter(run) => self.start_retry_run(namespace, *run, input, true)?,
+        };
+        let idempotency = idempotency.as_ref();
+        self.store_reply(namespace, idempotency, &reply)?;
+        Ok(reply)
+    }
+
+    /// Starts a new run to retry a finished one, which then stops being a dead letter.
+    pub fn retry_run(&mut self, retry: &RetryRun) -> ApplyResult {
+        let namespace = &retry.namespace;
+        self.check_namespace(namespace)?;
+        if let Some(reply) = self.stored_reply(namespace, retry.idempotency.as_ref())? {
+            return Ok(reply);
+        }
+        self.check_payload(namespace, retry.payload.as_ref())?;
+        let input = RunInput { payload: retry.payload.clone(), ..RunInput::default() };
+        let reply = self.start_retry_run(namespace, retry.run, input, false)?;
+        self.store_reply(namespace, retry.idempotency.as_ref(), &reply)?;
+        Ok(reply)
+    }
+
+    /// Starts a new run to retry the finished run `id`. Without a new payload it reuses that run's payload, and
+    /// resolves its keys from the current definition. With `is_replay`, the run must still be a dead letter.
+    fn start_retry_run(&mut self, namespace: &str, id: RunId, mut input: RunInput, is_replay: bool) -> ApplyResult {
+        let live = schema::live_run(&self.read(), id)?;
+        let is_live = live.is_some();
+        let run = match live {
+            Some(run) => Some(run),
+            None => schema::finished_run(&self.read(), id)?,
+        };
+        let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
+        let is_visible = |task: &TaskState| task.namespace == namespace && task.status != TaskStatus::Deleted;
+        let (Some(run), Some(task)) = (run, task.filter(is_visible)) else {
+            return reject(Code::RunNotFound, format!("there is no run {id}, or its task was deleted"));
+        };
+        // Checked after the namespace, so that other namespaces do not learn that the run exists.
+        if is_live {
+            return reject(Code::RunLive, format!("run {id} has not finished"));
+        }
+        if is_replay && !self.is_dead_letter(&run, namespace)? {
+            return reject(
+                Code::NoDeadLetter,
+                format!("run {id} is not a dead letter; it may have been replayed or purged"),
+            );
+        }
+        let task = self.refresh_part(task)?;
+        input.retry_of = Some(id);
+        if input.payload.is_none() && run.own_payload {
+            input.payload = schema::run_blob(&self.read(), id, RunBlob::Payload)?;
+            input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
+        }
+        let context = input.carried.get_or_insert_default();
+        context.trace = context.trace.take().or_else(|| self.inherited_trace(&run));
+        context.inherited = self.inheritance(&run, &task);
+        if is_replay && let Some(holder) = self.check_replay(&task, &input)? {
+            return Ok(Reply::Deduplicated(holder));
+        }
+        let reply = self.start_manual_run(task, &input)?;
+        let Reply::Run(started) = &reply else { return Ok(reply) };
+        // If the dedup key was taken, the reply may name another run.
+        let is_the_retry = schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id);
+        let letter_removed = is_the_retry && self.remove_dead_letter(&run, namespace);
+        if letter_removed && self.cached.globals.level >= Level::PACE {
+            // Remember the new run for a caller that loses the reply and asks again.
+            schema::put_run_blob(self.overlay, id, RunBlob::Replay, &Json::from_value(&started.run.to_string().into()));
+        }
+        Ok(reply)
+    }
+
+    /// Resolves the key templates of the task's definition for a run with this payload.
+    pub fn resolve_run_keys(&self, task: &TaskState, payload: Option<&Json>) -> ApplyResult<RunContext> {
+        let spec = schema::required_spec(&self.read(), task.id, task.version)?;
+        let name = TaskName { namespace: task.namespace.clone(), name: task.display_name() };
+        templates::keys(&spec, &name, payload, self.cached.globals.level).map_err(ApplyError::Rejected)
+    }
+
+    /// Cancels a run, giving the worker that holds it, or the workers of its child runs, a grace period to stop.
+    pub fn handle_stop_run(&mut self, namespace: &str, id: RunId, grace: Millis) -> ApplyResult {
+        let (mut run, _) = self.unfinished_run(namespace, id)?;
+        let already_requested = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
+        if already_requested && grace > Millis(0) && self.level() >= Level::V16 {
+            // A repeated request keeps the first request's grace period.
+            return Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }));
+        }
+        let (has_grace, deadline) = (grace > Millis(0) && !already_requested, self.time.saturating_add(grace));
+        if has_grace && run.lease().is_some() {
+            self.end_lease_by(&mut run, deadline);
+        } else if !(has_grace && self.cancel_parts_by(&mut run, deadline)) {
+            return self.cancel_run(namespace, id);
+        }
+        Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }))
+    }
+
+    pub fn prioritize_run(&mut self, namespace: &str, id: RunId, priority: i8) -> ApplyResult {
+        let (run, _) = self.unfinished_run(namespace, id)?;
+        let has_children = run.shards().is_some() && self.level() >= Level::V16;
+        let is_sent = run.state == RunState::Running && run.work.is_none() && !has_children;
+        if is_sent && self.cached.globals.level >= Level::ACCOUNTS {
+            return reject(Code::RunLive, format!("run {id} is already running, so its priority has no effect"));
+        }
+        let reply = RunReply { run: id, occurrence: run.occurrence() };
+        if has_children {
+            self.prioritize_parts(&run, priority)?;
+        }
+        self.change_priority(run, priority)?;
+        Ok(Reply::Run(reply))
+    }
+
+    /// Sets the priority of a live run, and moves it in the queues in which it waits.
+    pub fn change_priority(&mut self, mut run: Run, priority: i8) -> ApplyResult<()> {
+        self.set_priority(&mut run, priority)?;
+        schema::put_live_run(self.overlay, &run);
+        if run.blocked_on().is_some() {
+            self.advance_combined_queue(&run)?;
+        } else if run.waits_for_rate() {
+            // Under its own task's rate, its slot may come sooner than that of the previous head of the queue.
+            self.recheck_waiting_run(run)?;
+        }
+        Ok(())
+    }
+
+    pub fn cancel_run(&mut self, namespace: &str, id: RunId) -> ApplyResult {
+        let (run, task) = self.unfinished_run(namespace, id)?;
+        let occurrence = run.occurrence();
+        let run = self.end_run_as_cancelled(run, namespace)?;
+        self.on_run_ended(task, &run, false)?;
+        Ok(Reply::Run(RunReply { run: id, occurrence }))
+    }
+
+    /// Returns a live run and its task. Rejects the command if the run is unknown in this namespace or has finished.
+    pub fn unfinished_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
+        self.check_namespace(namespace)?;
+        let live = schema::live_run(&self.read(), id)?;
+        let run = match live {
+            Some(run) => Some(run),
+            None => schema::finished_run(&self.read(), id)?,
+        };
+        let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
+        let (Some(run), Some(task)) = (run, task.filter(|task| self.task_is_in_namespace(task, namespace))) else {
+            return reject(Code::RunNotFound, format!("there is no run {id}"));
+        };
+        if run.state.is_finished() {
+            return reject(Code::RunFinished, format!("run {id} has already finished ({})", run.state.as_str()));
+        }
+        Ok((run, task))
+    }
+
+    /// Returns whether a task belongs to this namespace, and not to a deleted namespace of the same name.
+    fn task_is_in_namespace(&self, task: &TaskState, namespace: &str) -> bool {
+        // Below this level only the names are compared.
+        let level_reached = self.cached.globals.level >= Level::ROOM;
+        let cached = self.cached.namespaces.get(namespace).filter(|_| level_reached);
+        task.namespace == namespace && cached.is_none_or(|cached| cached.row.owns(task))
+    }
+}
+
+/// Returns the quota that one more run of the task uses. Each child of a fan-out takes one task and one run.
+pub(crate) fn quota_for_run(task: &TaskState) -> Counts {
+    let parts = match task.flow.as_ref().and_then(|flow| flow.fan) {
+        Some(FanOut::Whole { parts, .. }) => u64::from(parts),
+        _ => 0,
+    };
+    let live_runs = 1 + parts;
+    Counts { tasks: parts, live_runs, ..Counts::default() }
+}
+
+pub(crate) fn reject_finished<T>(task: &TaskState) -> ApplyResult<T> {
+    reject(Code::TaskFinished, format!("task {:?} has no occurrence left", task.display_name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::RunBlob;
+    use crate::apply::testing::*;
+    use campanile_model::*;
+
+    #[test]
+    fn trigger_starts_a_run_in_any_task_status() {
+        let mut m = Machine::new();
+        let id = m.create("a", with_overlap(Overlap::Skip), next(60));
+        let first = m.trigger("a");
+        assert_eq!(m.get_run(first).origin, Origin::Manual(1));
+        let second = m.trigger("a");
+        assert_eq!(m.get_run(second).state, RunState::Running, "beside the live one, although overlap is skip");
+        m.pause("a");
+        m.trigger("a");
+        let task = m.task(id);
+        assert_eq!((task.triggers, task.tally.triggered, task.lines), (3, 3, 3));
+        let done = m.create("b", one_shot(70), next(70));
+        m.fire(done, None);
+        m.trigger("b");
+        assert_eq!(m.task(done).lines, 1);
+        assert_eq!(code(&m.pause("b")), Some(Code::TaskFinished));
+    }
+
+    #[test]
+    fn a_run_is_cancelled_once() {
+        let mut m = Machine::new();
+        m.create("a", manual_task(), None);
+        let run = m.trigger("a");
+        assert!(matches!(m.run(Command::CancelRun { namespace: "default".into(), run }), Reply::Run(_)));
+        assert!(!m.outcome(run, Outcome::Succeeded));
+        assert_eq!(code(&m.run(Command::CancelRun { namespace: "default".into(), run })), Some(Code::RunFinished));
+        assert_eq!(
+            code(&m.run(Command::CancelRun { namespace: "default".into(), run: RunId(5) })),
+            Some(Code::RunNotFound)
+        );
+        assert_eq!(m.view().counts().unwrap().live_runs, 0);
+    }
+
+    #[test]
+    fn retry_reuses_the_payload_of_the_original_run() {
+        let mut m = Machine::new();
+        m.run(Command::CreateNamespace { namespace: "other".into() });
+        m.create("a", manual_task(), None);
+        let payload = Some(Json::from_value(&"given".into()));
+        let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
+        let carried = RunContext::default();
+        let start = StartRun { namespace, what, payload: payload.clone(), carried, idempotency: None };
+        let Reply::Run(first) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run did not start") };
+        m.outcome(first.run, Outcome::Failed);
+        let retry = |m: &mut Machine, namespace: &str, payload: Option<Json>| {
+            let (namespace, run) = (namespace.to_owned(), first.run);
+            m.run(Command::RetryRun(Box::new(RetryRun { namespace, run, payload, idempotency: None })))
+        };
+        assert_eq!(code(&retry(&mut m, "other", None)), Some(Code::RunNotFound), "the run is in another namespace");
+        let Reply::Run(second) = retry(&mut m, "default", None) else { panic!("the retry did not start") };
+        let run = m.get_run(second.run);
+        assert_eq!((run.own_payload, run.retry_of, run.origin), (true, Some(first.run), Origin::Manual(2)));
+        assert_eq!(m.view().run_blob(run.id, RunBlob::Payload).unwrap(), payload);
+        let other = Some(Json::from_value(&"other".into()));
+        let Reply::Run(third) = retry(&mut m, "default", other.clone()) else { panic!("the retry did not start") };
+        assert_eq!(m.view().run_blob(third.run, RunBlob::Payload).unwrap(), other, "a new payload takes precedence");
+        m.delete("a", true);
+        assert_eq!(code(&retry(&mut m, "default", None)), Some(Code::RunNotFound), "the task was deleted");
+    }
+
+    #[test]
+    fn running_webhook_cannot_be_prioritized() {
+        for (level, rejection) in [(Level::PACE, None), (Level::ACCOUNTS, Some(Code::RunLive))] {
+            let mut m = Machine::at_level(level).with_node();
+            let concurrency = Some(Concurrency { key: "k".into(), limit: 1 });
+            m.create("a", TaskSpec { concurrency, ..manual_task() }, None);
+            let [sent, waiting] = [m.trigger("a"), m.trigger("a")];
+            let urgent = |run| Command::PrioritizeRun { namespace: "default".into(), run, priority: 5 };
+            assert_eq!([sent, waiting].map(|run| code(&m.run(urgent(run)))), [rejection, None], "{level}");
+            assert_eq!(m.get_run(waiting).priority(), Some(5));
+        }
+    }
+
+    #[test]
+    fn run_of_a_deleted_namespace_is_not_found_in_its_namesake() {
+        // At the older level only the names are compared.
+        for (level, rejection) in [(Level::ROOM, Code::RunNotFound), (Level::TENANCY, Code::RunFinished)] {
+            let mut m = Machine::at_level(level).with_node();
+            let namespace = || "x".to_owned();
+            let task = TaskName { namespace: namespace(), name: "a".into() };
+            m.run(Command::CreateNamespace { namespace: namespace() });
+            let put = m.prepared(task.clone(), manual_task(), PutMode::Create, None);
+            m.run(Command::PutTask(Box::new(put)));
+            let trigger = TriggerTask { task: task.clone(), idempotency: None };
+            let Reply::Run(RunReply { run, .. }) = m.run(Command::TriggerTask(trigger)) else {
+                panic!("the run did not start")
+            };
+            m.run(Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true }));
+            let commands = [
+                Command::CancelRun { namespace: namespace(), run },
+                Command::StopRun { namespace: namespace(), run, within: Millis::from_secs(9) },
+                Command::PrioritizeRun { namespace: namespace(), run, priority: 5 },
+            ];
+            let codes = |m: &mut Machine| commands.clone().map(|command| code(&m.run(command)));
+            assert_eq!(codes(&mut m), [Some(Code::RunFinished); 3]);
+            // Log time does not advance here, so it cannot distinguish the two namespaces.
+            let deleted = m.run(Command::DeleteNamespace { namespace: namespace(), force: false, max_keys: 9 });
+            assert_eq!(deleted, Reply::Namespace(NamespaceChange::Deleted));
+            m.run(Command::CreateNamespace { namespace: namespace() });
+            assert_eq!(codes(&mut m), [Some(rejection); 3], "{level}");
+        }
+    }
+
+    #[test]
+    fn run_is_not_found_from_another_namespace() {
+        let mut m = Machine::new();
+        m.run(Command::CreateNamespace { namespace: "other".into() });
+        m.create("a", queue_task(), None);
+        let run = m.trigger("a");
+        let retry = |namespace: &str| {
+            let namespace = namespace.to_owned();
+            Command::RetryRun(Box::new(RetryRun { namespace, run, payload: None, idempotency: None }))
+        };
+        let cancel = |namespace: &str| Command::CancelRun { namespace: namespace.into(), run };
+        assert_eq!(code(&m.run(retry("default"))), Some(Code::RunLive));
+        for _ in ["while it is live", "when it has ended"] {
+            assert_eq!(code(&m.run(retry("other"))), Some(Code::RunNotFound));
+            assert_eq!(code(&m.run(cancel("other"))), Some(Code::RunNotFound));
+            m.run(cancel("default"));
+        }
+    }
+
+    #[test]
+    fn same_idempotency_key_returns_the_same_run() {
+        let mut m = Machine::new();
+        m.create("a", manual_task(), None);
+        let ended = m.trigger("a");
+        m.outcome(ended, Outcome::Succeeded);
+        let namespace = || "default".to_owned();
+        let key = |key: &str| Some(Idempotency { key: key.into(), fingerprint: 1 });
+        let start = |what, idempotency| {
+            let (payload, carried) = (None, RunContext::default());
+            Command::StartRun(Box::new(StartRun { namespace: namespace(), what, payload, carried, idempotency }))
+        };
+        let retry = RetryRun { namespace: namespace(), run: ended, payload: None, idempotency: key("retry") };
+        let commands = [
+            Command::TriggerTask(TriggerTask { task: named("a"), idempotency: key("trigger") }),
+            start(RunSource::Task("a".into()), key("start")),
+            start(RunSource::Again(ended), key("again")),
+            Command::RetryRun(Box::new(retry)),
+        ];
+        for (command, live) in commands.into_iter().zip(1..) {
+            let first = m.run(command.clone());
+            assert!(matches!(first, Reply::Run(_)), "{first:?}");
+            assert_eq!(m.run(command), first);
+            assert_eq!(m.view().counts().unwrap().live_runs, live);
+        }
+    }
+}

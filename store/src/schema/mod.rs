@@ -1,0 +1,70 @@
+//! The tables of the state database. Each file declares one table: its family, key, row, reads and writes. Nothing
+//! here makes a decision.
+//!
+//! Every key starts with its partition. Ids already contain it; other keys have it as a prefix byte. Keys are
+//! big-endian, so that byte order matches value order. Ids are log positions, so rows keyed by id are written almost
+//! sequentially, which suits the memtable. Random keys cost four times as much.
+//!
+//! To add a table, write a file like `token_replacements` and list its family in [`FAMILIES`]. Declare the family with
+//! [`Family::lazy`], and write to it only at the table's feature level: an earlier release cannot open a database that
+//! has a family which it does not know.
+
+mod access;
+mod audit;
+mod idempotency;
+mod keys;
+mod ledger;
+mod meta;
+mod names;
+mod namespaces;
+mod nodes;
+mod queues;
+mod rows;
+mod runs;
+mod specs;
+mod tasks;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod token_replacements;
+mod wait_queues;
+mod workers;
+
+pub(crate) use access::*;
+pub use audit::*;
+pub use idempotency::*;
+pub use keys::*;
+pub use ledger::*;
+pub use meta::*;
+pub use names::*;
+pub use namespaces::*;
+pub use nodes::*;
+pub use queues::*;
+pub(crate) use rows::*;
+pub use runs::*;
+pub use specs::*;
+pub use tasks::*;
+pub use timers::*;
+pub use token_replacements::*;
+pub use wait_queues::*;
+pub use workers::*;
+
+use crate::engine::Family;
+
+/// Every family of the state database, in the order in which the digest reads them.
+pub const FAMILIES: [Family; 14] = [
+    META,
+    NAMES,
+    TASKS,
+    SPECS,
+    VERSIONS,
+    TIME,
+    LIVE,
+    RUNS,
+    LEDGER,
+    IDEM,
+    IDEM_EXPIRY,
+    NODES,
+    NAMESPACES,
+    TOKEN_REPLACEMENTS,
+];

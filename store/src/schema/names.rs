@@ -1,0 +1,148 @@
+//! The `names` family, which maps task names to ids, and the subspaces that other tables of level 15 have in it.
+//!
+//! | Key | Value |
+//! |---|---|
+//! | namespace, 0, name; or namespace, 1, id | `TaskId` |
+
+use std::ops::Bound;
+
+use bincode::{Decode, Encode};
+use campanile_model::codec::Versioned;
+use campanile_model::{Partition, TaskId, TaskName, TaskState};
+
+use super::keys::{namespaced_key, prefix_end};
+use super::rows::{decode, get, put};
+use super::tasks::task_key;
+use crate::engine::{Family, Read, Rows};
+use crate::error::StoreResult;
+use crate::overlay::Overlay;
+
+pub const NAMES: Family = Family::new("names");
+
+/// The tables that share the `names` family with task names. The discriminant is the key's second byte; no namespace
+/// starts with such a byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subspace {
+    Queue = 1,
+    /// Runs that wait in a queue for a worker.
+    QueueEntry = 2,
+    Worker = 3,
+    Claim = 4,
+    DeadLetter = 5,
+    /// The state of each concurrency or rate limit key.
+    WaitQueue = 6,
+    /// Runs that are blocked on a limit key.
+    WaitQueueEntry = 7,
+    Token = 8,
+    Role = 9,
+    Audit = 10,
+    Secret = 11,
+    /// An index of the audit rows by bucket: see [`campanile_model::Actor::share`].
+    AuditIndex = 12,
+    AuditCount = 13,
+}
+
+impl Subspace {
+    /// Returns the subspace of a key in `names`, or `None` for a task name.
+    pub fn of(key: &[u8]) -> Option<Self> {
+        let work_kinds = [
+            Self::Queue,
+            Self::QueueEntry,
+            Self::Worker,
+            Self::Claim,
+            Self::DeadLetter,
+            Self::WaitQueue,
+            Self::WaitQueueEntry,
+        ];
+        let access_kinds = [Self::Token, Self::Role, Self::Audit, Self::Secret, Self::AuditIndex, Self::AuditCount];
+        work_kinds.into_iter().chain(access_kinds).find(|kind| key.get(1) == Some(&(*kind as u8)))
+    }
+}
+
+/// Returns the prefix of all keys in a subspace.
+pub fn subspace_prefix(partition: Partition, kind: Subspace) -> [u8; 2] {
+    [partition.0, kind as u8]
+}
+
+/// Returns the key of a named row in a subspace, such as a queue or a worker. With an empty name, returns the prefix of
+/// all such rows in the namespace.
+pub fn subspace_key(partition: Partition, kind: Subspace, namespace: &str, name: &str) -> Vec<u8> {
+    let mut key = Vec::with_capacity(namespace.len() + 3 + name.len());
+    key.extend_from_slice(&subspace_prefix(partition, kind));
+    key.extend_from_slice(namespace.as_bytes());
+    key.push(0);
+    key.extend_from_slice(name.as_bytes());
+    key
+}
+
+/// Returns the namespace and name in a key from [`subspace_key`].
+pub fn parse_subspace_key(key: &[u8]) -> Option<(&str, &str)> {
+    let text = std::str::from_utf8(key.get(2..)?).ok()?;
+    text.split_once('\0')
+}
+
+/// Copies a key into another subspace, reserving capacity for `extra` more bytes.
+pub(super) fn with_subspace(key: &[u8], kind: Subspace, extra: usize) -> Vec<u8> {
+    let mut copy = Vec::with_capacity(key.len() + extra);
+    copy.extend_from_slice(key);
+    copy[1] = kind as u8;
+    copy
+}
+
+/// Returns the key of an unnamed task in `names`. Unnamed tasks sort by id, after the namespace's named tasks.
+pub fn unnamed_task_key(namespace: &str, id: TaskId) -> Vec<u8> {
+    let mut key = unnamed_task_prefix(id.place().partition(), namespace);
+    key.extend_from_slice(&task_key(id));
+    key
+}
+
+/// Returns the key prefix of a namespace's unnamed tasks.
+pub fn unnamed_task_prefix(partition: Partition, namespace: &str) -> Vec<u8> {
+    let mut key = Vec::with_capacity(namespace.len() + 10);
+    key.push(partition.0);
+    key.extend_from_slice(namespace.as_bytes());
+    key.push(1);
+    key
+}
+
+/// Maps a task's name to its id.
+#[derive(Debug, Encode, Decode)]
+pub(crate) struct NameRow {
+    task: TaskId,
+}
+
+impl Versioned for NameRow {
+    const NAME: &'static str = "task name";
+}
+
+pub(super) fn task_id_by_name(read: &dyn Read, partition: Partition, task: &TaskName) -> StoreResult<Option<TaskId>> {
+    let row: Option<NameRow> = get(read, NAMES, &namespaced_key(partition, &task.namespace, &task.name))?;
+    Ok(row.map(|row| row.task))
+}
+
+pub(crate) fn decode_name_row(value: &[u8]) -> StoreResult<TaskId> {
+    decode::<NameRow>(value).map(|row| row.task)
+}
+
+/// Scans the rows of `names` whose keys start with `prefix`.
+pub(crate) fn scan_names<'a>(read: &'a dyn Read, prefix: &[u8]) -> Rows<'a> {
+    let end = prefix_end(prefix);
+    let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    read.scan(NAMES, Bound::Included(prefix), upper, false)
+}
+
+/// Returns a task's key in `names`. Unnamed tasks have a row there too, so that listings find them.
+pub(crate) fn task_name_key(task: &TaskState) -> Vec<u8> {
+    match task.name.as_str() {
+        "" => unnamed_task_key(&task.namespace, task.id),
+        name => namespaced_key(task.id.place().partition(), &task.namespace, name),
+    }
+}
+
+pub(crate) fn put_task_name(overlay: &mut Overlay, task: &TaskState) {
+    put(overlay, NAMES, task_name_key(task), &NameRow { task: task.id });
+}
+
+pub(crate) fn delete_task_name(overlay: &mut Overlay, task: &TaskState) {
+    overlay.delete(NAMES, task_name_key(task));
+}

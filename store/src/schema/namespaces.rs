@@ -1,0 +1,69 @@
+//! The `namespaces` family: the quota and counts of each namespace.
+//!
+//! | Key | Value |
+//! |---|---|
+//! | name | `Namespace` |
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use campanile_model::{DEFAULT_NAMESPACE, Level, Namespace, Partition, Timestamp};
+
+use super::keys::with_partition;
+use super::meta::Globals;
+use super::rows::{bad_key, decode, get, put};
+use crate::engine::{Family, Read};
+use crate::error::StoreResult;
+use crate::overlay::Overlay;
+
+pub const NAMESPACES: Family = Family::new("namespaces");
+
+/// Returns a namespace's key in `namespaces`.
+pub fn namespace_key(partition: Partition, name: &str) -> Vec<u8> {
+    with_partition(partition, name.as_bytes())
+}
+
+/// Returns the name in a key of `namespaces`.
+pub fn parse_namespace_key(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key.get(1..)?).ok()
+}
+
+/// Reads all namespaces by name. Below [`Level::NAMESPACES`] they have no rows: only the default namespace exists, and
+/// the global counts are its counts.
+pub(crate) fn namespaces(read: &dyn Read, globals: &Globals) -> StoreResult<BTreeMap<String, Namespace>> {
+    let mut namespaces = BTreeMap::new();
+    for row in read.scan(NAMESPACES, Bound::Unbounded, Bound::Unbounded, false) {
+        let (key, row) = row?;
+        let name = parse_namespace_key(&key).ok_or_else(|| bad_key(NAMESPACES, &key))?;
+        namespaces.insert(name.to_owned(), decode(&row)?);
+    }
+    if globals.level < Level::NAMESPACES {
+        namespaces.insert(DEFAULT_NAMESPACE.to_owned(), default_namespace(globals));
+    }
+    Ok(namespaces)
+}
+
+/// Builds the default namespace for feature levels at which it has no row.
+pub(crate) fn default_namespace(globals: &Globals) -> Namespace {
+    Namespace::new(Timestamp::MIN, globals.counts)
+}
+
+pub(crate) fn namespace(
+    read: &dyn Read,
+    partition: Partition,
+    globals: &Globals,
+    name: &str,
+) -> StoreResult<Option<Namespace>> {
+    if globals.level < Level::NAMESPACES {
+        return Ok((name == DEFAULT_NAMESPACE).then(|| default_namespace(globals)));
+    }
+    get(read, NAMESPACES, &namespace_key(partition, name))
+}
+
+pub(crate) fn put_namespace(overlay: &mut Overlay, partition: Partition, name: &str, row: &Namespace) {
+    put(overlay, NAMESPACES, namespace_key(partition, name), row);
+}
+
+pub(crate) fn delete_namespace(overlay: &mut Overlay, partition: Partition, name: &str) {
+    overlay.delete(NAMESPACES, namespace_key(partition, name));
+}

@@ -1,0 +1,49 @@
+//! Reads and writes typed rows. A row that fails to decode is corruption, which is fatal to the node.
+
+use campanile_model::codec::{self, Versioned};
+
+use crate::engine::{Family, Read};
+use crate::error::{StoreError, StoreResult};
+use crate::overlay::Overlay;
+
+pub(crate) fn decode<T: Versioned>(bytes: &[u8]) -> StoreResult<T> {
+    codec::decode(bytes).map_err(|source| StoreError::Codec { what: T::NAME, source })
+}
+
+pub(super) fn get<T: Versioned>(read: &dyn Read, family: Family, key: &[u8]) -> StoreResult<Option<T>> {
+    read.get(family, key)?.map(|bytes| decode(&bytes)).transpose()
+}
+
+/// Reads several rows, and returns them in the order of `keys`.
+pub(super) fn get_many<T: Versioned, K: AsRef<[u8]>>(
+    read: &dyn Read,
+    family: Family,
+    keys: &[K],
+) -> StoreResult<Vec<Option<T>>> {
+    let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
+    let rows = read.get_many(family, &keys)?;
+    rows.into_iter().map(|row| row.map(|bytes| decode(&bytes)).transpose()).collect()
+}
+
+/// Returns a row with the pending batch's change applied. `stored` is the engine's row, which the caller has
+/// prefetched.
+pub(super) fn overlaid<T: Versioned>(
+    overlay: &Overlay,
+    stored: Option<T>,
+    family: Family,
+    key: &[u8],
+) -> StoreResult<Option<T>> {
+    match overlay.change(family, key) {
+        Some(change) => change.map(decode).transpose(),
+        None => Ok(stored),
+    }
+}
+
+pub(super) fn put<T: Versioned>(overlay: &mut Overlay, family: Family, key: Vec<u8>, row: &T) {
+    overlay.put(family, key, codec::encode(row, overlay.level));
+}
+
+/// Returns the corruption error for a key that does not match its family's format.
+pub(crate) fn bad_key(family: Family, key: &[u8]) -> StoreError {
+    StoreError::Corrupt(format!("malformed key {key:02x?} in family {}", family.name))
+}
