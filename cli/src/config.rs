@@ -111,8 +111,9 @@ pub struct Settings {
     pub exec_shell: Option<bool>,
 
     /// Maximum commands that this node runs at once
-    #[arg(long, env = "CAMPANILE_EXEC_AT_ONCE", value_name = "COUNT")]
-    pub exec_at_once: Option<usize>,
+    #[arg(long, alias = "exec-at-once", env = "CAMPANILE_EXEC_CONCURRENCY", value_name = "COUNT")]
+    #[serde(alias = "exec_at_once")]
+    pub exec_concurrency: Option<usize>,
 
     /// How long to wait for running attempts at shutdown
     #[arg(long, env = "CAMPANILE_DRAIN_TIMEOUT", value_name = "SPAN")]
@@ -159,8 +160,9 @@ pub struct Settings {
 
     /// TOML file with TLS settings for webhooks, by host name: the CAs to trust and the client certificates to present.
     /// Reloaded when it changes
-    #[arg(long, env = "CAMPANILE_RECEIVERS", value_name = "FILE")]
-    pub receivers: Option<PathBuf>,
+    #[arg(long, alias = "receivers", env = "CAMPANILE_WEBHOOK_TLS", value_name = "FILE")]
+    #[serde(alias = "receivers")]
+    pub webhook_tls: Option<PathBuf>,
 
     /// How long to keep the audit log. The leader's setting applies
     #[arg(long, env = "CAMPANILE_AUDIT_RETENTION", value_name = "SPAN")]
@@ -244,7 +246,7 @@ impl Settings {
             exec_allow: Some(List::default()),
             exec_users: Some(List::default()),
             exec_shell: Some(false),
-            exec_at_once: Some(32),
+            exec_concurrency: Some(32),
             drain_timeout: Some(Millis::from_secs(30)),
             min_free_disk: Some(ByteSize(256 << 20)),
             insecure: Some(false),
@@ -262,6 +264,21 @@ impl Settings {
         }
     }
 
+    /// Fills unset settings from the former names of their variables, because clap reads only one variable per flag.
+    pub fn with_former_variables(mut self) -> Result<Self, ConfigError> {
+        if self.exec_concurrency.is_none()
+            && let Some(value) = std::env::var_os("CAMPANILE_EXEC_AT_ONCE")
+        {
+            let why = format!("must be a whole number, but CAMPANILE_EXEC_AT_ONCE is {value:?}");
+            let count = value.to_string_lossy().parse::<usize>();
+            self.exec_concurrency = Some(count.map_err(|_| ConfigError::invalid("exec_concurrency", why))?);
+        }
+        if self.webhook_tls.is_none() {
+            self.webhook_tls = std::env::var_os("CAMPANILE_RECEIVERS").map(PathBuf::from);
+        }
+        Ok(self)
+    }
+
     /// Reads a TOML file. An unknown key is an error that names it.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
         let text = crate::files::read_text(path)
@@ -273,7 +290,7 @@ impl Settings {
             tokens,
             issuers,
             secret_keys,
-            receivers,
+            webhook_tls,
             tls_cert,
             tls_key,
             client_ca,
@@ -287,7 +304,7 @@ impl Settings {
             let text = path.to_string_lossy();
             !text.starts_with(ENV_PREFIX) && !text.starts_with(EXEC_PREFIX)
         };
-        for file in [tokens, issuers, secret_keys, receivers].into_iter().chain(pem).flatten().filter(is_file) {
+        for file in [tokens, issuers, secret_keys, webhook_tls].into_iter().chain(pem).flatten().filter(is_file) {
             *file = path.parent().unwrap_or(Path::new("")).join(&*file);
         }
         Ok(settings)
@@ -325,7 +342,7 @@ impl Settings {
             exec_allow,
             exec_users,
             exec_shell,
-            exec_at_once,
+            exec_concurrency,
             drain_timeout,
             min_free_disk,
             webhook_secret,
@@ -335,7 +352,7 @@ impl Settings {
             webhook_deny,
             webhook_allow,
             webhook_proxy,
-            receivers,
+            webhook_tls,
             audit_retention,
             requests_per_caller,
             trusted_proxies,
@@ -488,7 +505,7 @@ mod tests {
             (Settings { catch_up_rate: Some(0), ..base() }, "catch_up_rate"),
             (Settings { exec_allow: Some(List(vec!["rsync".into()])), ..base() }, "exec_allow"),
             (Settings { exec_allow: Some(List(vec!["/opt/jobs/[a".into()])), ..base() }, "exec_allow"),
-            (Settings { exec_at_once: Some(0), ..base() }, "exec_at_once"),
+            (Settings { exec_concurrency: Some(0), ..base() }, "exec_concurrency"),
             (Settings { labels: Some("node=2".parse().unwrap()), ..base() }, "labels"),
             (Settings { labels: Some("=eu".parse().unwrap()), ..base() }, "labels"),
             (Settings { webhook_deny: Some(List(vec!["here".into()])), ..base() }, "webhook_deny"),

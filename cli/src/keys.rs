@@ -47,7 +47,7 @@ pub struct Keys {
     pub tokens: Option<(PathBuf, FileTokens)>,
     pub issuers: Option<(PathBuf, Issuers)>,
     pub vault: Option<(PathBuf, Vault)>,
-    receivers: Option<PathBuf>,
+    webhook_tls: Option<PathBuf>,
     pub egress: Egress,
 }
 
@@ -74,11 +74,11 @@ impl Keys {
             Ok::<_, KeyError>((path.clone(), vault))
         };
         let egress = Egress::default();
-        if let Some(path) = &config.receivers {
-            read_receivers(path, &egress)?;
+        if let Some(path) = &config.webhook_tls {
+            read_webhook_tls(path, &egress)?;
         }
         Ok(Self {
-            receivers: config.receivers.clone(),
+            webhook_tls: config.webhook_tls.clone(),
             egress,
             api: tls(&config.tls)?,
             peers: tls(&config.peer_tls)?,
@@ -128,8 +128,8 @@ impl Keys {
         if let Some((path, issuers)) = &self.issuers {
             results.extend(read_issuers(path, issuers));
         }
-        if let Some(path) = &self.receivers {
-            results.push(read_receivers(path, &self.egress));
+        if let Some(path) = &self.webhook_tls {
+            results.push(read_webhook_tls(path, &self.egress));
         }
         let is_due = |path: &Path| run_program || !path.to_string_lossy().starts_with(EXEC_PREFIX);
         if let Some((path, vault)) = self.vault.as_ref().filter(|(path, _)| is_due(path)) {
@@ -162,7 +162,7 @@ fn read_issuers(path: &Path, issuers: &Issuers) -> Vec<Result<bool, KeyError>> {
 }
 
 /// Reloads the TLS settings for webhooks and the files that they name. Returns whether anything changed.
-fn read_receivers(path: &Path, egress: &Egress) -> Result<bool, KeyError> {
+fn read_webhook_tls(path: &Path, egress: &Egress) -> Result<bool, KeyError> {
     let all: BTreeMap<String, ReceiverFiles> = read_toml(path)?;
     let read = |file: PathBuf| {
         let file = path.parent().unwrap_or(Path::new("")).join(file);
@@ -224,16 +224,17 @@ mod tests {
     #[test]
     fn bad_file_does_not_block_other_reloads() {
         let directory = tempfile::tempdir().unwrap();
-        let [tokens, receivers, secret_keys] = ["tokens", "receivers", "keys"].map(|name| directory.path().join(name));
+        let [tokens, webhook_tls, secret_keys] =
+            ["tokens", "webhook_tls", "keys"].map(|name| directory.path().join(name));
         std::fs::write(&tokens, "nonsense").unwrap();
-        std::fs::write(&receivers, "[\"a.example\"]\n").unwrap();
+        std::fs::write(&webhook_tls, "[\"a.example\"]\n").unwrap();
         let keys = Keys {
             api: None,
             peers: None,
             tokens: Some((tokens, FileTokens::default())),
             issuers: None,
             vault: Some((secret_keys, Vault::default())),
-            receivers: Some(receivers),
+            webhook_tls: Some(webhook_tls),
             egress: Egress::default(),
         };
         let results = keys.reload(false);

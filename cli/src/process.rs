@@ -112,7 +112,7 @@ fn commands_config(config: &ServeConfig) -> Result<Option<CommandsConfig>, Serve
             users: config.exec_users.clone(),
             shell: config.exec_shell,
         },
-        at_once: config.exec_at_once,
+        at_once: config.exec_concurrency,
         logs: Some(config.data.join("logs")),
     }))
 }

@@ -30,8 +30,9 @@ pub struct Serve {
 impl Serve {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
         let file = self.config.as_deref().map(Settings::from_file).transpose();
+        let settings = self.settings.with_former_variables().map_err(|error| Failure::config(error.to_string()))?;
         let settings =
-            self.settings.with_fallback(file.map_err(|error| Failure::config(error.to_string()))?.unwrap_or_default());
+            settings.with_fallback(file.map_err(|error| Failure::config(error.to_string()))?.unwrap_or_default());
         if self.print_config {
             let text = settings.with_fallback(Settings::defaults()).to_toml();
             return output.bytes(text.map_err(|error| Failure::failed(error.to_string()))?.as_bytes());

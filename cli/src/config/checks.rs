@@ -37,7 +37,7 @@ impl ServeConfig {
         ensure(self.catch_up_rate > 0, "catch_up_rate", "must be positive")?;
         ensure(self.http_connections > 0, "http_connections", "must be positive")?;
         ensure(self.http_connections_per_host > 0, "http_connections_per_host", "must be positive")?;
-        ensure(self.exec_at_once > 0, "exec_at_once", "must be positive")?;
+        ensure(self.exec_concurrency > 0, "exec_concurrency", "must be positive")?;
         let is_absolute = |pattern: &String| pattern.starts_with('/') && !pattern.split('/').any(|part| part == "..");
         ensure(self.exec_allow.iter().all(is_absolute), "exec_allow", "must be absolute paths, such as /opt/jobs/*")?;
         for pattern in &self.exec_allow {

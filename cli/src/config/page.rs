@@ -63,7 +63,11 @@ fn page() -> String {
         let values: Vec<String> =
             setting.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
         let values = if values.is_empty() { values.concat() } else { format!(": {}", values.join(" or ")) };
-        text.push_str(&format!("| `--{flag}` | `{variable}` | `{key}` | {default} | {help}{values} |\n"));
+        let aliases = setting.get_all_aliases().unwrap_or_default();
+        let former = aliases.first().map_or_else(String::new, |alias| {
+            format!(". Its former name, `{alias}`, still works as a flag, a variable and a key")
+        });
+        text.push_str(&format!("| `--{flag}` | `{variable}` | `{key}` | {default} | {help}{values}{former} |\n"));
     }
     text + TAIL
 }

@@ -47,7 +47,7 @@ pub struct ServeConfig {
     /// Whether tasks may run shell commands.
     pub exec_shell: bool,
     /// The most commands that run at once.
-    pub exec_at_once: usize,
+    pub exec_concurrency: usize,
     /// How long to wait for running attempts at shutdown.
     pub drain_timeout: Millis,
     /// Writes are rejected when `data` has fewer free bytes than this.
@@ -65,7 +65,7 @@ pub struct ServeConfig {
     /// The proxy for webhooks. If unset, the proxy environment variables apply.
     pub webhook_proxy: Option<String>,
     /// The file of TLS settings for webhooks, by host name.
-    pub receivers: Option<PathBuf>,
+    pub webhook_tls: Option<PathBuf>,
     /// How long to keep the audit log.
     pub audit_retention: Millis,
     /// The most requests per second from one caller, or 0 for no limit.
@@ -92,7 +92,7 @@ impl Settings {
     pub fn resolve(self) -> Result<ServeConfig, ConfigError> {
         let Self { node, data, cluster, advertise_api, webhook_secret, tokens, issuers, secret_keys, .. } =
             self.clone();
-        let Self { webhook_proxy, receivers, .. } = self.clone();
+        let Self { webhook_proxy, webhook_tls, .. } = self.clone();
         let client_ca = self.client_ca.as_ref().map(|_| ("client_ca", &self.client_ca));
         let tls = tls_files(("tls_cert", &self.tls_cert), ("tls_key", &self.tls_key), client_ca, false)?;
         let peer_ca = Some(("peer_ca", &self.peer_ca));
@@ -122,7 +122,7 @@ impl Settings {
             exec_allow: required("exec_allow", merged.exec_allow)?.0,
             exec_users: required("exec_users", merged.exec_users)?.0,
             exec_shell: required("exec_shell", merged.exec_shell)?,
-            exec_at_once: required("exec_at_once", merged.exec_at_once)?,
+            exec_concurrency: required("exec_concurrency", merged.exec_concurrency)?,
             drain_timeout: required("drain_timeout", merged.drain_timeout)?,
             min_free_disk: required("min_free_disk", merged.min_free_disk)?.0,
             webhook_secret,
@@ -134,7 +134,7 @@ impl Settings {
                 allowed: parse_networks("webhook_allow", merged.webhook_allow)?,
             },
             webhook_proxy,
-            receivers,
+            webhook_tls,
             audit_retention: required("audit_retention", merged.audit_retention)?,
             trusted_proxies: parse_networks("trusted_proxies", merged.trusted_proxies)?,
             requests_per_caller: required("requests_per_caller", merged.requests_per_caller)?,

@@ -657,7 +657,7 @@ async fn command_waits_for_the_only_node_that_allows_it() {
     set_permissions(&nap, Permissions::from_mode(0o755)).unwrap();
     let allows = |directory: &str| {
         let allowed = folder.path().join(directory).join("*");
-        vec![format!("--exec-allow={}", allowed.display()), "--exec-at-once=1".to_owned()]
+        vec![format!("--exec-allow={}", allowed.display()), "--exec-concurrency=1".to_owned()]
     };
     let options = ClusterOptions { serve_args: allows("nothing"), ..ClusterOptions::new(CAMPANILE) };
     let mut cluster = ProcessCluster::prepare(options).unwrap();
