@@ -151,7 +151,7 @@ pub enum Role {
     Set {
         #[arg(value_name = "NAME")]
         name: String,
-        /// read, write, run, exec, reach, work, operate, observe, namespaces, cluster, access or audit
+        /// read, write, run, exec, allow_denied_networks, work, operate, observe, namespaces, cluster, access or audit
         #[arg(value_name = "PERMISSION", required = true, value_parser = parse_permission)]
         rights: Vec<Right>,
         /// Whether tokens created by a caller with this role must expire no later than that caller [default: unchanged]
@@ -165,9 +165,18 @@ pub enum Role {
     },
 }
 
+/// Returns a permission's name on the command line.
+fn permission_name(right: Right) -> &'static str {
+    if right == Right::Reach { "allow_denied_networks" } else { right.as_str() }
+}
+
 fn parse_permission(text: &str) -> Result<Right, String> {
-    let permission = Right::ALL.iter().find(|right| right.as_str() == text);
-    let all = || Right::ALL.iter().map(|right| right.as_str()).collect::<Vec<_>>().join(", ");
+    // The former name of `allow_denied_networks`.
+    if text == "reach" {
+        return Ok(Right::Reach);
+    }
+    let permission = Right::ALL.iter().find(|right| permission_name(**right) == text);
+    let all = || Right::ALL.iter().copied().map(permission_name).collect::<Vec<_>>().join(", ");
     permission.copied().ok_or_else(|| format!("unknown permission; use one of {}", all()))
 }
 
@@ -290,11 +299,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn renamed_permission_accepts_both_names() {
+        for name in ["allow_denied_networks", "reach"] {
+            assert_eq!(parse_permission(name), Ok(Right::Reach));
+        }
+    }
+
+    #[test]
     fn help_lists_every_permission() {
         let mut role = Role::augment_subcommands(clap::Command::new("role"));
         let help = role.find_subcommand_mut("set").unwrap().render_long_help().to_string();
         for right in Right::ALL {
-            assert!(help.contains(right.as_str()), "{right}: {help}");
+            assert!(help.contains(permission_name(*right)), "{right}: {help}");
         }
     }
 }

@@ -113,9 +113,9 @@ struct Flags {
     #[command(flatten)]
     flow: FlowFlags,
     /// Remove a field: cron, at, delay, every, repeat, payload, label.KEY, header.NAME, signing-secret,
-    /// follow-redirects, reach-denied, fair-key, worker-label.KEY, arg, env.NAME, cwd, user, deadline, start-at,
-    /// end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by, shards, broadcast, success-ratio,
-    /// on-success, on-failure, on-end or callback; repeatable
+    /// follow-redirects, allow-denied-networks, fair-key, worker-label.KEY, arg, env.NAME, cwd, user, deadline,
+    /// start-at, end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by, shards, broadcast,
+    /// success-ratio, on-success, on-failure, on-end or callback; repeatable
     #[arg(long, value_name = "FIELD")]
     remove: Vec<String>,
     /// What to do with the task after its last occurrence [default: keep]

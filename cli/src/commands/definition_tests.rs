@@ -209,8 +209,11 @@ fn every_optional_field_can_be_removed() {
     }
     let follows = definition(&["--follow-redirects"]).update("a", plain.clone()).unwrap();
     assert_eq!(definition(&["--remove", "follow-redirects"]).update("a", follows).unwrap(), plain);
-    let reaches = definition(&["--reach-denied"]).update("a", plain.clone()).unwrap();
-    assert_eq!(definition(&["--remove", "reach-denied"]).update("a", reaches).unwrap(), plain);
+    for name in ["allow-denied-networks", "reach-denied"] {
+        let allowed = definition(&[&format!("--{name}")]).update("a", plain.clone()).unwrap();
+        assert!(allowed.reaches_denied(), "{name}");
+        assert_eq!(definition(&["--remove", name]).update("a", allowed).unwrap(), plain);
+    }
 }
 
 #[test]

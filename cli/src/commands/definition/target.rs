@@ -27,9 +27,9 @@ pub struct TargetFlags {
     /// Follow HTTP redirects
     #[arg(long)]
     follow_redirects: bool,
-    /// Let the webhook call denied networks; needs the permission `reach`
-    #[arg(long)]
-    reach_denied: bool,
+    /// Let the webhook call denied networks; needs the permission `allow_denied_networks`
+    #[arg(long, alias = "reach-denied")]
+    allow_denied_networks: bool,
     /// Put runs into this queue, for workers to claim
     #[arg(long, value_name = "NAME", conflicts_with = "url")]
     queue: Option<String>,
@@ -93,7 +93,7 @@ impl TargetFlags {
                 }
                 set_optional(&mut http.signing_secret, self.signing_secret);
                 http.follow_redirects |= self.follow_redirects;
-                http.reach_denied |= self.reach_denied;
+                http.reach_denied |= self.allow_denied_networks;
             }
             Target::Queue(queue) => {
                 set(&mut queue.name, self.queue);
@@ -131,7 +131,7 @@ impl TargetFlags {
             ("--header", !self.header.is_empty(), WEBHOOK),
             ("--signing-secret", self.signing_secret.is_some(), WEBHOOK),
             ("--follow-redirects", self.follow_redirects, WEBHOOK),
-            ("--reach-denied", self.reach_denied, WEBHOOK),
+            ("--allow-denied-networks", self.allow_denied_networks, WEBHOOK),
             ("--fair-key", self.fair_key.is_some(), QUEUE),
             ("--worker-label", !self.worker_label.is_empty() && target.labels().is_none(), QUEUE),
             ("--arg", !self.arg.is_empty(), COMMAND),
@@ -189,7 +189,7 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
                 http.headers.len() < before
             }
             None if field == "signing-secret" => http.signing_secret.take().is_some(),
-            None if field == "reach-denied" => std::mem::take(&mut http.reach_denied),
+            None if matches!(field, "allow-denied-networks" | "reach-denied") => std::mem::take(&mut http.reach_denied),
             None => field == "follow-redirects" && std::mem::take(&mut http.follow_redirects),
         },
         Target::Queue(queue) => field == "fair-key" && queue.fair_key.take().is_some(),
