@@ -30,12 +30,19 @@ impl Client {
     }
 
     /// Sends a heartbeat, which renews the worker's leases on the listed runs.
-    pub async fn beat(&self, request: &BeatRequest) -> Result<Beaten> {
+    pub async fn heartbeat(&self, request: &BeatRequest) -> Result<Beaten> {
         self.heartbeat_within(request, Duration::MAX).await
+    }
+
+    /// The former name of [`Client::heartbeat`].
+    #[doc(hidden)]
+    pub async fn beat(&self, request: &BeatRequest) -> Result<Beaten> {
+        self.heartbeat(request).await
     }
 
     /// Sends a heartbeat that times out after `limit`, so that the next one can go to another node.
     pub(crate) async fn heartbeat_within(&self, request: &BeatRequest, limit: Duration) -> Result<Beaten> {
+        // Older servers have only this path.
         let target = self.namespace_path().literal("/beats").finish();
         let call = Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?;
         self.send(call.max_timeout(limit)).await?.json()
