@@ -39,76 +39,78 @@ pub struct Definition {
 
 /// The fields of a definition as flags. A field without a flag keeps its value. Schedule flags replace the schedules of
 /// the same kind.
+// Each flag names its heading, because `next_help_heading` would also apply to the flags after a flattened struct.
 #[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Definition")]
 struct Flags {
     /// Fire on this cron expression
-    #[arg(long, value_name = "EXPR")]
+    #[arg(long, value_name = "EXPR", help_heading = "Schedule")]
     cron: Vec<String>,
     /// Time zone of the cron expressions [default: UTC]
-    #[arg(long, value_name = "ZONE")]
+    #[arg(long, value_name = "ZONE", help_heading = "Schedule")]
     tz: Option<String>,
     /// How cron expressions treat a time that a clock change skips or repeats [default: vixie]
-    #[arg(long, value_name = "POLICY", value_parser = words::<Dst>(words::DST))]
+    #[arg(long, value_name = "POLICY", value_parser = words::<Dst>(words::DST), help_heading = "Schedule")]
     dst: Option<Dst>,
     /// Fire at this RFC 3339 instant
-    #[arg(long, value_name = "INSTANT")]
+    #[arg(long, value_name = "INSTANT", help_heading = "Schedule")]
     at: Vec<Timestamp>,
     /// Fire once, this long after the definition is saved
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long, value_name = "SPAN", help_heading = "Schedule")]
     delay: Vec<Millis>,
     /// Fire at this interval
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long, value_name = "SPAN", help_heading = "Schedule")]
     every: Vec<Millis>,
     /// Fire on this ISO 8601 repeating interval, such as R3/2026-01-31T09:00:00+08:00/P1M
-    #[arg(long, value_name = "ISO8601")]
+    #[arg(long, value_name = "ISO8601", help_heading = "Schedule")]
     repeat: Vec<String>,
     #[command(flatten)]
     target: TargetFlags,
     /// JSON payload of each run
-    #[arg(long, value_name = "JSON")]
+    #[arg(long, value_name = "JSON", help_heading = "Runs")]
     payload: Option<String>,
     /// Label the task; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
     label: Vec<(String, String)>,
     /// Priority of the runs, from -100 to 100; higher goes first
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, value_parser = clap::value_parser!(i8).range(-100..=100))]
+    #[arg(help_heading = "Runs")]
     priority: Option<i8>,
     /// Timeout of one attempt [default: 30s for webhooks, 1d otherwise]
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long, value_name = "SPAN", help_heading = "Retries and timeouts")]
     timeout: Option<Millis>,
     /// End a run this long after it fired, even during an attempt
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long, value_name = "SPAN", help_heading = "Retries and timeouts")]
     deadline: Option<Millis>,
     /// What to do with an occurrence while another run of the task is live [default: allow]
-    #[arg(long, value_name = "POLICY", value_parser = words::<Overlap>(words::OVERLAP))]
+    #[arg(long, value_name = "POLICY", value_parser = words::<Overlap>(words::OVERLAP), help_heading = "Runs")]
     overlap: Option<Overlap>,
     /// What to do with occurrences that are late after an outage [default: fire_once]
-    #[arg(long, value_name = "POLICY", value_parser = words::<CatchUpPolicy>(words::CATCH_UP))]
+    #[arg(long, value_name = "POLICY", value_parser = words::<CatchUpPolicy>(words::CATCH_UP), help_heading = "Runs")]
     catch_up: Option<CatchUpPolicy>,
     /// Count an occurrence as missed if it is later than this [default: 1h]
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long, value_name = "SPAN", help_heading = "Runs")]
     catch_up_window: Option<Millis>,
     /// Maximum attempts per run, including the first [default: 4]
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", help_heading = "Retries and timeouts")]
     max_attempts: Option<u32>,
     /// Whether to repeat an attempt whose outcome was lost [default: at_least_once]
     #[arg(long, value_name = "MODE", value_parser = words::<Delivery>(words::DELIVERY))]
+    #[arg(help_heading = "Retries and timeouts")]
     delivery: Option<Delivery>,
     /// Delay each occurrence by up to this long, to spread load [default: 0s]
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long, value_name = "SPAN", help_heading = "Schedule")]
     jitter: Option<Millis>,
     /// No occurrence before this instant
-    #[arg(long, value_name = "INSTANT")]
+    #[arg(long, value_name = "INSTANT", help_heading = "Schedule")]
     start_at: Option<Timestamp>,
     /// No occurrence at or after this instant
-    #[arg(long, value_name = "INSTANT")]
+    #[arg(long, value_name = "INSTANT", help_heading = "Schedule")]
     end_at: Option<Timestamp>,
     /// Finish the task after this many fires
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", help_heading = "Schedule")]
     remaining: Option<u32>,
     /// Pause the task after this many failed runs in a row
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", help_heading = "Retries and timeouts")]
     pause_on_failure: Option<u32>,
     #[command(flatten)]
     flow: FlowFlags,
@@ -119,7 +121,7 @@ struct Flags {
     #[arg(long, value_name = "FIELD")]
     remove: Vec<String>,
     /// What to do with the task after its last occurrence [default: keep]
-    #[arg(long, value_name = "POLICY", value_parser = words::<OnFinish>(words::ON_FINISH))]
+    #[arg(long, value_name = "POLICY", value_parser = words::<OnFinish>(words::ON_FINISH), help_heading = "Schedule")]
     on_finish: Option<OnFinish>,
 }
 

@@ -12,40 +12,40 @@ use super::{Target, set, set_optional};
 #[derive(Clone, Debug, Default, Args)]
 pub struct FlowFlags {
     /// Limit the concurrent runs with this key, across all tasks: customer-{{ payload.customer }}=3
-    #[arg(long, value_name = "KEY=LIMIT", value_parser = concurrency)]
+    #[arg(long, value_name = "KEY=LIMIT", value_parser = concurrency, help_heading = "Limits")]
     concurrency: Option<Concurrency>,
     /// Limit the rate of attempts with this key, across all tasks: {{ host }}=10/s
-    #[arg(long, value_name = "KEY=RATE", value_parser = rate_limit)]
+    #[arg(long, value_name = "KEY=RATE", value_parser = rate_limit, help_heading = "Limits")]
     rate_limit: Option<RateLimit>,
     /// Drop an occurrence if another with the same key fired within this time
-    #[arg(long, value_name = "KEY=SPAN", value_parser = dedup)]
+    #[arg(long, value_name = "KEY=SPAN", value_parser = dedup, help_heading = "Limits")]
     dedup: Option<Dedup>,
     /// What to do with an occurrence whose dedup key is in use [default: reject]
-    #[arg(long, value_name = "MODE", value_parser = words::<DedupMode>(words::DEDUP))]
+    #[arg(long, value_name = "MODE", value_parser = words::<DedupMode>(words::DEDUP), help_heading = "Limits")]
     dedup_mode: Option<DedupMode>,
     /// Give up a run that has not started this long after it was due
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long, value_name = "SPAN", help_heading = "Retries and timeouts")]
     start_by: Option<Millis>,
     /// Split each run into this many parts; each part receives its index
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", help_heading = "Fan-out")]
     shards: Option<u32>,
     /// Execute each run once on every worker of the queue, or on every node, that matches --worker-label
-    #[arg(long, conflicts_with = "shards")]
+    #[arg(long, conflicts_with = "shards", help_heading = "Fan-out")]
     broadcast: bool,
     /// Fraction of the parts that must succeed, from 0 to 1 [default: 1]
-    #[arg(long, value_name = "RATIO", value_parser = ratio)]
+    #[arg(long, value_name = "RATIO", value_parser = ratio, help_heading = "Fan-out")]
     success_ratio: Option<Ratio>,
     /// Trigger this task when a run succeeds
-    #[arg(long, value_name = "TASK")]
+    #[arg(long, value_name = "TASK", help_heading = "After a run")]
     on_success: Option<String>,
     /// Trigger this task when a run fails and will not be retried
-    #[arg(long, value_name = "TASK")]
+    #[arg(long, value_name = "TASK", help_heading = "After a run")]
     on_failure: Option<String>,
     /// Trigger this task when a run ends, whatever its outcome
-    #[arg(long, value_name = "TASK")]
+    #[arg(long, value_name = "TASK", help_heading = "After a run")]
     on_end: Option<String>,
     /// Send each run's outcome to this URL
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", help_heading = "After a run")]
     callback: Option<String>,
 }
 

@@ -13,52 +13,52 @@ use super::{ensure_unique, set, set_optional};
 #[derive(Clone, Debug, Default, Args)]
 pub struct TargetFlags {
     /// Send runs to this URL as webhooks
-    #[arg(long)]
+    #[arg(long, help_heading = "Target")]
     url: Option<String>,
     /// HTTP method of the webhook [default: POST]
-    #[arg(long, value_parser = words::<HttpMethod>(words::METHODS), ignore_case = true)]
+    #[arg(long, value_parser = words::<HttpMethod>(words::METHODS), ignore_case = true, help_heading = "Webhook")]
     method: Option<HttpMethod>,
     /// HTTP header of the webhook; repeatable
-    #[arg(long, value_name = "NAME: VALUE", value_parser = words::header)]
+    #[arg(long, value_name = "NAME: VALUE", value_parser = words::header, help_heading = "Webhook")]
     header: Vec<(String, String)>,
     /// Sign webhooks with this Standard Webhooks secret (whsec_ and base64)
-    #[arg(long, value_name = "SECRET")]
+    #[arg(long, value_name = "SECRET", help_heading = "Webhook")]
     signing_secret: Option<String>,
     /// Follow HTTP redirects
-    #[arg(long)]
+    #[arg(long, help_heading = "Webhook")]
     follow_redirects: bool,
     /// Let the webhook call denied networks; needs the permission `allow_denied_networks`
-    #[arg(long, alias = "reach-denied")]
+    #[arg(long, alias = "reach-denied", help_heading = "Webhook")]
     allow_denied_networks: bool,
     /// Put runs into this queue, for workers to claim
-    #[arg(long, value_name = "NAME", conflicts_with = "url")]
+    #[arg(long, value_name = "NAME", conflicts_with = "url", help_heading = "Target")]
     queue: Option<String>,
     /// Fairness key: the queue takes turns between runs with different keys
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", help_heading = "Queue")]
     fair_key: Option<String>,
     /// Give runs only to workers or nodes with this label; repeatable
-    #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair, help_heading = "Target")]
     worker_label: Vec<(String, String)>,
     /// Run this program on a node; give its absolute path
-    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["url", "queue"])]
+    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["url", "queue"], help_heading = "Target")]
     exec: Option<String>,
     /// Argument of the command; repeatable
-    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true, help_heading = "Command")]
     arg: Vec<String>,
     /// Run this shell command on a node
-    #[arg(long, value_name = "LINE", conflicts_with_all = ["url", "queue", "exec"])]
+    #[arg(long, value_name = "LINE", conflicts_with_all = ["url", "queue", "exec"], help_heading = "Target")]
     shell: Option<String>,
     /// Environment variable of the command; repeatable
-    #[arg(long, value_name = "NAME=VALUE", value_parser = words::pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = words::pair, help_heading = "Command")]
     env: Vec<(String, String)>,
     /// Working directory of the command
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", help_heading = "Command")]
     cwd: Option<String>,
     /// User to run the command as
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = "Command")]
     user: Option<String>,
     /// Call this handler of a service that embeds a node
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["url", "queue", "exec", "shell"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["url", "queue", "exec", "shell"], help_heading = "Target")]
     handler: Option<String>,
 }
 
