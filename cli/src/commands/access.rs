@@ -9,6 +9,7 @@ use campanile_model::api::{
 use campanile_model::{Grant, Millis, Right, Timestamp};
 use clap::{Args, Subcommand};
 
+use super::examples;
 use super::failure::Failure;
 use super::output::{Output, key_values, or_dash, table};
 use super::{definition, init};
@@ -24,6 +25,7 @@ pub enum Token {
         name: String,
     },
     /// Create a token and print its secret, which is shown only once
+    #[command(after_help = examples::TOKEN_CREATE)]
     Create {
         /// Name of the token in lists and in the audit log: a-z, 0-9, - and .
         #[arg(value_name = "NAME")]
@@ -148,6 +150,7 @@ pub enum Role {
     /// List roles and their permissions
     List,
     /// Create a role or replace its permissions; the change applies to its tokens at once
+    #[command(after_help = examples::ROLE_SET)]
     Set {
         #[arg(value_name = "NAME")]
         name: String,

@@ -7,6 +7,7 @@ use campanile_model::NodeId;
 use campanile_model::api::{AddNode, ClusterView, NodeView};
 use clap::Subcommand;
 
+use super::examples;
 use super::failure::Failure;
 use super::output::{Output, json_name, key_values, or_dash, table};
 
@@ -20,8 +21,10 @@ pub const MEMBERSHIP_PENDING: &str =
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
     /// Show the cluster's state, as seen by the node that responds
+    #[command(after_help = examples::CLUSTER_STATUS)]
     Status,
     /// Add a node that was started with --join
+    #[command(after_help = examples::CLUSTER_ADD)]
     Add {
         /// Id of the node; it must never have been used in this cluster
         #[arg(value_name = "ID")]

@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use super::connection::Connection;
 use super::definition::{http_target, read_text, switch_target_kind};
+use super::examples;
 use super::failure::{Exit, Failure};
 use super::output::{Output, json_name, or_dash, table};
 use super::words::{DST, words};
@@ -26,6 +27,7 @@ use super::words::{DST, words};
 pub enum Import {
     /// Create a task from each line of a crontab: five fields or a nickname such as @daily, then [METHOD] URL or a
     /// command
+    #[command(after_help = examples::IMPORT_CRONTAB)]
     Crontab(Crontab),
 }
 

@@ -12,6 +12,7 @@ mod definition;
 mod demo;
 mod dev;
 mod doctor;
+mod examples;
 mod failure;
 mod import;
 mod init;
@@ -58,10 +59,13 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a node
+    #[command(after_help = examples::SERVE)]
     Serve(Box<serve::Serve>),
     /// Create the keys, certificates, admin token and node configurations of a new cluster
+    #[command(after_help = examples::INIT)]
     Init(init::Init),
     /// Run a local cluster for development
+    #[command(after_help = examples::DEV)]
     Dev(dev::Dev),
     /// Run a local cluster under load, kill its leader, and check that every occurrence fired once
     Demo(demo::Demo),
@@ -74,18 +78,19 @@ enum Command {
     #[command(subcommand)]
     Run(run::Run),
     /// Show, configure and pause queues, and replay their dead letters
-    #[command(subcommand)]
+    #[command(subcommand, after_help = examples::QUEUE)]
     Queue(queue::Queue),
     /// List, pause and drain workers
-    #[command(subcommand)]
+    #[command(subcommand, after_help = examples::WORKER)]
     Worker(worker::Worker),
     /// Manage namespaces, their quotas and their network rules
-    #[command(subcommand)]
+    #[command(subcommand, after_help = examples::NAMESPACE)]
     Namespace(namespace::Namespace),
     /// Show the cluster's state, and change its members or leader
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     /// Check the cluster and its nodes for problems
+    #[command(after_help = examples::DOCTOR)]
     Doctor,
     /// Create, list and revoke API tokens
     #[command(subcommand)]
@@ -103,6 +108,7 @@ enum Command {
     #[command(subcommand)]
     Import(import::Import),
     /// Show the next occurrences of a schedule expression; needs no cluster
+    #[command(after_help = examples::NEXT)]
     Next(next::Next),
     /// Run commands on behalf of a node; started by the node itself
     #[command(hide = true, alias = "keeper")]

@@ -8,6 +8,7 @@ use campanile_model::{EXEC_QUEUE, Millis, RunId, RunState};
 use clap::Subcommand;
 
 use super::definition;
+use super::examples;
 use super::failure::Failure;
 use super::output::{Output, json_name, key_values, or_dash, table};
 use super::task::{executed_by, print_triggered, random_key};
@@ -23,7 +24,7 @@ const MAX_CELL_BYTES: usize = 120;
 #[derive(Debug, Subcommand)]
 pub enum Run {
     /// Show a run and its attempts
-    #[command(alias = "show")]
+    #[command(alias = "show", after_help = examples::RUN_GET)]
     Get {
         /// The run's id, such as r81923
         id: RunId,
@@ -34,11 +35,13 @@ pub enum Run {
         id: RunId,
     },
     /// Explain what a run is waiting for
+    #[command(after_help = examples::RUN_WHY)]
     Why {
         /// The run's id, such as r81923
         id: RunId,
     },
     /// Print the output of a command's latest attempt
+    #[command(after_help = examples::RUN_LOGS)]
     Logs {
         /// The run's id, such as r81923
         id: RunId,
@@ -62,6 +65,7 @@ pub enum Run {
         after: Option<EventId>,
     },
     /// Retry a finished run, as a new run of the task's current definition
+    #[command(after_help = examples::RUN_RETRY)]
     Retry {
         /// The run's id, such as r81923
         id: RunId,
@@ -75,6 +79,7 @@ pub enum Run {
         id: RunId,
     },
     /// Cancel a live run; an attempt that was already sent cannot be recalled
+    #[command(after_help = examples::RUN_CANCEL)]
     Cancel {
         /// The run's id, such as r81923
         id: RunId,

@@ -5,6 +5,7 @@ use campanile_model::Millis;
 use campanile_model::api::{PutSecret, SecretBody, SecretView};
 use clap::Subcommand;
 
+use super::examples;
 use super::failure::Failure;
 use super::output::{Output, or_dash, table};
 
@@ -13,6 +14,7 @@ pub enum Secret {
     /// List secrets, without their values
     List,
     /// Set a secret from standard input; tasks refer to it as {{ secrets.NAME }}
+    #[command(after_help = examples::SECRET_SET)]
     Set {
         #[arg(value_name = "NAME")]
         name: String,

@@ -6,6 +6,7 @@ use campanile_model::{Kind, RunState, TaskStatus, Timestamp, limits};
 use clap::{Args, Subcommand};
 
 use super::definition::{self, Definition};
+use super::examples;
 use super::failure::{Exit, Failure};
 use super::output::{Output, json_name, or_dash, table};
 use super::words::{self, words};
@@ -16,6 +17,7 @@ mod show;
 #[derive(Debug, Subcommand)]
 pub enum Task {
     /// Create a task, or all tasks in a file from `task list --json`; fails if the name is in use
+    #[command(after_help = examples::TASK_CREATE)]
     Create {
         /// Name of the task; with no name here or in the file, the task has only an id
         name: Option<String>,
@@ -33,8 +35,10 @@ pub enum Task {
         name: String,
     },
     /// List tasks, sorted by name
+    #[command(after_help = examples::TASK_LIST)]
     List(List),
     /// Update single fields of a task with flags, or replace its definition with a file
+    #[command(after_help = examples::TASK_UPDATE)]
     Update {
         /// Task name or id
         name: String,
@@ -45,6 +49,7 @@ pub enum Task {
         definition: Definition,
     },
     /// Delete a task; its live runs finish unless they are cancelled
+    #[command(after_help = examples::TASK_DELETE)]
     Delete {
         /// Task name or id
         name: String,
@@ -56,6 +61,7 @@ pub enum Task {
         version: Option<u32>,
     },
     /// Stop firing a task until it is resumed; a one-time task is held until then
+    #[command(after_help = examples::TASK_PAUSE)]
     Pause {
         /// Task name or id
         name: String,
@@ -69,6 +75,7 @@ pub enum Task {
         skip: bool,
     },
     /// Start a run of a task now, in addition to its schedules
+    #[command(after_help = examples::TASK_TRIGGER)]
     Trigger {
         /// Task name or id
         name: String,
@@ -82,8 +89,10 @@ pub enum Task {
     /// Show the upcoming occurrences of a task, or of a definition that is not saved yet
     Preview(Preview),
     /// List a task's runs, newest first
+    #[command(after_help = examples::TASK_RUNS)]
     Runs(Runs),
     /// Show the outcome of each occurrence of a task, oldest first
+    #[command(after_help = examples::TASK_LEDGER)]
     Ledger(Ledger),
 }
 

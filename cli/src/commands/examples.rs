@@ -1,0 +1,140 @@
+//! The examples at the end of each command's help. A test parses all of them.
+
+pub const SERVE: &str = "Examples:
+  campanile serve --config keys/node-1/campanile.toml
+  campanile serve --node 1 --data ./data --cluster 1=127.0.0.1:7801";
+
+pub const INIT: &str = "Examples:
+  campanile init keys --cluster 1=10.0.0.1:7801,2=10.0.0.2:7801,3=10.0.0.3:7801";
+
+pub const DEV: &str = "Examples:
+  campanile dev
+  campanile dev --nodes 1 --data ./data -- --exec-allow '/bin/*'";
+
+pub const QUEUE: &str = "Examples:
+  campanile queue set reports --concurrency 10 --rate 100/s
+  campanile queue dead reports
+  campanile queue replay reports --max 20";
+
+pub const WORKER: &str = "Examples:
+  campanile worker list
+  campanile worker drain worker-1";
+
+pub const NAMESPACE: &str = "Examples:
+  campanile namespace create billing
+  campanile namespace quota billing --tasks 1000";
+
+pub const DOCTOR: &str = "Examples:
+  campanile doctor
+  campanile doctor --json";
+
+pub const NEXT: &str = "Examples:
+  campanile next '30 2 * * *' --tz Europe/Berlin
+  campanile next @daily --count 3";
+
+pub const TASK_CREATE: &str = "Examples:
+  campanile task create ping --every 5m --url https://app.example/ping
+  campanile task create report --cron '30 2 * * *' --tz Europe/Berlin --queue reports
+  campanile task create backup --cron @daily --exec /opt/jobs/backup --arg --full
+  campanile task create --file task.toml";
+
+pub const TASK_LIST: &str = "Examples:
+  campanile task list --state paused
+  campanile task list --label team=billing --all --json";
+
+pub const TASK_UPDATE: &str = "Examples:
+  campanile task update report --cron '0 3 * * *' --max-attempts 6
+  campanile task update report --remove deadline";
+
+pub const TASK_DELETE: &str = "Examples:
+  campanile task delete report
+  campanile task delete report --cancel-runs";
+
+pub const TASK_PAUSE: &str = "Examples:
+  campanile task pause report --reason 'database upgrade'";
+
+pub const TASK_TRIGGER: &str = r#"Examples:
+  campanile task trigger report
+  campanile task trigger report --payload '{"customer": 42}'"#;
+
+pub const TASK_RUNS: &str = "Examples:
+  campanile task runs report --state failed --limit 10";
+
+pub const TASK_LEDGER: &str = "Examples:
+  campanile task ledger report --after 2026-01-01T00:00:00Z";
+
+pub const RUN_GET: &str = "Examples:
+  campanile run get r81923";
+
+pub const RUN_WHY: &str = "Examples:
+  campanile run why r81923";
+
+pub const RUN_LOGS: &str = "Examples:
+  campanile run logs r81923 --follow
+  campanile run logs r81923 --attempt 1";
+
+pub const RUN_RETRY: &str = "Examples:
+  campanile run retry r81923";
+
+pub const RUN_CANCEL: &str = "Examples:
+  campanile run cancel r81923 --grace 30s";
+
+pub const TOKEN_CREATE: &str = "Examples:
+  campanile token create ci --role submitter --in billing --expires-in 90d
+  campanile token create reporter --role worker --queue reports";
+
+pub const ROLE_SET: &str = "Examples:
+  campanile role set deployer read write run";
+
+pub const SECRET_SET: &str = "Examples:
+  campanile secret set api-key --host api.example < api-key.txt";
+
+pub const IMPORT_CRONTAB: &str = "Examples:
+  campanile import crontab jobs.cron --tz Europe/Berlin --dry-run
+  campanile import crontab /etc/crontab --exec --system --prune";
+
+pub const CLUSTER_STATUS: &str = "Examples:
+  campanile cluster status --endpoint https://10.0.0.1:7701";
+
+pub const CLUSTER_ADD: &str = "Examples:
+  campanile cluster add 4 10.0.0.4:7801
+  campanile cluster add 5 10.0.0.5:7801 --learner";
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, Parser};
+
+    use crate::commands::Cli;
+
+    /// Splits a line as a shell would. Supports only single quotes and a final `< FILE`.
+    fn split(line: &str) -> Vec<&str> {
+        let mut words = Vec::new();
+        for (index, part) in line.split('\'').enumerate() {
+            if index.is_multiple_of(2) {
+                words.extend(part.split_whitespace().take_while(|word| *word != "<"));
+            } else {
+                words.push(part);
+            }
+        }
+        words
+    }
+
+    #[test]
+    fn every_example_parses() {
+        let root = Cli::command();
+        let (mut commands, mut blocks) = (vec![("campanile".to_owned(), &root)], 0);
+        while let Some((path, command)) = commands.pop() {
+            commands.extend(command.get_subcommands().map(|sub| (format!("{path} {}", sub.get_name()), sub)));
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let Some(examples) = help.strip_prefix("Examples:\n") else { continue };
+            blocks += 1;
+            for example in examples.lines().map(str::trim) {
+                assert!(example.starts_with(&path), "{example} is not an example of {path}");
+                if let Err(error) = Cli::try_parse_from(split(example)) {
+                    panic!("{example}: {error}");
+                }
+            }
+        }
+        assert!(blocks > 20, "only {blocks} commands have examples");
+    }
+}
