@@ -153,15 +153,14 @@ impl Crontab {
         }
         let mut lines = Vec::with_capacity(entries.len());
         connection.block_on(async |client| {
-            let context = (source.as_str(), now);
-            let import = self.import(client, &entries, context, &mut lines).await;
+            let import = self.import(client, &entries, &source, now, &mut lines).await;
             match import {
                 Err(failure) if self.dry_run && failure.exit() == Exit::Unreachable => {
                     let why = failure.detail();
                     output.note(&format!("warning: checked only the file, because no cluster is reachable: {why}"));
                     let valid = |entry: &Entry| {
                         let spec = build_spec(entry, None, &source);
-                        preview(client, (entry, &spec), Outcome::Valid, now)
+                        preview(client, entry, &spec, Outcome::Valid, now)
                     };
                     lines = entries.iter().map(valid).collect();
                     Ok(())
@@ -186,10 +185,11 @@ impl Crontab {
         &self,
         client: &Client,
         entries: &[Entry],
-        (source, now): (&str, Timestamp),
+        source: &str,
+        now: Timestamp,
         lines: &mut Vec<LineResult>,
     ) -> Result<(), Failure> {
-        let mut steps = self.plan(client, entries, (source, now)).await?;
+        let mut steps = self.plan(client, entries, source, now).await?;
         // Commands need an extra permission. Write them first, so that a caller who lacks it fails before any change.
         steps.sort_by_key(|step| matches!(step.entry.job, Job::Webhook { .. }));
         for step in steps {
@@ -228,7 +228,7 @@ impl Crontab {
         }
         if self.dry_run {
             let result = if current.is_some() { Outcome::WouldUpdate } else { Outcome::WouldCreate };
-            return Ok(LineResult { id: current.map(|task| task.id), ..preview(client, (entry, &spec), result, now) });
+            return Ok(LineResult { id: current.map(|task| task.id), ..preview(client, entry, &spec, result, now) });
         }
         let condition = current.map_or(Condition::Absent, |task| Condition::Version(task.version));
         let written = client.put_task(&entry.name, &spec, condition).await?;
@@ -299,7 +299,8 @@ impl Crontab {
         &self,
         client: &Client,
         entries: &'e [Entry],
-        (source, now): (&str, Timestamp),
+        source: &str,
+        now: Timestamp,
     ) -> Result<Vec<Step<'e>>, Failure> {
         let mut steps = Vec::with_capacity(entries.len());
         let mut conflicts = Vec::new();
@@ -419,7 +420,7 @@ fn build_spec(entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSp
 }
 
 /// Returns the dry-run result for a valid line, with the time at which its task would next be due.
-fn preview(client: &Client, (entry, spec): (&Entry, &TaskSpec), result: Outcome, now: Timestamp) -> LineResult {
+fn preview(client: &Client, entry: &Entry, spec: &TaskSpec, result: Outcome, now: Timestamp) -> LineResult {
     let task = TaskName { namespace: client.namespace().to_owned(), name: entry.name.clone() };
     let plan = Plan::compile(spec, Anchors::new(now, spread_of(&task)));
     LineResult { next: plan.ok().and_then(|plan| plan.next_after(now)), ..line_result(entry, result) }

@@ -87,7 +87,7 @@ impl Init {
             let is_new = !node_dir.join("campanile.toml").exists();
             let is_alone = cluster.0.values().filter(|other| machine(other) == machine(peer)).count() == 1;
             let data = if is_alone { data.clone() } else { data.join(format!("node-{id}")) };
-            let settings = node_config_toml(*id, &listen[id], peer, (&members, join), &data)?;
+            let settings = node_config_toml(*id, &listen[id], peer, &members, join, &data)?;
             for (name, text, mode) in [
                 ("ca.pem", &ca.pem, 0o644),
                 ("tokens.toml", &tokens, 0o600),
@@ -277,7 +277,8 @@ fn node_config_toml(
     node: NodeId,
     listen: &str,
     peer: &str,
-    (members, join): (&toml::Value, bool),
+    members: &toml::Value,
+    join: bool,
     data: &Path,
 ) -> Result<String, Failure> {
     let text = |value: &str| toml::Value::String(value.to_owned());

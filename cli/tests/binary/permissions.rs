@@ -86,7 +86,7 @@ const COMMANDS: &[(&str, &str)] = &[
 const OFFLINE: [&str; 8] = ["serve", "init", "dev", "demo", "bench", "next", "runner", "completions"];
 
 /// Runs a command with this token, and returns everything that it printed.
-fn run_as(url: &str, (ca, token): (&str, &str), command: &str, args: &str) -> String {
+fn run_as(url: &str, ca: &str, token: &str, command: &str, args: &str) -> String {
     let mut process = Command::new("timeout");
     process.args([TIMEOUT_SECS, CAMPANILE]).args(command.split(' ')).args(args.split_whitespace());
     process.env_remove("CAMPANILE_NAMESPACE").envs([
@@ -108,13 +108,18 @@ fn missing_permission(output: &str) -> Option<Right> {
     Right::ALL.iter().copied().find(|right| right.as_str() == name)
 }
 
-async fn discover_permissions(admin: &Client, url: &str, key: (&str, &str)) -> BTreeMap<&'static str, BTreeSet<Right>> {
+async fn discover_permissions(
+    admin: &Client,
+    url: &str,
+    ca: &str,
+    token: &str,
+) -> BTreeMap<&'static str, BTreeSet<Right>> {
     let mut required = BTreeMap::new();
     for (command, args) in COMMANDS {
         let mut rights = BTreeSet::new();
         loop {
             admin.put_role(ROLE, &PutRole { rights: rights.iter().copied().collect() }).await.unwrap();
-            match missing_permission(&run_as(url, key, command, args)) {
+            match missing_permission(&run_as(url, ca, token, command, args)) {
                 Some(right) if rights.insert(right) => {}
                 _ => break,
             }
@@ -166,7 +171,7 @@ async fn reference_lists_the_permissions_of_each_command() {
     let create = CreateToken { name: "tries".into(), grants, expires_in: None };
     let token = admin.create_token(&create).await.unwrap().secret;
     let ca = cluster.keys_dir().unwrap().join("ca.pem");
-    let required = discover_permissions(&admin, &url, (ca.to_str().unwrap(), &token)).await;
+    let required = discover_permissions(&admin, &url, ca.to_str().unwrap(), &token).await;
     cluster.shutdown(Duration::from_secs(30)).await.unwrap();
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");

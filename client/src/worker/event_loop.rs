@@ -153,10 +153,14 @@ impl EventLoop {
             let wake_at = wakes.into_iter().flatten().filter(|at| *at > now).min();
             tokio::select! {
                 biased;
-                exchange = wait_for_call(&mut self.heartbeat_call) => self.on_heartbeat_response(exchange),
+                (sent_at, request, response) = wait_for_call(&mut self.heartbeat_call) => {
+                    self.on_heartbeat_response(sent_at, request, response);
+                }
                 () = self.checkpoint_saved.notified() => self.heartbeat_at = Some(Instant::now()),
-                Some(exit) = self.exits.1.recv() => self.on_handler_exit(exit),
-                completions = wait_for_call(&mut self.completion_call) => self.on_completion_response(completions),
+                Some((held, outcome)) = self.exits.1.recv() => self.on_handler_exit(held, outcome),
+                (request, response) = wait_for_call(&mut self.completion_call) => {
+                    self.on_completion_response(request, response);
+                }
                 claimed = wait_for_call(&mut self.claim_call) => self.on_claim_response(claimed),
                 _ = drain.changed() => {}
                 () = sleep_until(wake_at) => {}
@@ -233,7 +237,7 @@ impl EventLoop {
         self.attempts.insert(held, attempt);
     }
 
-    fn on_handler_exit(&mut self, (held, outcome): HandlerExit) {
+    fn on_handler_exit(&mut self, held: Held, outcome: Option<Outcome>) {
         let Some(attempt) = self.attempts.get_mut(&held) else { return };
         attempt.completion = match (attempt.ownership, outcome) {
             (Ownership::Leased, Some(outcome)) => Some(outcome_completion(held, outcome)),
@@ -274,7 +278,7 @@ impl EventLoop {
         }));
     }
 
-    fn on_heartbeat_response(&mut self, (sent_at, request, response): HeartbeatExchange) {
+    fn on_heartbeat_response(&mut self, sent_at: Instant, request: BeatRequest, response: Result<Beaten>) {
         let now = Instant::now();
         let heartbeat = match response {
             Ok(heartbeat) => heartbeat,
@@ -371,7 +375,7 @@ impl EventLoop {
         }));
     }
 
-    fn on_completion_response(&mut self, (request, response): CompletionExchange) {
+    fn on_completion_response(&mut self, request: CompleteRequest, response: Result<Completed>) {
         let completed = match response {
             Ok(completed) => completed,
             Err(error) => {
