@@ -1,7 +1,8 @@
 //! Tests of real clusters with authentication and TLS, set up by `campanile init`.
 #![cfg(target_os = "linux")]
 
-use std::io::Write;
+use std::io::{ErrorKind, Write};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -163,7 +164,8 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     // Log at trace level, to catch any leak into the logs.
-    let serve_args = ["--exec-allow=/bin/*", "--log=trace", "--snapshot-interval=1s"].map(str::to_owned).into();
+    let serve_args = ["--exec-allow=/bin/*", "--log=trace", "--snapshot-interval=1s", "--webhook-deny=127.0.0.0/8"];
+    let serve_args = serve_args.map(str::to_owned).into();
     let options = ClusterOptions { serve_args, secure: true, ..ClusterOptions::new(CAMPANILE) };
     let cluster = ProcessCluster::start(options).await.unwrap();
     let (keys, urls) = (cluster.keys_dir().unwrap(), cluster.urls());
@@ -192,7 +194,10 @@ async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     let printed = output_text(&call(&as_admin, &["run", "logs", &run]));
     assert_eq!(printed.trim(), "with *** and ***", "secrets are masked in the stored output");
     let header = format!("Authorization: Bearer {}", planted[3]);
-    let signed = ["task", "create", "signed", "--url", "http://169.254.169.254/latest", "--signing-secret", signing];
+    let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
+    receiver.set_nonblocking(true).unwrap();
+    let denied_url = format!("http://{}/", receiver.local_addr().unwrap());
+    let signed = ["task", "create", "signed", "--url", denied_url.as_str(), "--signing-secret", signing];
     assert!(call(&as_admin, &[&signed[..], &["--header", &header]].concat()).status.success());
     for (task, shown) in [("uses", "OWN=whsec_***"), ("signed", "Authorization: whsec_***")] {
         let read = output_text(&call(&as_admin, &["task", "get", task]));
@@ -200,6 +205,7 @@ async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     }
     let denied = wait_for_state(&as_admin, &trigger(&as_admin, "signed"), "failed").await;
     assert!(denied.contains("where webhooks may not go"), "{denied}");
+    assert_eq!(receiver.accept().unwrap_err().kind(), ErrorKind::WouldBlock, "a node connected to a denied address");
 
     // After two more snapshots on each node, all data is in the database files. The first may have started too early.
     let client_of =
