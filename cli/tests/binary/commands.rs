@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{Permissions, create_dir, set_permissions};
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -289,9 +289,7 @@ async fn a_program_has_a_cgroup_of_its_own() {
     };
     let line = "(env -i setsid sleep 60.7 &); sleep 0.3; cat /proc/self/cgroup; sleep 60";
     let (mut running, printed) = start(&commands, program(shell(line), 1050, LONG), MINUTE);
-    while printed.lock().unwrap().0.is_empty() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_until("the program prints", || !printed.lock().unwrap().0.is_empty()).await;
     let (mut other, _) = start(&commands, program(shell("true"), 1051, LONG), MINUTE);
     assert_eq!(other.ended().await, End::Exited(0));
     assert_eq!(count_processes("cmdline", "60.7"), 1, "an unmarked orphan survives the end of another program");
@@ -338,9 +336,7 @@ async fn program_is_renewed_stopped_and_killed_with_its_node() {
     lost.renew(Instant::now());
     assert_eq!(lost.ended().await, End::Abandoned);
     let (left, printed) = start(&commands, program(shell("echo here; sleep 60"), 1032, LONG), MINUTE);
-    while printed.lock().unwrap().0.is_empty() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_until("the program prints", || !printed.lock().unwrap().0.is_empty()).await;
     assert!(count_marked(1032) > 0);
     drop((left, commands));
     let began = Instant::now();
@@ -357,9 +353,7 @@ async fn stopped_program_gets_the_requested_grace() {
     let line = "trap 'sleep 3; echo tidy; exit 0' TERM; echo here; while :; do sleep 0.05; done";
     let begin = async |mark, timeout| {
         let (running, printed) = start(&commands, program(shell(line), mark, timeout), MINUTE);
-        while printed.lock().unwrap().0.is_empty() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_until("the program prints", || !printed.lock().unwrap().0.is_empty()).await;
         (running, printed)
     };
     let second = Duration::from_secs(1);
@@ -382,9 +376,7 @@ async fn killed_runner_is_cleaned_up_before_failure_is_reported() {
     let commands = commands();
     let line = "setsid sleep 60 & env -i setsid sleep 60.3 & echo $PPID; wait";
     let (mut running, printed) = start(&commands, program(shell(line), 1040, LONG), MINUTE);
-    while printed.lock().unwrap().0.is_empty() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_until("the program prints", || !printed.lock().unwrap().0.is_empty()).await;
     let runner = printed.lock().unwrap().0.trim().to_owned();
     let stat = std::fs::read_to_string(format!("/proc/{runner}/stat")).unwrap();
     assert_eq!(stat.split(' ').nth(4), Some(&*runner), "the runner has its own process group");
@@ -507,12 +499,14 @@ async fn nothing_outlives_a_node_that_is_killed_with_its_runner() {
 
 /// Reads a node's server-sent events after the event id `last`, until the stream ends.
 fn read_events(endpoint: &str, path: &str, last: &str) -> String {
+    std::io::read_to_string(open_events(endpoint, path, last)).unwrap()
+}
+
+fn open_events(endpoint: &str, path: &str, last: &str) -> TcpStream {
     let mut stream = TcpStream::connect(endpoint).unwrap();
     let head = format!("host: localhost\r\naccept: text/event-stream\r\nconnection: close\r\nlast-event-id: {last}");
     write!(stream, "GET {path} HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
-    let mut events = String::new();
-    stream.read_to_string(&mut events).unwrap();
-    events
+    stream
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -621,10 +615,17 @@ async fn output_of_a_node_without_api_is_served_by_another() {
     };
     assert_eq!((log.node, log.ended, log.items[0].text.as_str()), (NodeId(1), false, "first\n"));
     let path = format!("/v1/namespaces/default/runs/{run}/logs");
-    let following = tokio::task::spawn_blocking(move || read_events(&api, &path, ""));
-    // Give the stream time to start waiting for more output.
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    std::fs::write(&go, "").unwrap();
+    let following = tokio::task::spawn_blocking(move || {
+        let (mut stream, mut events) = (BufReader::new(open_events(&api, &path, "")), String::new());
+        stream.get_ref().set_read_timeout(Some(MINUTE)).unwrap();
+        // The command continues only after its first line has arrived, so the stream must follow live output.
+        while !events.contains("first") {
+            assert!(stream.read_line(&mut events).unwrap() > 0, "the stream ended early: {events}");
+        }
+        std::fs::write(&go, "").unwrap();
+        stream.read_to_string(&mut events).unwrap();
+        events
+    });
     let events = following.await.unwrap();
     let positions = ["first", "last", "event: ended"].map(|text| events.find(text));
     assert!(positions[0].is_some() && positions.is_sorted(), "{events}");

@@ -15,8 +15,6 @@ use serde_json::Value;
 
 const CAMPANILE: &str = env!("CARGO_BIN_EXE_campanile");
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for nodes to reload their files. They poll every second, and the API does not show a reload.
-const RELOAD_WAIT: Duration = Duration::from_secs(3);
 
 /// Runs the binary with only these client variables set.
 fn call(variables: &[(&str, &str)], args: &[&str]) -> Output {
@@ -239,14 +237,23 @@ async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     assert_eq!(Path::new(found.trim()), token, "only admin.token holds the token");
 }
 
-/// Replaces files in a node's directory.
-fn replace_files(keys: &Path, node: NodeId, files: &[(&str, &[u8])]) {
+/// Replaces files in a node's directory, and waits until the node logs a reload. The API does not show reloads.
+async fn replace_files(cluster: &ProcessCluster, node: NodeId, files: &[(&str, &[u8])]) {
+    let log = &cluster.node(node).log;
+    let reloads = || std::fs::read_to_string(log).unwrap().matches("certificates were read again").count();
+    let before = reloads();
+    let node_dir = cluster.keys_dir().unwrap().join(format!("node-{node}"));
     for (name, content) in files {
-        let node_dir = keys.join(format!("node-{node}"));
         // Replace atomically, because the node may read the file at any moment.
         std::fs::write(node_dir.join("new"), content).unwrap();
         std::fs::rename(node_dir.join("new"), node_dir.join(name)).unwrap();
     }
+    let reloaded = async {
+        while reloads() == before {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, reloaded).await.expect("the node reloads its files");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -289,23 +296,17 @@ async fn ca_can_be_rotated_without_downtime() {
         worked.unwrap_or_else(|_| panic!("{step}: timed out")).unwrap_or_else(|error| panic!("{step}: {error}"));
     };
     for node in nodes {
-        replace_files(&keys, node, &[("ca.pem", &both)]);
+        replace_files(&cluster, node, &[("ca.pem", &both)]).await;
     }
-    tokio::time::sleep(RELOAD_WAIT).await;
     for node in nodes {
         let own = new.path().join(format!("node-{node}"));
-        replace_files(
-            &keys,
-            node,
-            &[("node.key", &read(own.join("node.key"))), ("node.pem", &read(own.join("node.pem")))],
-        );
+        let (key, certificate) = (read(own.join("node.key")), read(own.join("node.pem")));
+        replace_files(&cluster, node, &[("node.key", &key), ("node.pem", &certificate)]).await;
         is_working("a node has its new certificate").await;
     }
-    tokio::time::sleep(RELOAD_WAIT).await;
     for node in nodes {
-        replace_files(&keys, node, &[("ca.pem", &new_ca)]);
+        replace_files(&cluster, node, &[("ca.pem", &new_ca)]).await;
     }
-    tokio::time::sleep(RELOAD_WAIT).await;
     // A restarted node has only the new CA and certificate.
     for node in nodes {
         cluster.kill9(node).unwrap();
