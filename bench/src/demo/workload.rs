@@ -53,15 +53,7 @@ pub fn with<T>(submissions: &SharedSubmissions, act: impl FnOnce(&mut Submission
 }
 
 fn target(url: &str) -> Target {
-    let http = HttpTarget {
-        url: url.into(),
-        method: Default::default(),
-        headers: Default::default(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-    };
-    Target::Http(http)
+    Target::Http(HttpTarget::new(url))
 }
 
 fn spec(url: &str, schedule: Schedule) -> TaskSpec {

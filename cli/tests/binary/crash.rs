@@ -36,15 +36,7 @@ async fn sleep_until(instant: Timestamp) {
 }
 
 fn webhook_task(receiver: &Receiver, schedule: Schedule) -> TaskSpec {
-    let target = HttpTarget {
-        url: receiver.url(),
-        method: Default::default(),
-        headers: Default::default(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-    };
-    TaskSpec::new(vec![schedule], Target::Http(target))
+    TaskSpec::new(vec![schedule], Target::Http(HttpTarget::new(receiver.url())))
 }
 
 /// A cluster, a webhook receiver, and the expected occurrences.
