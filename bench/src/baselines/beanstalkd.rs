@@ -110,7 +110,9 @@ mod tests {
     async fn processes_every_job_if_beanstalkd_is_installed() {
         let scratch = tempfile::tempdir().unwrap();
         // `measure` fails if a job is lost or processed twice.
-        let row = measure(scratch.path(), 20, 3, "two\r\nlines").await.unwrap();
-        assert!(row.is_none_or(|row| row.value > 0.0));
+        match measure(scratch.path(), 20, 3, "two\r\nlines").await.unwrap() {
+            Some(row) => assert!(row.value > 0.0),
+            None => eprintln!("SKIPPED: beanstalkd is not installed"),
+        }
     }
 }
