@@ -425,7 +425,7 @@ fn describe_ledger(ledger: &LedgerView) -> String {
         ]
     });
     let mut text = table(&["SCHEDULED", "UNTIL", "COUNT", "KIND", "REASON", "RUN"], rows);
-    text.push_str(&format!("\n{} decided until {}", show::tally(&ledger.tally), or_dash(ledger.decided_until)));
+    text.push_str(&format!("\n{}; decided until {}", show::tally(&ledger.tally), or_dash(ledger.decided_until)));
     if ledger.folded.total() > 0 {
         text.push_str(&format!("\nof these, compacted into totals: {}", show::tally(&ledger.folded)));
     }
