@@ -1,11 +1,13 @@
 //! The `dev` command: a local cluster of child processes, for development.
 
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
 
 use campanile_bench::cluster::{ClusterOptions, ProcessCluster};
 use clap::Args;
 use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::failure::Failure;
 use super::output::{Output, key_values};
@@ -53,7 +55,12 @@ impl Dev {
             ..ClusterOptions::new(current_exe()?)
         };
         block_on(async {
-            let cluster = ProcessCluster::start(options).await.map_err(to_failure)?;
+            let mut stop = pin!(stop_signal()?);
+            let cluster = tokio::select! {
+                cluster = ProcessCluster::start(options) => cluster.map_err(to_failure)?,
+                // Dropping the unfinished start kills its nodes and removes the temporary directory.
+                () = &mut stop => return Ok(()),
+            };
             let running = DevCluster {
                 endpoints: cluster.urls(),
                 keys: cluster.keys_dir(),
@@ -62,10 +69,23 @@ impl Dev {
             output.print(&running, describe)?;
             output.flush()?;
             output.note("press Ctrl-C to stop the nodes");
-            tokio::signal::ctrl_c().await.map_err(|error| Failure::failed(format!("waiting for Ctrl-C: {error}")))?;
+            stop.await;
             cluster.shutdown(SHUTDOWN_TIMEOUT).await.map_err(to_failure)
         })
     }
+}
+
+/// Installs handlers for SIGINT (Ctrl-C) and SIGTERM, and returns a future that waits for either.
+fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
+    let listen =
+        |kind| signal(kind).map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}")));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
 }
 
 fn describe(running: &DevCluster) -> String {
