@@ -287,9 +287,11 @@ async fn a_program_has_a_cgroup_of_its_own() {
         eprintln!("SKIPPED: cgroups are not available: commands are limited {isolation}");
         return;
     };
-    let line = "(env -i setsid sleep 60.7 &); sleep 0.3; cat /proc/self/cgroup; sleep 60";
+    let line = "(env -i setsid sleep 60.7 &); cat /proc/self/cgroup; sleep 60";
     let (mut running, printed) = start(&commands, program(shell(line), 1050, LONG), MINUTE);
     wait_until("the program prints", || !printed.lock().unwrap().0.is_empty()).await;
+    let is_detached = || count_processes("cmdline", "60.7") == 1 && count_processes("cmdline", "setsid") == 0;
+    wait_until("the orphan has left its session", is_detached).await;
     let (mut other, _) = start(&commands, program(shell("true"), 1051, LONG), MINUTE);
     assert_eq!(other.ended().await, End::Exited(0));
     assert_eq!(count_processes("cmdline", "60.7"), 1, "an unmarked orphan survives the end of another program");
