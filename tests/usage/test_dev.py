@@ -7,6 +7,7 @@ import unittest
 from pathlib import Path
 
 from harness import DEADLINE_SECONDS, environment, free_ports
+
 from support import BINARY
 
 
