@@ -186,12 +186,12 @@ mod tests {
     #[tokio::test]
     async fn failure_names_the_component_that_panicked_or_ended() {
         let (panics, ends) = (Supervisor::default(), Supervisor::default());
-        panics.start("conductor", async { panic!("{} of {}", 3, 2) });
+        panics.start("scheduler", async { panic!("{} of {}", 3, 2) });
         let how = "panicked: 3 of 2".to_owned();
-        assert_eq!(panics.failed().await, Failure::Part { part: "conductor", how });
-        ends.start("beats", async {});
+        assert_eq!(panics.failed().await, Failure::Part { part: "scheduler", how });
+        ends.start("heartbeats", async {});
         let failure = ends.failed().await;
-        assert_eq!(failure.to_string(), "beats ended unexpectedly");
+        assert_eq!(failure.to_string(), "heartbeats ended unexpectedly");
         ends.raise("the disk, too".into());
         assert_eq!(ends.failed().await, failure, "the first failure is kept");
     }
@@ -200,7 +200,7 @@ mod tests {
     async fn components_may_end_during_shutdown() {
         let supervisor = Supervisor::default();
         supervisor.begin_shutdown();
-        supervisor.watch("beats", async {}).await;
+        supervisor.watch("heartbeats", async {}).await;
         assert!(supervisor.failed().now_or_never().is_none());
     }
 }

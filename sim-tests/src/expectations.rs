@@ -38,12 +38,12 @@ pub fn check(scenario: &Scenario, history: &History) -> Finding {
     Finding::Violated(violations)
 }
 
-/// Returns a violation if the scenario sets `closing` and the simulated cluster converged, but the final phase never
+/// Returns a violation if the scenario sets `final_phase` and the simulated cluster converged, but the final phase never
 /// ran. The `liveness` checker reports a cluster that did not converge.
 pub fn missing_final_phase(scenario: &Scenario, history: &History) -> Option<Violation> {
     let last_position =
         |predicate: fn(&Event) -> bool| history.events.iter().rposition(|timed| predicate(&timed.event));
-    let is_requested = scenario.closing && history.header.source == Source::Simulated;
+    let is_requested = scenario.final_phase && history.header.source == Source::Simulated;
     let has_converged = last_position(|event| matches!(event, Event::Converged))
         > last_position(|event| matches!(event, Event::Healed { .. }));
     let is_missing =
@@ -51,7 +51,7 @@ pub fn missing_final_phase(scenario: &Scenario, history: &History) -> Option<Vio
     is_missing.then(|| Violation {
         invariant: "closing".into(),
         t: history.end(),
-        what: "the scenario sets `closing`, but the final phase did not run".into(),
+        what: "the scenario sets `final_phase`, but the final phase did not run".into(),
     })
 }
 

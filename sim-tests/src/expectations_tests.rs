@@ -151,8 +151,8 @@ fn violated_expectations_are_reported_by_name() {
 
 #[test]
 fn a_requested_final_phase_must_run() {
-    let is_missing = |closing, events| {
-        let scenario = Scenario { closing, ..Scenario::default() };
+    let is_missing = |final_phase, events| {
+        let scenario = Scenario { final_phase, ..Scenario::default() };
         missing_final_phase(&scenario, &history(events)).is_some()
     };
     let healed = || (1000, Event::Healed { nodes: vec![NodeId(1)] });

@@ -16,6 +16,7 @@ pub struct Plan {
     pub faults: Vec<PlannedFault>,
     pub operations: Vec<PlannedOperation>,
     /// The product's limits that differ from their defaults, by name.
+    #[serde(deserialize_with = "crate::scenario::aliases::bounds")]
     pub bounds: Bounds,
 }
 
@@ -164,6 +165,7 @@ pub enum Fault {
         node: NodeSelector,
         /// The name of the component. If absent, a random component panics.
         #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(deserialize_with = "crate::scenario::aliases::component")]
         part: Option<String>,
     },
     /// The node shuts down gracefully: it drains and transfers leadership.
@@ -233,7 +235,9 @@ pub enum Fault {
     /// The webhook receiver is down.
     ReceiverGone,
     /// The webhook receiver fails, delays or never answers `per_mille` of every thousand requests.
-    ReceiverMoody {
+    // Histories keep the old name, because the trace hash covers it.
+    #[serde(rename = "receiver_moody", alias = "receiver_flaky")]
+    ReceiverFlaky {
         per_mille: u32,
     },
 }
@@ -300,7 +304,7 @@ impl Fault {
             Self::ReceiverAnswers { .. } => "receiver_answers",
             Self::ReceiverSlow { .. } => "receiver_slow",
             Self::ReceiverGone => "receiver_gone",
-            Self::ReceiverMoody { .. } => "receiver_moody",
+            Self::ReceiverFlaky { .. } => "receiver_flaky",
         }
     }
 }

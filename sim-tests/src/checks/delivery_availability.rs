@@ -88,7 +88,7 @@ pub fn check(facts: &Facts) -> Finding {
 /// Returns whether the event makes a receiver flaky. Such a receiver may hold connections at any time, so no period
 /// before the final phase is quiet.
 fn is_flaky_receiver(event: &Event) -> bool {
-    matches!(event, Event::FaultBegins { planned, .. } if matches!(planned.fault, Fault::ReceiverMoody { .. }))
+    matches!(event, Event::FaultBegins { planned, .. } if matches!(planned.fault, Fault::ReceiverFlaky { .. }))
 }
 
 /// Returns whether the cluster is calm around `t`, and receivers have been healthy for the longest timeout. Until then,
@@ -160,7 +160,7 @@ mod tests {
             not_applicable(NAME, with_task(arrives(with_fault(at, fault), 900)));
         }
         refuses(NAME, with_task(arrives(with_fault(50_000, Fault::PowerCutAll), 900)));
-        not_applicable(NAME, arrives(with_fault(100, Fault::ReceiverMoody { per_mille: 9 }), 900));
+        not_applicable(NAME, arrives(with_fault(100, Fault::ReceiverFlaky { per_mille: 9 }), 900));
     }
 
     #[test]

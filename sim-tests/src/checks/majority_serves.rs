@@ -401,7 +401,7 @@ fn is_modelled(fault: &Fault) -> bool {
             | Fault::ReceiverAnswers { .. }
             | Fault::ReceiverSlow { .. }
             | Fault::ReceiverGone
-            | Fault::ReceiverMoody { .. }
+            | Fault::ReceiverFlaky { .. }
     )
 }
 

@@ -42,8 +42,8 @@ pub fn check(facts: &Facts) -> Finding {
                             let is_named = reason.contains(&format!("{component} panicked"));
                             report.check(is_named && timed.t <= t + STOP_TIMEOUT, timed.t, || {
                                 format!(
-                                    "{component} of node {node} panicked, but the node stopped late or for \
-                                     another reason: {reason}"
+                                    "component {component} of node {node} panicked, but the node stopped late or \
+                                     for another reason: {reason}"
                                 )
                             });
                         }
@@ -64,7 +64,7 @@ pub fn check(facts: &Facts) -> Finding {
     }
     for (node, component, t) in panicked {
         report.check(t + STOP_TIMEOUT > facts.history.end(), t, || {
-            format!("{component} of node {node} panicked, but the node kept running")
+            format!("component {component} of node {node} panicked, but the node kept running")
         });
     }
     report.finish_if_any("node lifecycle events")
@@ -102,13 +102,13 @@ mod tests {
 
     #[test]
     fn node_must_stop_after_a_component_panics() {
-        let how = "panicked at supervisor.rs:1:1:\nthe conductor panics on purpose";
+        let how = "panicked at supervisor.rs:1:1:\nscheduler panics on purpose";
         let panicked = || Script::new().started(1).at(1000).node(1, NodeEvent::Crashed { how: how.into() });
         let stopped = |script: Script, reason: &str| script.node(1, NodeEvent::Stopped { reason: reason.into() });
-        accepts(NAME, stopped(panicked().at(1010), "the conductor panicked: ..."));
+        accepts(NAME, stopped(panicked().at(1010), "scheduler panicked: ..."));
         refuses(NAME, stopped(panicked().at(1010), "the disk is full"));
-        refuses(NAME, stopped(panicked().at(1010), "the conductor has stopped"));
-        refuses(NAME, stopped(panicked().at(2001), "the conductor panicked: ..."));
+        refuses(NAME, stopped(panicked().at(1010), "scheduler has stopped"));
+        refuses(NAME, stopped(panicked().at(2001), "scheduler panicked: ..."));
         refuses(NAME, panicked().at(2001).started(2));
         accepts(NAME, panicked().killed(1).at(2001).started(2));
     }

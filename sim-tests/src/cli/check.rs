@@ -69,7 +69,8 @@ fn read_and_check(file: &Path, scenario: Option<&Path>) -> Result<(History, Summ
     let replay = header.seed.filter(|_| header.source == Source::Simulated && replayable).map(|seed| {
         Case { scenario: scenario.map(Path::to_path_buf), planted: header.planted.clone() }.replay_command(seed)
     });
-    let facts = RunDetails { pace: parsed_scenario.map(|scenario| scenario.pace), replay, ..RunDetails::default() };
+    let facts =
+        RunDetails { time_scale: parsed_scenario.map(|scenario| scenario.time_scale), replay, ..RunDetails::default() };
     let summary = Summary::new(&history, &verdict, facts);
     Ok((history, summary))
 }

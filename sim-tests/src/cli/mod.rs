@@ -76,7 +76,7 @@ enum Command {
     /// Run real processes under faults, in real time, with the same checkers
     ///
     /// Nodes are killed, paused and partitioned while they run commands. Each command locks its run, so concurrent
-    /// executions of one run are reported. Worker processes are also killed and paused. Set `workload.workshop = true`
+    /// executions of one run are reported. Worker processes are also killed and paused. Set `workload.workers = true`
     /// in a scenario to include commands and workers. Network partitions and full disks require root.
     Real(real::Real),
     /// Run a worker process for `real` until it is stopped

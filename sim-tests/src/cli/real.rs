@@ -36,7 +36,7 @@ impl Real {
     pub fn execute(self, out: Output) -> Result<ExitOutcome> {
         let line = self.command_line();
         let mut scenario = read_scenario(self.scenario.as_deref())?;
-        scenario.workload.workshop |= self.scenario.is_none();
+        scenario.workload.workers |= self.scenario.is_none();
         if let Some(span) = self.span {
             scenario.span = span;
         }

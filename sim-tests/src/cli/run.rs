@@ -61,7 +61,7 @@ impl Run {
         let mut simulated = simulator::simulate(&job)?;
         let (real, cpu) = (started.elapsed(), cpu_time().saturating_sub(cpu_at_start));
         let facts = RunDetails {
-            pace: Some(job.scenario.pace),
+            time_scale: Some(job.scenario.time_scale),
             trace_hash: Some(format!("{:016x}", simulated.trace_hash)),
             simulated_ms: Some(simulated.simulated.as_millis() as u64),
             real_ms: Some(real.as_millis() as u64),

@@ -1,4 +1,4 @@
-//! Events of the auth workload ([`crate::drive::porter`]). Times are in microseconds since the start.
+//! Events of the auth workload ([`crate::workload::auth`]). Times are in microseconds since the start.
 
 use campanile_model::NodeId;
 use serde::{Deserialize, Serialize};

@@ -46,7 +46,7 @@ pub struct Header {
     /// After the faults have ended, what is due fires within this time.
     pub lateness_bound_ms: i64,
     /// Product bounds that differ from their defaults. Checkers read them through [`Header::bound`].
-    #[serde(default, skip_serializing_if = "Bounds::is_empty")]
+    #[serde(default, skip_serializing_if = "Bounds::is_empty", deserialize_with = "crate::scenario::aliases::bounds")]
     pub bounds: Bounds,
     /// The nodes' signing secret for tasks that have none of their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]

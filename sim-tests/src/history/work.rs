@@ -1,4 +1,4 @@
-//! Events of the worker workload ([`crate::drive::workshop`]).
+//! Events of the worker workload ([`crate::workload::workers`]).
 //!
 //! An event is stamped with the time of its response. `sent_at` is when the request was sent, in microseconds since the
 //! start; a worker counts its lease from then.

@@ -31,7 +31,7 @@ const ALWAYS_SUPPORTED: [&str; 14] = [
     "receiver_answers",
     "receiver_slow",
     "receiver_gone",
-    "receiver_moody",
+    "receiver_flaky",
 ];
 
 /// Returns the fault kinds that a scenario may use, explicit or generated.

@@ -66,8 +66,8 @@ const SEED_SALT: u64 = 0x5245_414c;
 pub fn drive(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResult> {
     ensure!(job.scenario.span.0 > 0, "`span` must be longer than 0");
     ensure!(
-        job.scenario.pace == TimeScale::Normal,
-        "`pace = \"coarse\"` works only in the simulator; remove it to run real processes"
+        job.scenario.time_scale == TimeScale::Normal,
+        "`time_scale = \"coarse\"` works only in the simulator; remove it to run real processes"
     );
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
@@ -132,7 +132,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
     let random_node = move || NodeId(node_rng.random_range(1..=nodes));
     tokio::spawn(Clients::new(recorder.clone(), DEFAULT_NAMESPACE, apis.clone()).perform_all(operations, random_node));
     let window = Arc::<ActiveWindow>::default();
-    let workload = scenario.workload.workshop.then(|| {
+    let workload = scenario.workload.workers.then(|| {
         let rng = |stream: u64| SmallRng::seed_from_u64(job.seed ^ SEED_SALT ^ stream);
         let nodes: Vec<String> = apis.values().cloned().collect();
         let pool = worker_pool::run(nodes.clone(), sandbox.worker_log_dir(), window.clone(), rng(3), recorder.clone());

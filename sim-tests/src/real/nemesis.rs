@@ -310,7 +310,7 @@ impl<'s> Nemesis<'s> {
                 active.nodes = vec![to];
             }
             Fault::ReceiverHangs | Fault::ReceiverAnswers { .. } | Fault::ReceiverSlow { .. } => {}
-            Fault::ReceiverGone | Fault::ReceiverMoody { .. } => {}
+            Fault::ReceiverGone | Fault::ReceiverFlaky { .. } => {}
             other => {
                 return Err(anyhow!(
                     "fault {} cannot be injected into real processes and should have been removed from the plan",

@@ -61,8 +61,8 @@ pub struct Summary {
 /// Details of a run that its history does not contain.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunDetails {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pace: Option<TimeScale>,
+    #[serde(default, rename = "pace", skip_serializing_if = "Option::is_none")]
+    pub time_scale: Option<TimeScale>,
     /// Sixteen hexadecimal digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace_hash: Option<String>,

@@ -25,8 +25,8 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
         Source::RealProcesses => "real processes",
     };
     writeln!(out, "{}{seed}{planted}: {} nodes, {source}", summary.scenario, summary.nodes)?;
-    if summary.facts.pace == Some(TimeScale::Coarse) {
-        writeln!(out, "Coarse pace: heartbeats, elections and leases are 1000 times slower than in production.")?;
+    if summary.facts.time_scale == Some(TimeScale::Coarse) {
+        writeln!(out, "Coarse time scale: heartbeats, elections and leases are 1000 times slower than in production.")?;
     }
     writeln!(out)?;
     let width = summary.findings.iter().map(|line| line.name.len()).max().unwrap_or(0);

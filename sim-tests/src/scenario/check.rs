@@ -106,8 +106,8 @@ pub fn validate(scenario: &Scenario) -> Result {
     })?;
     require(span.0 > 0, &["span"], || "`span` must be longer than 0".into())?;
     require(span.0 <= Millis::from_days(3660).0, &["span"], || format!("`span` is {span}; the maximum is ten years"))?;
-    require(!scenario.closing || scenario.pace == TimeScale::Normal, &["closing"], || {
-        "`closing` cannot be combined with `pace = \"coarse\"`".into()
+    require(!scenario.final_phase || scenario.time_scale == TimeScale::Normal, &["final_phase"], || {
+        "`final_phase` cannot be combined with `time_scale = \"coarse\"`".into()
     })?;
     check_workload(scenario)?;
     for (i, planned) in scenario.faults.iter().enumerate() {
@@ -147,13 +147,13 @@ fn check_workload(scenario: &Scenario) -> Result {
     let is_empty = workload.tasks.is_empty()
         && workload.clients == 0
         && workload.operations.is_empty()
-        && !workload.workshop
-        && !workload.porter;
+        && !workload.workers
+        && !workload.auth;
     require(!is_empty, &["workload"], || {
-        "the workload is empty; set `tasks`, `clients`, `operations`, `workshop` or `porter`".into()
+        "the workload is empty; set `tasks`, `clients`, `operations`, `workers` or `auth`".into()
     })?;
-    require(!workload.workshop || scenario.pace == TimeScale::Normal, &path("workshop"), || {
-        "`workshop` cannot be combined with `pace = \"coarse\"`, because worker timeouts are not scaled".into()
+    require(!workload.workers || scenario.time_scale == TimeScale::Normal, &path("workers"), || {
+        "`workers` cannot be combined with `time_scale = \"coarse\"`, because worker timeouts are not scaled".into()
     })?;
     require((workload.clients == 0) == (workload.operations_per_second == 0), &["workload"], || {
         "`clients` and `operations_per_second` must be set together, but one of them is 0".into()
@@ -242,7 +242,7 @@ fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
             }
         }
         Kind::Loss { per_mille: share } | Kind::Replay { per_mille: share } => per_mille(*share)?,
-        Kind::ReceiverMoody { per_mille: share } => per_mille(*share)?,
+        Kind::ReceiverFlaky { per_mille: share } => per_mille(*share)?,
         Kind::Panic { part: Some(part), .. } if !faults::COMPONENTS.contains(&part.as_str()) => {
             return Err(("part", unknown_name("part", part, faults::COMPONENTS)));
         }

@@ -58,7 +58,7 @@ pub const KINDS: &[Kind] = &[
         "process",
         "panic",
         &["node", "part"],
-        "the component named by `part` (such as `the conductor`) panics, or a random one; the node exits and is \
+        "the component named by `part` (such as `scheduler`) panics, or a random one; the node exits and is \
          restarted",
     ),
     kind("process", "terminate", &["node"], "the node shuts down gracefully: it drains and transfers leadership"),
@@ -81,43 +81,44 @@ pub const KINDS: &[Kind] = &[
     kind("receiver", "receiver_gone", &[], "the webhook receiver is down"),
     kind(
         "receiver",
-        "receiver_moody",
+        "receiver_flaky",
         &["per_mille"],
         "the webhook receiver fails, delays or never answers `per_mille` of every thousand requests",
     ),
 ];
 
-/// The names of the node components that the `panic` fault can target.
+/// The names of the node components that the `panic` fault can target. A random component is chosen by its position
+/// here, so a different order changes what a seed does.
 pub const COMPONENTS: [&str; 29] = [
-    "beats",
-    "flushes",
-    "formation",
+    "heartbeats",
+    "log-compaction",
+    "bootstrap",
     "leadership",
     "membership",
-    "reads",
-    "standing",
-    "the API",
-    "the audit",
-    "the batcher",
-    "the certificates",
-    "the conductor",
-    "the deletion of namespaces",
-    "the dispatcher",
-    "the events of runs",
-    "the executor",
-    "the forwarder",
-    "the gauges",
-    "the hearing of workers",
-    "the keys of issuers",
-    "the log's writer",
-    "the peer server",
-    "the sealing of secrets",
-    "the search for lost keys",
-    "the search for rot",
-    "the state's writer",
-    "the waiting room",
-    "the warning",
-    "the watch over raft",
+    "read-index",
+    "self-check",
+    "api",
+    "audit",
+    "batcher",
+    "certificates",
+    "scheduler",
+    "namespace-deletion",
+    "dispatcher",
+    "run-events",
+    "executor",
+    "forwarder",
+    "gauges",
+    "worker-registry",
+    "issuer-keys",
+    "log-writer",
+    "peer-server",
+    "key-rotation",
+    "missing-key-scan",
+    "scrub",
+    "state-writer",
+    "claim-waiters",
+    "insecure-warning",
+    "raft-monitor",
 ];
 
 /// The fields that every fault has.
@@ -127,7 +128,7 @@ pub const COMMON_FIELDS: [&str; 3] = ["fault", "at", "for"];
 pub const OPTIONAL_FIELDS: [&str; 2] = ["back", "part"];
 
 pub fn by_name(name: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|kind| kind.name == name)
+    KINDS.iter().find(|kind| kind.name == super::aliases::current(name))
 }
 
 #[cfg(test)]
@@ -169,7 +170,7 @@ mod tests {
             Fault::RollingUpgrade { every, back: true },
             Fault::RestartStorm { node, every },
             Fault::Pause { node },
-            Fault::Panic { node, part: Some("beats".into()) },
+            Fault::Panic { node, part: Some("heartbeats".into()) },
             Fault::Terminate { node },
             Fault::LoseNode { node },
             Fault::SlowDisk { node, sync: every },
@@ -188,7 +189,7 @@ mod tests {
             Fault::ReceiverAnswers { status: 500 },
             Fault::ReceiverSlow { by: every },
             Fault::ReceiverGone,
-            Fault::ReceiverMoody { per_mille: 1 },
+            Fault::ReceiverFlaky { per_mille: 1 },
         ];
         for fault in &all {
             match fault {
@@ -206,7 +207,7 @@ mod tests {
                 Fault::WipeDisk { .. } | Fault::ClockJump { .. } | Fault::ClockDrift { .. } => {}
                 Fault::ClockFreeze { .. } | Fault::AddNode | Fault::RemoveNode { .. } => {}
                 Fault::TransferLeader | Fault::ReceiverHangs | Fault::ReceiverAnswers { .. } => {}
-                Fault::ReceiverSlow { .. } | Fault::ReceiverGone | Fault::ReceiverMoody { .. } => {}
+                Fault::ReceiverSlow { .. } | Fault::ReceiverGone | Fault::ReceiverFlaky { .. } => {}
             }
         }
         all
@@ -242,7 +243,7 @@ mod tests {
             .map(|fault| {
                 let json = serde_json::to_value(fault).unwrap();
                 let fields = json.as_object().unwrap().keys().filter(|field| *field != "fault").cloned().collect();
-                assert_eq!(json["fault"], fault.name());
+                assert_eq!(by_name(json["fault"].as_str().unwrap()).unwrap().name, fault.name());
                 (fault.name().to_string(), fields)
             })
             .collect();

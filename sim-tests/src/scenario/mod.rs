@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use campanile_model::{Millis, TaskSpec, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize};
 
+pub(crate) mod aliases;
 mod check;
 pub mod faults;
 pub(crate) mod nearest;
@@ -37,7 +38,8 @@ pub struct Scenario {
     pub start: Timestamp,
     /// How long the workload and the faults run, in simulated time.
     pub span: Millis,
-    pub pace: TimeScale,
+    #[serde(alias = "pace")]
+    pub time_scale: TimeScale,
     /// The seed that is used when none is given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
@@ -49,12 +51,12 @@ pub struct Scenario {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swarm: Option<Swarm>,
     /// The product's limits that differ from their defaults. With a swarm, the seed may change more of them.
-    #[serde(skip_serializing_if = "Bounds::is_empty")]
+    #[serde(skip_serializing_if = "Bounds::is_empty", deserialize_with = "aliases::bounds")]
     pub bounds: Bounds,
     /// Whether a final phase runs after the cluster has healed. In it, every operation must be served and every task
-    /// must fire promptly. Not available with `pace = "coarse"`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub closing: bool,
+    /// must fire promptly. Not available with `time_scale = "coarse"`.
+    #[serde(alias = "closing", skip_serializing_if = "std::ops::Not::not")]
+    pub final_phase: bool,
     pub expect: Expect,
 }
 
@@ -80,12 +82,12 @@ pub struct Workload {
     pub clients: u32,
     /// The combined rate of all clients.
     pub operations_per_second: u32,
-    /// Enables the workload of queues and workers for every seed. See [`crate::drive::workshop`].
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub workshop: bool,
-    /// Enables authentication and its workload for every seed. See [`crate::drive::porter`].
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub porter: bool,
+    /// Enables the workload of queues and workers for every seed. See [`crate::workload::workers`].
+    #[serde(alias = "workshop", skip_serializing_if = "std::ops::Not::not")]
+    pub workers: bool,
+    /// Enables authentication and its workload for every seed. See [`crate::workload::auth`].
+    #[serde(alias = "porter", skip_serializing_if = "std::ops::Not::not")]
+    pub auth: bool,
     /// Explicit operations, written by hand or by `shrink`. If there are any, the seed generates no plan.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<PlannedOperation>,
@@ -106,11 +108,11 @@ pub struct Swarm {
 
 /// Rejects an explicit `[]`, which looks like "no kinds" but would enable all of them.
 fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    let names = Vec::deserialize(deserializer)?;
+    let names = Vec::<String>::deserialize(deserializer)?;
     if names.is_empty() {
         return Err(serde::de::Error::custom("`kinds` is empty; name at least one kind, or omit `kinds` to allow all"));
     }
-    Ok(names)
+    Ok(names.iter().map(|name| aliases::current(name).to_owned()).collect())
 }
 
 impl Default for Swarm {
@@ -146,13 +148,13 @@ impl Default for Scenario {
             // 2026-01-05T00:00:00Z, a Monday.
             start: Timestamp::from_millis(1_767_571_200_000),
             span: Millis::from_secs(60),
-            pace: TimeScale::Normal,
+            time_scale: TimeScale::Normal,
             seed: None,
             workload: Workload::default(),
             faults: Vec::new(),
             swarm: None,
             bounds: Bounds::new(),
-            closing: false,
+            final_phase: false,
             expect: Expect::default(),
         }
     }

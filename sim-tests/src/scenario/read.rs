@@ -13,7 +13,7 @@ use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
 use super::check::{self, ValidationError};
-use super::{Expect, Scenario, Swarm, TimeScale, Workload, nearest};
+use super::{Expect, Scenario, Swarm, TimeScale, Workload, aliases, nearest};
 use crate::plan::{Bounds, PlannedOperation};
 
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         .enumerate()
         .map(|(i, table)| check::parse_fault(i, table).map_err(locate))
         .collect::<Result<Vec<_>, _>>()?;
-    let FileWorkload { mut tasks, crontab, tasks_dir, clients, operations_per_second, workshop, porter, operations } =
+    let FileWorkload { mut tasks, crontab, tasks_dir, clients, operations_per_second, workers, auth, operations } =
         parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
     let mut add = |name: String, spec: TaskSpec, key: &str| match tasks.insert(name.clone(), spec) {
@@ -69,13 +69,13 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         nodes: parsed.nodes.unwrap_or(default.nodes),
         start: parsed.start.unwrap_or(default.start),
         span: parsed.span.unwrap_or(default.span),
-        pace: parsed.pace,
+        time_scale: parsed.time_scale,
         seed: parsed.seed,
-        workload: Workload { tasks, clients, operations_per_second, workshop, porter, operations },
+        workload: Workload { tasks, clients, operations_per_second, workers, auth, operations },
         faults,
         swarm: parsed.swarm,
         bounds: parsed.bounds,
-        closing: parsed.closing,
+        final_phase: parsed.final_phase,
         expect: parsed.expect,
     };
     check::validate(&scenario).map_err(locate)?;
@@ -92,8 +92,8 @@ struct File {
     nodes: Option<u32>,
     start: Option<Timestamp>,
     span: Option<Millis>,
-    #[serde(default)]
-    pace: TimeScale,
+    #[serde(default, alias = "pace")]
+    time_scale: TimeScale,
     seed: Option<u64>,
     #[serde(default)]
     workload: FileWorkload,
@@ -101,10 +101,10 @@ struct File {
     #[serde(default)]
     faults: Vec<toml::Table>,
     swarm: Option<Swarm>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "aliases::bounds")]
     bounds: Bounds,
-    #[serde(default)]
-    closing: bool,
+    #[serde(default, alias = "closing")]
+    final_phase: bool,
     #[serde(default)]
     expect: Expect,
 }
@@ -117,8 +117,10 @@ struct FileWorkload {
     tasks_dir: Option<PathBuf>,
     clients: u32,
     operations_per_second: u32,
-    workshop: bool,
-    porter: bool,
+    #[serde(alias = "workshop")]
+    workers: bool,
+    #[serde(alias = "porter")]
+    auth: bool,
     operations: Vec<PlannedOperation>,
 }
 
@@ -236,7 +238,7 @@ fn position(document: &DeTable<'_>, path: &[String]) -> usize {
         element.map_or(offset, |element| in_value(element.get_ref(), rest, element.span().start))
     }
     fn in_table(table: &DeTable<'_>, step: &str, rest: &[String], offset: usize) -> usize {
-        let entry = table.iter().find(|(key, _)| key.get_ref() == step);
+        let entry = table.iter().find(|(key, _)| key.get_ref() == step || aliases::current(key.get_ref()) == step);
         entry.map_or(offset, |(key, value)| in_value(value.get_ref(), rest, key.span().start))
     }
     path.split_first().map_or(0, |(step, rest)| in_table(document, step, rest, 0))

@@ -17,6 +17,8 @@ fn errors_give_their_position_and_cause() {
     let gone = "[[faults]]\nat = \"10s\"\nfault = \"receiver_gone\"\n";
     for (text, position, expected) in [
         ("nodes = 3\nsapn = \"60s\"\n".into(), "2:1", "did you mean `span`?"),
+        (format!("pace = \"coarse\"\nclosing = true\n{TASK}"), "2:1", "`final_phase` cannot be combined"),
+        (format!("{TASK}[bounds]\nroom_effects = 1\n"), "5:1", "1 is less than 2"),
         ("nodes = [".into(), "1:10", ""),
         (format!("nodes = 8\n{TASK}"), "1:1", "`nodes` is 8; use 1 to 7"),
         (format!("nodes = 0\n{TASK}"), "1:9", "`nodes` is 0; use 1 to 7"),
@@ -24,7 +26,7 @@ fn errors_give_their_position_and_cause() {
         (format!("nodes = \"drawn\"\n{gone}{TASK}"), "1:1", "need a fixed number of nodes"),
         (format!("span = \"10 parsecs\"\n{TASK}"), "1:8", "not a duration"),
         (format!("span = \"0s\"\n{TASK}"), "1:1", "`span` must be longer than 0"),
-        (format!("pace = \"corse\"\n{TASK}"), "1:8", "did you mean `coarse`?"),
+        (format!("time_scale = \"corse\"\n{TASK}"), "1:8", "did you mean `coarse`?"),
         (format!("start = \"yesterday\"\n{TASK}"), "1:9", "not an RFC 3339 instant"),
         (String::new(), "1:1", "the workload is empty"),
         ("nodes = 3\n[workload]\nclients = 3\n".into(), "2:2", "must be set together"),
@@ -56,7 +58,7 @@ fn errors_give_their_position_and_cause() {
         (fault("at = \"1s\"\nfault = \"delay\"\nmin = \"2s\"\nmax = \"1s\""), "7:1", "more than max"),
         (fault("at = \"1s\"\nfault = \"receiver_answers\"\nstatus = 42"), "7:1", "not a valid response status"),
         (fault("at = \"1s\"\nfault = \"rolling_upgrade\"\nevery = \"0s\""), "7:1", "must not be 0"),
-        (fault("at = \"1s\"\nfault = \"receiver_moody\"\nper_mille = 0"), "7:1", "1 to 1000"),
+        (fault("at = \"1s\"\nfault = \"receiver_flaky\"\nper_mille = 0"), "7:1", "1 to 1000"),
         (fault("at = \"1s\"\nfor = \"9s\"\nfault = \"lose_node\"\nnode = 1"), "6:1", "never comes back"),
         (fault("at = \"1s\"\nfault = \"lose_node\"\nnode = 4"), "7:1", "there is no node 4"),
         (
@@ -69,7 +71,7 @@ fn errors_give_their_position_and_cause() {
         (format!("{TASK}[swarm]\nkinds = [\"kill\", \"paus\"]\n"), "5:18", "did you mean \"pause\"?"),
         (format!("{TASK}[swarm]\nkinds = []\n"), "5:9", "`kinds` is empty"),
         (format!("{TASK}[swarm]\nevery = \"0s\"\n"), "5:1", "must not be 0"),
-        (format!("pace = \"coarse\"\nclosing = true\n{TASK}"), "2:1", "`closing` cannot be combined"),
+        (format!("time_scale = \"coarse\"\nclosing = true\n{TASK}"), "2:1", "`final_phase` cannot be combined"),
         (expect("max_lateness = \"0s\""), "5:1", "can never be met"),
         (expect("max_latness = \"1s\""), "5:1", "did you mean `max_lateness`?"),
         (format!("{gone}{}", expect("no_missed = true")), "8:1", "receiver_gone begins at 10s and never ends"),
@@ -99,7 +101,7 @@ fn errors_give_their_position_and_cause() {
 fn omitted_keys_get_their_defaults() {
     let scenario = read_text(TASK).unwrap();
     assert_eq!((scenario.name.as_str(), scenario.nodes, scenario.span), ("s", 3, Millis::from_secs(60)));
-    assert_eq!((scenario.seed, scenario.pace, scenario.plan()), (None, TimeScale::Normal, None));
+    assert_eq!((scenario.seed, scenario.time_scale, scenario.plan()), (None, TimeScale::Normal, None));
 }
 
 #[test]
@@ -111,7 +113,7 @@ fn every_section_is_parsed() {
          [swarm]\nkinds = [\"kill\"]\n[bounds]\nplans = 3\n[expect]\nmax_lateness = \"2s\"\nno_repeats = true\n"
     );
     let scenario = read_text(&text).unwrap();
-    assert_eq!((scenario.nodes, scenario.seed, scenario.pace), (5, Some(7), TimeScale::Coarse));
+    assert_eq!((scenario.nodes, scenario.seed, scenario.time_scale), (5, Some(7), TimeScale::Coarse));
     let faults: Vec<_> = scenario.faults.iter().map(|f| (f.fault.name(), f.at.0, f.duration.map(|l| l.0))).collect();
     assert_eq!(faults, [("partition", 10_000, Some(5000)), ("clock_jump", 60_000, None)]);
     assert_eq!(scenario.bounds, Bounds::from([("plans".to_owned(), 3)]));

@@ -60,7 +60,7 @@ impl State {
             Fault::ReceiverAnswers { status } => Mode::Status(*status),
             Fault::ReceiverSlow { by } => Mode::Slow(by.to_std()),
             Fault::ReceiverGone => Mode::Down,
-            Fault::ReceiverMoody { per_mille } => return self.flaky_per_mille.push((id, *per_mille)),
+            Fault::ReceiverFlaky { per_mille } => return self.flaky_per_mille.push((id, *per_mille)),
             _ => return,
         };
         self.modes.push((id, mode));
@@ -230,7 +230,7 @@ mod tests {
         let mut state = State::default();
         state.begin(1, &Fault::ReceiverHangs);
         state.begin(2, &Fault::ReceiverSlow { by: Millis(7) });
-        state.begin(3, &Fault::ReceiverMoody { per_mille: 5 });
+        state.begin(3, &Fault::ReceiverFlaky { per_mille: 5 });
         state.begin(4, &Fault::TransferLeader);
         let slow = Mode::Slow(Duration::from_millis(7));
         assert_eq!(state.mode(), slow);

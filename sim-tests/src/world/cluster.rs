@@ -157,7 +157,7 @@ pub struct Cluster {
     pub founders: u32,
     /// The secret with which nodes sign the webhooks of tasks that have none of their own.
     pub webhook_secret: Option<String>,
-    pace: TimeScale,
+    time_scale: TimeScale,
     recorder: Recorder,
     names: NodeIds,
     exit_sender: mpsc::UnboundedSender<NodeExit>,
@@ -190,7 +190,7 @@ impl Cluster {
     pub fn new(
         founders: u32,
         newest_level: Level,
-        pace: TimeScale,
+        time_scale: TimeScale,
         recorder: Recorder,
         names: NodeIds,
         wall_shift_ms: i64,
@@ -203,7 +203,7 @@ impl Cluster {
                 hosts,
                 founders,
                 webhook_secret: None,
-                pace,
+                time_scale,
                 recorder,
                 names,
                 exit_sender,
@@ -237,7 +237,7 @@ impl Cluster {
             terminate: terminated,
             wrong_peer_port: wrong_peer_port.clone(),
             build: build.clone(),
-            poll_interval: if self.pace == TimeScale::Coarse { POLL_INTERVAL * 1200 } else { POLL_INTERVAL },
+            poll_interval: if self.time_scale == TimeScale::Coarse { POLL_INTERVAL * 1200 } else { POLL_INTERVAL },
         };
         let handle = Handle::current()
             .create_node()
@@ -320,7 +320,7 @@ impl Cluster {
         let limits = Limits::default();
         replica.limits.log_cache_bytes = knob!(LogCache, limits.log_cache_bytes);
         replica.limits.api_bytes = knob!(ApiLane, limits.api_bytes);
-        if self.pace == TimeScale::Coarse {
+        if self.time_scale == TimeScale::Coarse {
             let slow = |span: Duration| span * 1000;
             replica.snapshots.interval = slow(replica.snapshots.interval);
             let timing = Timing::default();

@@ -118,7 +118,7 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
 
 /// Returns the time within which a due occurrence must fire after the faults end.
 fn lateness_bound(scenario: &Scenario) -> Millis {
-    match scenario.pace {
+    match scenario.time_scale {
         TimeScale::Normal => Millis::from_secs(15),
         TimeScale::Coarse => Millis::from_secs(6000),
     }
@@ -173,7 +173,8 @@ impl World {
         let starts_on_old_build =
             plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
         let newest = if starts_on_old_build { Level::FIRST } else { Level::NEWEST };
-        let (mut cluster, exits) = Cluster::new(scenario.nodes, newest, scenario.pace, recorder.clone(), names, shift);
+        let (mut cluster, exits) =
+            Cluster::new(scenario.nodes, newest, scenario.time_scale, recorder.clone(), names, shift);
         cluster.webhook_secret = webhook_secret;
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
         cluster.auth_enabled = auth_rng.is_some();
@@ -182,7 +183,7 @@ impl World {
             cluster.add(NodeId(id));
         }
         let mut nemesis = Nemesis::new(cluster, exits, receiver.clone(), recorder.clone(), plan.faults);
-        let start_timeout_secs = if scenario.pace == TimeScale::Coarse { 6000 } else { 20 };
+        let start_timeout_secs = if scenario.time_scale == TimeScale::Coarse { 6000 } else { 20 };
         let all: Vec<NodeId> = nemesis.cluster.running();
         converge::wait(&mut nemesis, &all, Duration::from_secs(start_timeout_secs), &recorder).await;
 
@@ -220,7 +221,7 @@ impl World {
         }
         // Operators retry failed membership changes for a long time. Wait for them, or the final phase could send
         // requests to a node that is then removed.
-        let has_final_phase = converged && scenario.closing && nemesis.wait_for_operators(bound * 4).await;
+        let has_final_phase = converged && scenario.final_phase && nemesis.wait_for_operators(bound * 4).await;
         // There is a leader, but a clock that was just corrected needs time to be trusted again.
         if has_final_phase {
             nemesis.wait(if generate::has_host_backlog(&plan.bounds) { LONG_SETTLE_TIME } else { SETTLE_TIME }).await;

@@ -16,7 +16,7 @@ span = "16s"
 [workload]
 clients = 2
 operations_per_second = 5
-workshop = true
+workers = true
 
 [workload.tasks.every-second]
 schedules = [{ every = "1s" }]

@@ -159,7 +159,7 @@ impl<'h> Facts<'h> {
 
     fn add_fault(&mut self, fault: &str, span: Span) {
         // An occasional wrong or late response delays only its own run, and by at most its timeout.
-        if fault == "receiver_moody" {
+        if fault == "receiver_flaky" {
             return;
         }
         let receiver = fault.starts_with("receiver_");

@@ -41,7 +41,7 @@ const STUCK_SEEDS: u64 = 12;
 /// Seeds per candidate if the search is still stuck and more than `LARGE_CASE_EVENTS` events remain.
 const STILL_STUCK_SEEDS: u64 = 60;
 const LARGE_CASE_EVENTS: usize = 20;
-/// The task that replaces bulk operations. Its interval matches the clients' highest rate, scaled for the coarse pace.
+/// The task that replaces bulk operations. Its interval matches the clients' highest rate, scaled for a coarse time scale.
 const LOAD_TASK: &str = "standing-load";
 const LOAD_INTERVAL: &str = "100ms";
 const LOAD_INTERVAL_COARSE: &str = "6m";
@@ -210,7 +210,7 @@ impl Candidate {
 
 /// Replaces a scenario's operations, both explicit and generated, with a task that fires often.
 fn replace_operations_with_load(scenario: &Scenario) -> Scenario {
-    let every = if scenario.pace == TimeScale::Coarse { LOAD_INTERVAL_COARSE } else { LOAD_INTERVAL };
+    let every = if scenario.time_scale == TimeScale::Coarse { LOAD_INTERVAL_COARSE } else { LOAD_INTERVAL };
     let url = format!("http://receiver/{LOAD_TASK}");
     let spec = json!({"schedules": [{"every": every}], "target": {"http": {"url": url}}});
     let spec = serde_json::from_value(spec).expect("the load task's definition is valid");

@@ -153,7 +153,7 @@ impl Sweep {
         let marks_missed = self.require_marks && has_missed;
         // A planted bug may leave a checker with nothing to check.
         let has_idle_checker =
-            self.case.planted.is_none() && scenario.closing && state.idle_checkers().next().is_some();
+            self.case.planted.is_none() && scenario.final_phase && state.idle_checkers().next().is_some();
         Ok(ExitOutcome::from_passed(
             state.failures.is_empty() && state.differing.is_empty() && !marks_missed && !has_idle_checker,
         ))

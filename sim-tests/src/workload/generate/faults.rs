@@ -75,7 +75,7 @@ const SEPARATE_KINDS: [&str; 9] = [
 pub const ASYMMETRIC: [&str; 4] = ["inbound_cut", "outbound_cut", "peer_port_closed", "wrong_address"];
 pub const REMOVE_NODE: &str = "remove_node";
 pub const UPGRADE: &str = "rolling_upgrade";
-pub const FLAKY_RECEIVER: &str = "receiver_moody";
+pub const FLAKY_RECEIVER: &str = "receiver_flaky";
 pub const LOSE_NODE: &str = "lose_node";
 pub const PANIC: &str = "panic";
 
@@ -107,7 +107,7 @@ pub fn upgrade(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Option<PlannedF
 /// Makes the receiver fail at random throughout the scenario, at a rate that depends on the seed.
 pub fn flaky_receiver(swarm: &Swarm, seed: u64) -> Option<PlannedFault> {
     let per_mille = world_stream(seed, *b"moods---").random_range(0..60);
-    let fault = Fault::ReceiverMoody { per_mille };
+    let fault = Fault::ReceiverFlaky { per_mille };
     (per_mille > 0 && is_enabled(swarm, FLAKY_RECEIVER)).then_some(PlannedFault {
         at: Millis(0),
         duration: None,

@@ -131,7 +131,7 @@ fn actions(rng: &mut SmallRng, start: Timestamp) -> Vec<(u64, Action)> {
     at(3_500, trigger(&steady, None));
     at(3_700, Action::GetRunOf { name: steady.clone() });
     let unnamed = put(String::new(), task("/hook", json!([{"delay": "1s"}]), json!({"end_at": null})));
-    let timing = TimeContext { pace: TimeScale::Normal, start };
+    let timing = TimeContext { time_scale: TimeScale::Normal, start };
     let items = vec![
         create(&"closing-batch".to_owned(), None),
         unnamed,

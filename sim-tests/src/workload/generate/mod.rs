@@ -101,16 +101,18 @@ pub fn namespace(plan: &Plan, seed: u64) -> &'static str {
 /// a dedicated client namespace. The cluster then requires authentication.
 pub fn auth_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> Option<SmallRng> {
     let mut rng = faults::world_stream(seed, *b"porter--");
-    let is_selected = rng.random_bool(0.6) && namespace != DEFAULT_NAMESPACE && scenario.pace == TimeScale::Normal;
-    (scenario.workload.porter || is_selected).then_some(rng)
+    let is_selected =
+        rng.random_bool(0.6) && namespace != DEFAULT_NAMESPACE && scenario.time_scale == TimeScale::Normal;
+    (scenario.workload.auth || is_selected).then_some(rng)
 }
 
 /// Returns the random stream of the worker workload, if that runs: when the scenario requests it, and for most seeds
 /// with a dedicated client namespace.
 pub fn worker_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> Option<SmallRng> {
     let mut rng = faults::world_stream(seed, *b"workshop");
-    let is_selected = rng.random_bool(0.75) && namespace != DEFAULT_NAMESPACE && scenario.pace == TimeScale::Normal;
-    (scenario.workload.workshop || is_selected).then_some(rng)
+    let is_selected =
+        rng.random_bool(0.75) && namespace != DEFAULT_NAMESPACE && scenario.time_scale == TimeScale::Normal;
+    (scenario.workload.workers || is_selected).then_some(rng)
 }
 
 /// Generates the plan of a scenario under a seed, for a workload that begins at `start`.
@@ -141,7 +143,7 @@ pub fn plan(scenario: &Scenario, start: Timestamp, seed: u64) -> Plan {
 /// have almost none and others most. Each bound has its own stream, so adding a bound changes no other.
 fn bounds(scenario: &Scenario, seed: u64) -> Bounds {
     let mut bounds = Bounds::new();
-    if scenario.swarm.is_some() && scenario.pace == TimeScale::Normal {
+    if scenario.swarm.is_some() && scenario.time_scale == TimeScale::Normal {
         let share = faults::world_stream(seed, *b"bounds--").random_range(0.05..0.65);
         for bound in Bound::ALL {
             let mut rng =
@@ -261,7 +263,7 @@ mod tests {
         assert!(sizes.iter().any(|size| *size < 6) && sizes.iter().any(|size| *size > Bound::ALL.len() / 2));
         let calm = Scenario { swarm: None, ..full.clone() };
         assert_eq!(bounds(&calm, 1), Bounds::new(), "a scenario without a swarm keeps the default bounds");
-        let coarse = Scenario { pace: TimeScale::Coarse, ..full.clone() };
+        let coarse = Scenario { time_scale: TimeScale::Coarse, ..full.clone() };
         assert_eq!(bounds(&coarse, 1), Bounds::new());
         let explicit = Scenario { bounds: Bounds::from([("plans".to_owned(), 99)]), ..full };
         assert!((0..9).all(|seed| bounds(&explicit, seed)["plans"] == 99));

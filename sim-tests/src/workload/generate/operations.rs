@@ -29,7 +29,8 @@ pub fn operations(scenario: &Scenario, start: Timestamp, rng: &mut SmallRng) -> 
     // Generate in time order, so that each put can build on the previous one.
     let mut times: Vec<u64> = (0..count).map(|_| rng.random_range(0..busy)).collect();
     times.sort_unstable();
-    let mut generator = Generator { timing: TimeContext { pace: scenario.pace, start }, last_specs: BTreeMap::new() };
+    let mut generator =
+        Generator { timing: TimeContext { time_scale: scenario.time_scale, start }, last_specs: BTreeMap::new() };
     for at in times {
         let client = rng.random_range(1..=load.clients);
         let node = if rng.random_bool(0.7) { 0 } else { rng.random_range(1..=scenario.nodes) };

@@ -13,7 +13,7 @@ use crate::workload::receiver::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
 /// The time scale and the workload's start time, which generated definitions depend on.
 #[derive(Clone, Copy)]
 pub struct TimeContext {
-    pub pace: TimeScale,
+    pub time_scale: TimeScale,
     pub start: Timestamp,
 }
 
@@ -180,7 +180,7 @@ fn field(name: &str, rng: &mut SmallRng, timing: TimeContext) -> Option<Value> {
 }
 
 fn schedule(rng: &mut SmallRng, timing: TimeContext) -> Value {
-    let slow = if timing.pace == TimeScale::Coarse { 3600 } else { 1 };
+    let slow = if timing.time_scale == TimeScale::Coarse { 3600 } else { 1 };
     match rng.random_range(0..11) {
         0 => json!({"delay": format!("{}ms", rng.random_range(0..8000) * slow)}),
         1 => json!({"at": timing.after(rng.random_range(0..60))}),
@@ -233,7 +233,7 @@ fn cron(rng: &mut SmallRng, expression: &str) -> Value {
     cron
 }
 
-/// Webhook paths. The `moods/` paths select a receiver behaviour; see [`crate::drive::receiver`].
+/// Webhook paths. The `moods/` paths select a receiver behaviour; see [`crate::workload::receiver`].
 const PATHS: [&str; 10] = [
     "hook",
     "hook",

@@ -48,7 +48,8 @@ const OUTAGE: Millis = Millis::from_secs(6);
 const BURST_BOUNDS: [(Bound, u64); 2] = [(Bound::CatchUpRate, 30), (Bound::LateAfter, 1500)];
 
 fn is_staged(scenario: &Scenario, seed: u64, remainder: u64) -> bool {
-    let is_generated = scenario.swarm.is_some() && scenario.workload.clients > 0 && scenario.pace == TimeScale::Normal;
+    let is_generated =
+        scenario.swarm.is_some() && scenario.workload.clients > 0 && scenario.time_scale == TimeScale::Normal;
     is_generated && world_seed(seed) % STAGE_EVERY == remainder
 }
 

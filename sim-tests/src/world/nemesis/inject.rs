@@ -8,6 +8,7 @@ use rand::seq::SliceRandom;
 use super::{ActiveFault, NO_TARGET, Nemesis};
 use crate::history::ClusterChange;
 use crate::plan::{Fault, NodeSelector, PlannedFault, both_ways};
+use crate::scenario::faults::COMPONENTS;
 use crate::world::api_address;
 
 impl Nemesis {
@@ -114,7 +115,8 @@ impl Nemesis {
             Fault::Panic { node, part } => {
                 let node = select(self, *node)?;
                 let machine = self.cluster.hosts[&node].machine;
-                let components = breaks::components(machine);
+                let mut components = breaks::components(machine);
+                components.sort_by_key(|name| COMPONENTS.iter().position(|known| known == name));
                 let random_index = seam::rng().random_range(0..components.len().max(1));
                 let chosen = match part {
                     Some(named) => components.iter().find(|part| **part == named.as_str()),
@@ -195,7 +197,7 @@ impl Nemesis {
             }
             // `begin` passes these faults to the receiver.
             Fault::ReceiverHangs | Fault::ReceiverAnswers { .. } | Fault::ReceiverSlow { .. } => {}
-            Fault::ReceiverGone | Fault::ReceiverMoody { .. } => {}
+            Fault::ReceiverGone | Fault::ReceiverFlaky { .. } => {}
         }
         // Do not record a cut that cuts no link: checkers would excuse failures that it did not cause.
         if only_cuts_links(&planned.fault) && active.links.is_empty() {
