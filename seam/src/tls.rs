@@ -96,7 +96,7 @@ mod simulated {
         }
 
         /// Returns the name on the peer's certificate, if its issuer is trusted.
-        fn check(&self, (name, issuer): (String, String)) -> io::Result<String> {
+        fn check(&self, name: String, issuer: String) -> io::Result<String> {
             let is_trusted = self.identity().trusted_cas.contains(&issuer);
             if is_trusted {
                 Ok(name)
@@ -106,14 +106,14 @@ mod simulated {
         }
 
         pub async fn accept(&self, mut stream: Stream) -> io::Result<(Stream, PeerCertificate)> {
-            let name = self.check((read_string(&mut stream).await?, read_string(&mut stream).await?))?;
+            let name = self.check(read_string(&mut stream).await?, read_string(&mut stream).await?)?;
             self.send_certificate(&mut stream).await?;
             Ok((stream, PeerCertificate(Some(name))))
         }
 
         pub async fn connect(&self, name: &str, mut stream: Stream) -> io::Result<Stream> {
             self.send_certificate(&mut stream).await?;
-            let peer_name = self.check((read_string(&mut stream).await?, read_string(&mut stream).await?))?;
+            let peer_name = self.check(read_string(&mut stream).await?, read_string(&mut stream).await?)?;
             if peer_name == name { Ok(stream) } else { Err(untrusted(format!("its certificate is for {peer_name}"))) }
         }
 

@@ -84,7 +84,7 @@ fn check_overlaps(facts: &Facts, transit: &LatencyBounds, run: &RunFacts, report
             continue;
         }
         if !run.rows.is_empty() {
-            check_earlier_ended(facts, transit, run, (earlier, later), report);
+            check_earlier_ended(facts, transit, run, earlier, later, report);
             continue;
         }
         // Without a log, only the final state shows how the earlier attempt ended.
@@ -110,7 +110,8 @@ fn check_earlier_ended(
     facts: &Facts,
     transit: &LatencyBounds,
     run: &RunFacts,
-    (earlier, later): (&Delivered, &Delivered),
+    earlier: &Delivered,
+    later: &Delivered,
     report: &mut Report,
 ) {
     let (node, token) = (earlier.event.node, earlier.event.token);

@@ -114,7 +114,7 @@ mod tests {
     const NAME: &str = "parts_joined";
 
     /// Builds a run with three parts, of which two must succeed.
-    fn joined(state: RunState, (succeeded, failed): (u32, u32), ends: &[(u32, RunState)]) -> Script {
+    fn joined(state: RunState, succeeded: u32, failed: u32, ends: &[(u32, RunState)]) -> Script {
         let parts = PartsView { total: 3, needed: 2, succeeded, failed };
         let (run, ends, meant) = (run(3), ends.to_vec(), vec![(run(7), "w".to_owned())]);
         Script::new().work(WorkEvent::FanOut(FanOutResult {
@@ -131,14 +131,14 @@ mod tests {
     #[test]
     fn run_state_matches_its_parts() {
         let ends = [(2, Succeeded), (0, Failed), (1, Succeeded)];
-        accepts(NAME, joined(Succeeded, (2, 1), &ends));
-        refuses(NAME, joined(Failed, (2, 1), &ends));
-        refuses(NAME, joined(Succeeded, (1, 2), &ends));
-        refuses(NAME, joined(Succeeded, (3, 0), &ends));
-        refuses(NAME, joined(Running, (2, 0), &ends[..2]));
-        refuses(NAME, joined(Succeeded, (2, 1), &[(0, Succeeded), (0, Succeeded), (1, Failed)]));
-        refuses(NAME, joined(Succeeded, (2, 1), &ends[..2]));
-        accepts(NAME, joined(Cancelled, (1, 0), &[(0, Succeeded), (1, Cancelled)]));
+        accepts(NAME, joined(Succeeded, 2, 1, &ends));
+        refuses(NAME, joined(Failed, 2, 1, &ends));
+        refuses(NAME, joined(Succeeded, 1, 2, &ends));
+        refuses(NAME, joined(Succeeded, 3, 0, &ends));
+        refuses(NAME, joined(Running, 2, 0, &ends[..2]));
+        refuses(NAME, joined(Succeeded, 2, 1, &[(0, Succeeded), (0, Succeeded), (1, Failed)]));
+        refuses(NAME, joined(Succeeded, 2, 1, &ends[..2]));
+        accepts(NAME, joined(Cancelled, 1, 0, &[(0, Succeeded), (1, Cancelled)]));
         not_applicable(NAME, Script::new());
     }
 

@@ -124,14 +124,7 @@ pub fn request(row: &RunRow, at_s: i64) -> Request {
 }
 
 pub fn spec() -> TaskSpec {
-    let target = Target::Http(HttpTarget {
-        url: "http://receiver/".into(),
-        method: Default::default(),
-        headers: Default::default(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-    });
+    let target = Target::Http(HttpTarget::new("http://receiver/"));
     TaskSpec::new(vec![Schedule::Every(Millis::from_secs(10))], target)
 }
 

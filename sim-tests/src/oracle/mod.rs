@@ -138,14 +138,7 @@ mod tests {
     use super::*;
 
     fn spec(schedules: serde_json::Value) -> TaskSpec {
-        let target = HttpTarget {
-            url: "http://r/".into(),
-            method: Default::default(),
-            headers: Default::default(),
-            signing_secret: None,
-            follow_redirects: false,
-            reach_denied: false,
-        };
+        let target = HttpTarget::new("http://r/");
         TaskSpec::new(serde_json::from_value(schedules).unwrap(), Target::Http(target))
     }
 

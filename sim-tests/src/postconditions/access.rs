@@ -62,7 +62,7 @@ pub(super) fn check(step: &Step) {
             let is_deleted = secret(old, namespace, name).is_some() && secret(new, namespace, name).is_none();
             step.require_all([("the secret existed and is deleted", is_deleted)]);
         }
-        Command::SealTask { task, version, sealed } => check_reencrypted(step, (*task, *version), sealed),
+        Command::SealTask { task, version, sealed } => check_reencrypted(step, *task, *version, sealed),
         _ => {}
     }
 }
@@ -84,7 +84,7 @@ pub(super) fn is_granted(state: RowView, role: &str) -> bool {
 }
 
 /// Checks the re-encryption of a task version's secrets. A superseded version may have been removed with its last run.
-fn check_reencrypted(step: &Step, (task, version): (TaskId, u32), sealed: &[(String, String)]) {
+fn check_reencrypted(step: &Step, task: TaskId, version: u32, sealed: &[(String, String)]) {
     let may_be_gone = step.task(task).is_none_or(|task| task.version != version) && step.reply_counts(0);
     let Some(mut expected) = step.before.specs.get(&(task, version)).filter(|_| !may_be_gone).cloned() else { return };
     let mut done = 0;

@@ -24,11 +24,11 @@ pub(super) fn check(step: &Step) {
     // For an older version, the limits may differ from those that the run fired under.
     let is_current = step.task(run.task).is_some_and(|task| task.version == run.version);
     if has_arrived && is_current && (is_admitted || run.waits_for_limit()) {
-        check_admission(step, (run, flow), is_admitted);
+        check_admission(step, run, flow, is_admitted);
     }
 }
 
-fn check_admission(step: &Step, (run, flow): (&Run, &RunPolicyState), is_admitted: bool) {
+fn check_admission(step: &Step, run: &Run, flow: &RunPolicyState, is_admitted: bool) {
     let wait_queue = |key: Vec<u8>| step.old_rows().get::<WaitQueue>(NAMES, &key).unwrap_or_default();
     let (namespace, concurrency, rate) = (&flow.namespace, flow.flow.concurrency.as_ref(), flow.flow.rate.as_ref());
     let permits = concurrency

@@ -87,7 +87,7 @@ fn check_decision(step: &Step, item: &AttemptItem, before: &Run, run: &Run) {
     let token_matches = item.expected == before.token;
     if let Some(lease) = before.lease() {
         return match token_matches && lease.until <= step.time {
-            true => check_expired_lease(step, item.action, (before, lease), run),
+            true => check_expired_lease(step, item.action, before, lease, run),
             false => step.require_of_run(run, [("a lease is unchanged until it expires", run == before)]),
         };
     }
@@ -122,7 +122,7 @@ fn check_decision(step: &Step, item: &AttemptItem, before: &Run, run: &Run) {
     }
 }
 
-fn check_expired_lease(step: &Step, action: AttemptAction, (before, lease): (&Run, &Lease), run: &Run) {
+fn check_expired_lease(step: &Step, action: AttemptAction, before: &Run, lease: &Lease, run: &Run) {
     let result = run.attempts.last().filter(|last| last.token == before.token).map(|last| last.result);
     let is_unknown = result == Some(AttemptResult::OutcomeUnknown);
     let condition = match action {

@@ -31,7 +31,7 @@ pub(super) fn check(step: &Step) {
     let removed = step.written.stored.removed(NAMES, &prefix);
     match step.command {
         Command::TrimAudit { before, kept: capacity, max_rows } => {
-            check_trim(step, &removed, (*before, *capacity as usize, *max_rows))
+            check_trim(step, &removed, *before, *capacity as usize, *max_rows)
         }
         _ => step.require_all([("no audit row is removed", removed.is_empty())]),
     }
@@ -95,7 +95,7 @@ fn with_names(step: &Step, mut row: AuditRow) -> AuditRow {
 
 /// Checks that a trim removes expired rows. Over capacity, it removes the oldest rows of the largest bucket, down to an
 /// equal share.
-fn check_trim(step: &Step, removed: &[&[u8]], (before, capacity, max_rows): (Timestamp, usize, u32)) {
+fn check_trim(step: &Step, removed: &[&[u8]], before: Timestamp, capacity: usize, max_rows: u32) {
     let all: Vec<(&[u8], AuditRow)> = step.old_rows().rows(NAMES, &prefix_of(Subspace::Audit));
     let mut buckets: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();
     all.iter().for_each(|(key, row)| buckets.entry(row.by.audit_bucket()).or_default().push(key));

@@ -19,7 +19,7 @@ pub(super) fn check(step: &Step) {
     processed.iter().for_each(|run| check_successors(step, run));
     for (id, rows) in &step.written.runs {
         let Some((before, parent)) = step.before.runs.get(id).zip(rows.last()) else { continue };
-        check_child_counts(step, (before, parent), &processed);
+        check_child_counts(step, before, parent, &processed);
         if before.shards() == Some((0, 0)) && before.state == RunState::Running {
             check_broadcast(step, parent);
         }
@@ -84,7 +84,7 @@ fn is_callback_of(call: &TaskSpec, run: &Run, run_spec: &TaskSpec) -> bool {
 }
 
 /// Checks that each child run counts once, and that the last one ends the parent.
-fn check_child_counts(step: &Step, (before, parent): (&Run, &Run), processed: &[Run]) {
+fn check_child_counts(step: &Step, before: &Run, parent: &Run, processed: &[Run]) {
     let Some(((old_counts, new_counts), (total, needed))) = before.parts().zip(parent.parts()).zip(parent.shards())
     else {
         return;

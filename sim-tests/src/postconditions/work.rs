@@ -32,13 +32,13 @@ pub(super) fn check(step: &Step) {
                 replies
                     .get(index)
                     .into_iter()
-                    .for_each(|reply| check_heartbeat(step, (&heartbeat.worker, item), before, *reply));
+                    .for_each(|reply| check_heartbeat(step, &heartbeat.worker, item, before, *reply));
             }
         }
         (Command::Complete(complete), Reply::Completed { lines: replies }) => {
             for (index, item, before) in step.unique_items(&complete.lines, |item| item.run) {
                 let Some((before, reply)) = before.zip(replies.get(index)) else { continue };
-                check_completion(step, (&complete.worker, item), before, *reply);
+                check_completion(step, &complete.worker, item, before, *reply);
             }
         }
         (Command::HearWorkers { workers }, Reply::Lines { done }) => {
@@ -119,7 +119,7 @@ fn check_claim(step: &Step, claim: &Claim, runs: &[LeasedRun]) {
                 run,
                 [("the reply includes the leased run", runs.iter().any(|claimed| claimed.run == run.id))],
             );
-            check_lease(step, claim, before, (run, lease));
+            check_lease(step, claim, before, run, lease);
         }
     }
     step.require(taken <= claim.max, || format!("the claim took {taken} runs, but its maximum is {}", claim.max));
@@ -131,7 +131,7 @@ fn check_claim(step: &Step, claim: &Claim, runs: &[LeasedRun]) {
     }
 }
 
-fn check_lease(step: &Step, claim: &Claim, before: &Run, (run, lease): (&Run, &Lease)) {
+fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Lease) {
     let Some(work) = &before.work else { return };
     let route = &work.route;
     let timeout_at = step.time.saturating_add(route.timeout);
@@ -162,7 +162,8 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, (run, lease): (&Run, &L
 
 fn check_heartbeat(
     step: &Step,
-    (caller, item): (&WorkerName, &HeartbeatItem),
+    caller: &WorkerName,
+    item: &HeartbeatItem,
     before: Option<&Run>,
     reply: HeartbeatReply,
 ) {
@@ -212,7 +213,7 @@ fn check_heartbeat(
     );
 }
 
-fn check_completion(step: &Step, (caller, item): (&WorkerName, &CompleteItem), before: &Run, reply: CompleteReply) {
+fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, before: &Run, reply: CompleteReply) {
     let Some(lease) = lease_of(before, caller, item.token) else {
         let is_untouched = before.lease().is_none() || step.first_write(item.run).is_none();
         return step.require_of_run(before, [("only the lease holder ends an attempt", is_untouched)]);

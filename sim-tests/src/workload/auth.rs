@@ -86,7 +86,15 @@ pub async fn run(mut nodes: VecDeque<String>, stop: Arc<AtomicBool>, mut rng: Sm
         let name = format!("guest-{number}");
         if let Some(key) = create_operator_token(&mut nodes, &stop, &name).await {
             let reuses_name = number % 2 == 0;
-            run_round(&mut nodes, &stop, (&name, &key), reuses_name, &mut first, &mut rng, &recorder).await;
+            run_round(
+                &mut nodes,
+                &stop,
+                Round { name: &name, key: &key, reuses_name },
+                &mut first,
+                &mut rng,
+                &recorder,
+            )
+            .await;
             if !reuses_name {
                 recreated_namespace::run(&mut nodes, &stop, &name, &recorder).await;
             }
@@ -111,17 +119,24 @@ async fn create_operator_token(nodes: &mut VecDeque<String>, stop: &AtomicBool, 
     created.await.map(|created| created.secret)
 }
 
+/// The names that one round uses.
+struct Round<'a> {
+    name: &'a str,
+    key: &'a str,
+    reuses_name: bool,
+}
+
 /// Runs all probes with one token, revokes it, and tries it again. With `reuses_name`, a new token takes its name right
 /// after the revocation.
 async fn run_round(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
-    (name, key): (&str, &str),
-    reuses_name: bool,
+    round: Round<'_>,
     first: &mut Option<TokenUsage>,
     rng: &mut SmallRng,
     recorder: &Recorder,
 ) {
+    let Round { name, key, reuses_name } = round;
     let (mut done, mut unknown) = (0, 0);
     for _ in 0..rng.random_range(1..4) {
         match put_queue_at_random_node(nodes, key, NAMESPACE, rng).await {
@@ -153,7 +168,7 @@ async fn run_round(
     probe_namespace_rate_limit(nodes, stop, recorder).await;
     probe_task_quota(nodes, stop, recorder).await;
     probe_replace_at_quota(nodes, stop, name, recorder).await;
-    fanout_quota::run(nodes, stop, (name, key), recorder).await;
+    fanout_quota::run(nodes, stop, name, key, recorder).await;
     // Check the audit log before its retention can remove these rows.
     let usage = TokenUsage { name: name.to_owned(), done, unknown };
     check_audit(nodes, stop, &usage, recorder).await;
@@ -384,7 +399,7 @@ async fn probe_task_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool, recor
         }
     });
     join_all(creates).await;
-    count_tasks(nodes, stop, (quota, tasks_before), recorder).await;
+    count_tasks(nodes, stop, quota, tasks_before, recorder).await;
 }
 
 /// Records the namespace's task count next to its limit: the quota, or the count from before the quota if that is
@@ -392,7 +407,8 @@ async fn probe_task_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool, recor
 async fn count_tasks(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
-    (quota, tasks_before): (Quota, u64),
+    quota: Quota,
+    tasks_before: u64,
     recorder: &Recorder,
 ) {
     let counted = call_with_retry(nodes, stop, |client| async move { client.get_namespace(NAMESPACE).await }).await;

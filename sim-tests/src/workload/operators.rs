@@ -79,7 +79,8 @@ impl Operators {
     }
 
     /// Sends a change to one node. Returns whether the change is in effect, through this call or an earlier one.
-    async fn try_change(&self, (node, address): &Endpoint, change: u64, request: ClusterChange) -> bool {
+    async fn try_change(&self, endpoint: &Endpoint, change: u64, request: ClusterChange) -> bool {
+        let (node, address) = endpoint;
         let call = self.calls.fetch_add(1, Ordering::Relaxed);
         self.recorder.record(Event::ChangeRequested { call, change, node: *node, request });
         let client = match connect(address, DEFAULT_NAMESPACE) {

@@ -10,14 +10,7 @@ const ZONES: [&str; 6] =
     ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "Pacific/Apia", "Africa/Casablanca", "UTC"];
 
 fn spec(schedules: Vec<Schedule>) -> TaskSpec {
-    let target = HttpTarget {
-        url: "http://127.0.0.1:9000/".into(),
-        method: Default::default(),
-        headers: Default::default(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-    };
+    let target = HttpTarget::new("http://127.0.0.1:9000/");
     TaskSpec::new(schedules, Target::Http(target))
 }
 

@@ -151,7 +151,7 @@ impl<'h> Replay<'h> {
             if self.requests.is_cancelling_delete_active(row.occurrence.task, name, t) {
                 model.cancelled.retain(|run| must_cancel.contains(run));
             }
-            Self::check_cancellations(&mut self.report, &self.requests, model, &must_cancel, (t, index), &|| {
+            Self::check_cancellations(&mut self.report, &self.requests, model, &must_cancel, t, index, &|| {
                 format!("run {run} fired under {policy:?}")
             });
         } else {
@@ -194,7 +194,7 @@ impl<'h> Replay<'h> {
             }
             Vec::new()
         };
-        Self::check_cancellations(&mut self.report, &self.requests, model, &required, (t, index), &|| {
+        Self::check_cancellations(&mut self.report, &self.requests, model, &required, t, index, &|| {
             let what = if deleted {
                 "deleted"
             } else if updated {
@@ -221,7 +221,8 @@ impl<'h> Replay<'h> {
         requests: &CancelRequests,
         model: &mut Model,
         must_cancel: &[RunId],
-        (t, index): (u64, u64),
+        t: u64,
+        index: u64,
         why: &dyn Fn() -> String,
     ) {
         let cancelled = std::mem::take(&mut model.cancelled);
@@ -243,7 +244,7 @@ impl<'h> Replay<'h> {
             if self.requests.is_cancelling_delete_active(task, self.names.get(&task).map_or("", String::as_str), t) {
                 model.cancelled.clear();
             }
-            Self::check_cancellations(&mut self.report, &self.requests, model, &[], (t, index), &|| {
+            Self::check_cancellations(&mut self.report, &self.requests, model, &[], t, index, &|| {
                 format!("the entry changed task {task} without writing its row")
             });
             if let Some(first) = model.live.first() {

@@ -16,7 +16,8 @@ use crate::history::{LedgerFilter, Paging};
 pub fn check_page(
     read: &CompletedRead,
     pages: &mut Pages<LedgerKey>,
-    (name, filter): (&str, &LedgerFilter),
+    name: &str,
+    filter: &LedgerFilter,
     paging: &Paging,
     ledger: &LedgerView,
 ) -> CheckResult {

@@ -116,17 +116,17 @@ impl<'h> ReadChecker<'_, '_, 'h> {
                 tasks::check_page(read, &mut self.tasks, filter, page, items, next_page_token.is_some())
             }
             (Action::ListRuns { name, state, page }, Outcome::Runs { items, next_page_token }) => {
-                runs::check_page(read, &mut self.runs, (name, *state), page, items, next_page_token.is_some())
+                runs::check_page(read, &mut self.runs, name, *state, page, items, next_page_token.is_some())
             }
             (Action::Ledger { name, filter, page }, Outcome::Ledger { ledger }) => {
-                ledger::check_page(read, &mut self.ledgers, (name, filter), page, ledger)
+                ledger::check_page(read, &mut self.ledgers, name, filter, page, ledger)
             }
             (Action::Preview { name, count, after }, Outcome::Preview { items }) => {
                 let timelines = self.timelines.get(self.tables.facts);
-                previews::check_task_preview(read, timelines, name, (*count, *after), items)?
+                previews::check_task_preview(read, timelines, name, *count, *after, items)?
             }
             (Action::PreviewSpec { spec, count, after }, Outcome::Preview { items }) => {
-                previews::check_spec_preview(read, spec, (*count, *after), items)
+                previews::check_spec_preview(read, spec, *count, *after, items)
             }
             (action, _) if action.is_read() => Err("the response is of the wrong kind for the request".into()),
             _ => return None,

@@ -10,9 +10,6 @@ use super::{CheckResult, CompletedRead, check_any_state};
 use crate::checks::support::task_timeline::{TaskTimeline, Version};
 use crate::oracle::{self, Anchors};
 
-/// The requested number of occurrences, and the time after which they start.
-type PreviewQuery = (u32, Option<Timestamp>);
-
 /// How far the oracle looks ahead for occurrences that a short preview may have omitted.
 const HORIZON: Millis = Millis::from_days(400);
 /// The most periods of an interval schedule that are tried within the clock's error.
@@ -22,7 +19,8 @@ const MAX_PERIODS: u64 = 100;
 pub fn check_spec_preview(
     read: &CompletedRead,
     spec: &TaskSpec,
-    (count, after): PreviewQuery,
+    count: u32,
+    after: Option<Timestamp>,
     items: &[NextView],
 ) -> CheckResult {
     let (from, to) = clock_range(read);
@@ -32,7 +30,7 @@ pub fn check_spec_preview(
     let mut mismatch = String::new();
     for now in candidate_readings(spec, spread, items, from, to) {
         let anchors = Anchors { created_at: now, version_at: now, since: now, spread };
-        match check_preview(spec, anchors, (after, after), count, items, true) {
+        match check_preview(spec, anchors, after, after, count, items, true) {
             Ok(()) => return Ok(()),
             Err(why) => mismatch = format!("if the node's clock read {now}, {why}"),
         }
@@ -90,7 +88,8 @@ pub fn check_task_preview(
     read: &CompletedRead,
     timelines: &[TaskTimeline],
     name: &str,
-    (count, after): PreviewQuery,
+    count: u32,
+    after: Option<Timestamp>,
     items: &[NextView],
 ) -> Option<CheckResult> {
     let (tables, window) = (read.tables, read.window);
@@ -116,7 +115,7 @@ pub fn check_task_preview(
         let between = (requested_after.0.max(row.decided_until), requested_after.1.max(row.decided_until));
         let mut mismatch = String::new();
         for (spec, anchors) in version.specs.iter().flat_map(|spec| candidate_anchors(timeline, version, spec)) {
-            match check_preview(spec, anchors, between, count, items, timeline.is_named()) {
+            match check_preview(spec, anchors, between.0, between.1, count, items, timeline.is_named()) {
                 Ok(()) => return Ok(()),
                 Err(why) => mismatch = why,
             }
@@ -151,7 +150,8 @@ fn cap_count(count: u32, remaining: Option<u32>) -> u32 {
 fn check_preview(
     spec: &TaskSpec,
     anchors: Anchors,
-    (from, to): (Timestamp, Timestamp),
+    from: Timestamp,
+    to: Timestamp,
     count: u32,
     items: &[NextView],
     knows_hash: bool,

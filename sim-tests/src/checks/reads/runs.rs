@@ -78,7 +78,8 @@ fn check_view(tables: &Tables, view: &RunView, index: u64) -> CheckResult {
 pub fn check_page(
     read: &CompletedRead,
     pages: &mut Pages<Reverse<LedgerKey>>,
-    (name, state): (&str, Option<RunState>),
+    name: &str,
+    state: Option<RunState>,
     paging: &Paging,
     items: &[RunView],
     more: bool,

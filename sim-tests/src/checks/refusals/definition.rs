@@ -28,7 +28,7 @@ fn is_valid_count(items: u32) -> bool {
 }
 
 /// Checks that `code` names the request's defect, for a clock reading in `from..=to`.
-pub fn check_refusal(action: &Action, code: &str, (from, to): (Timestamp, Timestamp)) -> CheckResult {
+pub fn check_refusal(action: &Action, code: &str, from: Timestamp, to: Timestamp) -> CheckResult {
     if requested_items(action).is_some_and(|items| !is_valid_count(items)) {
         return ensure(code == "limit_exceeded", || {
             "an item count out of range must be refused with limit_exceeded".into()

@@ -166,7 +166,8 @@ impl RefusalChecker<'_, '_> {
         let action = operation.action;
         match code {
             "invalid_field" | "limit_exceeded" | "invalid_schedule" | "unknown_time_zone" | "never_occurs" => {
-                return definition::check_refusal(action, code, self.clock_range(operation, t));
+                let (from, to) = self.clock_range(operation, t);
+                return definition::check_refusal(action, code, from, to);
             }
             // The `dedup` checker verifies which request used the key. This one only requires a key.
             "the request has no idempotency key" => return ensure(key_of(action).is_some(), || "it has no key".into()),

@@ -20,14 +20,7 @@ pub fn at_ms(ms: i64) -> Timestamp {
 }
 
 pub fn spec_every(period: &str) -> TaskSpec {
-    let target = HttpTarget {
-        url: "http://r/".into(),
-        method: Default::default(),
-        headers: Default::default(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-    };
+    let target = HttpTarget::new("http://r/");
     TaskSpec::new(vec![Schedule::Every(period.parse().unwrap())], Target::Http(target))
 }
 

@@ -10,7 +10,7 @@ use super::super::stored::{PARTITION, key_of};
 use super::{INDEX, NOW, after, position, stored};
 
 /// Returns the violations when a command, given the rows `before`, has this reply and writes these rows.
-fn violations(before: &[Detail], (command, reply): (&Command, Reply), written: &[Detail]) -> Vec<String> {
+fn violations(before: &[Detail], command: &Command, reply: Reply, written: &[Detail]) -> Vec<String> {
     let mut tracker = Tracker { level: Some(Level::NEWEST), ..Tracker::default() };
     for row in before.iter().cloned() {
         let Detail::Stored(family, key, value) = row else { panic!("{row:?}") };
@@ -25,11 +25,13 @@ fn violations(before: &[Detail], (command, reply): (&Command, Reply), written: &
 fn assert_detects(
     condition: &str,
     before: &[Detail],
-    (command, reply): (Command, Reply),
-    [right, wrong]: [&[Detail]; 2],
+    command: Command,
+    reply: Reply,
+    right: &[Detail],
+    wrong: &[Detail],
 ) {
-    assert_eq!(violations(before, (&command, reply.clone()), right), [""; 0]);
-    let found = violations(before, (&command, reply), wrong);
+    assert_eq!(violations(before, &command, reply.clone(), right), [""; 0]);
+    let found = violations(before, &command, reply, wrong);
     assert!(found.iter().any(|violation| violation.contains(condition)), "{condition:?} is not among {found:?}");
 }
 
@@ -58,11 +60,11 @@ fn audit(index: u64, by: &str) -> Detail {
 #[test]
 fn a_deletion_must_remove_the_row_and_be_audited() {
     let delete = Command::DeleteRole { name: "reader".into() };
-    assert_detects("is deleted", &[role()], (delete.clone(), Reply::Done), [&[deletion(&role())], &[]]);
+    assert_detects("is deleted", &[role()], delete.clone(), Reply::Done, &[deletion(&role())], &[]);
     let by = Actor { name: "file:admin".into(), ..Actor::default() };
     let (command, done) = (Command::By(Box::new(Authenticated { by, command: delete })), deletion(&role()));
     let rows = |by| [done.clone(), audit(INDEX, by)];
-    assert_detects("the audit log got", &[role()], (command, Reply::Done), [&rows("file:admin"), &rows("file:other")]);
+    assert_detects("the audit log got", &[role()], command, Reply::Done, &rows("file:admin"), &rows("file:other"));
 }
 
 #[test]
@@ -70,8 +72,8 @@ fn a_full_audit_log_drops_the_busiest_callers_oldest_row() {
     let rows = [audit(1, "few"), audit(2, "many"), audit(3, "many"), audit(4, "many")];
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 3, max_rows: 9 };
     for wrong in [0, 2] {
-        let done = (trim.clone(), Reply::Lines { done: 1 });
-        assert_detects("expired or excess", &rows, done, [&[deletion(&rows[1])], &[deletion(&rows[wrong])]]);
+        let (command, reply) = (trim.clone(), Reply::Lines { done: 1 });
+        assert_detects("expired or excess", &rows, command, reply, &[deletion(&rows[1])], &[deletion(&rows[wrong])]);
     }
 }
 
@@ -82,8 +84,8 @@ fn only_expired_keys_are_removed() {
         stored(IDEM, schema::namespaced_key(PARTITION, "default", name), &row)
     };
     let rows = [key("old", NOW.saturating_sub(Millis(1))), key("young", after(1))];
-    let done = (Command::ExpireKeys { before: after(5), max_keys: 9 }, Reply::Lines { done: 1 });
-    assert_detects("the expired keys", &rows, done, [&[deletion(&rows[0])], &[deletion(&rows[1])]]);
+    let (command, reply) = (Command::ExpireKeys { before: after(5), max_keys: 9 }, Reply::Lines { done: 1 });
+    assert_detects("the expired keys", &rows, command, reply, &[deletion(&rows[0])], &[deletion(&rows[1])]);
 }
 
 #[test]
@@ -94,16 +96,16 @@ fn deleting_a_namespace_removes_only_its_own_queues() {
     let rows = [namespace("a"), queue("a"), queue("b")];
     let all = rows.each_ref().map(deletion);
     let delete = Command::DeleteNamespace { namespace: "a".into(), force: false, max_keys: 9 };
-    let done = (delete, Reply::Namespace(NamespaceChange::Deleted));
-    assert_detects("rows remain", &rows, done.clone(), [&all[..2], &all[..1]]);
-    assert_detects("another namespace", &rows, done, [&all[..2], &all]);
+    let (command, reply) = (delete, Reply::Namespace(NamespaceChange::Deleted));
+    assert_detects("rows remain", &rows, command.clone(), reply.clone(), &all[..2], &all[..1]);
+    assert_detects("another namespace", &rows, command, reply, &all[..2], &all);
 }
 
 #[test]
 fn unrelated_commands_remove_no_ledger_entry() {
     let entry = Detail::Stored(LEDGER.0, vec![1], Some(Vec::new()));
-    let done = (Command::TrimTimers { before: NOW }, Reply::Done);
-    assert_detects("no task or ledger entry", std::slice::from_ref(&entry), done, [&[], &[deletion(&entry)]]);
+    let (command, reply) = (Command::TrimTimers { before: NOW }, Reply::Done);
+    assert_detects("no task or ledger entry", std::slice::from_ref(&entry), command, reply, &[], &[deletion(&entry)]);
 }
 
 #[test]
@@ -112,7 +114,7 @@ fn not_found_is_a_violation_if_the_row_exists() {
     let (delete_role, quota) = (Command::DeleteRole { name: "reader".into() }, Quota::default());
     let set_quota = Command::SetQuota { namespace: "a".into(), quota };
     for (command, code) in [(delete_role, Code::RoleNotFound), (set_quota, Code::NamespaceNotFound)] {
-        assert_eq!(violations(&[], (&command, rejected(code)), &[]), [""; 0]);
-        assert_eq!(violations(&[role(), namespace("a")], (&command, rejected(code)), &[]).len(), 1);
+        assert_eq!(violations(&[], &command, rejected(code), &[]), [""; 0]);
+        assert_eq!(violations(&[role(), namespace("a")], &command, rejected(code), &[]).len(), 1);
     }
 }

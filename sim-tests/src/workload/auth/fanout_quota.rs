@@ -17,12 +17,7 @@ use crate::workload::recorder::Recorder;
 const FAN_OUT_TASK: &str = "crew";
 const FAN_OUT: u32 = 20;
 
-pub(super) async fn run(
-    nodes: &mut VecDeque<String>,
-    stop: &AtomicBool,
-    (name, key): (&str, &str),
-    recorder: &Recorder,
-) {
+pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, name: &str, key: &str, recorder: &Recorder) {
     // Below this level, quotas ignore child runs, and the audit log names a task only as the request did.
     let level =
         call_with_retry(nodes, stop, |client| async move { client.cluster().await.map(|cluster| cluster.level) }).await;

@@ -38,7 +38,7 @@ const WORKER: &str = "clerk";
 pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
     if let Some(run) = create_backlog(nodes, stop).await {
         probe_foreign_claim(nodes, stop, round, recorder).await;
-        probe_read_leaks(nodes, stop, (round, run), recorder).await;
+        probe_read_leaks(nodes, stop, round, run, recorder).await;
         probe_expired_token(nodes, stop, round, recorder).await;
         probe_role_in_use(nodes, stop, round, recorder).await;
         probe_delete_with_runs(nodes, stop, round, recorder).await;
@@ -132,7 +132,8 @@ async fn probe_expired_token(nodes: &mut VecDeque<String>, stop: &AtomicBool, ro
 async fn probe_read_leaks(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
-    (round, run): (&str, RunId),
+    round: &str,
+    run: RunId,
     recorder: &Recorder,
 ) {
     let grant = Grant { role: RUN_ROLE.into(), namespace: Some(NAMESPACE.into()), queues: Vec::new() };
