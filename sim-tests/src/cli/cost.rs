@@ -51,8 +51,8 @@ impl Cost {
         let folder = tempfile::tempdir().context("cannot create a temporary directory")?;
         let counted = count(simulator, folder.path(), out)?;
         if let Some(file) = &self.record {
-            let header = "# Counts per fire, written by `campanile-sim cost --record`. CI fails if one grows by more \
-                 than 10%.\n\n";
+            let header = "# Counts per fire, recorded by `campanile-sim cost --record`. CI fails if a count grows by \
+                 more than 10%.\n\n";
             write_file(file, &format!("{header}{}", toml::to_string(&counted)?))?;
         }
         let rows = compare(&counted, &recorded);

@@ -106,8 +106,7 @@ fn values_of_named_type(segment: &syn::PathSegment) -> Vec<String> {
         "f32" | "f64" => strings(&["0.0", "1.0", "-1.0"]),
         "String" => strings(&["String::new()", r#""xyzzy".into()"#]),
         "Option" => [vec!["None".into()], wrapped(&|value| format!("Some({value})"))].concat(),
-        // `Answer` is what a handler of `apply` returns.
-        name if name.ends_with("Result") || name == "Answer" => wrapped(&|value| format!("Ok({value})")),
+        name if name.ends_with("Result") => wrapped(&|value| format!("Ok({value})")),
         "Vec" => [vec!["Vec::new()".into()], wrapped(&|value| format!("vec![{value}]"))].concat(),
         "Box" | "Arc" | "Rc" | "Cell" | "RefCell" | "Mutex" => wrapped(&|value| format!("{name}::new({value})")),
         _ => strings(&["Default::default()"]),
@@ -178,7 +177,7 @@ mod tests {
         assert_eq!(values_for(""), ["()"]);
         assert_eq!(values_for("-> bool"), ["true", "false"]);
         assert_eq!(values_for("-> Result<bool, Error>"), ["Ok(true)", "Ok(false)"]);
-        assert_eq!(values_for("-> Answer"), ["Ok(Default::default())"]);
+        assert_eq!(values_for("-> ApplyResult"), ["Ok(Default::default())"]);
         assert_eq!(values_for("-> StoreResult<()>"), ["Ok(())"]);
         assert_eq!(values_for("-> Option<u32>"), ["None", "Some(0)", "Some(1)"]);
         assert_eq!(values_for("-> (bool, Timestamp)"), ["(true, Default::default(),)", "(false, Default::default(),)"]);

@@ -10,7 +10,10 @@ use super::instrument::Source;
 
 /// The code that makes decisions: Raft, the scheduler, the dispatcher, the policies and the state machine.
 const SCOPE: &[&str] =
-    &["raft/src", "server/src/conductor", "server/src/dispatcher", "server/src/policy", "store/src/apply"];
+    &["raft/src", "server/src/scheduler", "server/src/delivery", "server/src/policy", "store/src/apply"];
+
+/// The code within [`SCOPE`] that only sends what the dispatcher has decided to send.
+const TRANSPORTS: &str = "server/src/delivery/targets/";
 
 /// Reads all source files in scope and numbers their mutants from 1.
 pub fn sources(tree: &Path) -> Result<Vec<Source>> {
@@ -20,15 +23,20 @@ pub fn sources(tree: &Path) -> Result<Vec<Source>> {
     }
     files.sort();
     let mut sources = Vec::new();
-    let mut cfg_files = BTreeSet::new();
+    let mut cfg_files = BTreeSet::<String>::new();
     for file in files {
         let text = std::fs::read_to_string(tree.join(&file)).with_context(|| format!("cannot read {file}"))?;
         let generated = generate(&file, &text)?;
         cfg_files.extend(generated.cfg_modules.iter().flat_map(|module| module_paths(&file, module)));
         sources.push(Source { file, text, sites: generated.sites, first: 0 });
     }
+    // The submodules of a conditional `mod.rs` are conditional too.
+    let cfg_folders: Vec<&str> = cfg_files.iter().filter_map(|file| file.strip_suffix("/mod.rs")).collect();
+    let is_conditional =
+        |file: &str| cfg_files.contains(file) || cfg_folders.iter().any(|folder| Path::new(file).starts_with(folder));
+    sources.retain(|source| !source.file.starts_with(TRANSPORTS));
     // No checker looks at metrics.
-    sources.retain(|source| !cfg_files.contains(&source.file) && !source.file.ends_with("/metrics.rs"));
+    sources.retain(|source| !is_conditional(&source.file) && !source.file.ends_with("/metrics.rs"));
     let mut next = 1;
     for source in &mut sources {
         source.first = next;
@@ -112,13 +120,15 @@ mod tests {
         let sources = sources(Path::new("..")).unwrap();
         let has = |file: &str| sources.iter().any(|source| source.file == file);
         assert!(
-            has("store/src/apply/fire.rs")
+            has("store/src/apply/tasks/fire.rs")
                 && has("server/src/policy/occurrence.rs")
                 && has("raft/src/log_store/mod.rs")
         );
         for file in [
             "store/src/apply/testing.rs",
-            "store/src/apply/work_tests.rs",
+            "store/src/apply/work/tests.rs",
+            "server/src/delivery/targets/http.rs",
+            "store/src/apply/tests/golden.rs",
             "raft/src/storage_tests.rs",
             "raft/src/metrics.rs",
         ] {
