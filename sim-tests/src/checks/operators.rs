@@ -291,6 +291,7 @@ fn latest<'a, 'h: 'a>(seen: impl Iterator<Item = &'a (u64, &'h Members)>) -> Opt
 mod tests {
     use super::super::testing::*;
     use super::*;
+    use crate::checks::support::fixtures::violation_text;
     use crate::plan::{Fault, NodeRole, NodeSelector};
 
     const ADD: ClusterChange = ClusterChange::AddNode { id: NodeId(4) };
@@ -390,7 +391,9 @@ mod tests {
                 script.at(at).operator_request(call, 1, 1, ADD).at(at + 50).operator_response(call, refused())
             })
         };
-        refuses(NAME, tries(calm()).event(Event::ChangeAbandoned { change: 1 }));
+        // Each refusal is a violation too, so look for the one about giving up.
+        let found = finding(NAME, tries(calm()).event(Event::ChangeAbandoned { change: 1 }));
+        assert!(violation_text(&found).contains("failed 12 times"), "{found:?}");
         let killed = || tries(calm().killed(3)).event(Event::ChangeAbandoned { change: 1 });
         accepts(NAME, killed());
     }

@@ -792,7 +792,7 @@ pub fn long(fires: u64) -> History {
     script.bound("queue", 1, 10).healed().converged().final_task(1, |_| {}).event(whole).done()
 }
 
-fn finding(name: &str, script: Script) -> Finding {
+pub fn finding(name: &str, script: Script) -> Finding {
     let history = script.done();
     let (_, check) = ALL.iter().find(|(known, _)| *known == name).expect("a registered invariant");
     check(&Facts::new(&history))

@@ -57,9 +57,8 @@ fn trigger() -> Action {
 
 #[test]
 fn version_and_name_errors_match_the_state_at_the_time() {
-    for (version, explained) in [(1, true), (2, true), (3, true)] {
-        let script = refused_request(put_if(Some(version), false), 412, "version_mismatch");
-        if explained { accepts(NAME, script) } else { refuses(NAME, script) }
+    for version in 1..=3 {
+        accepts(NAME, refused_request(put_if(Some(version), false), 412, "version_mismatch"));
     }
     // The task has version 1 throughout the request.
     let before = |version| {
@@ -129,7 +128,7 @@ fn error_code_must_match_the_definition_defect() {
     refuses(NAME, bad("never_occurs", |spec| spec.priority = 101));
     refuses(NAME, refused_request(put(), 400, "limit_exceeded"));
     let Action::Put { name, spec, .. } = put_with(|spec| spec.priority = 101) else { unreachable!() };
-    let taken = refused_request(get(), 503, "no_leader").at(4000).invoke(2, Action::PutInvalid { name, spec });
+    let taken = Script::new().at(100).entry(3).task(3, 1, 0).at(4000).invoke(2, Action::PutInvalid { name, spec });
     refuses(NAME, taken.wrote(2, campanile_model::api::Change::Updated, 3));
 }
 

@@ -11,12 +11,10 @@ use crate::cli::output::write_file;
 use crate::report::{FindingLine, Judgement};
 
 /// Commands that no seed is expected to write to the log, each with the reason.
-const NEVER_WRITTEN: [(&str, &str); 6] = [
+const NEVER_WRITTEN: [(&str, &str); 4] = [
     ("By", "the command that it wraps is counted instead"),
     ("PostponeTimer", "no simulated node meets a definition that it cannot use"),
-    ("DeleteQueue", "queues are deleted only with their namespace"),
     ("DeleteSecret", "secrets are deleted only with their namespace"),
-    ("DeleteRole", "the authentication workload never deletes its roles"),
     ("NodeRemoved", "the log already knows every node that a simulation removes"),
 ];
 
