@@ -68,6 +68,11 @@ pub fn current(name: &str) -> &str {
     ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| *new)
 }
 
+/// Returns the old name for a current one, and any other name unchanged. Seeds are derived from it.
+pub fn original(name: &str) -> &str {
+    ALIASES.iter().find(|(_, new)| *new == name).map_or(name, |(old, _)| *old)
+}
+
 /// Deserializes bounds under their current names.
 pub fn bounds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bounds, D::Error> {
     let mut bounds = Bounds::new();
@@ -98,7 +103,7 @@ mod tests {
     #[test]
     fn old_names_give_the_same_scenario() {
         let text = |pick: fn(&'static str, &'static str) -> &'static str| {
-            let name = |new: &'static str| pick(ALIASES.iter().find(|alias| alias.1 == new).unwrap().0, new);
+            let name = |new: &'static str| pick(original(new), new);
             let [time_scale, final_phase, workers, auth, flaky] =
                 ["time_scale", "final_phase", "workers", "auth", "receiver_flaky"].map(name);
             let mut text = format!(
