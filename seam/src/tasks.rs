@@ -202,7 +202,7 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
 }
 
 /// Simulates the time that a list request takes, so that list requests overlap. Every list calls this before it reads.
-/// Sleeps for the `list_takes_ms` bound in simulation, and does nothing in a real build.
+/// Sleeps for the `list_latency_ms` bound in simulation, and does nothing in a real build.
 pub async fn simulate_list_latency() {
     #[cfg(madsim)]
     clock::sleep(crate::sim::bound(crate::sim::Bound::ListLatency, Duration::ZERO)).await;

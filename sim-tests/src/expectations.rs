@@ -38,8 +38,8 @@ pub fn check(scenario: &Scenario, history: &History) -> Finding {
     Finding::Violated(violations)
 }
 
-/// Returns a violation if the scenario sets `final_phase` and the simulated cluster converged, but the final phase never
-/// ran. The `liveness` checker reports a cluster that did not converge.
+/// Returns a violation if the scenario sets `final_phase` and the simulated cluster converged, but the final phase
+/// never ran. The `liveness` checker reports a cluster that did not converge.
 pub fn missing_final_phase(scenario: &Scenario, history: &History) -> Option<Violation> {
     let last_position =
         |predicate: fn(&Event) -> bool| history.events.iter().rposition(|timed| predicate(&timed.event));

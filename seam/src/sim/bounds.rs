@@ -77,9 +77,9 @@ bounds! {
     OvertakingTimers, "overtaking_timers", 1..=8, "timers that may overtake a burst at once";
     WaitingDecisions, "waiting_decisions", 2..=8, "decisions waiting to be proposed";
     Expiries, "expiries", 1..=4, "tasks removed by one log entry";
-    ExpiredLedgerEntries, "expired_ledger_entries", 1..=4, "ledger entries of an expiring task that one log entry removes";
+    ExpiredLedgerEntries, "expired_ledger_entries", 1..=4, "an expiring task's ledger entries removed per log entry";
     WaitingExpiries, "waiting_expiries", 4..=16, "tasks waiting to be removed";
-    GcInterval, "gc_interval_ms", 500..=3_000, "interval between garbage collection passes over the time index and the keys";
+    GcInterval, "gc_interval_ms", 500..=3_000, "interval between garbage collections of the time index and the keys";
     GcStep, "gc_step", 1..=8, "time index rows that garbage collection scans in one step";
     RemovedPerEntry, "removed_per_entry", 1..=5, "ledger entries or keys that one log entry removes";
     TrimQueue, "trim_queue", 1..=3, "tasks queued for ledger trimming";

@@ -41,7 +41,7 @@ const STUCK_SEEDS: u64 = 12;
 /// Seeds per candidate if the search is still stuck and more than `LARGE_CASE_EVENTS` events remain.
 const STILL_STUCK_SEEDS: u64 = 60;
 const LARGE_CASE_EVENTS: usize = 20;
-/// The task that replaces bulk operations. Its interval matches the clients' highest rate, scaled for a coarse time scale.
+/// The task that replaces bulk operations. Its interval matches the clients' highest rate at each time scale.
 const LOAD_TASK: &str = "standing-load";
 const LOAD_INTERVAL: &str = "100ms";
 const LOAD_INTERVAL_COARSE: &str = "6m";

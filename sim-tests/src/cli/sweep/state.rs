@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn unwritten_command_is_reported() {
         let mut state = State::new(identity("a"), 1);
-        let counts = [("Fire", 7), ("PutTask", 0), ("DeleteRole", 0)];
+        let counts = [("Fire", 7), ("PutTask", 0), ("DeleteSecret", 0)];
         state.commands.extend(counts.map(|(name, count)| (name.to_owned(), count)));
         assert_eq!(state.never_written().collect::<Vec<_>>(), ["PutTask"]);
         for (name, _) in NEVER_WRITTEN {
