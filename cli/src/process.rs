@@ -58,7 +58,7 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
         _ = interrupt.recv() => return Ok(()),
     };
     // Without the watcher, a token that is removed from the file would stay valid.
-    node.replica().supervisor().start("the keys", keys.watch(hangup, node.unusable_files_reporter()));
+    node.replica().supervisor().start("key-reload", keys.watch(hangup, node.unusable_files_reporter()));
     tracing::info!(node = %node_id, api = node.api_address().map(tracing::field::display), "serving");
     tokio::select! {
         error = node.failed() => return Err(error.into()),

@@ -56,7 +56,7 @@ impl Reads {
     pub fn start(deps: Deps, supervisor: &Supervisor) -> Self {
         let inner = Arc::new(deps);
         let (waiting, queue) = mpsc::channel(knob!(ReadsWaiting, MAX_WAITING));
-        supervisor.start("reads", run_rounds(inner.clone(), queue));
+        supervisor.start("read-index", run_rounds(inner.clone(), queue));
         Self { inner, waiting }
     }
 

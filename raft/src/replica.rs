@@ -215,15 +215,15 @@ impl Replica {
             drop(raft.shutdown().await);
             return Err(error);
         }
-        supervisor.start("beats", heartbeats.clone().run(stopping.clone()));
-        supervisor.spawn("catching up", heartbeats.clone().catch_up(reads.clone(), stopping.clone()));
+        supervisor.start("heartbeats", heartbeats.clone().run(stopping.clone()));
+        supervisor.spawn("catch-up", heartbeats.clone().catch_up(reads.clone(), stopping.clone()));
         let (bootstrapping, mut stopped) = (bootstrap.clone().run(stopping.clone()), stopping.clone());
-        supervisor.start("formation", async move {
+        supervisor.start("bootstrap", async move {
             // Returns when the node belongs to a cluster.
             bootstrapping.await;
             drop(stopped.wait_for(|stopping| *stopping).await);
         });
-        supervisor.start("standing", self_check.clone().run(stopping.clone()));
+        supervisor.start("self-check", self_check.clone().run(stopping.clone()));
         supervisor.start("membership", members.clone().finish_changes(stopping.clone()));
         let compaction = compaction::run(
             raft.clone(),
@@ -235,12 +235,12 @@ impl Replica {
             stopping.clone(),
         );
         let on_error = supervisor.clone();
-        supervisor.start("flushes", async move {
+        supervisor.start("log-compaction", async move {
             if let Err(error) = compaction.await {
                 on_error.raise(format!("identity file: {error}"));
             }
         });
-        supervisor.start("the watch over raft", watch_core(raft.clone(), supervisor.clone(), stopping.clone()));
+        supervisor.start("raft-monitor", watch_core(raft.clone(), supervisor.clone(), stopping.clone()));
         let node = Arc::new(Components {
             identity,
             log,
@@ -263,7 +263,7 @@ impl Replica {
             run_query_handler: OnceLock::new(),
         });
         let server = peer_server::serve(listener, node.clone(), stopping);
-        node.supervisor.start("the peer server", async move {
+        node.supervisor.start("peer-server", async move {
             server.await;
             drop(running_sender);
         });

@@ -138,10 +138,8 @@ impl StateMachine {
             publisher,
             metrics: metrics.clone(),
         };
-        let thread = Arc::new(seam::spawn_dedicated(
-            "campanile-apply",
-            supervisor.watch("the state's writer", writer.run(queue)),
-        )?);
+        let thread =
+            Arc::new(seam::spawn_dedicated("campanile-apply", supervisor.watch("state-writer", writer.run(queue)))?);
         Ok(Self { store, work, position: receiver, durable, metrics, supervisor, _thread: thread })
     }
 

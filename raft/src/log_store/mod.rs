@@ -134,7 +134,7 @@ impl LogStore {
             supervisor: supervisor.clone(),
         });
         let (queue, jobs) = mpsc::channel(QUEUE_CAPACITY);
-        let writer = supervisor.watch("the log's writer", writer::run(shared.clone(), jobs));
+        let writer = supervisor.watch("log-writer", writer::run(shared.clone(), jobs));
         let thread = seam::spawn_dedicated("campanile-log", writer)?;
         Ok(Self { shared, queue, _thread: Arc::new(thread) })
     }

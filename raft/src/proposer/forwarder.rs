@@ -50,7 +50,7 @@ pub fn start(waiting: Arc<Lanes>, deps: &Deps) {
     let origin = seam::rng().random_range(1..u64::MAX);
     let forwarder = Arc::new(Forwarder { waiting, raft, peers, metrics, origin, sent: AtomicU64::new(0) });
     let running = forwarder.run(deps.leadership.clone(), deps.stopping.clone());
-    deps.supervisor.start("the forwarder", running);
+    deps.supervisor.start("forwarder", running);
 }
 
 /// The namespace of each call in flight for one lane. Clones share the list.

@@ -134,7 +134,7 @@ impl Proposer {
         let outgoing = Arc::new(Lanes::new(&deps.limits));
         let Deps { leadership, clock, leaderless, levels, metrics, stopping, supervisor, .. } = deps.clone();
         forwarder::start(outgoing.clone(), &deps);
-        let batcher = supervisor.watch("the batcher", batcher::run(lanes.clone(), deps));
+        let batcher = supervisor.watch("batcher", batcher::run(lanes.clone(), deps));
         let (stop_on_drop, dropped) = oneshot::channel();
         let thread = seam::spawn_dedicated("campanile-propose", async move {
             tokio::select! {

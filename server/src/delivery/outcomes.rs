@@ -30,7 +30,7 @@ impl Reporter {
     pub fn start(replica: Replica, clock: Clock, metrics: Arc<Metrics>) -> Self {
         let (inbox, reports) = mpsc::channel(knob!(OutcomesWaiting, MAX_QUEUED));
         let (done, idle) = oneshot::channel();
-        replica.supervisor().clone().spawn("the reports", async move {
+        replica.supervisor().clone().spawn("outcome-reports", async move {
             run(reports, replica, clock, metrics).await;
             let _ = done.send(());
         });
@@ -67,7 +67,7 @@ async fn run(mut inbox: mpsc::Receiver<OutcomeItem>, replica: Replica, clock: Cl
         }
         probe_fill!("outcome lines", items.len(), knob!(OutcomeItems, MAX_BATCH));
         let (replica, clock, metrics) = (replica.clone(), clock.clone(), metrics.clone());
-        replica.supervisor().clone().spawn("the reports", async move {
+        replica.supervisor().clone().spawn("outcome-reports", async move {
             commit(items, &replica, &clock, &metrics).await;
             drop(permit);
         });

@@ -272,7 +272,7 @@ impl Node {
             let (replica, clock, metrics) = (replica.clone(), clock.clone(), metrics.clone());
             async move { Dispatcher::new(config, replica, clock, metrics, seam::rng()).run(dispatcher_drain, queries).await }
         };
-        let dispatcher_ended = start(&deliveries, supervisor, "the dispatcher", dispatcher);
+        let dispatcher_ended = start(&deliveries, supervisor, "dispatcher", dispatcher);
         let scheduler = scheduler::run(
             SchedulerConfig { node, catch_up_rate: config.catch_up_rate, tick: config.replica.timing.tick },
             replica.clone(),
@@ -280,7 +280,7 @@ impl Node {
             plans.clone(),
             metrics.clone(),
         );
-        start(&consensus, supervisor, "the conductor", scheduler);
+        start(&consensus, supervisor, "scheduler", scheduler);
         let gauges = gauges::watch(
             node,
             replica.clone(),
@@ -292,13 +292,13 @@ impl Node {
         );
         let certificates = Certificates::new(config.tls.clone(), config.replica.tls.clone());
         let (watched, watch_clock) = (certificates.clone(), clock.clone());
-        start(&consensus, supervisor, "the certificates", async move { watched.watch(watch_clock).await });
+        start(&consensus, supervisor, "certificates", async move { watched.watch(watch_clock).await });
         metrics.insecure.set(i64::from(config.insecure));
         metrics.set_security(config.ports().describe(&config.networks), !config.networks.lead_to_credentials());
-        start(&consensus, supervisor, "the gauges", gauges);
+        start(&consensus, supervisor, "gauges", gauges);
         if config.insecure {
             let clock = clock.clone();
-            start(&consensus, supervisor, "the warning", async move {
+            start(&consensus, supervisor, "insecure-warning", async move {
                 loop {
                     tracing::warn!(
                         "running with --insecure: anyone who can reach this node can read or change everything"
@@ -309,8 +309,7 @@ impl Node {
         }
 
         // Subscribe before the service reads the applied index, so that no event is missed in between.
-        let changes =
-            replica.subscribe("the events of runs", knob!(EventEffects, events::EFFECTS), events::is_relevant);
+        let changes = replica.subscribe("run-events", knob!(EventEffects, events::EFFECTS), events::is_relevant);
         let service = Service::new(
             (node, config.insecure),
             (replica.clone(), Threads::clone(&scans)),
@@ -321,7 +320,7 @@ impl Node {
             (logs, dispatcher_handle),
         );
         let executor_effects =
-            replica.subscribe("the executor", knob!(ExecutorEffects, executor::EFFECT_BUFFER), executor::is_relevant);
+            replica.subscribe("executor", knob!(ExecutorEffects, executor::EFFECT_BUFFER), executor::is_relevant);
         let executor = Executor::new(
             service.clone(),
             config.labels.clone(),
@@ -330,31 +329,31 @@ impl Node {
             executor_effects,
             metrics.clone(),
         );
-        let executor_ended = start(&deliveries, supervisor, "the executor", executor.run(executor_drain));
-        start(&consensus, supervisor, "the deletion of namespaces", service.clone().finish_deletions());
+        let executor_ended = start(&deliveries, supervisor, "executor", executor.run(executor_drain));
+        start(&consensus, supervisor, "namespace-deletion", service.clone().finish_deletions());
         start(
             &consensus,
             supervisor,
-            "the keys of issuers",
+            "issuer-keys",
             access.clone().run_key_fetcher(clock.clone(), config.egress.clone()),
         );
         let audit =
             access.clone().run_audit_flusher(replica.clone(), clock.clone(), config.audit_kept, metrics.clone());
-        start(&consensus, supervisor, "the audit", audit);
-        start(&consensus, supervisor, "the sealing of secrets", service.clone().run_key_rotation());
-        start(&consensus, supervisor, "the search for lost keys", service.clone().run_missing_key_scan());
-        start(&consensus, supervisor, "the hearing of workers", service.clone().run_worker_registry());
-        start(&consensus, supervisor, "the search for rot", scrub::run(replica.clone(), clock.clone()));
+        start(&consensus, supervisor, "audit", audit);
+        start(&consensus, supervisor, "key-rotation", service.clone().run_key_rotation());
+        start(&consensus, supervisor, "missing-key-scan", service.clone().run_missing_key_scan());
+        start(&consensus, supervisor, "worker-registry", service.clone().run_worker_registry());
+        start(&consensus, supervisor, "scrub", scrub::run(replica.clone(), clock.clone()));
         let (waiters, events, logs) = (service.waiters.clone(), service.events.clone(), service.logs.clone());
         let running = events.clone().run(changes);
-        start(&Threads::current(), supervisor, "the events of runs", async move {
+        start(&Threads::current(), supervisor, "run-events", async move {
             running.await;
             Ok(())
         });
         let changes =
-            replica.subscribe("the waiting room", knob!(WaiterEffects, waiters::EFFECT_BUFFER), waiters::is_relevant);
+            replica.subscribe("claim-waiters", knob!(WaiterEffects, waiters::EFFECT_BUFFER), waiters::is_relevant);
         let running = waiters.clone().run(changes, replica.leadership(), clock.clone());
-        start(&Threads::current(), supervisor, "the waiting room", async move {
+        start(&Threads::current(), supervisor, "claim-waiters", async move {
             running.await;
             Ok(())
         });
@@ -378,7 +377,7 @@ impl Node {
         let local_router = LocalRouter::new(router.clone());
         let server_ended = listening.map(|(listener, _)| {
             let server = listener::serve(connections.api, (listener, config.tls), router, metrics.clone(), api_drain);
-            start(&Threads::current(), supervisor, "the API", async move {
+            start(&Threads::current(), supervisor, "api", async move {
                 server.await;
                 Ok(())
             })

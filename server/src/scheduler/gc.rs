@@ -71,7 +71,7 @@ impl GarbageCollector {
             self.scanned_at = Some(now);
         }
         let (context, busy) = (context.clone(), self.busy.clone());
-        context.replica.supervisor().clone().spawn("housekeeping", async move {
+        context.replica.supervisor().clone().spawn("gc", async move {
             if let Err(error) = collect_garbage(&context, tasks, due.then_some(undecided_since)).await {
                 context.replica.supervisor().raise(format!("garbage collection failed: {error}"));
             }

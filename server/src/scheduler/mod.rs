@@ -134,7 +134,7 @@ struct LeaderTerm {
 impl LeaderTerm {
     fn begin(context: &Arc<Context>, previous_leader: Option<NodeId>) -> Result<Self, StoreError> {
         // Subscribe before taking the view, so that no effect falls between the two.
-        let effects = context.replica.subscribe("conductor", knob!(SchedulerEffects, EFFECT_BUFFER), |_| true);
+        let effects = context.replica.subscribe("scheduler", knob!(SchedulerEffects, EFFECT_BUFFER), |_| true);
         let view = context.replica.store().view();
         let now = context.clock.now();
         let context = Arc::new(Context { leader_since: now, ..Context::clone(context) });

@@ -57,7 +57,7 @@ impl Recovery {
         }
         self.needs_scan = false;
         let (context, scanning) = (context.clone(), self.scanning.clone());
-        context.replica.supervisor().clone().spawn("the search for orphans", async move {
+        context.replica.supervisor().clone().spawn("recovery", async move {
             let result = async {
                 recover_runs(&context).await?;
                 withdraw_removed_nodes(&context).await
