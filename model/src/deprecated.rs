@@ -274,3 +274,48 @@ impl ClaimRow {
     #[deprecated = "use `REPEAT_WINDOW_FACTOR`"]
     pub const ASKED_AGAIN: u64 = Self::REPEAT_WINDOW_FACTOR;
 }
+
+impl Level {
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const NAMESPACES: Self = Self(2);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const WORK: Self = Self(3);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const FLOW: Self = Self(4);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const COMMANDS: Self = Self(5);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const BROADCAST: Self = Self(6);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const ACCESS: Self = Self(7);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const TENANCY: Self = Self(8);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const ROOM: Self = Self(9);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const LETTERS: Self = Self(10);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const RETRY_NOW: Self = Self(11);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const PATIENCE: Self = Self(12);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const PACE: Self = Self(13);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const ACCOUNTS: Self = Self(14);
+    #[doc(hidden)]
+    #[deprecated = "use `BASELINE`"]
+    pub const GRACE: Self = Self(15);
+}
