@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use crate::config::SnapshotPolicy;
 use crate::identity::Identity;
+use crate::legacy;
 use crate::log_store::LogStore;
 use crate::metrics::Metrics;
 use crate::state_machine::Raft;
@@ -53,6 +54,7 @@ pub async fn run(
         (clock.instant(), clock.instant(), FIRST_RECORD_INTERVAL);
     let mut snapshot_bytes = metrics.log_bytes.get();
     let mut growth = LogGrowth::default();
+    let has_unreleased_entries = legacy::has_unreleased_entries(&mut log.clone()).await;
     loop {
         tokio::select! {
             biased;
@@ -95,7 +97,8 @@ pub async fn run(
         let threshold = if is_idle { policy.log_bytes / IDLE_DIVISOR } else { policy.log_bytes };
         let is_size_due = bytes - snapshot_bytes >= threshold.max(1);
         let is_time_due = now.saturating_duration_since(snapshot_at) >= policy.interval && applied > snapshot;
-        if is_size_due || is_time_due {
+        let must_purge = has_unreleased_entries && purged.is_none();
+        if is_size_due || is_time_due || (must_purge && applied > snapshot) {
             if raft.trigger().snapshot().await.is_err() {
                 return Ok(());
             }
@@ -106,6 +109,7 @@ pub async fn run(
         }
         growth.sample(bytes, last.map_or(0, |last| last.index), policy.keep_bytes / SAMPLES);
         let upto = snapshot.and_then(|snapshot| growth.purge(&policy, snapshot.index, needed.unwrap_or(u64::MAX)));
+        let upto = if must_purge { snapshot.map(|snapshot| snapshot.index) } else { upto };
         if let Some(upto) = upto.filter(|upto| purged.is_none_or(|purged| *upto > purged.index))
             && raft.trigger().purge_log(upto).await.is_err()
         {

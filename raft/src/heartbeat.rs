@@ -478,7 +478,7 @@ impl Inner {
         let number = self.heartbeats_sent.fetch_add(1, Ordering::Relaxed) + 1;
         let draining = *self.draining.borrow() || *self.is_behind.borrow();
         let (max_level, capacity) = (self.levels.newest(), *self.capacity.borrow());
-        let sends_capacity = capacity != Capacity::default() && self.levels.current() >= Level::COMMANDS;
+        let sends_capacity = capacity != Capacity::default() && self.levels.current() >= Level::BASELINE;
         let capacity = Trailing(sends_capacity.then(|| Box::new(capacity)));
         let message = HeartbeatRequest {
             node: self.node,

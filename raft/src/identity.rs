@@ -33,6 +33,11 @@ impl ClusterId {
         Self(if level >= Level::V16 { random >> 32 << 32 | u128::from(TAGGED) } else { random })
     }
 
+    /// Returns the feature level at which the cluster starts: the highest that all its founders allowed.
+    pub fn initial_level(self) -> Level {
+        if self.0 as u32 == TAGGED { Level::V16 } else { Level::BASELINE }
+    }
+
     /// Returns the `webhook-id` of an occurrence. It ends with the first digits of this id, so that a receiver can tell
     /// clusters apart, unless the cluster was formed below level 16: its receivers may have stored ids without a tag.
     pub fn webhook_id(self, occurrence: OccurrenceId) -> String {

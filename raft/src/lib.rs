@@ -27,6 +27,7 @@ mod identity;
 mod leaderless;
 mod leadership;
 mod leases;
+mod legacy;
 mod levels;
 mod liveness;
 mod log_store;

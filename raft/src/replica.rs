@@ -105,7 +105,10 @@ impl Replica {
             state: store.last_applied()?.1.is_some(),
         };
         let levels = build.levels.clone();
-        let level = levels.update(store.level()).map_err(StartError::from);
+        let level = match store.level() {
+            level if level.is_unreleased() => Err(campanile_store::StoreError::UnreleasedLevel(level).into()),
+            level => levels.update(level).map_err(StartError::from),
+        };
         let identity = level.and_then(|()| Identity::open(disk, config.node, build, contents));
         let identity = identity.and_then(|identity| match log.owner(config.node)? {
             owner if owner == config.node => Ok(identity),
@@ -321,10 +324,6 @@ impl Replica {
     /// Adds a node that was started with `join`, once it has caught up: as a voter, or as a learner, which delivers
     /// like a voter. Adding a learner again as a voter promotes it.
     pub async fn add_node(&self, node: NodeId, peer: String, as_voter: bool) -> Result<(), MembershipError> {
-        if !as_voter && self.levels().current() < Level::COMMANDS {
-            let reason = "some nodes run a build that does not support non-voting members; upgrade them first";
-            return Err(MembershipError::Refused(reason.into()));
-        }
         self.change(if as_voter {
             MembersRequest::Add { node, peer }
         } else {

@@ -14,7 +14,7 @@ use campanile_model::Timestamp;
 pub fn instant() -> Instant {
     let now = Instant::now();
     #[cfg(madsim)]
-    let now = rates::to_local(now);
+    let now = rates::local_time(now);
     now
 }
 

@@ -4,6 +4,7 @@
 //! `raft`, reads from `store` views, and computes due times with `timer`.
 
 mod auth;
+mod commands;
 mod definition;
 mod delivery;
 mod drain;

@@ -20,6 +20,7 @@ use campanile_timer::{Anchors, Plan, unify_zone};
 use rand::{Rng, rngs::SmallRng};
 
 use crate::auth::Auth;
+use crate::commands::node_commands;
 use crate::definition::plan_cache::{CompiledTask, PlanCache, PlanError};
 use crate::definition::unify_urls;
 use crate::policy::attempt::{self, ResultKind, SendResult};
@@ -151,7 +152,26 @@ impl Preparer {
                 Ok(())
             }
             Command::By(acting) => self.prepare_command(proposal, &mut acting.command),
-            _ => Ok(()),
+            Command::CancelRun { .. }
+            | Command::CreateNamespace { .. }
+            | Command::DeleteNamespace { .. }
+            | Command::PutQueue { .. }
+            | Command::DeleteQueue { .. }
+            | Command::Beat(_)
+            | Command::ForgetDead { .. }
+            | Command::OrderWorker { .. }
+            | Command::StopRun { .. }
+            | Command::PrioritizeRun { .. }
+            | Command::CreateToken { .. }
+            | Command::RevokeToken { .. }
+            | Command::DeleteSecret { .. }
+            | Command::SetQuota { .. }
+            | Command::PutRole { .. }
+            | Command::DeleteRole { .. }
+            | Command::SetNetworks { .. }
+            | Command::RetryNow { .. }
+            | Command::ReplaceFileToken { .. }
+            | node_commands!() => Ok(()),
         }
     }
 
@@ -333,13 +353,9 @@ fn reject_empty_claim(proposal: &Preparation<'_>, claim: &Claim) -> Result<(), R
     }
     let may_work = worker_row.is_none_or(|row| row.order == WorkerOrder::Work);
     for queue in queues.iter().filter(|_| may_work) {
-        let row = proposal.view.queue_for_claim(&worker.namespace, queue).map_err(storage_error)?;
+        let claimable = proposal.view.claimable(&worker.namespace, queue, Some(&about.labels), proposal.time);
         // `apply` rejects the claim if the queue does not exist.
-        let has_claimable = |row: Queue| {
-            let waiting = row.waiting_for(&about.labels);
-            waiting > 0 && row.allows(proposal.time) > 0
-        };
-        if row.is_none_or(has_claimable) {
+        if claimable.map_err(storage_error)?.is_none_or(|claimable| claimable.runs > 0) {
             return Ok(());
         }
     }

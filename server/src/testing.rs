@@ -107,10 +107,8 @@ impl OneNode {
         let mut leadership = replica.leadership();
         leadership.wait_for(|now| now.ready).await.expect("the node becomes leader");
         let node = Self { replica, clock, plans };
-        while node.replica.store().view().level() < level {
-            let to = node.replica.store().view().level().next();
-            node.write(Command::RaiseLevel { to }).await;
-        }
+        let raise = (Level::FIRST.0 + 1..=level.0).map(|to| Command::RaiseLevel { to: Level(to) });
+        node.replica.propose(Lane::Api, raise.collect()).await.expect("the level is raised");
         node
     }
 

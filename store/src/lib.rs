@@ -35,6 +35,7 @@ pub use schema::TimerRow;
 pub use schema::{RunBlob, TimerKey};
 pub use snapshot::{IncomingSnapshot, Manifest, ManifestFile, ReceivedSnapshot, Snapshot};
 pub use store::Store;
+pub use view::Claimable;
 pub use view::{
     AuditQuery, DeadLetterQuery, LedgerQuery, LedgerRecord, Page, RunQuery, ScrubCursor, TaskQuery, View, WorkerQuery,
 };

@@ -1,5 +1,6 @@
 //! Read access to one consistent state at a known log index. A view stays valid for as long as it is held.
 
+mod claimable;
 mod history;
 #[cfg(any(test, madsim))]
 mod integrity;
@@ -19,6 +20,7 @@ use campanile_model::{
     WaitQueue, WakeTimer, WorkerName, WorkerState, limits, parse_private_queue,
 };
 
+pub use claimable::Claimable;
 pub use history::{LedgerQuery, LedgerRecord, RunQuery};
 pub use lists::{AuditQuery, DeadLetterQuery, Page, TaskQuery, WorkerQuery};
 #[cfg(madsim)]

@@ -9,9 +9,13 @@ impl ServeConfig {
     /// Checks ranges, and settings that contradict each other.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         ensure(self.node.0 > 0, "node", "must be positive")?;
-        let levels = Level::FIRST..=Level::NEWEST;
-        let supported =
-            format!("must be between {} and {}, the levels that this build supports", Level::FIRST, Level::NEWEST);
+        let levels = Level::BASELINE..=Level::NEWEST;
+        let supported = format!(
+            "must be between {} and {}; raise a cluster that is held at a lower level with the previous release first, by \
+     restarting its nodes without --max-level",
+            Level::BASELINE,
+            Level::NEWEST
+        );
         ensure(levels.contains(&self.max_level), "max_level", &supported)?;
         let addresses = [
             ("listen", Some(&self.listen)),

@@ -16,14 +16,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a hello call with this certificate, claiming to be the node `claimed`. Returns whether the call was accepted,
 /// or `None` if there was no response.
-pub async fn is_accepted_as_peer(tls: Tls, claimed: NodeId, (to, address): (NodeId, String)) -> Option<bool> {
+pub async fn is_accepted_as_peer(tls: Tls, claimed: NodeId, to: NodeId, address: String) -> Option<bool> {
     let channel = Channel::new(identity(tls, claimed)?, Arc::default(), to, address, TIMEOUT);
     was_accepted(channel.call_empty::<HelloResponse>(HELLO, TIMEOUT).await)
 }
 
 /// Like [`is_accepted_as_peer`], with a call that only cluster members may make. Learns the cluster id from the called
 /// node first.
-pub async fn is_accepted_as_member(tls: Tls, claimed: NodeId, (to, address): (NodeId, String)) -> Option<bool> {
+pub async fn is_accepted_as_member(tls: Tls, claimed: NodeId, to: NodeId, address: String) -> Option<bool> {
     let identity = identity(tls, claimed)?;
     let channel = Channel::new(identity.clone(), Arc::default(), to, address, TIMEOUT);
     let hello: HelloResponse = channel.call_empty(HELLO, TIMEOUT).await.ok()?;

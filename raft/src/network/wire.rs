@@ -221,7 +221,7 @@ pub struct HeartbeatRequest {
     pub draining: bool,
     /// The newest feature level that the sender supports.
     pub max_level: Level,
-    /// Sent from [`Level::COMMANDS`] on, unless it is the default.
+    /// Omitted if it is the default.
     pub capacity: Trailing<Capacity>,
 }
 
@@ -277,21 +277,10 @@ pub struct Lease {
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum MembersRequest {
-    Add {
-        node: NodeId,
-        peer: String,
-    },
-    Remove {
-        node: NodeId,
-    },
-    Transfer {
-        to: NodeId,
-    },
-    /// Since [`Level::COMMANDS`].
-    AddLearner {
-        node: NodeId,
-        peer: String,
-    },
+    Add { node: NodeId, peer: String },
+    Remove { node: NodeId },
+    Transfer { to: NodeId },
+    AddLearner { node: NodeId, peer: String },
 }
 
 #[derive(Debug, Encode, Decode)]

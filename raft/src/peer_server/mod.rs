@@ -134,7 +134,7 @@ impl Server {
             let (server, slot) = (self.clone(), slot.clone());
             service_fn(move |request| {
                 let (server, slot, certificate) = (server.clone(), slot.clone(), certificate.clone());
-                async move { Ok::<_, Infallible>(server.respond(request, (from, &certificate), &slot).await) }
+                async move { Ok::<_, Infallible>(server.respond(request, from, &certificate, &slot).await) }
             })
         };
         let connection = http2::Builder::new(seam::Executor)
@@ -181,7 +181,8 @@ impl Server {
     async fn respond(
         &self,
         request: Request<Incoming>,
-        (from, certificate): (SocketAddr, &PeerCertificate),
+        from: SocketAddr,
+        certificate: &PeerCertificate,
         slot: &Connection,
     ) -> Response<Body> {
         let result = match self.admit(&request, certificate) {

@@ -151,8 +151,16 @@ impl Cluster {
         for host in cluster.hosts.values_mut() {
             host.start().await;
         }
-        cluster.leader().await;
+        cluster.raise_level().await;
         cluster
+    }
+
+    /// Sets the new cluster's feature level, as the scheduler of a node does.
+    pub async fn raise_level(&self) {
+        let raise = (Level::FIRST.0 + 1..=Level::BASELINE.0).map(|to| Command::RaiseLevel { to: Level(to) });
+        self.replica(self.leader().await).propose(Lane::Api, raise.collect()).await.unwrap();
+        let is_raised = |(_, replica): (u64, &Replica)| replica.levels().current() == Level::BASELINE;
+        wait_until("every node has applied the level", || self.running().all(is_raised)).await;
     }
 
     pub fn host(&mut self, id: u64) -> &mut Host {

@@ -87,13 +87,6 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     host.start().await;
     wait_until("the newcomer knows the cluster", || host.replica().cluster_id().is_some()).await;
     cluster.hosts.insert(4, host);
-    // Learners need a higher feature level.
-    for level in Level::FIRST.0 + 1..=Level::COMMANDS.0 {
-        let raise = Command::RaiseLevel { to: Level(level) };
-        cluster.replica(leader).propose(Lane::Api, vec![raise]).await.unwrap();
-    }
-    wait_until("the follower has applied the new level", || cluster.replica(via).levels().current() == Level::COMMANDS)
-        .await;
     // First as a learner: it receives everything, and cannot be added as a learner twice.
     cluster.replica(via).add_node(NodeId(4), newcomer.clone(), false).await.unwrap();
     let status = cluster.replica(leader).status();

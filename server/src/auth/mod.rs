@@ -7,7 +7,9 @@
 //!
 //! This module knows nothing about routes, and stores only the hashes of secrets.
 
+mod audit;
 mod auth_failures;
+mod authorize;
 mod denials;
 mod file_tokens;
 mod issuers;
@@ -18,22 +20,21 @@ mod token_format;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use campanile_model::{
-    AccessToken, Actor, AuditRow, Authenticated, Code, Command, Grant, Level, Millis, Rejection, Reply, Right, Rights,
-    RunId, SecretHash, Timestamp, built_in_role, limits, parse_private_queue,
+    AccessToken, Actor, Code, Command, Grant, Rejection, Rights, SecretHash, Timestamp, built_in_role,
 };
-use campanile_raft::{Lane, Replica};
+use campanile_raft::Replica;
 use campanile_seam::tls::PeerCertificate;
-use campanile_seam::{self as seam, Clock, knob, planted, sometimes};
+use campanile_seam::{self as seam, Clock};
 use campanile_store::{StoreError, View};
 use tokio::sync::Semaphore;
 
 use crate::egress::Egress;
 use crate::error::{ServiceError, ServiceResult};
-use crate::telemetry::metrics::Metrics;
 use auth_failures::AuthFailures;
+pub use authorize::check_runs;
 pub use denials::Denial;
 use denials::{Denials, UNKNOWN_CALLER};
 pub use file_tokens::{FileToken, FileTokens};
@@ -42,17 +43,9 @@ pub use issuers::{Issuer, IssuerConfig, Issuers};
 pub use principal::{Principal, check_no_escalation};
 pub use token_format::{check_no_token, hide as hide_tokens, new_token, read as read_token};
 
-/// How often denials are flushed to the audit log and old audit rows are trimmed.
-const AUDIT_FLUSH_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the use of tokens is written to the log.
-const USAGE_FLUSH_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a stopping node tries to flush its remaining audit rows.
-const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many requests with an unknown token may wait for a read barrier at once. Without a leader the wait takes
 /// seconds, during which their connections cannot be evicted.
 const MAX_UNKNOWN_TOKEN_WAITERS: usize = 1000;
-/// Audit rows removed by one log entry.
-const TRIM_BATCH: u32 = 1000;
 
 /// A node's authentication and authorization. Clones share state. The default has authentication off, and allows
 /// everything.
@@ -138,12 +131,12 @@ impl Auth {
         &self,
         replica: &Replica,
         credentials: Credentials<'_>,
-        (now, instant): (Timestamp, Instant),
+        now: Timestamp,
+        instant: Instant,
     ) -> Result<Principal, (String, ServiceError)> {
         let Some(state) = &self.0 else { return Ok(Principal::anonymous()) };
         let unknown_caller = |error: ServiceError| (UNKNOWN_CALLER.to_owned(), error);
-        let (view, identity) =
-            state.authenticate(replica, credentials, (now, instant)).await.map_err(unknown_caller)?;
+        let (view, identity) = state.authenticate(replica, credentials, now, instant).await.map_err(unknown_caller)?;
         if let Some(at) = identity.expires_at.filter(|at| *at <= now) {
             let kind = if credentials.token.is_some() { "token" } else { "certificate" };
             let error = ServiceError::new(Code::Unauthenticated, format!("the {kind} expired at {at}"));
@@ -157,61 +150,6 @@ impl Auth {
         Ok(Principal::new(actor, rights, identity.grants, identity.expires_at))
     }
 
-    /// Authorizes a command by the actor that it carries. The leader calls this as the final check before appending.
-    pub fn authorize(&self, view: &View, now: Timestamp, command: &Command) -> Result<(), Rejection> {
-        let (Some(state), Some(action)) = (&self.0, command.audit_action()) else { return Ok(()) };
-        if view.level() < Level::ACCESS || planted!(PrincipalUnchecked) {
-            return Ok(());
-        }
-        let Command::By(acting) = command else {
-            // The command comes from a node with authentication off, whose client sees this message, or from a node
-            // that had not yet seen the feature level rise, which retries with the actor attached.
-            let why = "this node runs without --tokens, but the leader requires authentication: try another node";
-            return Err(Rejection::new(Code::LevelTooLow, why));
-        };
-        let Authenticated { by, command } = &**acting;
-        let rights = state.rights(view, now, by);
-        sometimes!(ForwardedRefused, rights.as_ref().is_err_and(|refused| refused.code == Code::Unauthenticated));
-        let rights = rights?;
-        principal::check(&rights, action.right, action.namespace)?;
-        for right in command.extra_rights() {
-            principal::check(&rights, right, action.namespace)?;
-        }
-        check_command(view, &rights, command)
-    }
-
-    /// Checks that an authenticated caller still has a permission: its token may have been revoked, or its roles
-    /// changed.
-    pub fn reauthorize(
-        &self,
-        view: &View,
-        now: Timestamp,
-        by: &Principal,
-        right: Right,
-        namespace: Option<&str>,
-    ) -> Result<(), Rejection> {
-        let Some(state) = &self.0 else { return Ok(()) };
-        if by.expires_at().is_some_and(|at| at <= now) {
-            return Err(Rejection::new(Code::Unauthenticated, format!("the token or certificate of {by} has expired")));
-        }
-
-        principal::check(&state.rights(view, now, by.actor())?, right, namespace)
-    }
-
-    /// Records a denied request for the audit log. Similar denials are merged into one row.
-    pub fn record_denial(&self, denial: Denial) {
-        if let Some(state) = &self.0 {
-            state.denials.add(denial);
-        }
-    }
-
-    /// Queues an audit row that could not be written, for the next flush.
-    pub fn queue_audit_row(&self, row: AuditRow) {
-        if let Some(state) = &self.0 {
-            state.denials.put(row);
-        }
-    }
-
     /// Keeps the issuers' keys up to date. Never returns.
     pub async fn run_key_fetcher(self, clock: Clock, egress: Egress) -> Result<(), StoreError> {
         match self.0 {
@@ -219,60 +157,6 @@ impl Auth {
             None => std::future::pending().await,
         }
     }
-
-    /// Flushes the remaining audit rows before the node stops.
-    pub async fn flush_on_shutdown(&self, replica: &Replica) {
-        if let Some(state) = &self.0
-            && replica.levels().current() >= Level::ACCESS
-        {
-            let _ = seam::timeout(FINAL_FLUSH_TIMEOUT, state.flush_audit(replica, false)).await;
-        }
-    }
-
-    /// Periodically flushes audit rows and token usage, and reports missing roles. On the leader, also trims the audit
-    /// log. Never returns.
-    pub async fn run_audit_flusher(
-        self,
-        replica: Replica,
-        clock: Clock,
-        retention: Millis,
-        metrics: Arc<Metrics>,
-    ) -> Result<(), StoreError> {
-        let Some(state) = self.0 else { return std::future::pending().await };
-        let (mut usage_flushed_at, mut missing) = (clock.instant(), BTreeSet::new());
-        loop {
-            clock.sleep(AUDIT_FLUSH_INTERVAL).await;
-            if replica.levels().current() < Level::ACCESS {
-                continue;
-            }
-            let with_usage = clock.instant() - usage_flushed_at >= USAGE_FLUSH_INTERVAL;
-            if with_usage {
-                usage_flushed_at = clock.instant();
-            }
-            state.flush_audit(&replica, with_usage).await;
-            let before = std::mem::replace(&mut missing, state.missing_roles(&replica.store().view())?);
-            for role in missing.difference(&before) {
-                tracing::warn!(%role, "the --tokens or --issuers file names a role that does not exist");
-            }
-            metrics.set_missing_roles(&missing);
-            if replica.leadership().borrow().is_leader {
-                trim_audit(&replica, clock.now().saturating_sub(knob!(AuditKept, retention))).await?;
-            }
-        }
-    }
-}
-
-/// Removes audit rows that are older than `before`, or over the row limit.
-async fn trim_audit(replica: &Replica, before: Timestamp) -> Result<(), StoreError> {
-    let max_kept = knob!(AuditRows, limits::AUDIT_ROWS);
-    while replica.store().view().has_old_audit(before, max_kept)? {
-        let trim = Command::TrimAudit { before, kept: max_kept, max_rows: TRIM_BATCH };
-        match replica.propose_as_leader(Lane::Backlog, vec![trim]).await.as_deref() {
-            Ok([Reply::Lines { done }]) if *done > 0 => {}
-            _ => break,
-        }
-    }
-    Ok(())
 }
 
 /// Prefixes of actor names: for replicated tokens, and for tokens from the `--tokens` file.
@@ -284,44 +168,14 @@ impl AuthState {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the roles that this node's files name but that do not exist.
-    fn missing_roles(&self, view: &View) -> Result<BTreeSet<String>, StoreError> {
-        let mut missing = BTreeSet::new();
-        for role in self.file.roles().into_iter().chain(self.issuers.roles()) {
-            if built_in_role(&role).is_none() && view.role(&role)?.is_none() {
-                missing.insert(role);
-            }
-        }
-        Ok(missing)
-    }
-
-    /// Proposes the pending audit rows and, if `with_usage` is set, the names of the tokens used.
-    async fn flush_audit(&self, replica: &Replica, with_usage: bool) {
-        let rows = self.denials.take();
-        let used = if with_usage { std::mem::take(&mut *self.used()) } else { BTreeSet::new() };
-        let pending = [
-            (!rows.is_empty()).then(|| Command::Audit { rows: rows.clone() }),
-            (!used.is_empty()).then(|| Command::UseTokens { names: used.iter().cloned().collect() }),
-        ];
-        let commands: Vec<Command> = pending.into_iter().flatten().collect();
-        if commands.is_empty() {
-            return;
-        }
-        if let Err(error) = replica.propose(Lane::Backlog, commands).await {
-            tracing::warn!(%error, "cannot write audit rows; will retry");
-            // Retry at the next flush: a duplicate row is better than a lost one.
-            rows.into_iter().for_each(|row| self.denials.put(row));
-            self.used().extend(used);
-        }
-    }
-
     /// Finds the identity for the credentials, and returns it with the view that it was read from. Does not check
     /// expiry.
     async fn authenticate(
         &self,
         replica: &Replica,
         Credentials { token, certificate, from }: Credentials<'_>,
-        (now, instant): (Timestamp, Instant),
+        now: Timestamp,
+        instant: Instant,
     ) -> ServiceResult<(View, Identity)> {
         let mut view = replica.store().view();
         let unauthenticated = |why: &str| Err(ServiceError::new(Code::Unauthenticated, why));
@@ -473,52 +327,6 @@ fn revoked(by: &Actor) -> Rejection {
     Rejection::new(Code::Unauthenticated, format!("{} has been revoked or has expired", by.name))
 }
 
-/// Makes the checks that depend on a command's contents. The leader trusts the receiving node only for the caller's
-/// identity.
-fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Rejection> {
-    match command {
-        Command::Claim(claim) => claim.queues.iter().try_for_each(|queue| {
-            let shared = parse_private_queue(queue).map_or(queue.as_str(), |(shared, _)| shared);
-            principal::check_work(by, &claim.worker.namespace, shared)
-        }),
-        Command::Beat(beat) => check_runs(view, by, &beat.worker.namespace, beat.lines.iter().map(|line| line.run)),
-        Command::Complete(complete) => {
-            check_runs(view, by, &complete.worker.namespace, complete.lines.iter().map(|line| line.run))
-        }
-        Command::CreateToken { token, .. } => {
-            principal::check_no_escalation(by, &rights(view, &token.grants).map_err(storage_error)?, "token")
-        }
-        // The caller learns the new secret, and the nodes' files may give it any rights.
-        Command::ReplaceFileToken { .. } => {
-            principal::check_no_escalation(by, &Rights::everywhere(Right::ALL.to_vec()), "token")
-        }
-        Command::PutRole { role, .. } => {
-            principal::check_no_escalation(by, &Rights::everywhere(role.rights.clone()), "role")
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Rejects runs of queues that the caller may not work on.
-pub fn check_runs(
-    view: &View,
-    by: &Rights,
-    namespace: &str,
-    runs: impl Iterator<Item = RunId>,
-) -> Result<(), Rejection> {
-    if by.may_work(namespace, "") {
-        return Ok(());
-    }
-    for run in runs {
-        // An unknown run passes here, and is reported as unknown later.
-        let work = view.run(run).map_err(storage_error)?.and_then(|run| run.work);
-        if let Some(work) = work.filter(|work| work.route.namespace == namespace) {
-            principal::check_work(by, namespace, &work.route.queue)?;
-        }
-    }
-    Ok(())
-}
-
 fn rights(view: &View, grants: &[Grant]) -> Result<Rights, StoreError> {
     Rights::of(grants, |role| view.role(role))
 }
@@ -542,7 +350,7 @@ mod tests {
         let (token, _) = new_token("ci");
         let error_code = async || {
             let credentials = Credentials { token: Some(&token), ..Credentials::default() };
-            let result = auth.identify(&replica, credentials, (Timestamp::MIN, seam::clock::instant())).await;
+            let result = auth.identify(&replica, credentials, Timestamp::MIN, seam::clock::instant()).await;
             result.err().map(|(_, refusal)| refusal.0.code)
         };
         assert_eq!(error_code().await, Some(Code::NoLeader));
@@ -569,7 +377,7 @@ mod tests {
         let identify_at = async |millis: i64| {
             let credentials = Credentials { token: Some(&secret), ..Credentials::default() };
             let now = (Timestamp::from_millis(millis), seam::clock::instant());
-            let result = auth.identify(&node.replica, credentials, now).await;
+            let result = auth.identify(&node.replica, credentials, now.0, now.1).await;
             result.map(|by| by.to_string()).map_err(|(name, refusal)| (name, refusal.0.code))
         };
         assert_eq!(identify_at(6).await, Ok("token:ci".to_owned()));

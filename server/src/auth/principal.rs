@@ -1,6 +1,7 @@
 //! The caller of a service operation: its identity and permissions.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use campanile_model::{Actor, Code, Grant, Rejection, Right, Rights, Timestamp};
@@ -12,7 +13,13 @@ pub const CLUSTER: &str = "cluster";
 
 /// An authenticated caller and its permissions. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Principal(Arc<Inner>);
+pub struct Principal {
+    inner: Arc<Inner>,
+    /// The client's address, if the request came over the network.
+    pub address: Option<IpAddr>,
+    /// Whether the rate limits have counted this request.
+    pub is_admitted: bool,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -24,7 +31,7 @@ struct Inner {
 
 impl Principal {
     pub fn new(actor: Actor, rights: Rights, grants: Vec<Grant>, expires_at: Option<Timestamp>) -> Self {
-        Self(Arc::new(Inner { actor, rights, grants, expires_at }))
+        Self { inner: Arc::new(Inner { actor, rights, grants, expires_at }), address: None, is_admitted: false }
     }
 
     /// Returns the caller of a node with authentication off. It has every permission.
@@ -39,7 +46,7 @@ impl Principal {
     }
 
     pub fn is_cluster(&self) -> bool {
-        self.0.actor.name == CLUSTER
+        self.inner.actor.name == CLUSTER
     }
 
     fn unrestricted(name: &str) -> Self {
@@ -53,40 +60,45 @@ impl Principal {
         if reason.is_none() && request.is_none() {
             return self.clone();
         }
-        let Inner { actor, rights, grants, expires_at } = &*self.0;
+        let Inner { actor, rights, grants, expires_at } = &*self.inner;
         let actor = Actor { reason, request, ..actor.clone() };
-        Self::new(actor, rights.clone(), grants.clone(), *expires_at)
+        let inner = Inner { actor, rights: rights.clone(), grants: grants.clone(), expires_at: *expires_at };
+        Self { inner: Arc::new(inner), ..*self }
+    }
+
+    pub fn with_address(&self, address: Option<IpAddr>) -> Self {
+        Self { address, ..self.clone() }
     }
 
     pub fn actor(&self) -> &Actor {
-        &self.0.actor
+        &self.inner.actor
     }
 
     pub fn rights(&self) -> &Rights {
-        &self.0.rights
+        &self.inner.rights
     }
 
     pub fn grants(&self) -> &[Grant] {
-        &self.0.grants
+        &self.inner.grants
     }
 
     pub fn expires_at(&self) -> Option<Timestamp> {
-        self.0.expires_at
+        self.inner.expires_at
     }
 
     /// Fails unless the caller has the permission in `namespace`, or cluster-wide if that is `None`.
     pub fn check(&self, right: Right, namespace: Option<&str>) -> ServiceResult<()> {
-        check(&self.0.rights, right, namespace).map_err(ServiceError)
+        check(&self.inner.rights, right, namespace).map_err(ServiceError)
     }
 
     /// Returns whether the caller may read a namespace. Responses to writes omit details if it may not.
     pub fn may_read(&self, namespace: &str) -> bool {
-        self.0.rights.may(Right::Read, Some(namespace))
+        self.inner.rights.may(Right::Read, Some(namespace))
     }
 
     /// Fails unless the caller may claim runs from the queue.
     pub fn check_work(&self, namespace: &str, queue: &str) -> Result<(), Rejection> {
-        check_work(&self.0.rights, namespace, queue)
+        check_work(&self.inner.rights, namespace, queue)
     }
 }
 
@@ -123,6 +135,6 @@ pub fn check(rights: &Rights, right: Right, namespace: Option<&str>) -> Result<(
 
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.actor.name)
+        f.write_str(&self.inner.actor.name)
     }
 }

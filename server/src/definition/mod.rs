@@ -31,12 +31,21 @@ pub struct Definition {
     pub name: Option<String>,
     /// The `id` field, which a definition has if it was read back from a cluster.
     pub id: Option<TaskId>,
-    pub spec: TaskSpec,
+    /// Private, so that only [`read`] can build a definition.
+    spec: TaskSpec,
+    /// The size of the text that it was read from.
+    pub bytes: usize,
     /// The task's initial status, taken from the `state` field of a definition that was read back.
     pub initial_status: TaskStatus,
     /// The schedule watermark of a definition that was read back. The new task skips the occurrences up to it.
     pub decided_until: Option<Timestamp>,
     pub warnings: Vec<Warning>,
+}
+
+impl Definition {
+    pub fn into_spec(self) -> TaskSpec {
+        self.spec
+    }
 }
 
 /// Maximum nesting of a definition. A task list wraps it in two more levels.
@@ -73,7 +82,7 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     Plan::compile_existing(&spec, Anchors::new(now, 0))?;
     let mut warnings = warnings(&spec);
     warnings.extend(warnings::overridden_zones(schedules));
-    Ok(Definition { name, id, spec, initial_status, decided_until, warnings })
+    Ok(Definition { name, id, spec, bytes: body.len(), initial_status, decided_until, warnings })
 }
 
 /// Parses a definition that has no read-only fields. Does not check limits.

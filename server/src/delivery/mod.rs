@@ -402,7 +402,7 @@ impl Dispatcher {
             && let Some((run, token, result)) = self.queues.pop_expired(now)
         {
             let field = if result == Outcome::Missed { "start_by" } else { "deadline" };
-            let error = format!("it had not been sent when the run's {field} had passed");
+            let error = format!("it not sent before the run's {field} had passed");
             self.metrics.count_attempt(&result);
             self.reported.insert(run, token);
             permit.send(OutcomeItem { run, token, result, status: None, error });
@@ -487,7 +487,7 @@ impl Dispatcher {
                     // Catch panics, so that one definition or receiver cannot affect others, and the run still gets an
                     // outcome.
                     std::panic::AssertUnwindSafe(targets.deliver(&attempt)).catch_unwind().await.unwrap_or_else(|_| {
-                        let error = "the node failed while it delivered; see its log".to_owned();
+                        let error = "internal error during delivery; see the node's log".to_owned();
                         SendResult { kind: ResultKind::Failed { wait: None }, status: None, error }
                     })
                 } => ended,

@@ -127,8 +127,6 @@ impl Dispatcher {
         let mut attempts = Vec::with_capacity(runs.len());
         // Deadlines use log time, as the fire did: this node's wall clock may be wrong.
         let (time, now) = (self.replica.store().view().time(), self.clock.instant());
-        // At lower feature levels a run counts as started once a node owns it.
-        let supports_missed = self.replica.levels().current() >= Level::ACCOUNTS;
         for (run, cached) in runs.into_iter().zip(cached) {
             let Some((mut spec, destination, task_name)) = cached else {
                 tracing::error!(run = %run.id, task = %run.task, version = run.version, "the run's task version is missing");
@@ -141,7 +139,7 @@ impl Dispatcher {
             let namespace = destination.namespace.clone();
             let deadline = spec.deadline;
             let ends_by = deadline.map(|deadline| now + run.fired_at.saturating_add(deadline).since(time).to_std());
-            let start_by = spec.start_by.filter(|_| run.attempt == 1 && supports_missed);
+            let start_by = spec.start_by.filter(|_| run.attempt == 1);
             let starts_by = start_by.map(|span| now + run.due_at.saturating_add(span).since(time).to_std());
             attempts.push((destination, Attempt { run, spec, task_name, namespace, ends_by, starts_by }));
         }

@@ -151,7 +151,7 @@ impl Connector {
 
     /// Connects through a proxy. The proxy resolves the receiver's name, so the policy can only reject an IP address
     /// that is written in the URL.
-    async fn open_through(&self, proxy: &Intercept, uri: &Uri, (host, port): (&str, u16)) -> io::Result<seam::Stream> {
+    async fn open_through(&self, proxy: &Intercept, uri: &Uri, host: &str, port: u16) -> io::Result<seam::Stream> {
         if let (Some(policy), Some(address)) = (&self.policy, parse_address(strip_brackets(host)))
             && let Some(denied) = policy.denial(SocketAddr::new(address, port)).await
         {
@@ -183,7 +183,7 @@ impl Connector {
         let port = port(&uri).ok_or_else(|| invalid("has an invalid port"))?;
         let proxy = self.egress.proxy(&uri);
         let stream = match &proxy {
-            Some(proxy) => self.open_through(proxy, &uri, (host, port)).await?,
+            Some(proxy) => self.open_through(proxy, &uri, host, port).await?,
             None => self.open(host, &format!("{host}:{port}")).await?,
         };
         if !secure {
@@ -281,7 +281,7 @@ impl AsyncRead for ReceiverStream {
         }
         self.received += count;
         if self.received > MAX_RESPONSE_BYTES {
-            return Poll::Ready(Err(io::Error::other("the receiver's answer does not end")));
+            return Poll::Ready(Err(io::Error::other("the receiver's response is too long")));
         }
         read
     }
@@ -314,14 +314,13 @@ mod tests {
     async fn denied_address_does_not_mask_a_retryable_failure() {
         use super::super::network_policy::Denied;
 
-        let policy = NetworkPolicy::standalone(Networks::default());
+        let networks = Networks { denied: vec!["127.0.0.2/32".parse().unwrap()], ..Networks::default() };
+        let policy = NetworkPolicy::standalone(networks);
         let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
         let down = listener.local_addr().unwrap();
         drop(listener);
-        let link_local: SocketAddr = "169.254.169.254:80".parse().unwrap();
-        for (addresses, is_denied) in
-            [(vec![down, link_local], false), (vec![link_local, down], false), (vec![link_local], true)]
-        {
+        let denied = SocketAddr::from(([127, 0, 0, 2], down.port()));
+        for (addresses, is_denied) in [(vec![down, denied], false), (vec![denied, down], false), (vec![denied], true)] {
             let Err(error) = connect_first(&policy, "a.example", addresses).await else {
                 panic!("the connection unexpectedly succeeded")
             };

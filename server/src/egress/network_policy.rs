@@ -38,7 +38,7 @@ pub const DENIED: [&str; 10] = [
 /// The address of most clouds' metadata service.
 const METADATA_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254));
 /// The end of an error for a denial that a task can override.
-const OVERRIDE_HINT: &str = " without reach_denied, which takes the right reach";
+const OVERRIDE_HINT: &str = " unless the task sets allow_denied_networks, which needs the permission of that name";
 /// The timeout for resolving a node's host name.
 const NODE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 

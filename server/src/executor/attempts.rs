@@ -65,7 +65,7 @@ impl AttemptDeadline {
     /// Returns the completion to report for an attempt that ended because it was asked to stop.
     pub fn stop_completion(&self) -> Completion {
         if self.is_shutdown {
-            return failed("its node was stopped before it had ended".to_owned(), RetryAsked::Auto);
+            return failed("the node shut down before the attempt finished".to_owned(), RetryAsked::Auto);
         }
         // The caller that cancelled the run is waiting for this release.
         Completion::Released
@@ -85,21 +85,21 @@ pub(super) struct Backends {
 
 impl Backends {
     /// Runs a command, and redacts `secrets` from its output. Returns `None` if the lease was lost, so that there is
-    /// nothing to report. `log_tracks_declines` says whether the log records which nodes cannot execute a run.
+    /// nothing to report.
     pub async fn exec(
         &self,
         claimed: &LocalRun,
-        (exec, secrets): (&ExecTarget, Vec<String>),
+        exec: &ExecTarget,
+        secrets: Vec<String>,
         mut deadline: watch::Receiver<AttemptDeadline>,
-        log_tracks_declines: bool,
     ) -> Option<Completion> {
         let Some(commands) = &self.commands else { return Some(Completion::Released) };
         if let Some(reason) = commands.unrunnable_reason(exec).await {
             let is_for_any_node = claimed.run.work.as_ref().is_some_and(|work| work.route.worker.is_none());
             // Users see this text only if no other node can run the command.
             let reason =
-                if is_for_any_node { format!("no node can run it; the last one says: {reason}") } else { reason };
-            return Some(self.unrunnable.decline(claimed.run.id, reason, self.clock.instant(), log_tracks_declines));
+                if is_for_any_node { format!("no node can run it; the last node reported: {reason}") } else { reason };
+            return Some(self.unrunnable.decline(reason, self.clock.instant()));
         }
         self.unrunnable.reset();
         let log = self.logs.begin(claimed.run.id, claimed.run.attempt);
@@ -268,7 +268,7 @@ fn completion_of(end: End, exec: &ExecTarget, timeout: Millis, deadline: Attempt
             _ => succeeded(Some(Json::from_value(&serde_json::json!({ "warning": killed_note(&killed) })))),
         },
         End::Killed(signal) => failed(format!("ended by signal {signal}"), RetryAsked::Auto),
-        End::TimedOut => failed(format!("it took longer than {timeout}"), RetryAsked::TimedOut),
+        End::TimedOut => failed(format!("the command took longer than {timeout}"), RetryAsked::TimedOut),
         End::Failed(error) => failed(error, RetryAsked::Auto),
         End::Stopped => {
             sometimes!(CommandStopped, deadline.is_shutdown);

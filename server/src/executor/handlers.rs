@@ -99,7 +99,8 @@ impl Handlers {
             let text = payload.as_ref().map_or("null", |json| json.as_str());
             let started = serde_json::from_str(text).map(|payload| function(context, payload));
             let future: BoxFuture<'static, _> = Box::pin(async move {
-                let started = started.map_err(|error| HandlerError::Refused(format!("the payload: {error}")))?;
+                let started = started
+                    .map_err(|error| HandlerError::Refused(format!("cannot deserialize the payload: {error}")))?;
                 let output = Json::of(&started.await?)?;
                 Ok(Some(output).filter(|output| output.as_str() != "null"))
             });

@@ -139,7 +139,7 @@ where
 /// heartbeats for the run until it timed out.
 async fn catch_panic(work: impl Future<Output = Option<Completion>>) -> Option<Completion> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| {
-        let error = "the node failed while it did this; see its log".to_owned();
+        let error = "the node panicked while executing this attempt; see its log".to_owned();
         Some(Completion::Failed { error, retry: RetryAsked::Auto, prepared: None })
     })
 }
@@ -536,7 +536,6 @@ impl Executor {
         }
         let (backends, results_tx) = (self.backends.clone(), self.results_tx.clone());
         let secrets = self.service.secrets.clone();
-        let log_tracks_declines = self.service.view().level() >= Level::ROOM;
         seam::spawn(async move {
             let work = async {
                 match &claimed.spec.target {
@@ -544,7 +543,7 @@ impl Executor {
                         Ok(env) => {
                             let hidden = secrets.values_to_redact(&secret_namespace, &exec.env, is_secret_variable);
                             let exec = ExecTarget { env: env.into_owned(), ..exec.clone() };
-                            backends.exec(&claimed, (&exec, hidden), deadline_rx, log_tracks_declines).await
+                            backends.exec(&claimed, &exec, hidden, deadline_rx).await
                         }
                         // Allow a retry: the secret, or its decryption key, may still be added.
                         Err(error) => Some(Completion::Failed { error, retry: RetryAsked::Auto, prepared: None }),
@@ -581,15 +580,7 @@ mod tests {
     use crate::testing::OneNode;
 
     fn executor(node: &OneNode) -> Executor {
-        let service = Service::new(
-            (NodeId(1), true),
-            (node.replica.clone(), Threads::current()),
-            (Auth::default(), Vault::default()),
-            node.clock.clone(),
-            node.plans.clone(),
-            Arc::default(),
-            (Default::default(), DispatcherHandle::channel().0),
-        );
+        let service = Service::new(crate::service::Deps::for_test(node));
         let effects = node.replica.subscribe("a test", EFFECT_BUFFER, is_relevant);
         Executor::new(service, Labels::new(), None, Handlers::default(), effects, Arc::default())
     }

@@ -58,8 +58,7 @@ impl Executor {
 
     /// Returns the queues and labels that this node registers in a namespace.
     pub(super) fn worker_info(&self, namespace: &str) -> AboutWorker {
-        let can_advertise = self.service.view().level() >= Level::BROADCAST;
-        let queues = self.served.get(namespace).filter(|_| can_advertise).into_iter().flatten().cloned().collect();
+        let queues = self.served.get(namespace).into_iter().flatten().cloned().collect();
         AboutWorker { queues, labels: self.labels.clone(), ..AboutWorker::default() }
     }
 
@@ -68,7 +67,7 @@ impl Executor {
     pub(super) fn register(&mut self, now: Instant) {
         self.next_registration = now + REGISTER_INTERVAL;
         let view = self.service.view();
-        if view.level() < Level::BROADCAST {
+        if view.level() < Level::BASELINE {
             // A new cluster reaches this level in a moment.
             self.next_registration = now + if self.served.is_empty() { REGISTER_INTERVAL } else { RETRY_DELAY };
             return;

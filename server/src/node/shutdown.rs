@@ -2,11 +2,19 @@
 //! while its vote is still needed.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use campanile_model::NodeId;
+use campanile_model::{NodeId, limits};
 use campanile_raft::{MembershipError, PeerStatus, Replica, Role};
 use campanile_seam as seam;
+use futures::future::BoxFuture;
+
+use super::config::NodeConfig;
+use super::{Node, NodeError, shutdown};
+use crate::events::{self};
+use crate::service::claims::waiters;
 
 /// Only a node that was seen within this time can be given leadership.
 const RECENTLY_SEEN: Duration = Duration::from_secs(1);
@@ -86,4 +94,69 @@ pub(super) async fn await_peer_work(replica: &Replica) {
 
 fn log_failed_transfer(error: &MembershipError) {
     tracing::warn!(%error, "cannot transfer leadership");
+}
+
+impl Node {
+    /// Drains and stops the node. Leadership and shards move to other nodes, and current work gets `within` to finish.
+    /// Commands and handlers that still run in the last part of that time are asked to stop. Requests are served until
+    /// then, so that clients have time to notice that the node is not ready.
+    ///
+    /// Returns immediately if a fatal error occurs meanwhile. A node without consensus can neither vote nor record
+    /// outcomes, and a quick restart may restore the majority sooner.
+    pub fn shutdown(self, within: Duration) -> BoxFuture<'static, Result<(), NodeError>> {
+        Box::pin(self.stop_components(within))
+    }
+
+    async fn stop_components(self, within: Duration) -> Result<(), NodeError> {
+        let Self {
+            local_router, replica, drain_dispatcher, drain_executor, drain_api, draining, waiters, events, ..
+        } = self;
+        let (dispatcher_ended, executor_ended, logs) = (self.dispatcher_ended, self.executor_ended, self.logs);
+        let (server_ended, access) = (self.server_ended, self.access);
+        replica.supervisor().begin_shutdown();
+        draining.store(true, Ordering::Relaxed);
+        // Send waiting workers to other nodes.
+        waiters.close();
+        events.close();
+        replica.drain();
+        let drained = async {
+            // First, so that running commands and handlers get the most time to finish.
+            drain_executor.drain();
+            await_peer_status(&replica).await;
+            transfer_leadership(&replica).await;
+            drain_dispatcher.drain();
+            let mut ended = pin!(async {
+                drop((dispatcher_ended.await, executor_ended.await));
+                await_peer_work(&replica).await;
+            });
+            let grace = (within / 3).min(limits::STOP_WITHIN.to_std());
+            if seam::timeout(within - grace, ended.as_mut()).await.is_none() {
+                // Leave a tenth of the grace period for committing the outcomes.
+                drain_executor.stop_within(grace / 10 * 9);
+                if seam::timeout(grace, ended).await.is_none() {
+                    tracing::warn!(after = ?within, "some attempts did not finish before shutdown; they will be repeated");
+                }
+            }
+            // Otherwise a client that follows a command's output would delay the shutdown for as long as it waits.
+            logs.close();
+            drain_api.drain();
+            if let Some(ended) = server_ended {
+                let _ = ended.await;
+            }
+            access.flush_on_shutdown(&replica).await;
+            // The node may have been elected while it drained.
+            if !is_cluster_stopping(&replica) {
+                transfer_leadership(&replica).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            failure = replica.failed() => return Err(failure.into()),
+            () = drained => {}
+        }
+        drop(local_router);
+        replica.shutdown().await;
+        tracing::info!("stopped");
+        Ok(())
+    }
 }

@@ -139,7 +139,7 @@ impl NextAttempt {
     /// Returns the run's final outcome, and notes in `error` if the deadline prevented a retry.
     fn final_outcome(self, outcome: Outcome, error: &mut String) -> Outcome {
         if matches!(self, Self::TooLate) {
-            error.push_str("; the run's deadline leaves no retry");
+            error.push_str("; no retry fits before the run's deadline");
         }
         outcome
     }
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(outcome(failed, 1, &spec()), line(again, "busy"));
         assert_eq!(outcome(failed, 2, &spec()), line(Outcome::Failed, "busy"));
         let with_deadline = TaskSpec { deadline: Some(Millis(1500)), ..spec() };
-        let too_late = "busy; the run's deadline leaves no retry";
+        let too_late = "busy; no retry fits before the run's deadline";
         assert_eq!(outcome(failed, 1, &with_deadline), line(Outcome::Failed, too_late));
         assert_eq!(outcome(ResultKind::TimedOut, 1, &with_deadline), line(Outcome::TimedOut, too_late));
         assert_eq!(outcome(failed, 2, &with_deadline), line(Outcome::Failed, "busy"), "no attempts are left anyway");

@@ -283,7 +283,7 @@ impl Backlog {
                 LateItem::Timer(WheelTimer::Task(_, timer)) => Some(timer),
                 LateItem::Task(_) => None,
                 LateItem::Timer(WheelTimer::Retry(run, token)) => {
-                    attempts.extend(decide_retry(context, view, (wake_at, run, token), now)?);
+                    attempts.extend(decide_retry(context, view, wake_at, run, token, now)?);
                     continue;
                 }
                 LateItem::Timer(WheelTimer::Leases(position)) => {

@@ -84,7 +84,7 @@ pub(crate) fn decide_expired(
             }
             WheelTimer::Retry(run, token) => {
                 let view = view.get_or_insert_with(|| context.replica.store().view());
-                proposals.attempt(decide_retry(context, view, (wake_at, run, token), now)?, info);
+                proposals.attempt(decide_retry(context, view, wake_at, run, token, now)?, info);
             }
             WheelTimer::Expire(_) if proposals.expiry_capacity() == 0 => late.push((wake_at, armed)),
             WheelTimer::Expire(task) => proposals.expire(task, wake_at),
@@ -148,7 +148,7 @@ pub(crate) fn decide_again(
     }
     for undecided in undecided {
         if let Subject::Retry(run, token) = undecided.subject {
-            attempts.extend(decide_retry(context, &view, (undecided.wake_at, run, token), now)?);
+            attempts.extend(decide_retry(context, &view, undecided.wake_at, run, token, now)?);
         }
     }
     let info = DecisionInfo { wake_at: first_due, decided_at, urgent: true };
@@ -243,7 +243,9 @@ pub(crate) fn rearm(state: &TaskState, timer: Option<&TaskTimer>, now: Timestamp
 pub(crate) fn decide_retry(
     context: &Context,
     view: &View,
-    (wake_at, run, token): (Timestamp, RunId, Token),
+    wake_at: Timestamp,
+    run: RunId,
+    token: Token,
     now: Timestamp,
 ) -> Result<Option<AttemptItem>, StoreError> {
     // Leases have no run timer. A leased run gets here only when an earlier decision is redone.
@@ -253,7 +255,7 @@ pub(crate) fn decide_retry(
         row.retry_at.is_some() || row.waits_for_rate() || row.lease().is_some() || is_late || row.has_immediate_step()
     };
     let row = view.run(run)?.filter(|row| row.token == token && is_due(row));
-    row.map_or(Ok(None), |row| next_action(context, view, &row, (now, expired_at)))
+    row.map_or(Ok(None), |row| next_action(context, view, &row, now, expired_at))
 }
 
 /// Decides the runs whose leases end with this timer, skipping leases that were renewed since. Returns `None` while a
@@ -273,7 +275,7 @@ pub(crate) fn decide_leases(
         if run.lease().is_some_and(|lease| worker_may_hold(context, lease)) {
             return Ok(None);
         }
-        lines.extend(next_action(context, view, run, (now, now))?);
+        lines.extend(next_action(context, view, run, now, now)?);
     }
     Ok(Some(lines))
 }
@@ -293,7 +295,8 @@ fn next_action(
     context: &Context,
     view: &View,
     row: &Run,
-    (now, expired_at): (Timestamp, Timestamp),
+    now: Timestamp,
+    expired_at: Timestamp,
 ) -> Result<Option<AttemptItem>, StoreError> {
     let lease = row.lease();
     let line = |action| Some(AttemptItem { run: row.id, expected: row.token, action });

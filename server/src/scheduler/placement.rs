@@ -95,11 +95,14 @@ impl Placement {
         if self.in_flight || lost != self.find_lost(&peers, replica.lost_after(), now) {
             return Ok(());
         }
-        let change = self.next_change(lost, &peers, now);
+        // Nothing is written before the entry that sets a new cluster's level.
+        let level = replica.levels().current();
+        let change = if level < Level::BASELINE { None } else { self.next_change(lost, &peers, now) };
         if let Some(Command::NodeLost { node, .. }) = change {
             self.mark_lost(node);
         }
-        let commands = change.map_or_else(|| raise_level(replica.levels().current(), &peers), |change| vec![change]);
+        let initial = replica.cluster_id().map_or(Level::BASELINE, |cluster| cluster.initial_level());
+        let commands = change.map_or_else(|| raise_level(level, initial, &peers), |change| vec![change]);
         if !commands.is_empty() {
             self.in_flight = true;
             proposals.push(Proposal {
@@ -270,12 +273,13 @@ impl Placement {
 }
 
 /// Returns the commands that raise the feature level to the highest that every member, including learners, supports.
-/// All steps go in one entry: otherwise a request that waits for one step would be served at an outdated level.
-fn raise_level(current: Level, peers: &BTreeMap<NodeId, PeerStatus>) -> Vec<Command> {
+/// A new cluster goes to `initial`, which all its founders allowed, without waiting to hear from them again. All steps
+/// go in one entry, because the levels below the baseline cannot be used.
+fn raise_level(current: Level, initial: Level, peers: &BTreeMap<NodeId, PeerStatus>) -> Vec<Command> {
     let all_support = |to: &Level| {
         let supports =
             |peers: &PeerStatus| peers.incarnation != 0 && peers.max_level >= *to || planted!(LevelRaisedAlone);
-        peers.values().filter(|peers| peers.is_member).all(supports)
+        (current == Level::FIRST && *to <= initial) || peers.values().filter(|peers| peers.is_member).all(supports)
     };
     let steps: Vec<Level> = (current.next().0..=Level::NEWEST.0).map(Level).take_while(all_support).collect();
     if let Some(level) = steps.last() {
@@ -563,21 +567,23 @@ mod tests {
     fn level_is_raised_when_every_member_supports_it() {
         let now = campanile_seam::Clock::system().instant();
         let supporting = |knows| PeerStatus { max_level: knows, ..seen_at(now, 7) };
-        let (newest, first) = (Level::NEWEST, Level::FIRST);
-        // The current level, the other node's status, and the expected level.
+        let (newest, baseline, first) = (Level::NEWEST, Level::BASELINE, Level::FIRST);
+        let unseen = PeerStatus { incarnation: 0, ..supporting(newest) };
+        // The current level, the founders' level, the other node's status, and the expected level.
         let cases = [
-            (first, supporting(newest), newest),
-            (first, supporting(Level(4)), Level(4)),
-            (Level(3), supporting(Level(4)), Level(4)),
-            (Level(4), supporting(Level(4)), Level(4)),
-            (newest, supporting(newest.next()), newest),
-            (first, PeerStatus { incarnation: 0, ..supporting(newest) }, first),
-            (first, PeerStatus { is_member: false, ..supporting(first) }, newest),
+            (first, baseline, supporting(newest), newest),
+            (first, baseline, supporting(baseline), baseline),
+            (first, baseline, unseen, baseline),
+            (first, newest, unseen, newest),
+            (baseline, newest, supporting(baseline), baseline),
+            (baseline, baseline, unseen, baseline),
+            (baseline, baseline, PeerStatus { is_member: false, ..supporting(baseline) }, newest),
+            (newest, newest, supporting(newest.next()), newest),
         ];
-        for (from_level, peer, to) in cases {
+        for (from_level, initial, peer, to) in cases {
             let heard = BTreeMap::from([(NodeId(1), supporting(newest.next())), (NodeId(2), peer)]);
             let steps: Vec<_> = (from_level.0 + 1..=to.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect();
-            assert_eq!(raise_level(from_level, &heard), steps, "from {from_level}: {peer:?}");
+            assert_eq!(raise_level(from_level, initial, &heard), steps, "from {from_level}: {peer:?}");
         }
     }
 

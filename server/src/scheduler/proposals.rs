@@ -353,19 +353,17 @@ impl Proposals {
             Ok(replies) => {
                 for (command, reply) in proposal.commands.iter().zip(&replies) {
                     let Reply::Lines { done } = *reply else { continue };
-                    match command {
-                        Command::Fire { lines } => {
-                            for due in &proposal.due_times {
-                                metrics.commit_lateness.observe(time.since(*due).0 as f64 / 1000.0);
-                            }
-                            metrics.decisions.inc_by(u64::from(done));
-                            metrics.stale_decisions.inc_by((lines.len() as u64).saturating_sub(u64::from(done)));
+                    if let Command::Fire { lines } = command {
+                        for due in &proposal.due_times {
+                            metrics.commit_lateness.observe(time.since(*due).0 as f64 / 1000.0);
                         }
+                        metrics.decisions.inc_by(u64::from(done));
+                        metrics.stale_decisions.inc_by((lines.len() as u64).saturating_sub(u64::from(done)));
+                    } else if let Command::ExpireTask { task, max_lines } = command
+                        && done >= *max_lines
+                    {
                         // The task has more ledger entries to remove.
-                        Command::ExpireTask { task, max_lines } if done >= *max_lines => {
-                            self.expire(*task, proposal.first_due.unwrap_or(Timestamp::MIN));
-                        }
-                        _ => {}
+                        self.expire(*task, proposal.first_due.unwrap_or(Timestamp::MIN));
                     }
                 }
             }
@@ -386,10 +384,12 @@ impl Proposals {
     pub fn redo(&mut self, proposal: &Proposal) {
         let wake_at = proposal.first_due.unwrap_or(Timestamp::MIN);
         for command in &proposal.commands {
-            let subjects: Vec<Subject> = match command {
-                Command::Fire { lines } => lines.iter().map(fire_subject).collect(),
-                Command::Attempts { lines } => lines.iter().map(attempt_subject).collect(),
-                _ => Vec::new(),
+            let subjects: Vec<Subject> = if let Command::Fire { lines } = command {
+                lines.iter().map(fire_subject).collect()
+            } else if let Command::Attempts { lines } = command {
+                lines.iter().map(attempt_subject).collect()
+            } else {
+                Vec::new()
             };
             self.to_redo.extend(subjects.into_iter().map(|subject| Redo { wake_at, subject }));
         }

@@ -9,14 +9,16 @@
 //! 3. **Commands that wait for a removed node** because all other nodes have declined them. A node that removes another
 //!    withdraws it as a worker in the log. A node that removes itself cannot write, so the next leader does it.
 
+mod unblocked;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_model::{
-    AttemptAction, AttemptItem, BlockedOn, Command, Level, Millis, NodeId, NodeState, Reply, Run, RunId, RunState,
-    Timestamp, Token, parse_node_worker, parse_private_queue,
+    AttemptAction, AttemptItem, Command, Level, Millis, NodeId, NodeState, Reply, RunId, RunState, Timestamp, Token,
+    parse_node_worker, parse_private_queue,
 };
 use campanile_raft::Lane;
 use campanile_seam::{self as seam, knob, sometimes};
@@ -24,14 +26,13 @@ use campanile_store::{StoreResult, View};
 use rand::Rng;
 
 use super::Context;
-use crate::policy::attempt::{after_loss, after_pinned_node_lost, after_unowned};
+use crate::policy::attempt::after_pinned_node_lost;
 use crate::service::deregistration_commands;
+use unblocked::is_unblocked;
 
 /// Live runs scanned in one step.
 const PAGE: usize = 2048;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// A new cluster raises its feature level within this time, unless some member runs an older build.
-const LEVEL_RAISE_GRACE: Millis = Millis::from_secs(5);
 
 pub(crate) struct Recovery {
     /// Whether a scan of the live runs is needed.
@@ -84,9 +85,6 @@ struct PageScan {
     lost: Vec<AttemptItem>,
     /// Runs that their limit no longer blocks.
     unblocked: Vec<AttemptItem>,
-    /// Some attempts never had an owner, and the current feature level would count them. The level may rise soon, so
-    /// the scan must be repeated.
-    awaits_level: bool,
     /// The last run of the page, if more may follow.
     last: Option<RunId>,
 }
@@ -97,9 +95,7 @@ async fn recover_runs(context: &Context) -> StoreResult<()> {
     loop {
         let (view, now) = (context.replica.store().view(), context.clock.now());
         // There may be a million live runs, so keep the scan off the leader's async threads.
-        let PageScan { lost, unblocked, awaits_level, last } =
-            seam::run_blocking(move || scan_page(&view, after, now)).await??;
-        rescan |= awaits_level;
+        let PageScan { lost, unblocked, last } = seam::run_blocking(move || scan_page(&view, after, now)).await??;
         if !lost.is_empty() {
             sometimes!(AttemptRepeated);
             tracing::info!(attempts = lost.len(), "repeating attempts of a lost node");
@@ -160,9 +156,6 @@ async fn withdraw_removed_nodes(context: &Context) -> StoreResult<()> {
 fn scan_page(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<PageScan> {
     let nodes = view.nodes()?;
     let fences: BTreeMap<NodeId, Token> = nodes.iter().map(|node| (node.id, node.fence)).collect();
-    // Below this level, nodes are treated like any other worker.
-    let tracks_nodes = view.level() >= Level::ROOM;
-    let unowned_is_free = view.level() >= Level::PACE;
     let page = view.live_runs(after, knob!(RecoveryPage, PAGE))?;
     let mut scan = PageScan::default();
     for run in &page {
@@ -171,13 +164,9 @@ fn scan_page(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<P
         // an owner.
         let unowned = run.owner == NodeId(0) && run.work.is_none() && run.shards().is_none();
         let fenced = unowned || fences.get(&run.owner).is_some_and(|fence| run.token < *fence);
-        let queue = run.work.as_ref().filter(|_| tracks_nodes && run.is_in_queue()).map(|work| work.route.queue_name());
+        let queue = run.work.as_ref().filter(|_| run.is_in_queue()).map(|work| work.route.queue_name());
         if run.state == RunState::Running && fenced {
-            if unowned && !unowned_is_free && now.since(run.fired_at) < LEVEL_RAISE_GRACE {
-                scan.awaits_level = true;
-                continue;
-            }
-            let policy = if unowned && unowned_is_free { after_unowned } else { after_loss };
+            let policy = if unowned { after_unowned } else { after_loss };
             let spec = view.spec(run.task, run.version)?;
             scan.lost.push(line(spec.map_or(AttemptAction::GiveUp, |spec| policy(run, &spec, now))));
         } else if queue.is_some_and(|queue| targets_lost_node(&queue, &nodes)) {
@@ -192,43 +181,6 @@ fn scan_page(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<P
     Ok(scan)
 }
 
-/// Returns whether a queued run can proceed because its task's limit was raised or removed after it fired.
-fn is_unblocked(view: &View, run: &Run) -> StoreResult<bool> {
-    if run.waits_for_rate() {
-        return wakes_too_late(view, run);
-    }
-    let flow = run.flow.as_deref().filter(|_| run.waits_for_limit());
-    let Some((flow, run_limit)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
-        return Ok(false);
-    };
-    let Some((task, _)) = view.updated_task_of(run)? else { return Ok(false) };
-    let Some(limit) =
-        task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|concurrency| concurrency.limit)
-    else {
-        return Ok(true);
-    };
-    if run.blocked_on() == Some(BlockedOn::Turn) {
-        return Ok(task.flow.as_ref().is_some_and(|flow| flow.rate.is_none()));
-    }
-    Ok(limit > run_limit.limit
-        && view.concurrency_wait_queue(&flow.namespace, &run_limit.key)?.under_way < u64::from(limit))
-}
-
-/// Returns whether a rate-limited run would wake too late because its task's rate was raised or removed.
-fn wakes_too_late(view: &View, run: &Run) -> StoreResult<bool> {
-    let Some((flow, run_limit)) = run.flow.as_deref().and_then(|flow| Some((flow, flow.flow.rate.as_ref()?))) else {
-        return Ok(false);
-    };
-    let Some((task, _)) = view.updated_task_of(run)? else { return Ok(false) };
-    let Some(current_rate) = task.flow.as_ref().and_then(|flow| flow.rate.as_ref()).map(|rate_limit| rate_limit.rate)
-    else {
-        return Ok(true);
-    };
-    let next_slot_by = view.time().saturating_add(Millis(current_rate.per.0 / u64::from(current_rate.count)));
-    let wakes_at = view.rate_wait_queue(&flow.namespace, &run_limit.key)?.bell.as_ref().map(|timer| timer.at);
-    Ok(current_rate.interval_nanos() < run_limit.rate.interval_nanos() && wakes_at > Some(next_slot_by))
-}
-
 #[cfg(test)]
 mod tests {
     use campanile_model::{
@@ -240,77 +192,6 @@ mod tests {
     use super::super::testing::leader_context;
     use super::*;
     use crate::testing::{OneNode, named, queue_task, webhook};
-
-    /// Returns a task whose runs share a concurrency limit when their payloads are equal.
-    fn limited(limit: u32) -> TaskSpec {
-        let key = "customer-{{ payload }}".to_owned();
-        TaskSpec { concurrency: Some(Concurrency { key, limit }), ..queue_task() }
-    }
-
-    /// Starts a run of the task `a`.
-    fn start() -> Command {
-        let (namespace, what) = ("default".to_owned(), RunSource::Task("a".into()));
-        let (payload, carried) = (Some(Json::from_value(&7.into())), RunContext::default());
-        Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None }))
-    }
-
-    /// Updates the task `a`, then runs recovery.
-    async fn update_and_recover(node: &OneNode, spec: TaskSpec) {
-        let (task, mode, begins) = (named("a"), PutMode::Upsert, TaskStatus::Active);
-        let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
-        node.write(Command::PutTask(Box::new(put))).await;
-        recover_runs(&leader_context(node)).await.unwrap();
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn changed_concurrency_limit_admits_runs_under_any_key() {
-        let node = OneNode::start().await;
-        node.put("a", limited(1)).await;
-        let start = async || match node.write(start()).await {
-            Reply::Run(started) => started.run,
-            reply => panic!("{reply:?}"),
-        };
-        let runs = [start().await, start().await, start().await, start().await];
-        let queued = || runs.map(|run| node.run(run).waits_for_limit());
-        assert_eq!(queued(), [false, true, true, true]);
-        for (spec, expected) in [(limited(2), [false, false, true, true]), (queue_task(), [false; 4])] {
-            update_and_recover(&node, spec).await;
-            assert_eq!(queued(), expected);
-            let view = node.replica.store().view();
-            assert!(runs.iter().all(|run| !is_unblocked(&view, &node.run(*run)).unwrap()), "no run is left to admit");
-        }
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn changed_rate_limit_applies_to_runs_under_any_key() {
-        let rate_limited = |rate: &str| {
-            let key = "customer-{{ payload }}".to_owned();
-            TaskSpec { rate_limit: Some(RateLimit { key, rate: rate.parse().unwrap() }), ..queue_task() }
-        };
-        let node = OneNode::start().await;
-        node.put("a", rate_limited("1/h")).await;
-        node.replica.propose(Lane::Api, vec![start(); 4]).await.unwrap();
-        let waiting = || node.replica.store().view().rate_wait_queue("default", "customer-7").unwrap().waiting;
-        assert_eq!(waiting(), 3);
-        for (spec, left) in [(rate_limited("2/h"), 3), (rate_limited("1000/s"), 0)] {
-            update_and_recover(&node, spec).await;
-            assert_eq!(waiting(), left);
-        }
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn recovery_admits_more_runs_than_one_entry_can() {
-        let node = OneNode::start().await;
-        node.put("a", limited(1)).await;
-        node.replica.propose(Lane::Api, vec![start(); 1500]).await.unwrap();
-        let waiting = || node.replica.store().view().concurrency_wait_queue("default", "customer-7").unwrap().waiting;
-        assert_eq!(waiting(), 1499);
-        update_and_recover(&node, limited(2000)).await;
-        assert_eq!(waiting(), 0);
-        node.stop().await;
-    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn run_started_before_any_node_is_up_loses_no_attempt() {
@@ -327,23 +208,6 @@ mod tests {
         let [once, late] = runs.map(|run| node.run(run));
         assert_eq!((once.state, once.attempt, once.owner, once.attempts.len()), (RunState::Running, 1, NodeId(1), 0));
         assert_eq!(late.state, RunState::Failed, "its deadline has passed");
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn unowned_attempt_waits_briefly_for_the_feature_level() {
-        let node = OneNode::at_level(Level::PATIENCE).await;
-        node.put("a", webhook(Vec::new())).await;
-        let run = node.trigger("a").await;
-        let scan_after = |millis: u64| {
-            let now = node.run(run).fired_at.saturating_add(Millis(millis));
-            let PageScan { lost, awaits_level, .. } = scan_page(&node.replica.store().view(), None, now).unwrap();
-            (lost.into_iter().map(|line| line.action).collect::<Vec<_>>(), awaits_level)
-        };
-        assert_eq!(scan_after(4999), (Vec::new(), true));
-        assert_eq!(scan_after(5000), (vec![AttemptAction::Repeat], false), "a member may stay on an older build");
-        node.write(Command::RaiseLevel { to: Level::PACE }).await;
-        assert_eq!(scan_after(0), (vec![AttemptAction::Return], false));
         node.stop().await;
     }
 

@@ -264,7 +264,8 @@ async fn clock_jump_does_not_shorten_a_workers_lease() {
     let (leased, now) = (node.run(long), node.clock.now());
     assert!(leased.lease().is_some_and(|lease| lease.until < now), "the lease has ended only by the wall clock");
     let timer = (now, long, leased.token);
-    let line = super::decide::decide_retry(&term.context, &node.replica.store().view(), timer, now).unwrap();
+    let line = super::decide::decide_retry(&term.context, &node.replica.store().view(), timer.0, timer.1, timer.2, now)
+        .unwrap();
     assert_eq!(line.map(|line| line.action), Some(AttemptAction::Extend), "the decision predates the clock jump");
     node.stop().await;
 }

@@ -116,7 +116,7 @@ mod tests {
         for (target, hidden) in [(Target::Http(http), "target.http.headers"), (Target::Exec(exec), "target.exec.env")] {
             let stored = TaskSpec::new(Vec::new(), target);
             let mut spec = stored.clone();
-            redact(&mut spec, Level::ROOM);
+            redact(&mut spec, Level::BASELINE);
             let shown = serde_json::to_string(&spec).unwrap();
             assert!(shown.contains(REDACTED) && !shown.contains("hush"), "{shown}");
             assert_eq!(shown.contains("billing"), shown.contains("{{ secrets.key }}"), "{shown}");

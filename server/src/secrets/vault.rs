@@ -215,12 +215,6 @@ impl Vault {
         literal_secrets(spec, level).find_map(|text| self.reseal(text).err())
     }
 
-    /// Returns whether the command has a secret that this vault would seal.
-    pub fn seals(&self, command: &mut Command) -> bool {
-        let Command::PutTask(put) = command else { return false };
-        self.has_keys() && literal_secrets(&mut put.spec, Level::NEWEST).next().is_some()
-    }
-
     /// Seals the secrets in a command's definition.
     pub fn seal_command(&self, command: &mut Command, level: Level) {
         let Command::PutTask(put) = command else { return };
@@ -266,7 +260,7 @@ impl Secrets {
         namespace: &str,
         http: &'t HttpTarget,
     ) -> Result<Cow<'t, BTreeMap<String, String>>, String> {
-        self.fill_in((namespace, Some(&http.url)), &http.headers, |name| is_secret_header(name, Level::NEWEST))
+        self.fill_in(namespace, Some(&http.url), &http.headers, |name| is_secret_header(name, Level::NEWEST))
     }
 
     /// Returns a command's variables with their secrets resolved.
@@ -275,14 +269,15 @@ impl Secrets {
         namespace: &str,
         variables: &'t BTreeMap<String, String>,
     ) -> Result<Cow<'t, BTreeMap<String, String>>, String> {
-        self.fill_in((namespace, None), variables, is_secret_variable)
+        self.fill_in(namespace, None, variables, is_secret_variable)
     }
 
     /// Opens the values whose names satisfy `is_secret`, and fills in the `{{ secrets.NAME }}` placeholders of all
     /// values.
     fn fill_in<'t>(
         &self,
-        (namespace, url): (&str, Option<&str>),
+        namespace: &str,
+        url: Option<&str>,
         texts: &'t BTreeMap<String, String>,
         is_secret: fn(&str) -> bool,
     ) -> Result<Cow<'t, BTreeMap<String, String>>, String> {
@@ -292,7 +287,7 @@ impl Secrets {
         let view = self.replica.store().view();
         let fill = |name: &str, text: &str| {
             let text = if is_secret(name) { self.vault.open(text)? } else { text.to_owned() };
-            self.fill((&view, namespace, url), &text, |secret| secret)
+            self.fill(&view, namespace, url, &text, |secret| secret)
         };
         let filled = texts.iter().map(|(name, text)| Ok((name.clone(), fill(name, text)?)));
         filled.collect::<Result<_, String>>().map(Cow::Owned)
@@ -329,12 +324,14 @@ impl Secrets {
     /// Fills in a URL's secret placeholders, percent-encoding the values.
     pub fn fill_in_url(&self, namespace: &str, url: &str) -> Result<String, String> {
         let bare: String = parts(url).into_iter().filter(|(_, name)| name.is_none()).map(|(part, _)| part).collect();
-        self.fill((&self.replica.store().view(), namespace, Some(&bare)), url, |secret| percent_encode(&secret))
+        self.fill(&self.replica.store().view(), namespace, Some(&bare), url, |secret| percent_encode(&secret))
     }
 
     fn fill(
         &self,
-        (view, namespace, url): (&View, &str, Option<&str>),
+        view: &View,
+        namespace: &str,
+        url: Option<&str>,
         text: &str,
         write: impl Fn(String) -> String,
     ) -> Result<String, String> {
@@ -450,19 +447,22 @@ mod tests {
             .map(|(name, text)| (name.to_owned(), text))
             .into();
         let mut command = TaskSpec::new(Vec::new(), Target::Exec(exec));
-        assert!(vault.renew(&mut spec, Level::ROOM).is_empty() && vault.renew(&mut command, Level::ROOM).is_empty());
+        assert!(
+            vault.renew(&mut spec, Level::BASELINE).is_empty() && vault.renew(&mut command, Level::BASELINE).is_empty()
+        );
         vault.replace(keys("b", &[("a", 1), ("b", 2)])).unwrap();
         let before = spec.receivers()[0].unwrap().signing_secret.clone().unwrap();
         let renewed = [(before, vault.seal("hush"))];
-        assert_eq!(vault.renew(&mut spec, Level::ROOM), renewed);
-        assert!(vault.renew(&mut command, Level::TENANCY).is_empty(), "nodes at that level could not open it");
-        assert_eq!(vault.renew(&mut command, Level::ROOM), renewed);
+        assert_eq!(vault.renew(&mut spec, Level::BASELINE), renewed);
+        assert_eq!(vault.renew(&mut command, Level::BASELINE), renewed);
         assert_eq!(spec.callback, Some(http("{{ secrets.hook }}")));
-        assert_eq!(vault.lost(&mut spec, Level::ROOM), None);
+        assert_eq!(vault.lost(&mut spec, Level::BASELINE), None);
         vault.replace(keys("c", &[("c", 3)])).unwrap();
-        assert!(vault.renew(&mut spec, Level::ROOM).is_empty(), "it does not open");
+        assert!(vault.renew(&mut spec, Level::BASELINE).is_empty(), "it does not open");
         assert!(
-            vault.lost(&mut spec, Level::ROOM).is_some_and(|why| why.contains("\"b\", which this node does not have"))
+            vault
+                .lost(&mut spec, Level::BASELINE)
+                .is_some_and(|why| why.contains("\"b\", which this node does not have"))
         );
     }
 
@@ -499,7 +499,7 @@ mod tests {
         let mut exec = ExecTarget::new(vec!["/bin/true".into()]);
         exec.env.insert("DB".into(), "pg://app:hush@{{ secrets.host }}/".into());
         let mut spec = TaskSpec::new(Vec::new(), Target::Exec(exec));
-        assert_eq!(vault.renew(&mut spec, Level::ROOM).len(), 1);
+        assert_eq!(vault.renew(&mut spec, Level::BASELINE).len(), 1);
         let Target::Exec(exec) = &spec.target else { unreachable!("it is a command") };
         assert!(is_sealed(&exec.env["DB"]));
         let secrets = Secrets::new(vault, node.replica.clone());

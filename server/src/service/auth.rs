@@ -8,8 +8,9 @@ use campanile_model::{
 use campanile_raft::Lane;
 use campanile_store::{AuditQuery, View};
 
+use super::admission::check_page_size;
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 use crate::auth::{FileToken, check_no_escalation, new_token, read_token};
 use crate::definition::check_queue_name;
 
@@ -17,6 +18,7 @@ impl Service {
     /// Creates a token. Its secret appears only in the response. The token cannot have permissions that the caller
     /// lacks.
     pub async fn create_token(&self, by: &Principal, create: CreateToken) -> ServiceResult<TokenCreated> {
+        self.authorize(&op::CREATE_TOKEN, by, None).await?;
         let CreateToken { name, grants, expires_in } = create;
         check_access_name("name", &name)?;
         check_grants(&grants)?;
@@ -36,7 +38,7 @@ impl Service {
         let created_by = token.as_ref().and_then(AccessToken::maker).unwrap_or(maker).to_owned();
         let created_at = self.clock.now();
         let expires_at = expires_in.map(|span| created_at.saturating_add(span).min(Timestamp::LAST));
-        check_lifetime(&view, by, (&grants, &given), expires_at)?;
+        check_lifetime(&view, by, &grants, &given, expires_at)?;
         let mut makers = Vec::new();
         if let Some(parent) = token.filter(|_| view.level() >= Level::V16) {
             makers = if parent.makers.is_empty() { vec![parent.created_by] } else { parent.makers };
@@ -48,12 +50,14 @@ impl Service {
         Ok(TokenCreated { secret, token: TokenView::new(name, token) })
     }
 
-    pub async fn list_tokens(&self, consistency: Consistency) -> ServiceResult<Vec<TokenView>> {
+    pub async fn list_tokens(&self, by: &Principal, consistency: Consistency) -> ServiceResult<Vec<TokenView>> {
+        self.authorize(&op::LIST_TOKENS, by, None).await?;
         self.barrier(consistency).await?;
         Ok(self.view().tokens()?.into_iter().map(|(name, row)| TokenView::new(name, row)).collect())
     }
 
-    pub async fn get_token(&self, name: &str, consistency: Consistency) -> ServiceResult<TokenView> {
+    pub async fn get_token(&self, by: &Principal, name: &str, consistency: Consistency) -> ServiceResult<TokenView> {
+        self.authorize(&op::GET_TOKEN, by, None).await?;
         self.barrier(consistency).await?;
         match self.view().token(name)? {
             Some(row) => Ok(TokenView::new(name.to_owned(), row)),
@@ -64,6 +68,7 @@ impl Service {
     /// Revokes a token. Once this returns, no write with that token can be committed. `name` may also be the token's
     /// full text, for someone who has found a leaked token.
     pub async fn revoke_token(&self, by: &Principal, name: String) -> ServiceResult<()> {
+        self.authorize(&op::REVOKE_TOKEN, by, None).await?;
         let name = match read_token(&name) {
             None => name,
             Some((token_name, hash)) => {
@@ -83,6 +88,7 @@ impl Service {
 
     /// Revokes the tokens that a caller made, directly or through other tokens, including those made meanwhile.
     pub async fn revoke_tokens_made_by(&self, by: &Principal, maker: &str) -> ServiceResult<Vec<TokenView>> {
+        self.authorize(&op::REVOKE_TOKENS_MADE_BY, by, None).await?;
         if !maker.contains(':') {
             let message = format!(
                 "{maker:?} is not a caller name from the audit log, such as token:ci, file:admin or jwt:corp:anna"
@@ -120,6 +126,7 @@ impl Service {
 
     /// Gives a token from the `--tokens` file a new secret. The log retires the old secret, so no file has to change.
     pub async fn replace_file_token(&self, by: &Principal, name: String) -> ServiceResult<TokenCreated> {
+        self.authorize(&op::REPLACE_FILE_TOKEN, by, None).await?;
         let Some(FileToken { hash: Some(retired), grants, .. }) = self.auth.file_token(&name) else {
             return Err(ServiceError::new(
                 Code::TokenNotFound,
@@ -153,7 +160,8 @@ impl Service {
     }
 
     /// Lists the built-in roles, followed by the custom ones.
-    pub async fn list_roles(&self, consistency: Consistency) -> ServiceResult<Vec<RoleView>> {
+    pub async fn list_roles(&self, by: &Principal, consistency: Consistency) -> ServiceResult<Vec<RoleView>> {
+        self.authorize(&op::LIST_ROLES, by, None).await?;
         self.barrier(consistency).await?;
         let built_in =
             ROLES.map(|(name, rights)| (name.to_owned(), Role { rights: rights.to_vec(), ..Role::default() }));
@@ -161,6 +169,7 @@ impl Service {
     }
 
     pub async fn put_role(&self, by: &Principal, name: String, put: RoleBody) -> ServiceResult<RoleView> {
+        self.authorize(&op::PUT_ROLE, by, None).await?;
         check_access_name("name", &name)?;
         check_not_built_in(&name)?;
         let mut rights = put.rights;
@@ -180,20 +189,29 @@ impl Service {
     }
 
     pub async fn delete_role(&self, by: &Principal, name: String) -> ServiceResult<()> {
+        self.authorize(&op::DELETE_ROLE, by, None).await?;
         check_not_built_in(&name)?;
         self.check_not_limited(by).await?;
         self.write(by, Command::DeleteRole { name }).await.map(drop)
     }
 
     /// Lists the audit log, newest first.
-    pub async fn list_audit(&self, query: AuditQuery, consistency: Consistency) -> ServiceResult<Listed<AuditView>> {
+    pub async fn list_audit(
+        &self,
+        by: &Principal,
+        query: AuditQuery,
+        consistency: Consistency,
+    ) -> ServiceResult<Listed<AuditView>> {
+        self.authorize(&op::LIST_AUDIT, by, None).await?;
+        check_page_size(query.max)?;
         self.barrier(consistency).await?;
         let page = self.read("", move |view| Ok(view.list_audit(&query)?)).await?;
         Ok((page.items.into_iter().map(|(at, row)| AuditView::new(at, row)).collect(), page.next))
     }
 
-    pub fn whoami(&self, by: &Principal) -> Whoami {
-        Whoami { name: by.actor().name.clone(), grants: by.grants().to_vec(), expires_at: by.expires_at() }
+    pub async fn whoami(&self, by: &Principal) -> ServiceResult<Whoami> {
+        self.authorize(&op::WHOAMI, by, None).await?;
+        Ok(Whoami { name: by.actor().name.clone(), grants: by.grants().to_vec(), expires_at: by.expires_at() })
     }
 
     /// Authorizes `command` against the latest state without proposing it. For operations that the cluster carries out
@@ -210,7 +228,7 @@ impl Service {
     /// Builds the audit row for such a multi-step operation, to be proposed with its first step. Returns `None` if
     /// authentication is off, the caller is the cluster, or the feature level has no audit log.
     pub(super) fn audit_command(&self, by: &Principal, action: &str, task: &TaskName) -> Option<Command> {
-        if !self.auth.is_enabled() || by.is_cluster() || self.view().level() < Level::ACCESS {
+        if !self.auth.is_enabled() || by.is_cluster() {
             return None;
         }
         let TaskName { namespace, name } = task.clone();
@@ -224,8 +242,7 @@ impl Service {
     pub(super) async fn audit(&self, by: &Principal, action: &str, resource: String, result: &ServiceResult<()>) {
         let refused = result.as_ref().err().map(|error| error.0.code);
         // Without a leader the action did not happen, and the row could not be written.
-        if !self.auth.is_enabled() || self.replica.levels().current() < Level::ACCESS || refused == Some(Code::NoLeader)
-        {
+        if !self.auth.is_enabled() || refused == Some(Code::NoLeader) {
             return;
         }
         let by: Actor = by.actor().clone();
@@ -253,7 +270,8 @@ fn limiting_role<'g>(view: &View, grants: &'g [Grant]) -> ServiceResult<Option<&
 fn check_lifetime(
     view: &View,
     by: &Principal,
-    (grants, given): (&[Grant], &Rights),
+    grants: &[Grant],
+    given: &Rights,
     expires_at: Option<Timestamp>,
 ) -> ServiceResult<()> {
     let Some(role) = limiting_role(view, by.grants())? else { return Ok(()) };

@@ -7,7 +7,7 @@ use campanile_model::{Code, Millis, NodeId, Right, Timestamp};
 use campanile_raft::{MembershipError, Replica, Status};
 use campanile_seam as seam;
 
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 
 /// How far log time may be ahead before it is reported. This much is normal clock skew.
 pub(crate) const TIME_AHEAD_TOLERANCE: Millis = Millis::from_secs(1);
@@ -30,7 +30,12 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Service {
     /// Returns the cluster as this node sees it. Works without a leader.
-    pub fn cluster(&self) -> ServiceResult<ClusterView> {
+    pub async fn cluster_status(&self, by: &Principal) -> ServiceResult<ClusterView> {
+        self.authorize(&op::GET_CLUSTER, by, None).await?;
+        self.cluster()
+    }
+
+    fn cluster(&self) -> ServiceResult<ClusterView> {
         let status = self.replica.status();
         let state = self.view();
         let rows = state.nodes()?;
@@ -93,6 +98,7 @@ impl Service {
 
     /// Adds a node as a learner, and then promotes it to a voter if `add.votes` is set.
     pub async fn add_node(&self, by: &Principal, add: AddNode) -> ServiceResult<ClusterView> {
+        self.authorize(&op::ADD_NODE, by, None).await?;
         if add.id == NodeId(0) {
             return Err(ServiceError::field(Code::InvalidField, "id", "node ids start at 1"));
         }
@@ -109,6 +115,7 @@ impl Service {
 
     /// Removes a node. Its id is never used again.
     pub async fn remove_node(&self, by: &Principal, node: NodeId) -> ServiceResult<ClusterView> {
+        self.authorize(&op::REMOVE_NODE, by, None).await?;
         self.authorize_cluster_change(by).await?;
         tracing::info!(%by, %node, "removing a node");
         // A node cannot write after removing itself, so it audits first. The next leader deregisters it once it is
@@ -129,6 +136,7 @@ impl Service {
 
     /// Hands leadership to another voter.
     pub async fn transfer_leader(&self, by: &Principal, to: NodeId) -> ServiceResult<ClusterView> {
+        self.authorize(&op::TRANSFER_LEADER, by, None).await?;
         self.authorize_cluster_change(by).await?;
         tracing::info!(%by, %to, "transferring leadership");
         let result = with_timeout(self.replica.transfer_leader(to)).await;
@@ -137,7 +145,8 @@ impl Service {
     }
 
     /// Computes the digest of this node's replicated state. All nodes have the same digest at the same applied index.
-    pub async fn digest(&self) -> ServiceResult<DigestView> {
+    pub async fn digest(&self, by: &Principal) -> ServiceResult<DigestView> {
+        self.authorize(&op::GET_DIGEST, by, None).await?;
         // A digest is slow. Run one at a time, so that list requests still get scan permits.
         let _exclusive = self.digest_lock.lock().await;
         self.read("", |view| Ok(DigestView { index: view.index(), digest: view.digest()?.to_string() })).await

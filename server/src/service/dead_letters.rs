@@ -7,19 +7,31 @@ use campanile_model::{
 };
 use campanile_store::{DeadLetterQuery, Page, RunBlob, View};
 
+use super::admission::check_page_size;
 use super::runs::find_run;
 use super::tasks::{Listed, check_payload, triggered, unexpected_reply};
 use super::workers::check_count;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 
 /// Maximum total payload bytes in one log entry. Each replayed run gets its own copy of the request's payload.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 /// Maximum pages of dead letters that one request scans.
 const MAX_PAGES: usize = 1000;
 
+/// Selects one page of a queue's dead letters.
+pub struct DeadLetterFilter {
+    pub namespace: String,
+    pub queue: String,
+    /// Only the dead letters of the task with this name or id.
+    pub task: Option<String>,
+    pub max: usize,
+    pub after: Option<Vec<u8>>,
+}
+
 impl Service {
     /// Starts a finished run again, as a new run.
     pub async fn retry_run(&self, by: &Principal, retry: RetryRun) -> ServiceResult<Triggered> {
+        self.authorize(&op::RETRY_RUN, by, Some(&retry.namespace)).await?;
         check_payload(retry.payload.as_ref())?;
         let (namespace, run) = (retry.namespace.clone(), retry.run);
         match self.write(by, self.retry_command(retry)).await {
@@ -29,7 +41,7 @@ impl Service {
     }
 
     fn retry_command(&self, retry: RetryRun) -> Command {
-        if retry.payload.is_none() || self.replica.levels().current() < Level::FLOW {
+        if retry.payload.is_none() {
             return Command::RetryRun(Box::new(retry));
         }
         // A new payload may produce different keys, which the leader must resolve.
@@ -41,9 +53,6 @@ impl Service {
     /// Builds the command that replays a dead letter. It starts nothing if another request replays or purges the letter
     /// first.
     fn replay_command(&self, retry: RetryRun) -> Command {
-        if self.replica.levels().current() < Level::ACCOUNTS {
-            return self.retry_command(retry);
-        }
         let RetryRun { namespace, run, payload, idempotency } = retry;
         let (source, context) = (RunSource::Letter(run), RunContext::default());
         Command::StartRun(Box::new(StartRun { namespace, what: source, payload, carried: context, idempotency }))
@@ -52,13 +61,22 @@ impl Service {
     /// Lists the dead letters of a queue, oldest first.
     pub async fn list_dead_letters(
         &self,
-        (namespace, queue): (String, String),
-        task: Option<String>,
-        page: (usize, Option<Vec<u8>>),
+        by: &Principal,
+        query: DeadLetterFilter,
+        consistency: Consistency,
+    ) -> ServiceResult<Listed<RunView>> {
+        self.authorize(&op::LIST_DEAD, by, Some(&query.namespace)).await?;
+        check_page_size(query.max)?;
+        self.dead_letter_page(query, consistency).await
+    }
+
+    async fn dead_letter_page(
+        &self,
+        query: DeadLetterFilter,
         consistency: Consistency,
     ) -> ServiceResult<Listed<RunView>> {
         self.barrier(consistency).await?;
-        self.read(&namespace.clone(), move |view| dead_letters(view, namespace, queue, task, page)).await
+        self.read(&query.namespace.clone(), move |view| dead_letters(view, query)).await
     }
 
     /// Replays or purges dead letters: those named in the request, or else up to `max`, oldest first. With an
@@ -66,10 +84,14 @@ impl Service {
     pub async fn replay_or_purge(
         &self,
         by: &Principal,
-        (namespace, queue): (String, String),
-        (request, idempotency): (DeadRequest, Option<Idempotency>),
+        namespace: String,
+        queue: String,
+        request: DeadRequest,
+        idempotency: Option<Idempotency>,
         replay: bool,
     ) -> ServiceResult<DeadAnswer> {
+        let operation = if replay { &op::REPLAY_DEAD } else { &op::PURGE_DEAD };
+        self.authorize(operation, by, Some(&namespace)).await?;
         if !(1..=limits::PAGE_ITEMS as u32).contains(&request.max) {
             let message = format!("{} is not between 1 and {}", request.max, limits::PAGE_ITEMS);
             return Err(ServiceError::field(Code::LimitExceeded, "max", message));
@@ -93,34 +115,39 @@ impl Service {
             let message = format!("at most {max} runs can be started with this payload at one time");
             return Err(ServiceError::field(Code::LimitExceeded, "runs", message));
         }
-        let queue_name = (namespace.clone(), queue);
+
         if let Some(named) = request.runs.clone() {
             self.barrier(Consistency::Linearizable).await?;
-            let payload = request.payload.clone();
+            let (payload, own_namespace) = (request.payload.clone(), namespace.clone());
             let runs = self.read(&namespace, move |view| {
-                let runs = look_up_letters(view, queue_name, named)?;
+                let runs = look_up_letters(view, own_namespace, queue, named)?;
                 if replay { resolve_duplicates(view, runs, payload.as_ref()) } else { Ok(runs) }
             });
             let runs =
-                self.replay_or_purge_page(by, namespace.clone(), runs.await?, (request, idempotency), replay).await?;
+                self.replay_or_purge_page(by, namespace.clone(), runs.await?, request, idempotency, replay).await?;
             return Ok(DeadAnswer { runs, more: false });
         }
         // Rejected letters remain the oldest, so scan past them. Otherwise a repeated request would only ever find
         // those.
         let (max, mut after) = (max.min(request.max as usize), None);
         let (mut response, mut processed, mut rejected) = (DeadAnswer { runs: Vec::new(), more: false }, 0, 0);
+        let page = |max, after| DeadLetterFilter {
+            namespace: namespace.clone(),
+            queue: queue.clone(),
+            task: request.task.clone(),
+            max,
+            after,
+        };
         for _ in 0..MAX_PAGES {
-            let page = (max - processed, after.take());
-            let (found, next) = self
-                .list_dead_letters(queue_name.clone(), request.task.clone(), page, Consistency::Linearizable)
-                .await?;
+            let (found, next) =
+                self.dead_letter_page(page(max - processed, after.take()), Consistency::Linearizable).await?;
             let runs = found.into_iter().map(|run| DeadRun { run: run.id, replayed_as: None, code: None }).collect();
-            let runs =
-                match self.replay_or_purge_page(by, namespace.clone(), runs, (request.clone(), None), replay).await {
-                    // Earlier pages have been committed, and the caller must be told.
-                    Err(_) if processed > 0 => return Ok(DeadAnswer { more: true, ..response }),
-                    runs => runs?,
-                };
+            let runs = match self.replay_or_purge_page(by, namespace.clone(), runs, request.clone(), None, replay).await
+            {
+                // Earlier pages have been committed, and the caller must be told.
+                Err(_) if processed > 0 => return Ok(DeadAnswer { more: true, ..response }),
+                runs => runs?,
+            };
             for run in runs {
                 let count = if run.code.is_none() { &mut processed } else { &mut rejected };
                 *count += 1;
@@ -135,7 +162,7 @@ impl Service {
         }
         if after.is_some() {
             // The rest may all be letters of deleted tasks, which are not listed.
-            let rest = self.list_dead_letters(queue_name, request.task, (1, after), Consistency::Stale).await;
+            let rest = self.dead_letter_page(page(1, after), Consistency::Stale).await;
             response.more = rest.map_or(true, |(found, next)| !found.is_empty() || next.is_some());
         }
         Ok(response)
@@ -147,7 +174,8 @@ impl Service {
         by: &Principal,
         namespace: String,
         mut letters: Vec<DeadRun>,
-        (request, idempotency): (DeadRequest, Option<Idempotency>),
+        request: DeadRequest,
+        idempotency: Option<Idempotency>,
         replay: bool,
     ) -> ServiceResult<Vec<DeadRun>> {
         if request.dry_run && replay {
@@ -196,13 +224,8 @@ impl Service {
     }
 }
 
-fn dead_letters(
-    view: &View,
-    namespace: String,
-    queue: String,
-    task: Option<String>,
-    (max, after): (usize, Option<Vec<u8>>),
-) -> ServiceResult<Listed<RunView>> {
+fn dead_letters(view: &View, filter: DeadLetterFilter) -> ServiceResult<Listed<RunView>> {
+    let DeadLetterFilter { namespace, queue, task, max, after } = filter;
     check_dead_letter_queue(view, &namespace, &queue)?;
     let task = task.map(|name| find_task(view, &TaskName { namespace: namespace.clone(), name })).transpose()?;
     let page = view.dead_letters(&DeadLetterQuery { namespace, queue, task: task.map(|task| task.id), after, max })?;
@@ -227,11 +250,7 @@ fn is_unresolved(run: &DeadRun) -> bool {
 }
 
 /// Returns an item for each run, oldest first. A run that is not a dead letter of the queue gets an error code.
-fn look_up_letters(
-    view: &View,
-    (namespace, queue): (String, String),
-    mut runs: Vec<RunId>,
-) -> ServiceResult<Vec<DeadRun>> {
+fn look_up_letters(view: &View, namespace: String, queue: String, mut runs: Vec<RunId>) -> ServiceResult<Vec<DeadRun>> {
     check_dead_letter_queue(view, &namespace, &queue)?;
     runs.sort_unstable();
     runs.dedup();

@@ -8,7 +8,7 @@ use campanile_model::{Code, Millis, RunState, TaskId, TaskName, limits};
 use campanile_seam::{self as seam, sometimes};
 use campanile_store::RunChange;
 
-use super::{Consistency, Service, ServiceError, ServiceResult, check_namespace, find_task};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 use crate::events::EventsGone;
 
 /// How long to wait for an applied entry to reach the event buffer.
@@ -30,7 +30,12 @@ pub struct EventQuery {
 
 impl Service {
     /// Returns the next matching events, or an empty page after `wait`.
-    pub async fn run_events(&self, query: &EventQuery, wait: Millis) -> ServiceResult<RunEventPage> {
+    pub async fn run_events(&self, by: &Principal, query: &EventQuery, wait: Millis) -> ServiceResult<RunEventPage> {
+        self.authorize(&op::RUN_EVENTS, by, Some(&query.namespace)).await?;
+        if wait > limits::CLAIM_WAIT {
+            let message = format!("the wait is {wait}, the limit is {}", limits::CLAIM_WAIT);
+            return Err(ServiceError::field(Code::LimitExceeded, "wait", message));
+        }
         // Without a barrier, a partitioned node would report no events forever, and a lagging node would not find the
         // task.
         self.barrier(Consistency::Linearizable).await?;

@@ -13,7 +13,7 @@ use campanile_raft::RunQuery;
 use campanile_store::{RunBlob, View, WorkerQuery};
 
 use super::selectors::serves;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 
 /// Live runs scanned, oldest first, to find those that block a run. They have no index.
 const MAX_SCANNED: usize = 10_000;
@@ -27,9 +27,16 @@ const SUCCESSOR_REJECTED: &str = "a limit on live runs was reached, or its `dedu
 
 impl Service {
     /// Explains what a run is waiting for, or how it ended.
-    pub async fn explain_run(&self, namespace: &str, run: RunId, consistency: Consistency) -> ServiceResult<WhyView> {
-        // Check that the run exists in this namespace.
-        self.get_run(namespace, run, consistency).await?;
+    pub async fn explain_run(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        consistency: Consistency,
+    ) -> ServiceResult<WhyView> {
+        self.authorize(&op::WHY, by, Some(namespace)).await?;
+        self.barrier(consistency).await?;
+        find_run(&self.view(), namespace, run)?;
         let now = self.clock.now();
         let reason = self.read(namespace, move |view| {
             let missing = || ServiceError::new(Code::RunNotFound, format!("there is no run {run}"));
@@ -162,7 +169,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                     (Why::InLine, format!("only worker {worker:?} can claim it"), None)
                 } else if let Some(detail) = describe_unrunnable(view, (namespace, name), &work.route.labels, now)? {
                     (Why::InLine, detail, None)
-                } else if let Some(missing) = describe_no_workers(view, (namespace, name), &work.route.labels, now)? {
+                } else if let Some(missing) = describe_no_workers(view, namespace, name, &work.route.labels, now)? {
                     (Why::NoWorkers, missing, None)
                 } else {
                     (
@@ -274,7 +281,7 @@ fn describe_concurrency_wait(view: &View, run: &Run) -> ServiceResult<String> {
         (list_matching_runs(view, wait_queue.under_way, is_active)?, concurrency_limit(view, run, concurrency)?);
     let has_capacity = wait_queue.under_way < u64::from(limit);
     let behind = if has_capacity {
-        blocking_head(view, run, (&flow.namespace, &concurrency.key), wait_queue.under_way)?
+        blocking_head(view, run, &flow.namespace, &concurrency.key, wait_queue.under_way)?
     } else {
         None
     };
@@ -287,7 +294,7 @@ fn describe_concurrency_wait(view: &View, run: &Run) -> ServiceResult<String> {
 }
 
 /// Returns the run at the head of the wait queue, if it is another run and its own limit is reached.
-fn blocking_head(view: &View, run: &Run, (namespace, key): (&str, &str), active: u64) -> ServiceResult<Option<RunId>> {
+fn blocking_head(view: &View, run: &Run, namespace: &str, key: &str, active: u64) -> ServiceResult<Option<RunId>> {
     let first = view.wait_queue_heads(namespace, key)?;
     let Some(next) = next_admitted(&first).filter(|next| next.id != run.id) else { return Ok(None) };
     let Some(own) = next.flow.as_deref().and_then(|flow| flow.flow.concurrency.as_ref()) else { return Ok(None) };
@@ -328,7 +335,7 @@ fn describe_unrunnable(
         return Ok(None);
     }
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
-    let others = match describe_no_workers(view, queue, labels, now)? {
+    let others = match describe_no_workers(view, queue.0, queue.1, labels, now)? {
         Some(missing) => format!("among the others, {missing}"),
         None => "the others have had no capacity for it yet".into(),
     };
@@ -395,7 +402,8 @@ fn list_runs(runs: impl IntoIterator<Item = RunId>) -> String {
 /// Explains why no worker with these labels claims from the queue. Returns `None` if one can.
 fn describe_no_workers(
     view: &View,
-    (namespace, queue): (&str, &str),
+    namespace: &str,
+    queue: &str,
     labels: &Labels,
     now: Timestamp,
 ) -> ServiceResult<Option<String>> {
@@ -404,7 +412,7 @@ fn describe_no_workers(
     loop {
         let page = view.list_workers(&query)?;
         for (name, row) in page.items {
-            if !serves(queue, (&name, &row), now) || !labels_match(labels, &row.about.labels) {
+            if !serves(queue, &name, &row, now) || !labels_match(labels, &row.about.labels) {
                 continue;
             }
             if row.order == WorkerOrder::Work {
@@ -507,7 +515,7 @@ mod tests {
             let worker = WorkerName { namespace: "default".into(), name };
             node.write(Command::HearWorkers { workers: vec![(worker, AboutWorker::default())] }).await;
             let view = node.replica.store().view();
-            describe_no_workers(&view, ("default", "mail"), &Labels::new(), view.time()).unwrap()
+            describe_no_workers(&view, "default", "mail", &Labels::new(), view.time()).unwrap()
         };
         assert!(explain(node_worker(NodeId(2))).await.is_some_and(|why| why.contains("no worker")));
         assert_eq!(explain("w".into()).await, None, "earlier builds did not record a worker's queues");
@@ -546,7 +554,7 @@ mod tests {
             let workers = (0..count).map(|number| (worker(number), about.clone())).collect();
             node.write(Command::HearWorkers { workers }).await;
             let view = node.replica.store().view();
-            describe_no_workers(&view, ("default", "mail"), &selector, view.time()).unwrap()
+            describe_no_workers(&view, "default", "mail", &selector, view.time()).unwrap()
         };
         let why = explain_with_workers(limits::PAGE_ITEMS + 50, &Labels::new()).await;
         assert!(why.is_some_and(|why| why.contains("no worker with gpu=yes")));

@@ -16,7 +16,7 @@ use lru::LruCache;
 
 use super::tasks::unexpected_reply;
 use super::workers::{check_count, check_worker};
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::auth::check_runs;
 
 /// The longest retry delay that a worker may request. A task's retry policy has the same limit.
@@ -65,6 +65,7 @@ impl Renewals {
 impl Service {
     /// Renews a worker's leases, and reports which of its runs it no longer holds.
     pub async fn heartbeat(&self, by: &Principal, namespace: String, request: BeatRequest) -> ServiceResult<Beaten> {
+        self.authorize(&op::BEAT, by, Some(&namespace)).await?;
         // Nodes send heartbeats under reserved worker names.
         if !by.is_cluster() || parse_node_worker(&request.worker).is_none() {
             check_worker(&request.worker)?;
@@ -86,12 +87,12 @@ impl Service {
                 run.checkpoint = None;
                 invalid.push((index, error));
             }
-            responses.push(self.cached_heartbeat((&namespace, &request.worker), run, at)?);
+            responses.push(self.cached_heartbeat(&namespace, &request.worker, run, at)?);
         }
         let mut unanswered: Vec<usize> = (0..responses.len()).filter(|index| responses[*index].is_none()).collect();
         let status_of = |index: &usize| {
             let BeatRun { run, token, .. } = &request.runs[*index];
-            self.attempt_status((&namespace, &request.worker), *run, *token)
+            self.attempt_status(&namespace, &request.worker, *run, *token)
         };
         // With no runs in the request, nothing else would reveal a missing namespace.
         let lacks_namespace = request.runs.is_empty() && check_namespace(&self.view(), &namespace).is_err();
@@ -158,7 +159,8 @@ impl Service {
     /// or progress.
     fn cached_heartbeat(
         &self,
-        (namespace, worker): (&str, &str),
+        namespace: &str,
+        worker: &str,
         run: &BeatRun,
         now: Instant,
     ) -> ServiceResult<Option<BeatenRun>> {
@@ -175,12 +177,7 @@ impl Service {
     }
 
     /// Classifies, from local state, the attempt that a heartbeat names.
-    fn attempt_status(
-        &self,
-        (namespace, worker): (&str, &str),
-        run: RunId,
-        token: Token,
-    ) -> ServiceResult<AttemptStatus> {
+    fn attempt_status(&self, namespace: &str, worker: &str, run: RunId, token: Token) -> ServiceResult<AttemptStatus> {
         let in_namespace = |row: &Run| row.work.as_ref().is_some_and(|work| work.route.namespace == namespace);
         let Some(row) = self.view().run(run)?.filter(in_namespace) else { return Ok(AttemptStatus::NotHeld) };
         let was_issued = row.token == token || row.attempts.iter().any(|attempt| attempt.token == token);
@@ -202,10 +199,11 @@ impl Service {
         worker: String,
         runs: Vec<Result<CompleteRun, CompletedRun>>,
     ) -> ServiceResult<Completed> {
+        self.authorize(&op::COMPLETE, by, Some(&namespace)).await?;
         check_worker(&worker)?;
         check_count("runs", runs.len(), limits::CLAIM_RUNS as usize)?;
         let mut responses: Vec<Option<CompletedRun>> = Vec::with_capacity(runs.len());
-        let (mut lines, level) = (Vec::new(), self.view().level());
+        let mut lines = Vec::new();
         for run in runs {
             let run = match run {
                 Ok(run) => run,
@@ -217,7 +215,7 @@ impl Service {
             let error = self.forbidden(by, &namespace, run.run)?.or_else(|| check_completion(&run).err());
             responses.push(error.map(|error| rejected_completion(run.run, error)));
             if matches!(responses.last(), Some(None)) {
-                lines.push(completion_item(run, level));
+                lines.push(completion_item(run));
             }
         }
         let local = self.local_completion_replies((&namespace, &worker), &lines).await?;
@@ -254,7 +252,10 @@ impl Service {
     ) -> ServiceResult<Vec<Option<CompleteReply>>> {
         let look_up = || {
             let view = self.view();
-            lines.iter().map(|line| local_completion_reply(&view, holder, line)).collect::<ServiceResult<Vec<_>>>()
+            lines
+                .iter()
+                .map(|line| local_completion_reply(&view, holder.0, holder.1, line))
+                .collect::<ServiceResult<Vec<_>>>()
         };
         let replies = look_up()?;
         let lacks_namespace = lines.is_empty() && check_namespace(&self.view(), holder.0).is_err();
@@ -272,7 +273,8 @@ impl Service {
 /// executes it.
 fn local_completion_reply(
     view: &View,
-    (namespace, worker): (&str, &str),
+    namespace: &str,
+    worker: &str,
     line: &CompleteItem,
 ) -> ServiceResult<Option<CompleteReply>> {
     let Some(run) = view.run(line.run)? else { return Ok(Some(CompleteReply::Lost)) };
@@ -348,7 +350,7 @@ fn completed_run(run: RunId, reply: CompleteReply) -> CompletedRun {
     }
 }
 
-fn completion_item(run: CompleteRun, level: Level) -> CompleteItem {
+fn completion_item(run: CompleteRun) -> CompleteItem {
     let result = match run.result {
         WorkResult::Succeed => Completion::Succeeded { output: run.output },
         WorkResult::Fail => Completion::Failed {
@@ -356,9 +358,8 @@ fn completion_item(run: CompleteRun, level: Level) -> CompleteItem {
             retry: run.retry.unwrap_or_default(),
             prepared: None,
         },
-        WorkResult::Decline if level >= Level::ACCOUNTS => Completion::Declined,
-        // Below that feature level, a decline is written as a release.
-        WorkResult::Release | WorkResult::Decline => Completion::Released,
+        WorkResult::Decline => Completion::Declined,
+        WorkResult::Release => Completion::Released,
     };
     CompleteItem { run: run.run, token: run.token, result }
 }

@@ -6,7 +6,7 @@ use campanile_raft::RunQuery;
 use campanile_runner::Stream;
 
 use super::runs::find_run;
-use super::{Consistency, Service, ServiceError, ServiceResult};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 use crate::output::{Chunk, Logs};
 
 /// The longest that a request waits for an attempt that has not started.
@@ -18,12 +18,14 @@ impl Service {
     /// started, has no lines.
     pub async fn run_log(
         &self,
+        by: &Principal,
         namespace: &str,
         run: RunId,
         attempt: Option<u32>,
         from: u64,
         wait: Millis,
     ) -> ServiceResult<RunLog> {
+        self.authorize(&op::RUN_LOGS, by, Some(namespace)).await?;
         if wait > limits::CLAIM_WAIT {
             let message = format!("{wait} is more than {}", limits::CLAIM_WAIT);
             return Err(ServiceError::field(Code::LimitExceeded, "wait", message));

@@ -13,7 +13,7 @@ use campanile_store::{StoreError, TaskQuery};
 use futures::{StreamExt, TryStreamExt, future, stream};
 
 use super::tasks::unexpected_reply;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 use crate::egress::{Proxies, parse_network};
 
 /// Tasks, runs or keys removed in one step of a deletion.
@@ -27,12 +27,19 @@ const DELETION_POLL_INTERVAL: Millis = Millis::from_secs(10);
 impl Service {
     /// Lists the namespaces that the caller may read.
     pub async fn list_namespaces(&self, by: &Principal, consistency: Consistency) -> ServiceResult<Namespaces> {
+        self.authorize(&op::LIST_NAMESPACES, by, None).await?;
         self.barrier(consistency).await?;
         let namespaces = self.view().namespaces()?.into_iter().filter(|(name, _)| by.may_read(name));
         Ok(Namespaces { items: namespaces.map(|(name, row)| namespace_view(name, &row)).collect() })
     }
 
-    pub async fn get_namespace(&self, name: &str, consistency: Consistency) -> ServiceResult<NamespaceView> {
+    pub async fn get_namespace(
+        &self,
+        by: &Principal,
+        name: &str,
+        consistency: Consistency,
+    ) -> ServiceResult<NamespaceView> {
+        self.authorize(&op::GET_NAMESPACE, by, Some(name)).await?;
         self.barrier(consistency).await?;
         match self.view().namespace(name)? {
             Some(row) => Ok(namespace_view(name.to_owned(), &row)),
@@ -47,6 +54,7 @@ impl Service {
         name: &str,
         PutNamespace { quota, networks }: PutNamespace,
     ) -> ServiceResult<(NamespaceView, bool)> {
+        self.authorize(&op::CREATE_NAMESPACE, by, Some(name)).await?;
         check_name(name)?;
         networks.as_ref().map_or(Ok(()), check_networks)?;
         let change = self.change_namespace(by, Command::CreateNamespace { namespace: name.to_owned() }).await?;
@@ -63,6 +71,7 @@ impl Service {
     /// Deletes a namespace. With `force`, it stops accepting tasks, and its tasks and runs are first deleted and
     /// cancelled in batches. If this is interrupted, [`Self::finish_deletions`] resumes it.
     pub async fn delete_namespace(&self, by: &Principal, name: &str, force: bool) -> ServiceResult<()> {
+        self.authorize(&op::DELETE_NAMESPACE, by, Some(name)).await?;
         let delete = Command::DeleteNamespace { namespace: name.to_owned(), force, max_keys: DELETE_BATCH as u32 };
         match self.change_namespace(by, delete).await? {
             NamespaceChange::Deleted => Ok(()),

@@ -3,13 +3,20 @@
 use campanile_model::api::{Page, QueueView, RunView};
 use campanile_model::{Code, Command, EXEC_QUEUE, HANDLER_QUEUE, HTTP_QUEUE, QueueSettings, limits};
 
+use super::admission::check_page_size;
 use super::dead_letters::{check_queue, to_run_views};
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::definition::check_queue_name;
 
 impl Service {
-    pub async fn list_queues(&self, namespace: &str, consistency: Consistency) -> ServiceResult<Page<QueueView>> {
+    pub async fn list_queues(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        consistency: Consistency,
+    ) -> ServiceResult<Page<QueueView>> {
+        self.authorize(&op::LIST_QUEUES, by, Some(namespace)).await?;
         self.barrier(consistency).await?;
         let view = self.view();
         check_namespace(&view, namespace)?;
@@ -17,7 +24,14 @@ impl Service {
         Ok(Page { items: items.collect(), next_page_token: None })
     }
 
-    pub async fn get_queue(&self, namespace: &str, queue: &str, consistency: Consistency) -> ServiceResult<QueueView> {
+    pub async fn get_queue(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        queue: &str,
+        consistency: Consistency,
+    ) -> ServiceResult<QueueView> {
+        self.authorize(&op::GET_QUEUE, by, Some(namespace)).await?;
         self.barrier(consistency).await?;
         let view = self.view();
         check_namespace(&view, namespace)?;
@@ -30,10 +44,15 @@ impl Service {
     /// Lists a queue's waiting and leased runs, oldest first.
     pub async fn list_queued(
         &self,
-        (namespace, queue): (String, String),
-        (max, after): (usize, Option<Vec<u8>>),
+        by: &Principal,
+        namespace: String,
+        queue: String,
+        max: usize,
+        after: Option<Vec<u8>>,
         consistency: Consistency,
     ) -> ServiceResult<Listed<RunView>> {
+        self.authorize(&op::LIST_QUEUED, by, Some(&namespace)).await?;
+        check_page_size(max)?;
         self.barrier(consistency).await?;
         self.read(&namespace.clone(), move |view| {
             check_queue(view, &namespace, &queue)?;
@@ -50,6 +69,7 @@ impl Service {
         queue: String,
         settings: QueueSettings,
     ) -> ServiceResult<QueueView> {
+        self.authorize(&op::PUT_QUEUE, by, Some(&namespace)).await?;
         // Commands and handlers wait in internal queues, which can be limited and paused like any other.
         let is_internal = queue == EXEC_QUEUE || queue.starts_with(HANDLER_QUEUE) || queue == HTTP_QUEUE;
         check_queue_name("queue", queue.strip_prefix('@').filter(|_| is_internal).unwrap_or(&queue))?;
@@ -80,10 +100,11 @@ impl Service {
         }
         let put = Command::PutQueue { namespace: namespace.clone(), queue: queue.clone(), settings };
         self.write(by, put).await?;
-        self.get_queue(&namespace, &queue, Consistency::Linearizable).await
+        self.get_queue(&Principal::cluster(), &namespace, &queue, Consistency::Linearizable).await
     }
 
     pub async fn delete_queue(&self, by: &Principal, namespace: String, queue: String) -> ServiceResult<()> {
+        self.authorize(&op::DELETE_QUEUE, by, Some(&namespace)).await?;
         self.write(by, Command::DeleteQueue { namespace, queue }).await.map(drop)
     }
 }

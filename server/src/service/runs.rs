@@ -7,17 +7,21 @@ use campanile_model::{
 use campanile_seam::knob;
 use campanile_store::{LedgerQuery, LedgerRecord, RunBlob, RunQuery, View};
 
+use super::admission::check_page_size;
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 
 impl Service {
     /// Lists a task's runs, newest first.
     pub async fn list_runs(
         &self,
+        by: &Principal,
         task: TaskName,
         query: RunQuery,
         consistency: Consistency,
     ) -> ServiceResult<Listed<RunView>> {
+        self.authorize(&op::LIST_RUNS, by, Some(&task.namespace)).await?;
+        check_page_size(query.max)?;
         self.barrier(consistency).await?;
         let namespace = task.namespace.clone();
         let page = self.read(&namespace, move |view| {
@@ -30,7 +34,14 @@ impl Service {
         page.await
     }
 
-    pub async fn get_run(&self, namespace: &str, run: RunId, consistency: Consistency) -> ServiceResult<RunView> {
+    pub async fn get_run(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        consistency: Consistency,
+    ) -> ServiceResult<RunView> {
+        self.authorize(&op::GET_RUN, by, Some(namespace)).await?;
         self.barrier(consistency).await?;
         run_view(&self.view(), namespace, run)
     }
@@ -38,13 +49,17 @@ impl Service {
     /// Lists one page of a fan-out's child runs, in order, with their outputs.
     pub async fn list_parts(
         &self,
+        by: &Principal,
         namespace: String,
         run: RunId,
-        page: (usize, Option<Vec<u8>>),
+        max: usize,
+        after: Option<Vec<u8>>,
         consistency: Consistency,
     ) -> ServiceResult<Listed<RunView>> {
+        self.authorize(&op::RUN_PARTS, by, Some(&namespace)).await?;
+        check_page_size(max)?;
         self.barrier(consistency).await?;
-        self.read(&namespace.clone(), move |view| parts_of(view, &find_run(view, &namespace, run)?.0, page)).await
+        self.read(&namespace.clone(), move |view| parts_of(view, &find_run(view, &namespace, run)?.0, max, after)).await
     }
 
     /// Cancels a run. `grace` gives its worker time to end it first. An attempt already sent cannot be recalled, but
@@ -56,6 +71,7 @@ impl Service {
         run: RunId,
         grace: Millis,
     ) -> ServiceResult<RunView> {
+        self.authorize(&op::CANCEL_RUN, by, Some(namespace)).await?;
         if grace > limits::CANCEL_GRACE_MAX {
             let message = format!("{grace} is more than {}", limits::CANCEL_GRACE_MAX);
             return Err(ServiceError::field(Code::LimitExceeded, "grace", message));
@@ -82,6 +98,7 @@ impl Service {
         run: RunId,
         priority: i8,
     ) -> ServiceResult<RunView> {
+        self.authorize(&op::PRIORITIZE_RUN, by, Some(namespace)).await?;
         if !(-100..=100).contains(&priority) {
             let message = format!("{priority} is not between -100 and 100");
             return Err(ServiceError::field(Code::LimitExceeded, "priority", message));
@@ -92,6 +109,7 @@ impl Service {
 
     /// Starts the next attempt of a run that is waiting to retry.
     pub async fn retry_now(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
+        self.authorize(&op::RETRY_RUN_NOW, by, Some(namespace)).await?;
         if let Err(error) = self.write(by, Command::RetryNow { namespace: namespace.to_owned(), run }).await {
             let is_active = |state: RunState| !state.is_finished() && state != RunState::Retrying;
             return Err(self.add_explanation(by, namespace, run, error, is_active).await);
@@ -104,7 +122,8 @@ impl Service {
 
     /// Reads a run after a change. Omits its payload, output and attempts if the caller may not read the namespace.
     async fn changed_run(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
-        let view = self.get_run(namespace, run, Consistency::Linearizable).await?;
+        self.barrier(Consistency::Linearizable).await?;
+        let view = run_view(&self.view(), namespace, run)?;
         if by.may_read(namespace) {
             return Ok(view);
         }
@@ -114,10 +133,13 @@ impl Service {
     /// Returns a page of a task's ledger, oldest first, and the cursor of the next page.
     pub async fn ledger(
         &self,
+        by: &Principal,
         task: TaskName,
         query: LedgerQuery,
         consistency: Consistency,
     ) -> ServiceResult<(LedgerView, Option<Vec<u8>>)> {
+        self.authorize(&op::GET_LEDGER, by, Some(&task.namespace)).await?;
+        check_page_size(query.max)?;
         self.barrier(consistency).await?;
         self.read(&task.namespace.clone(), move |view| ledger_of(view, &task, &query)).await
     }
@@ -155,7 +177,7 @@ fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
 }
 
 /// Reads a page of child runs. The page ends early if their outputs reach the size limit.
-fn parts_of(view: &View, parent: &Run, (max, after): (usize, Option<Vec<u8>>)) -> ServiceResult<Listed<RunView>> {
+fn parts_of(view: &View, parent: &Run, max: usize, after: Option<Vec<u8>>) -> ServiceResult<Listed<RunView>> {
     let page = view.parts_of(parent, after.as_deref(), max)?;
     let (full_len, mut next) = (page.items.len(), page.next);
     let (mut items, mut bytes) = (Vec::with_capacity(full_len), 0);

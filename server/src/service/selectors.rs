@@ -61,7 +61,7 @@ fn unmatched_selectors(
     let nodes: Vec<NodeState> = view.nodes()?.into_iter().filter(|node| node.up).collect();
     let is_unknown_node = |id: &String| !nodes.is_empty() && !nodes.iter().any(|node| node.id.to_string() == *id);
     let is_unmatched = |(queue, label_sets): &Selector| {
-        let mut serving = workers.iter().filter(|(name, row)| serves(queue, (name, row), now)).peekable();
+        let mut serving = workers.iter().filter(|(name, row)| serves(queue, name, row, now)).peekable();
         let has_all = |row: &WorkerState| label_sets.iter().all(|labels| labels_match(labels, &row.about.labels));
         (queue.starts_with('@') && label_sets.iter().filter_map(|labels| labels.get(NODE_LABEL)).any(is_unknown_node))
             || (serving.peek().is_some() && !serving.any(|(_, row)| has_all(row)))
@@ -81,7 +81,7 @@ fn warning(spec: &TaskSpec) -> Warning {
 }
 
 /// Returns whether a worker claims from a queue, and has been seen recently.
-pub(super) fn serves(queue: &str, (name, row): (&str, &WorkerState), now: Timestamp) -> bool {
+pub(super) fn serves(queue: &str, name: &str, row: &WorkerState, now: Timestamp) -> bool {
     let is_live = now.since(row.heard_at) < row.lost_after();
     let queues = &row.about.queues;
     // Nodes always list their queues. Earlier builds did not record those of other workers.

@@ -11,10 +11,14 @@ use campanile_seam::{knob, planted, sometimes};
 use campanile_store::{RunQuery, TaskQuery, View};
 use campanile_timer::{Anchors, Plan};
 
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task};
+use super::admission::check_page_size;
+use super::definitions::{expect_task, write_response};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 use crate::definition;
+use crate::definition::Definition;
 use crate::definition::plan_cache::PlanError;
 use crate::secrets::redact;
+use campanile_model::api::TaskWritten;
 
 /// When a task is deleted: the runs cancelled by one log entry, and the ledger entries compacted by one.
 const CANCEL_BATCH: usize = 500;
@@ -24,36 +28,8 @@ const COMPACT_BATCH: u32 = 1000;
 pub type Listed<T> = (Vec<T>, Option<Vec<u8>>);
 
 impl Service {
-    /// Creates a task or gives it a new version.
-    pub async fn put_task(&self, by: &Principal, put: PutTask) -> ServiceResult<TaskReply> {
-        if put.task.name.parse::<TaskId>().is_ok() {
-            // An id can only refer to an existing task. It cannot become a name.
-            self.barrier(Consistency::Linearizable).await?;
-            find_task(&self.view(), &put.task).map_err(|ServiceError(mut rejection)| {
-                if rejection.code == Code::TaskNotFound {
-                    rejection.message.push_str("; it cannot name a new task either: it has the form of an id");
-                }
-                ServiceError(rejection)
-            })?;
-        } else if !put.task.name.is_empty() {
-            definition::check_name(&put.task.name)?;
-        }
-        self.check_partition(&put.task, put.idempotency.as_ref())?;
-        expect_task(self.write(by, Command::PutTask(Box::new(put))).await?)
-    }
-
-    /// Creates tasks in one log entry, with a result for each.
-    pub async fn create_tasks(
-        &self,
-        by: &Principal,
-        puts: Vec<PutTask>,
-    ) -> ServiceResult<Vec<Result<TaskReply, Rejection>>> {
-        let commands = puts.into_iter().map(|put| Command::PutTask(Box::new(put))).collect();
-        let replies = self.write_all(by, commands).await?.into_iter();
-        Ok(replies.map(|reply| expect_task(reply).map_err(|error| error.0)).collect())
-    }
-
-    pub async fn get_task(&self, task: &TaskName, consistency: Consistency) -> ServiceResult<TaskView> {
+    pub async fn get_task(&self, by: &Principal, task: &TaskName, consistency: Consistency) -> ServiceResult<TaskView> {
+        self.authorize(&op::GET_TASK, by, Some(&task.namespace)).await?;
         self.barrier(consistency).await?;
         let view = self.view();
         let state = find_task(&view, task)?;
@@ -67,18 +43,28 @@ impl Service {
     }
 
     /// Lists tasks by name. The page ends early if their definitions reach the size limit.
-    pub async fn list_tasks(&self, query: TaskQuery, consistency: Consistency) -> ServiceResult<Listed<TaskView>> {
+    pub async fn list_tasks(
+        &self,
+        by: &Principal,
+        query: TaskQuery,
+        consistency: Consistency,
+    ) -> ServiceResult<Listed<TaskView>> {
+        self.authorize(&op::LIST_TASKS, by, Some(&query.namespace)).await?;
+        check_page_size(query.max)?;
         let consistency = if planted!(ListIsStale) { Consistency::Stale } else { consistency };
         self.barrier(consistency).await?;
         self.read(&query.namespace.clone(), move |view| task_page(view, query)).await
     }
 
     /// Deletes a task. Once this returns, the task never fires again.
-    pub async fn delete_task(&self, by: &Principal, delete: DeleteTask) -> ServiceResult<TaskReply> {
+    pub async fn delete_task(&self, by: &Principal, delete: DeleteTask) -> ServiceResult<TaskWritten> {
+        self.authorize(&op::DELETE_TASK, by, Some(&delete.task.namespace)).await?;
         if delete.cancel_runs {
             self.cancel_runs_in_batches(by, &delete).await?;
         }
-        expect_task(self.write(by, Command::DeleteTask(delete)).await?)
+        let task = delete.task.clone();
+        let reply = expect_task(self.write(by, Command::DeleteTask(delete)).await?)?;
+        Ok(self.advised_response(&task, reply, None).await)
     }
 
     /// Prepares the deletion of a task with very many runs: cancels all but the last ones in batches, and shortens the
@@ -137,15 +123,20 @@ impl Service {
         }
     }
 
-    pub async fn pause_task(&self, by: &Principal, pause: PauseTask) -> ServiceResult<TaskReply> {
-        expect_task(self.write(by, Command::PauseTask(pause)).await?)
+    pub async fn pause_task(&self, by: &Principal, pause: PauseTask) -> ServiceResult<TaskWritten> {
+        self.authorize(&op::PAUSE_TASK, by, Some(&pause.task.namespace)).await?;
+        let task = pause.task.clone();
+        let reply = expect_task(self.write(by, Command::PauseTask(pause)).await?)?;
+        Ok(self.advised_response(&task, reply, None).await)
     }
 
     /// Resumes a task. With `skip`, a one-time task that came due during the pause is recorded as paused instead of
     /// firing.
-    pub async fn resume_task(&self, by: &Principal, resume: ResumeTask, skip: bool) -> ServiceResult<TaskReply> {
+    pub async fn resume_task(&self, by: &Principal, resume: ResumeTask, skip: bool) -> ServiceResult<TaskWritten> {
+        self.authorize(&op::RESUME_TASK, by, Some(&resume.task.namespace)).await?;
+        let task = resume.task.clone();
         let command = if skip { Command::ResumeSkipping(resume) } else { Command::ResumeTask(resume) };
-        expect_task(self.write(by, command).await?)
+        Ok(write_response(&task, expect_task(self.write(by, command).await?)?))
     }
 
     /// Fires a task now, regardless of its schedules and even if it is paused, with an optional payload and trace
@@ -154,11 +145,13 @@ impl Service {
         &self,
         by: &Principal,
         task: TaskName,
-        (payload, trace): (Option<Json>, Option<String>),
+        payload: Option<Json>,
+        trace: Option<String>,
         idempotency: Option<Idempotency>,
     ) -> ServiceResult<Triggered> {
+        self.authorize(&op::TRIGGER_TASK, by, Some(&task.namespace)).await?;
         check_payload(payload.as_ref())?;
-        let trace = trace.filter(|_| self.supports_traces());
+
         let command = if payload.is_none() && trace.is_none() {
             Command::TriggerTask(TriggerTask { task, idempotency })
         } else {
@@ -173,11 +166,14 @@ impl Service {
     /// can take as long as a list.
     pub async fn preview_task(
         &self,
+        by: &Principal,
         task: &TaskName,
         after: Option<Timestamp>,
         count: usize,
         consistency: Consistency,
     ) -> ServiceResult<Preview> {
+        self.authorize(&op::PREVIEW_TASK, by, Some(&task.namespace)).await?;
+        check_preview_count(count)?;
         self.barrier(consistency).await?;
         let (namespace, task) = (task.namespace.clone(), task.clone());
         let (plans, now) = (self.plans.clone(), self.clock.now());
@@ -195,11 +191,15 @@ impl Service {
     /// Returns the first occurrences that a definition would have if it were written now.
     pub async fn preview_definition(
         &self,
+        by: &Principal,
         task: TaskName,
-        spec: TaskSpec,
+        definition: Definition,
         after: Option<Timestamp>,
         count: usize,
     ) -> ServiceResult<Preview> {
+        self.authorize(&op::PREVIEW, by, Some(&task.namespace)).await?;
+        check_preview_count(count)?;
+        let spec = definition.into_spec();
         let (namespace, now) = (task.namespace.clone(), self.clock.now());
         self.check_namespace(&namespace).await?;
         let preview = self.read(&namespace, move |_| {
@@ -210,12 +210,12 @@ impl Service {
     }
 }
 
-fn expect_task(reply: Reply) -> ServiceResult<TaskReply> {
-    match reply {
-        Reply::Task(reply) => Ok(reply),
-        Reply::Rejected(rejection) => Err(rejection.into()),
-        other => Err(unexpected_reply(&other, "a write of a task")),
+fn check_preview_count(count: usize) -> ServiceResult<()> {
+    if (1..=limits::PREVIEW_COUNT).contains(&count) {
+        return Ok(());
     }
+    let message = format!("{count} is not between 1 and {}", limits::PREVIEW_COUNT);
+    Err(ServiceError::field(Code::LimitExceeded, "count", message))
 }
 
 /// Converts the reply to a command that starts a run. `operation` names the request in an error.

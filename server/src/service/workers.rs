@@ -11,8 +11,9 @@ use campanile_raft::Lane;
 use campanile_seam::{self as seam, knob};
 use campanile_store::{StoreError, View, WorkerQuery};
 
+use super::admission::check_page_size;
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 
 /// The longest time between two reports of the workers waiting on this node.
 const MAX_TOUCH_INTERVAL: Duration = Duration::from_secs(20);
@@ -23,9 +24,12 @@ impl Service {
     /// Lists workers by name.
     pub async fn list_workers(
         &self,
+        by: &Principal,
         query: WorkerQuery,
         consistency: Consistency,
     ) -> ServiceResult<Listed<WorkerView>> {
+        self.authorize(&op::LIST_WORKERS, by, Some(&query.namespace)).await?;
+        check_page_size(query.max)?;
         self.barrier(consistency).await?;
         let (now, namespace) = (self.clock.now(), query.namespace.clone());
         let page = self.read(&namespace, move |view| {
@@ -44,6 +48,12 @@ impl Service {
         worker: WorkerName,
         mode: WorkerOrder,
     ) -> ServiceResult<WorkerView> {
+        let operation = match mode {
+            WorkerOrder::Pause => &op::PAUSE_WORKER,
+            WorkerOrder::Drain => &op::DRAIN_WORKER,
+            WorkerOrder::Work => &op::RESUME_WORKER,
+        };
+        self.authorize(operation, by, Some(&worker.namespace)).await?;
         self.write(by, Command::OrderWorker { worker: worker.clone(), order: mode }).await?;
         self.barrier(Consistency::Linearizable).await?;
         let row = self.view().worker(&worker)?;

@@ -453,7 +453,7 @@ async fn a_node_without_authentication_is_reported_and_rejects_writes() {
                 let by_leader =
                     [1, 2, 3].map(|id| auth_enabled(&leader_view, id)) == [Some(true), Some(true), Some(false)];
                 let by_itself = [leader, 3].map(|id| auth_enabled(&own_view, id)) == [Some(true), Some(false)];
-                if by_leader && by_itself && leader_view["level"].as_u64() >= Some(Level::ACCESS.0.into()) {
+                if by_leader && by_itself && leader_view["level"].as_u64() >= Some(Level::BASELINE.0.into()) {
                     break;
                 }
             }
@@ -607,22 +607,6 @@ fn file_tokens<const N: usize>(roles: [&str; N]) -> ([String; N], FileTokens) {
         secret
     });
     (secrets, FileTokens::new(tokens))
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn exec_needs_its_permission_at_old_feature_levels_too() {
-    let ([submitter, admin], tokens) = file_tokens(["submitter", "admin"]);
-    let node = common::single_node(|config| {
-        (config.access, config.replica.max_level) = (Some(tokens), Level::BROADCAST);
-    })
-    .await;
-    let api = node.api_address().unwrap();
-    let exec = json!({"target": {"exec": {"argv": ["/bin/true"]}}});
-    for (token, is_denied) in [(&submitter, true), (&admin, false)] {
-        let put = call(api, token, "PUT", "/v1/namespaces/default/tasks/a", exec.clone()).await;
-        assert_eq!(put.status == 403, is_denied, "{}", put.json());
-    }
-    node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -658,17 +658,12 @@ async fn an_invalid_batch_line_fails_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_line_above_the_feature_level_fails_alone() {
-    let node = common::single_node(|config| config.replica.max_level = Level::WORK).await;
-    let good = schedule(json!({"every": "1h"}));
-    let new = json!({"target": {"queue": {"name": "mail"}}, "concurrency": {"key": "a", "limit": 1}});
-    let body = format!("{good}\n{new}\n{good}\n");
-    let response =
-        http::send(node.api_address().unwrap(), "POST", &format!("{TASKS}:batch"), &[], body.as_bytes()).await;
-    let lines = String::from_utf8(response.body).unwrap();
-    let lines: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let results: Vec<_> = lines.iter().map(|line| (line["status"].as_u64(), line["error"]["code"].as_str())).collect();
-    assert_eq!(results, [(Some(201), None), (Some(503), Some("level_too_low")), (Some(201), None)]);
+async fn a_request_above_the_feature_level_is_refused() {
+    let node = common::single_node(|config| config.replica.max_level = Level::BASELINE).await;
+    let (api, task) = (node.api_address().unwrap(), schedule(json!({"every": "1h"})));
+    assert_eq!(http::send(api, "PUT", &format!("{TASKS}/a"), &[], task.as_bytes()).await.status, 201);
+    let response = http::send(api, "POST", &format!("{TASKS}/a/resume?skip=true"), &[], b"").await;
+    assert_eq!((response.status, response.json()["code"].as_str()), (503, Some("level_too_low")));
     node.shutdown(common::DRAIN).await.unwrap();
 }
 

@@ -54,12 +54,6 @@ async fn wait_for_state(api: SocketAddr, run: &Value, state: &str) -> Value {
 async fn rate_limited_runs_follow_priority_cancel_and_rate_changes() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the feature level supports wait queues for rate limits", async {
-        while node.replica().levels().current() < Level::PACE {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
     let rate_limited = |rate: &str| json!({"rate_limit": {"key": "post", "rate": rate}});
     put(api, "post", rate_limited("1/h")).await;
     let mut runs = Vec::new();
@@ -90,12 +84,6 @@ async fn rate_limited_runs_follow_priority_cancel_and_rate_changes() {
 async fn a_rate_limited_run_holds_no_concurrency_permit() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the feature level supports combined limits", async {
-        while node.replica().levels().current() < Level::ACCOUNTS {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
     let concurrency = json!({"key": "shared", "limit": 1});
     put(api, "daily", json!({"concurrency": concurrency, "rate_limit": {"key": "day", "rate": "1/1d"}})).await;
     put(api, "other", json!({ "concurrency": concurrency })).await;
@@ -379,12 +367,6 @@ async fn a_broadcast_runs_once_on_every_worker() {
 async fn duplicate_and_late_runs_do_not_start() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the feature level reports deduplicated runs", async {
-        while node.replica().levels().current() < Level::ACCOUNTS {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
     put(api, "invoice", json!({"dedup": {"key": "invoice-{{ payload.id }}", "ttl": "10m"}})).await;
     let first = trigger(api, "invoice", json!({"id": 5})).await;
     let (_, again) = call_api(api, "POST", "tasks/invoice/trigger", json!({"payload": {"id": 5}})).await;
@@ -420,7 +402,7 @@ async fn duplicate_and_late_runs_do_not_start() {
     let entry = &ledger["items"][0];
     assert_eq!((&entry["kind"], &entry["reason"], &entry["run"]), (&json!("fired"), &json!("replaced"), &first));
     let (_, why) = call_api(api, "GET", &format!("runs/{}/why", first.as_str().unwrap()), Value::Null).await;
-    let expected = format!("took its place ({})", second.as_str().unwrap());
+    let expected = format!("same dedup key ({})", second.as_str().unwrap());
     assert!(why["detail"].as_str().unwrap().contains(&expected), "{why}");
     node.shutdown(common::DRAIN).await.unwrap();
 }

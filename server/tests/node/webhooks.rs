@@ -105,7 +105,7 @@ async fn deadlines_apply_while_a_webhook_waits_for_a_connection() {
     let node = common::single_node(|config| config.http_connections_per_host = 1).await;
     let api = node.api_address().unwrap();
     common::within("the feature level supports missed webhooks", async {
-        while node.replica().levels().current() < Level::ACCOUNTS {
+        while node.replica().levels().current() < Level::BASELINE {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     })

@@ -262,12 +262,6 @@ async fn selected_dead_letters_are_replayed_with_a_new_payload() {
 async fn only_one_dead_letter_per_dedup_key_is_replayed() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the feature level reports deduplicated runs", async {
-        while node.replica().levels().current() < Level::ACCOUNTS {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
     create(api, json!({"dedup": {"key": "{{ payload.to }}", "ttl": "1h"}})).await;
     for to in ["b", "c"] {
         assert_eq!(call_api(api, "POST", "tasks/welcome/trigger", json!({"payload": {"to": to}})).await.0, 202);
@@ -289,12 +283,6 @@ async fn only_one_dead_letter_per_dedup_key_is_replayed() {
 async fn repeated_releases_and_replays_return_the_first_result() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the feature level remembers these results", async {
-        while node.replica().levels().current() < Level::PACE {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
     create(api, json!({})).await;
     let run = trigger(api).await;
     let end = async |worker: &str, token: &Value, extra: Value| {
@@ -335,12 +323,6 @@ async fn repeated_releases_and_replays_return_the_first_result() {
 async fn an_at_most_once_run_is_requeued_only_if_declined() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the feature level distinguishes decline from release", async {
-        while node.replica().levels().current() < Level::ACCOUNTS {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
     create(api, json!({"delivery": "at_most_once"})).await;
     let run = trigger(api).await;
     for (result, state) in [("decline", "pending"), ("release", "failed")] {
@@ -358,12 +340,6 @@ async fn an_at_most_once_run_is_requeued_only_if_declined() {
 async fn concurrent_replays_start_each_dead_letter_once() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    within("the feature level supports concurrent replays", async {
-        while node.replica().levels().current() < Level::ACCOUNTS {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
     create(api, json!({})).await;
     for _ in 0..3 {
         let run = trigger(api).await;
@@ -432,12 +408,6 @@ async fn failed_webhooks_share_one_dead_letter_queue() {
     let api = node.api_address().unwrap();
     let (status, none) = call_api(api, "GET", "queues/@http/dead", Value::Null).await;
     assert_eq!((status, &none["items"]), (200, &json!([])), "the queue need not exist");
-    within("the feature level supports dead letters of webhooks", async {
-        while node.replica().levels().current() < Level::LETTERS {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
     let unreachable = json!({"http": {"url": format!("http://{}/", common::free_address())}});
     for task in ["a", "b"] {
         let (_, put) = call_api(

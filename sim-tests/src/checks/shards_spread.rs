@@ -25,24 +25,6 @@ pub fn check(facts: &Facts) -> Finding {
     let lowered_weight = bounds.get(Bound::DeliveryWeight.name()).copied();
     let weight_of = |node: NodeId| lowered_weight.filter(|_| !node.0.is_multiple_of(2)).unwrap_or(100);
     let has_few_connections = bounds.contains_key(Bound::Connections.name());
-    // Older builds do not report their delivery weight.
-    let upgrade = facts.history.events.iter().find_map(|timed| match &timed.event {
-        Event::FaultBegins { id, planned, .. } if planned.fault.name() == "rolling_upgrade" => Some(*id),
-        _ => None,
-    });
-    let upgraded = facts.history.events.iter().find(|timed| match &timed.event {
-        Event::FaultEnds { id } => Some(*id) == upgrade,
-        _ => false,
-    });
-    let weights_known_from = upgraded.map_or(if upgrade.is_some() { u64::MAX } else { 0 }, |timed| timed.t);
-    // No node reports its weight if a member lost for good holds the cluster at an older build's feature level. Any
-    // distribution is then accepted.
-    let stays_at_old_level = facts.history.events.iter().any(|timed| match &timed.event {
-        Event::CommandCount { command, count } if command == "RaiseLevel" => {
-            upgrade.is_some() && u64::from(Level::FIRST.0) + count < u64::from(Level::COMMANDS.0)
-        }
-        _ => false,
-    });
     // Nodes that are shutting down give up their shards, and may take long to exit.
     let mut draining: BTreeSet<NodeId> = BTreeSet::new();
     for timed in &facts.history.events {
@@ -60,12 +42,7 @@ pub fn check(facts: &Facts) -> Finding {
         let Event::Rows(rows) = &timed.event else { continue };
         let quiet = facts.disruptions.quiet_since(timed.t).is_some_and(|since| since + REBALANCE_TIME <= timed.t);
         let changed = facts.fences.values().flatten().filter(|row| row.index <= rows.index).map(|row| row.t).max();
-        let weights_are_known = lowered_weight.is_none() || timed.t >= weights_known_from;
-        if !weights_are_known
-            || !draining.is_empty()
-            || !quiet
-            || changed.is_none_or(|changed| changed + REBALANCE_TIME > timed.t)
-        {
+        if !draining.is_empty() || !quiet || changed.is_none_or(|changed| changed + REBALANCE_TIME > timed.t) {
             continue;
         }
         // If a node joined or left during a fault, some nodes may have been silent and their shards given to others.
@@ -88,9 +65,7 @@ pub fn check(facts: &Facts) -> Finding {
             // A node with few connections may fall behind and shed shards.
             let may_have_shed = has_few_connections && (owned > 0) == (share >= sum);
             let (least, most) = (share / sum, share.div_ceil(sum));
-            (least - tolerance(least)..=most + tolerance(most)).contains(&owned)
-                || may_have_shed
-                || lowered_weight.is_some() && stays_at_old_level
+            (least - tolerance(least)..=most + tolerance(most)).contains(&owned) || may_have_shed
         };
         report.check(up.iter().all(is_fair) && shards.keys().all(|node| up.contains(node)), timed.t, || {
             format!(

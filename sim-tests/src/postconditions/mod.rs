@@ -41,7 +41,7 @@ use self::stored::{RawRows, RowView};
 
 /// The lowest feature level that is checked. At lower levels, the current build imitates the different behaviour of
 /// older builds.
-const FIRST_CHECKED_LEVEL: Level = Level::GRACE;
+const FIRST_CHECKED_LEVEL: Level = Level::BASELINE;
 
 /// Tracks the rows that the log has written so far, and checks each new entry against them.
 #[derive(Default)]

@@ -447,7 +447,7 @@ async fn try_replace(nodes: &mut VecDeque<String>, stop: &AtomicBool, quota: u64
     let outcome = trigger_replace_task(&nodes[0]).await;
     // Below this level, a run could be replaced by one that the quota then rejected.
     if let Some((waiting, live, _)) =
-        call_with_retry(nodes, stop, count_runs).await.filter(|(_, _, level)| *level >= Level::ROOM)
+        call_with_retry(nodes, stop, count_runs).await.filter(|(_, _, level)| *level >= Level::BASELINE)
     {
         recorder.record(Event::Access(AuthEvent::ReplaceAtQuota { quota, outcome, waiting, live }));
     }

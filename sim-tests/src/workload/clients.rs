@@ -187,12 +187,6 @@ impl Clients {
     /// Picks a run that waits for a retry. Fails during an upgrade, while the feature level does not support
     /// `retry-now`.
     async fn retrying_run_of(&self, node: NodeId, name: &str) -> Result<RunId, String> {
-        let address = self.nodes.get(&node).map_or("", String::as_str);
-        let cluster = async { connect(address, &self.namespace)?.cluster().await };
-        let level = cluster.await.map_err(|error: Error| format!("cannot read the feature level: {error}"))?.level;
-        if level < Level::RETRY_NOW {
-            return Err(format!("the cluster is at level {level}"));
-        }
         self.newest_run_of(node, name, Some(RunState::Retrying)).await
     }
 

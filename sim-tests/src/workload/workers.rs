@@ -185,7 +185,7 @@ pub async fn run(
 async fn wait_for_level(nodes: &mut Nodes, window: &ActiveWindow) {
     while window.is_producing() {
         let cluster = nodes.call_once(|client| async move { client.cluster().await }).await;
-        if cluster.is_ok_and(|cluster| cluster.level >= Level::ACCOUNTS) {
+        if cluster.is_ok_and(|cluster| cluster.level >= Level::BASELINE) {
             return;
         }
         tokio::time::sleep(RETRY_DELAY).await;

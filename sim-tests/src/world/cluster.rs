@@ -282,7 +282,7 @@ impl Cluster {
         self.kill(node);
         if let Some(host) = self.hosts.get(&node) {
             let has_newest = host.build.load(Ordering::Relaxed) == self.newest_level.0;
-            host.build.store(if has_newest { Level::FIRST.0 } else { self.newest_level.0 }, Ordering::Relaxed);
+            host.build.store(if has_newest { Level::BASELINE.0 } else { self.newest_level.0 }, Ordering::Relaxed);
         }
         was_running
     }

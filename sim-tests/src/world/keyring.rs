@@ -160,7 +160,7 @@ impl Keyring {
                 (identity.name, identity.issuer) = (node_name(claimed_id.0), "another cluster".into());
             }
             let forged_accepted =
-                is_accepted_as_peer(Tls::new(identity), claimed_id, (to, super::peer_address(to))).await;
+                is_accepted_as_peer(Tls::new(identity), claimed_id, to, super::peer_address(to)).await;
             recorder.record(Event::Access(AuthEvent::PeerImpersonation {
                 is_foreign,
                 outcome: auth_outcome(forged_accepted),
@@ -168,7 +168,8 @@ impl Keyring {
             let genuine_accepted = is_accepted_as_member(
                 Tls::new(tls_identity(claimed_id, step)),
                 claimed_id,
-                (to, super::peer_address(to)),
+                to,
+                super::peer_address(to),
             )
             .await;
             recorder.record(Event::Access(AuthEvent::PeerCall {

@@ -172,7 +172,7 @@ impl World {
         let shift = scenario.start.as_millis() - wall_ms();
         let starts_on_old_build =
             plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
-        let newest = if starts_on_old_build { Level::FIRST } else { Level::NEWEST };
+        let newest = if starts_on_old_build { Level::BASELINE } else { Level::NEWEST };
         let (mut cluster, exits) =
             Cluster::new(scenario.nodes, newest, scenario.time_scale, recorder.clone(), names, shift);
         cluster.webhook_secret = webhook_secret;

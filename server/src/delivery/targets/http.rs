@@ -175,7 +175,7 @@ impl Http {
                 Some(Err(ended)) => return ended,
                 None => {
                     let is_late = timeout < attempt.spec.timeout.to_std();
-                    let until = if is_late { ", when the run's deadline had come" } else { "" };
+                    let until = if is_late { ", cut short by the run's deadline" } else { "" };
                     let error = format!("no answer within {}{until}", Millis::from(timeout));
                     return SendResult { kind: ResultKind::TimedOut, status: None, error };
                 }
@@ -215,7 +215,7 @@ impl Http {
                 } else if was_stale(&connection) {
                     (
                         ResultKind::RetryAfter { wait: Millis(0) },
-                        ", on a connection that was kept: at once again on another",
+                        " (stale pooled connection; retrying at once on a new one)",
                     )
                 } else {
                     (ResultKind::Failed { wait: None }, "")
@@ -411,7 +411,7 @@ fn describe(error: &hyper_util::client::legacy::Error) -> String {
     match error.source().and_then(|source| source.downcast_ref::<hyper::Error>()) {
         _ if error.is_connect() => format!("the receiver cannot be reached: {reason}"),
         Some(http) if http.is_incomplete_message() => "the receiver closed the connection before it answered".into(),
-        Some(http) if http.is_parse() => format!("the head of the receiver's answer cannot be read: {reason}"),
+        Some(http) if http.is_parse() => format!("cannot parse the receiver's response headers: {reason}"),
         _ => format!("the connection to the receiver broke: {reason}"),
     }
 }

@@ -154,7 +154,7 @@ async fn unresponsive_receiver_times_out() {
     let timed_out = |error: &str| SendResult { kind: ResultKind::TimedOut, status: None, error: error.into() };
     assert_eq!(receiver.targets.deliver(&attempt).await, timed_out("no answer within 50ms"));
     let late = Attempt { ends_by: Some(receiver.node.clock.instant()), ..attempt };
-    let too_late = timed_out("no answer within 0s, when the run's deadline had come");
+    let too_late = timed_out("no answer within 0s, cut short by the run's deadline");
     assert_eq!(receiver.targets.deliver(&late).await, too_late);
     receiver.node.stop().await;
 }
@@ -166,22 +166,17 @@ async fn transport_failures_have_readable_errors() {
     let retry = ResultKind::Failed { wait: None };
     for (response, error) in [
         ("", "the receiver closed the connection before it answered"),
-        ("what?\r\n\r\n", "the head of the receiver's answer cannot be read: "),
+        ("what?\r\n\r\n", "cannot parse the receiver's response headers: "),
     ] {
         let (ended, _) = tokio::join!(receiver.targets.deliver(&attempt), receiver.respond_raw(response));
         assert_eq!((ended.kind, ended.status), (retry, None));
         assert!(ended.error.starts_with(error), "{response:?}: {}", ended.error);
     }
     let closed = seam::Listener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    for (url, how, error) in [
-        (format!("http://{closed}/"), retry, "cannot be reached: "),
-        ("http://169.254.169.254/".to_owned(), ResultKind::Permanent, "where webhooks may not go"),
-    ] {
-        Arc::make_mut(&mut attempt.spec).target = Target::Http(HttpTarget::new(url));
-        let ended = receiver.targets.deliver(&attempt).await;
-        assert_eq!((ended.kind, ended.status), (how, None));
-        assert!(ended.error.contains(error), "{}", ended.error);
-    }
+    Arc::make_mut(&mut attempt.spec).target = Target::Http(HttpTarget::new(format!("http://{closed}/")));
+    let ended = receiver.targets.deliver(&attempt).await;
+    assert_eq!((ended.kind, ended.status), (retry, None));
+    assert!(ended.error.contains("cannot be reached: "), "{}", ended.error);
     receiver.node.stop().await;
 }
 

@@ -21,7 +21,7 @@ pub fn next(from: &Uri, status: StatusCode, headers: &HeaderMap) -> Option<Resul
     let location = location.to_str().unwrap_or_default();
     Some(resolve(from, location).ok_or_else(|| match origin(location) {
         Some(origin_text) => format!("the receiver has moved to {origin_text}, which is not followed"),
-        None => "the receiver has moved to what is no URL".into(),
+        None => "the redirect location is not a valid URL".into(),
     }))
 }
 

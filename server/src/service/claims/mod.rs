@@ -16,7 +16,7 @@ use campanile_store::{RunBlob, View};
 
 use super::tasks::unexpected_reply;
 use super::workers::{check_bytes, check_count, check_worker};
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::definition::{check_labels, check_queue_name};
 use waiters::WaitHandle;
 
@@ -43,11 +43,12 @@ type Definitions = BTreeMap<(TaskId, u32), (String, Option<Json>)>;
 impl Service {
     /// Claims runs for a worker, waiting up to `request.wait` for some to become available.
     pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> ServiceResult<Claimed> {
+        self.authorize(&op::CLAIM, by, Some(&namespace)).await?;
         check_claim(&request)?;
         let started = self.clock.instant();
         let deadline = started + wait_timeout(request.wait, self.clock.now());
         let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
-        let claimed = self.wait_for_runs(by, namespace, request, (started, deadline)).await?;
+        let claimed = self.wait_for_runs(by, namespace, request, started, deadline).await?;
         Ok(Claimed { refused, ..claimed })
     }
 
@@ -56,7 +57,8 @@ impl Service {
         by: &Principal,
         namespace: String,
         request: ClaimRequest,
-        (started, deadline): (Instant, Instant),
+        started: Instant,
+        deadline: Instant,
     ) -> ServiceResult<Claimed> {
         if !self.waiters.has_capacity(&namespace) {
             return Err(ServiceError::new(
@@ -68,7 +70,7 @@ impl Service {
         if self.is_on_probation(&worker)? {
             self.clock.sleep(PROBATION_DELAY).await;
         }
-        let info = self.worker_info(&request);
+        let info = request.worker_info();
         let handle = self.waiters.add(&worker, &request.queues, info.clone());
         // Read the worker's mode after adding the waiter, so that a later change wakes it.
         let mut initial_mode = Some(self.register_worker(&worker, info)?);
@@ -107,12 +109,12 @@ impl Service {
                 let waited = self.clock.instant().saturating_duration_since(started);
                 let max = if self.is_on_probation(&worker)? { 1 } else { request.max };
                 handle.begin_claim(max);
-                let reply = self.propose_claim(by, &worker, queues.clone(), (&request, max)).await?;
+                let reply = self.propose_claim(by, &worker, queues.clone(), &request, max).await?;
                 if let Some(first) = reply.runs.first().map(|first| (first.run, first.token)) {
                     let (runs, beat_within) =
-                        self.load_claimed_runs(by, (&worker, &handle), reply, &request, waited).await?;
+                        self.load_claimed_runs(by, &worker, &handle, reply, &request, waited).await?;
                     // This node has applied the claim by now.
-                    self.probation.record_claim(&worker, first, self.clock.instant());
+                    self.probation.record_claim(&worker, first.0, first.1, self.clock.instant());
                     return Ok(Claimed { beat_within, ..response(runs, &handle) });
                 }
                 // This node's state is stale, or its clock is ahead of the leader's.
@@ -184,12 +186,6 @@ impl Service {
         Duration::from_millis(every - passed)
     }
 
-    /// Returns the worker's metadata as the current feature level can store it.
-    fn worker_info(&self, request: &ClaimRequest) -> AboutWorker {
-        let info = request.worker_info();
-        if self.view().level() >= Level::BROADCAST { info } else { AboutWorker { queues: Vec::new(), ..info } }
-    }
-
     /// Removes and returns the queues that do not exist or that the caller may not use. Fails if none remains.
     async fn filter_queues(
         &self,
@@ -253,17 +249,12 @@ impl Service {
     /// Counts, from local state, the runs of a queue that a worker with these labels (or any worker) may claim. If only
     /// the rate limit holds them back, schedules a wake-up for when it allows more.
     fn claimable(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> ServiceResult<u64> {
-        let now = self.clock.now();
-        let Some(row) = self.view().queue_for_claim(namespace, queue)? else { return Ok(0) };
-        let (waiting, allowed) = (labels.map_or(row.waiting, |labels| row.waiting_for(labels)), row.allows(now));
-        if waiting > 0
-            && allowed == 0
-            && let Some(wait) = row.opens_in(now)
-        {
+        let Some(claimable) = self.view().claimable(namespace, queue, labels, self.clock.now())? else { return Ok(0) };
+        if let Some(wait) = claimable.opens_in {
             let (at, is_leader) = (self.clock.instant() + wait.to_std(), self.replica.leadership().borrow().is_leader);
             self.waiters.wake_when_rate_allows(namespace, queue, at, is_leader);
         }
-        Ok(waiting.min(allowed))
+        Ok(claimable.runs)
     }
 
     async fn propose_claim(
@@ -271,7 +262,8 @@ impl Service {
         by: &Principal,
         worker: &WorkerName,
         queues: Vec<String>,
-        (request, max): (&ClaimRequest, u32),
+        request: &ClaimRequest,
+        max: u32,
     ) -> ServiceResult<ClaimReply> {
         let claim = Claim {
             worker: worker.clone(),
@@ -279,7 +271,7 @@ impl Service {
             queues,
             max,
             lease: request.lease,
-            about: self.worker_info(request),
+            about: request.worker_info(),
         };
         match self.write(by, Command::Claim(Box::new(claim))).await {
             Ok(Reply::Claimed(reply)) => Ok(reply),
@@ -295,7 +287,8 @@ impl Service {
     async fn load_claimed_runs(
         &self,
         by: &Principal,
-        (worker, handle): (&WorkerName, &WaitHandle),
+        worker: &WorkerName,
+        handle: &WaitHandle,
         reply: ClaimReply,
         request: &ClaimRequest,
         waited: Duration,

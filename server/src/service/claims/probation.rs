@@ -58,7 +58,7 @@ impl Probation {
     }
 
     /// Records a run that the worker must acknowledge, unless an earlier one is still outstanding.
-    pub fn record_claim(&self, worker: &WorkerName, (run, token): (RunId, Token), now: Instant) {
+    pub fn record_claim(&self, worker: &WorkerName, run: RunId, token: Token, now: Instant) {
         let key = (worker.namespace.clone(), worker.name.clone());
         let mut records = self.records();
         let record = records.get(&key).copied().unwrap_or_default();

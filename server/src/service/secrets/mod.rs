@@ -14,7 +14,7 @@ use campanile_store::{StoreError, StoreResult};
 use http::uri::Authority;
 
 use super::auth::check_access_name;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 
 /// Definitions scanned in one step.
 const SCAN_BATCH: usize = 1000;
@@ -57,7 +57,13 @@ fn normalize_hosts(hosts: Vec<String>) -> ServiceResult<Vec<String>> {
 }
 
 impl Service {
-    pub async fn list_secrets(&self, namespace: &str, consistency: Consistency) -> ServiceResult<Vec<SecretView>> {
+    pub async fn list_secrets(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        consistency: Consistency,
+    ) -> ServiceResult<Vec<SecretView>> {
+        self.authorize(&op::LIST_SECRETS, by, Some(namespace)).await?;
         self.barrier(consistency).await?;
         let view = self.view();
         check_namespace(&view, namespace)?;
@@ -72,6 +78,7 @@ impl Service {
         name: String,
         put: SecretBody,
     ) -> ServiceResult<SecretView> {
+        self.authorize(&op::PUT_SECRET, by, Some(&namespace)).await?;
         check_access_name("name", &name)?;
         let SecretBody { value, keep_old, hosts, .. } = put;
         let hosts = hosts.map(normalize_hosts).transpose()?;
@@ -110,9 +117,8 @@ impl Service {
         loop {
             self.clock.sleep(POLL_INTERVAL).await;
             let leadership = *self.replica.leadership().borrow();
-            // Check again in every term, because the previous leader may have used the old key. Below this level,
-            // secrets may still be written unsealed.
-            let active = self.vault.active().filter(|_| self.view().level() >= Level::ROOM);
+            // Check again in every term, because the previous leader may have used the old key.
+            let active = self.vault.active();
             let target = active.map(|active| (active, leadership.term));
             // Wait one more poll after a change, so that writes in flight under the old key are applied before the
             // scan.
@@ -218,6 +224,7 @@ impl Service {
     }
 
     pub async fn delete_secret(&self, by: &Principal, namespace: String, name: String) -> ServiceResult<()> {
+        self.authorize(&op::DELETE_SECRET, by, Some(&namespace)).await?;
         self.write(by, Command::DeleteSecret { namespace, name }).await.map(drop)
     }
 }
@@ -243,15 +250,7 @@ mod tests {
         let http = HttpTarget { signing_secret: Some(vault.seal("hush")), ..HttpTarget::new("http://127.0.0.1:9/") };
         node.put("a", TaskSpec::new(Vec::new(), Target::Http(http))).await;
         vault.replace(vault_keys("b", &[("a", 1), ("b", 2)])).unwrap();
-        let service = Service::new(
-            (NodeId(1), true),
-            (node.replica.clone(), Threads::current()),
-            (Auth::default(), vault),
-            node.clock.clone(),
-            node.plans.clone(),
-            Arc::default(),
-            (Logs::default(), DispatcherHandle::channel().0),
-        );
+        let service = Service::new(crate::service::Deps { vault, ..crate::service::Deps::for_test(&node) });
         let (term, mut failures) = (node.replica.leadership().borrow().term, Vec::new());
         for is_complete in [false, true] {
             assert_eq!(service.reseal_tasks(term, &mut failures).await.unwrap(), is_complete);

@@ -13,28 +13,34 @@ use serde::Deserialize;
 
 use super::extract::{Empty, NoBody, Params, ReadParams, Segments, json, page_position, page_size, page_token};
 use super::{Api, ServiceResult};
+use crate::service::operations as op;
 use crate::service::{Consistency, Principal};
 
 /// Returns the caller's identity and permissions.
-#[utoipa::path(get, path = "/v1/whoami", tag = "access", operation_id = "whoami", responses((status = 200, body = Whoami)))]
-pub async fn whoami(State(api): State<Api>, caller: Principal, Params(Empty {}): Params<Empty>) -> Json<Whoami> {
-    Json(api.service.whoami(&caller))
+#[utoipa::path(get, path = op::WHOAMI.route, operation_id = op::WHOAMI.name, tag = "access", responses((status = 200, body = Whoami)))]
+pub async fn whoami(
+    State(api): State<Api>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<Whoami>> {
+    api.service.whoami(&caller).await.map(Json)
 }
 
 /// Lists all tokens by name. Their secrets are not stored, so they are never returned.
-#[utoipa::path(get, path = "/v1/tokens", tag = "access", operation_id = "list_tokens",
+#[utoipa::path(get, path = op::LIST_TOKENS.route, operation_id = op::LIST_TOKENS.name, tag = "access",
     params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Page<TokenView>)))]
 pub async fn list_tokens(
     State(api): State<Api>,
+    caller: Principal,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Json<Page<TokenView>>> {
-    let items = api.service.list_tokens(params.consistency).await?;
+    let items = api.service.list_tokens(&caller, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: None }))
 }
 
 /// Creates a token. Only this response contains its secret.
-#[utoipa::path(post, path = "/v1/tokens", tag = "access", operation_id = "create_token", request_body = CreateToken,
+#[utoipa::path(post, path = op::CREATE_TOKEN.route, operation_id = op::CREATE_TOKEN.name, tag = "access", request_body = CreateToken,
     responses((status = 201, body = TokenCreated), (status = 409, description = "The token name is taken", body = Problem)))]
 pub async fn create_token(
     State(api): State<Api>,
@@ -47,20 +53,21 @@ pub async fn create_token(
 }
 
 /// Reads a token.
-#[utoipa::path(get, path = "/v1/tokens/{name}", tag = "access", operation_id = "get_token",
+#[utoipa::path(get, path = op::GET_TOKEN.route, operation_id = op::GET_TOKEN.name, tag = "access",
     params(("name" = String, Path, description = "Token name"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = TokenView), (status = 404, body = Problem)))]
 pub async fn get_token(
     State(api): State<Api>,
+    caller: Principal,
     Segments(name): Segments<String>,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Json<TokenView>> {
-    api.service.get_token(&name, params.consistency).await.map(Json)
+    api.service.get_token(&caller, &name, params.consistency).await.map(Json)
 }
 
 /// Revokes a token. After the response, no write with this token succeeds.
-#[utoipa::path(delete, path = "/v1/tokens/{name}", tag = "access", operation_id = "revoke_token",
+#[utoipa::path(delete, path = op::REVOKE_TOKEN.route, operation_id = op::REVOKE_TOKEN.name, tag = "access",
     params(("name" = String, Path, description = "Token name")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
 pub async fn revoke_token(
@@ -81,7 +88,7 @@ pub struct MadeByParams {
 }
 
 /// Revokes the tokens that a caller created, and the tokens created with those.
-#[utoipa::path(delete, path = "/v1/tokens", tag = "access", operation_id = "revoke_tokens_made_by",
+#[utoipa::path(delete, path = op::REVOKE_TOKENS_MADE_BY.route, operation_id = op::REVOKE_TOKENS_MADE_BY.name, tag = "access",
     params(("made_by" = String, Query, description = "The creator, as named in the audit log, such as `token:ci`")),
     responses((status = 200, description = "The tokens that were revoked", body = Page<TokenView>)))]
 pub async fn revoke_tokens_made_by(
@@ -96,7 +103,7 @@ pub async fn revoke_tokens_made_by(
 
 /// Replaces the secret of a token from the nodes' token files. Only this response contains the new secret. The old
 /// secret stops working on every node.
-#[utoipa::path(post, path = "/v1/tokens/{name}/replace", tag = "access", operation_id = "replace_file_token",
+#[utoipa::path(post, path = op::REPLACE_FILE_TOKEN.route, operation_id = op::REPLACE_FILE_TOKEN.name, tag = "access",
     params(("name" = String, Path, description = "The token's name in the `--tokens` file")),
     responses((status = 200, body = TokenCreated), (status = 404, body = Problem)))]
 pub async fn replace_file_token(
@@ -110,19 +117,20 @@ pub async fn replace_file_token(
 }
 
 /// Lists all roles with their permissions.
-#[utoipa::path(get, path = "/v1/roles", tag = "access", operation_id = "list_roles",
+#[utoipa::path(get, path = op::LIST_ROLES.route, operation_id = op::LIST_ROLES.name, tag = "access",
     params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Page<RoleView>)))]
 pub async fn list_roles(
     State(api): State<Api>,
+    caller: Principal,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Json<Page<RoleView>>> {
-    let items = api.service.list_roles(params.consistency).await?;
+    let items = api.service.list_roles(&caller, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: None }))
 }
 
 /// Creates a role or replaces its permissions. The change applies at once to every caller with the role.
-#[utoipa::path(put, path = "/v1/roles/{name}", tag = "access", operation_id = "put_role", request_body = RoleBody,
+#[utoipa::path(put, path = op::PUT_ROLE.route, operation_id = op::PUT_ROLE.name, tag = "access", request_body = RoleBody,
     params(("name" = String, Path, description = "Role name")),
     responses((status = 200, body = RoleView)))]
 pub async fn put_role(
@@ -136,7 +144,7 @@ pub async fn put_role(
 }
 
 /// Deletes a role that no token has.
-#[utoipa::path(delete, path = "/v1/roles/{name}", tag = "access", operation_id = "delete_role",
+#[utoipa::path(delete, path = op::DELETE_ROLE.route, operation_id = op::DELETE_ROLE.name, tag = "access",
     params(("name" = String, Path, description = "Role name")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
         (status = 409, description = "A token still has the role", body = Problem)))]
@@ -168,7 +176,7 @@ pub struct AuditParams {
 }
 
 /// Lists the audit log, newest first: who did what, and which requests were denied.
-#[utoipa::path(get, path = "/v1/audit", tag = "access", operation_id = "list_audit",
+#[utoipa::path(get, path = op::LIST_AUDIT.route, operation_id = op::LIST_AUDIT.name, tag = "access",
     params(("by" = Option<String>, Query, description = "The actor, such as `token:ci`"),
         ("namespace" = Option<String>, Query, description = "The namespace of the action"),
         ("to" = Option<String>, Query, description = "The resource: the name of a task, queue or token, or the id of a run"),
@@ -179,7 +187,11 @@ pub struct AuditParams {
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = AuditPage)))]
-pub async fn list_audit(State(api): State<Api>, Params(params): Params<AuditParams>) -> ServiceResult<Json<AuditPage>> {
+pub async fn list_audit(
+    State(api): State<Api>,
+    caller: Principal,
+    Params(params): Params<AuditParams>,
+) -> ServiceResult<Json<AuditPage>> {
     let AuditParams { by, namespace, to, after: from, before: until, refused: refused_only, .. } = params;
     let list = format!("audit?{by:?}{namespace:?}{to:?}{from:?}{until:?}{refused_only}");
     let after = page_position(&list, params.page_token.as_deref())?;
@@ -191,9 +203,9 @@ pub async fn list_audit(State(api): State<Api>, Params(params): Params<AuditPara
         until,
         denied_only: refused_only,
         after,
-        max: page_size(params.limit)?,
+        max: page_size(params.limit),
     };
-    let (items, next) = api.service.list_audit(query, params.consistency).await?;
+    let (items, next) = api.service.list_audit(&caller, query, params.consistency).await?;
     let reason = "this node runs without --tokens: authentication is off, and actions are not audited";
     let note = (!api.service.auth.is_enabled()).then(|| reason.to_owned());
     Ok(Json(AuditPage { items, next_page_token: next.map(|position| page_token(&list, &position)), note }))

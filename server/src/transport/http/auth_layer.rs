@@ -1,7 +1,4 @@
-//! Middleware that authenticates, authorizes and rate-limits every request.
-//!
-//! [`ROUTES`] lists what each route requires. A route that is missing from it is never served. Tests check the table
-//! against the OpenAPI document, and generate the route table of the access reference from it.
+//! Middleware that authenticates every request, and has the service admit it before its body is read.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,95 +15,11 @@ use http::request::Parts;
 use http_body_util::BodyExt;
 
 use super::extract::{discard, too_large};
-use super::rate_limit::RequestClass;
-use super::{Api, csrf, forwarded, rate_limit};
+use super::{Api, csrf, forwarded};
 use crate::auth::{Credentials, Denial, Principal, hide_tokens};
 use crate::service::ServiceError;
-
-/// What a caller needs to use a route.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Requirement {
-    /// No credentials. The route reveals no tenant's data.
-    Public,
-    /// Any authenticated caller. The response is limited to what that caller may see.
-    Authenticated,
-    /// A permission in the path's namespace, or in all namespaces for a cluster-wide route.
-    Permission(Right),
-}
-
-use Requirement::{Authenticated, Public};
-use Right::{Access, Audit, Cluster, Namespaces, Observe, Operate, Read, Run, Work, Write};
-
-/// The method, path and requirement of every route.
-pub const ROUTES: &[(&str, &str, Requirement)] = &[
-    ("GET", "/v1/namespaces", Authenticated),
-    ("GET", "/v1/namespaces/{ns}", Requirement::Permission(Read)),
-    ("PUT", "/v1/namespaces/{ns}", Requirement::Permission(Namespaces)),
-    ("DELETE", "/v1/namespaces/{ns}", Requirement::Permission(Namespaces)),
-    ("GET", "/v1/namespaces/{ns}/tasks", Requirement::Permission(Read)),
-    ("POST", "/v1/namespaces/{ns}/tasks", Requirement::Permission(Write)),
-    ("POST", "/v1/namespaces/{ns}/tasks:batch", Requirement::Permission(Write)),
-    ("GET", "/v1/namespaces/{ns}/tasks/{name}", Requirement::Permission(Read)),
-    ("PUT", "/v1/namespaces/{ns}/tasks/{name}", Requirement::Permission(Write)),
-    ("DELETE", "/v1/namespaces/{ns}/tasks/{name}", Requirement::Permission(Write)),
-    ("POST", "/v1/namespaces/{ns}/tasks/{name}/pause", Requirement::Permission(Write)),
-    ("POST", "/v1/namespaces/{ns}/tasks/{name}/resume", Requirement::Permission(Write)),
-    ("POST", "/v1/namespaces/{ns}/tasks/{name}/trigger", Requirement::Permission(Run)),
-    ("GET", "/v1/namespaces/{ns}/tasks/{name}/preview", Requirement::Permission(Read)),
-    ("GET", "/v1/namespaces/{ns}/tasks/{name}/runs", Requirement::Permission(Read)),
-    ("GET", "/v1/namespaces/{ns}/tasks/{name}/ledger", Requirement::Permission(Read)),
-    ("POST", "/v1/namespaces/{ns}/preview", Requirement::Permission(Read)),
-    ("GET", "/v1/namespaces/{ns}/events", Requirement::Permission(Read)),
-    ("GET", "/v1/namespaces/{ns}/runs/{id}", Requirement::Permission(Read)),
-    ("GET", "/v1/namespaces/{ns}/runs/{id}/parts", Requirement::Permission(Read)),
-    ("GET", "/v1/namespaces/{ns}/runs/{id}/logs", Requirement::Permission(Read)),
-    ("GET", "/v1/namespaces/{ns}/runs/{id}/why", Requirement::Permission(Read)),
-    ("POST", "/v1/namespaces/{ns}/runs/{id}/cancel", Requirement::Permission(Run)),
-    ("POST", "/v1/namespaces/{ns}/runs/{id}/priority", Requirement::Permission(Run)),
-    ("POST", "/v1/namespaces/{ns}/runs/{id}/retry", Requirement::Permission(Run)),
-    ("POST", "/v1/namespaces/{ns}/runs/{id}/retry-now", Requirement::Permission(Run)),
-    ("POST", "/v1/namespaces/{ns}/claims", Requirement::Permission(Work)),
-    ("POST", "/v1/namespaces/{ns}/beats", Requirement::Permission(Work)),
-    ("POST", "/v1/namespaces/{ns}/completions", Requirement::Permission(Work)),
-    ("GET", "/v1/namespaces/{ns}/queues", Requirement::Permission(Read)),
-    ("GET", "/v1/namespaces/{ns}/queues/{name}", Requirement::Permission(Read)),
-    ("PUT", "/v1/namespaces/{ns}/queues/{name}", Requirement::Permission(Operate)),
-    ("DELETE", "/v1/namespaces/{ns}/queues/{name}", Requirement::Permission(Operate)),
-    ("GET", "/v1/namespaces/{ns}/queues/{name}/runs", Requirement::Permission(Read)),
-    ("GET", "/v1/namespaces/{ns}/queues/{name}/dead", Requirement::Permission(Read)),
-    ("POST", "/v1/namespaces/{ns}/queues/{name}/dead/replay", Requirement::Permission(Run)),
-    ("POST", "/v1/namespaces/{ns}/queues/{name}/dead/purge", Requirement::Permission(Operate)),
-    ("GET", "/v1/namespaces/{ns}/workers", Requirement::Permission(Read)),
-    ("POST", "/v1/namespaces/{ns}/workers/{name}/pause", Requirement::Permission(Operate)),
-    ("POST", "/v1/namespaces/{ns}/workers/{name}/drain", Requirement::Permission(Operate)),
-    ("POST", "/v1/namespaces/{ns}/workers/{name}/resume", Requirement::Permission(Operate)),
-    ("GET", "/v1/namespaces/{ns}/secrets", Requirement::Permission(Read)),
-    ("PUT", "/v1/namespaces/{ns}/secrets/{name}", Requirement::Permission(Operate)),
-    ("DELETE", "/v1/namespaces/{ns}/secrets/{name}", Requirement::Permission(Operate)),
-    ("GET", "/v1/cluster", Requirement::Permission(Observe)),
-    ("POST", "/v1/cluster/nodes", Requirement::Permission(Cluster)),
-    ("DELETE", "/v1/cluster/nodes/{id}", Requirement::Permission(Cluster)),
-    ("POST", "/v1/cluster/leader", Requirement::Permission(Cluster)),
-    ("GET", "/v1/cluster/digest", Requirement::Permission(Observe)),
-    ("GET", "/v1/whoami", Authenticated),
-    ("GET", "/v1/tokens", Requirement::Permission(Access)),
-    ("POST", "/v1/tokens", Requirement::Permission(Access)),
-    ("DELETE", "/v1/tokens", Requirement::Permission(Access)),
-    ("POST", "/v1/tokens/{name}/replace", Requirement::Permission(Access)),
-    ("GET", "/v1/tokens/{name}", Requirement::Permission(Access)),
-    ("DELETE", "/v1/tokens/{name}", Requirement::Permission(Access)),
-    ("GET", "/v1/roles", Requirement::Permission(Access)),
-    ("PUT", "/v1/roles/{name}", Requirement::Permission(Access)),
-    ("DELETE", "/v1/roles/{name}", Requirement::Permission(Access)),
-    ("GET", "/v1/audit", Requirement::Permission(Audit)),
-    ("GET", "/v1/openapi.json", Public),
-    ("GET", "/v1/errors/{code}", Public),
-    ("GET", "/livez", Public),
-    ("GET", "/readyz", Public),
-    ("GET", "/metrics", Requirement::Permission(Observe)),
-];
-
-const BATCH_ROUTE: &str = "/v1/namespaces/{ns}/tasks:batch";
+use crate::service::operations::Requirement::{self, Public};
+use crate::service::operations::{self as op, Operation};
 
 /// The peer address of the request's connection, stored as a request extension.
 #[derive(Clone, Copy, Debug)]
@@ -120,13 +33,15 @@ const DISCARD_BYTES: usize = 64 << 10;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Passes a request to its handler with the caller's `Principal` attached, or rejects it.
-pub async fn authorize_request(State(api): State<Api>, request: Request, next: Next) -> Response {
+pub async fn authorize_request(State(api): State<Api>, caller: Principal, request: Request, next: Next) -> Response {
     let (mut parts, mut body) = request.into_parts();
     let route = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
     // `HEAD` has the same requirement as `GET`.
     let method = if parts.method == http::Method::HEAD { "GET" } else { parts.method.as_str() }.to_owned();
-    let matches_route = |entry: &&(&str, &str, Requirement)| entry.0 == method && Some(entry.1) == route.as_deref();
-    let listed = ROUTES.iter().find(matches_route).map(|listed| listed.2);
+    let matches = |operation: &&Operation| {
+        operation.method == method && operation.routes().any(|own| Some(own) == route.as_deref())
+    };
+    let listed = op::ALL.iter().find(matches);
     if listed.is_none() {
         discard_body(&parts, &mut body, DISCARD_BYTES).await;
     }
@@ -147,28 +62,14 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         .get::<PeerIp>()
         .map(|PeerIp(peer)| forwarded::client(*peer, &parts.headers, &api.trusted_proxies));
     let (reason, request_id) = (audit_header(&parts.headers, REASON), audit_header(&parts.headers, REQUEST_ID));
-    // Unlisted methods require authentication too, so that anonymous callers cannot probe for them.
-    let requirement = listed.unwrap_or(Authenticated);
-    if requirement != Public
+    let operation = listed.unwrap_or(&op::UNKNOWN);
+    if operation.requirement != Public
         && let Some(token) = bearer(&parts.headers)
     {
         api.service.auth.fetch_missing_key(token, source, api.service.clock.instant()).await;
     }
-    let class = RequestClass::of(
-        &method,
-        &route,
-        if let Requirement::Permission(right) = requirement { Some(right) } else { None },
-    );
-    let info = RequestInfo {
-        action: format!("{method} {route}"),
-        requirement,
-        class,
-        namespace,
-        resource,
-        source,
-        reason,
-        request_id,
-    };
+    let info =
+        RequestInfo { action: format!("{method} {route}"), operation, namespace, resource, source, reason, request_id };
     let caller = match info.admit(&api, &parts).await {
         Ok(caller) => caller,
         Err(error) => {
@@ -181,14 +82,14 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         return ServiceError::new(Code::MethodNotAllowed, message).into_response();
     }
     // Reject a body whose declared length is too large without waiting for all of it.
-    let max_bytes = if route == BATCH_ROUTE { limits::BATCH_BODY_BYTES } else { limits::BODY_BYTES };
+    let max_bytes = operation.body_bytes;
     if body.size_hint().lower() > max_bytes as u64 {
         discard_body(&parts, &mut body, max_bytes).await;
         return too_large(max_bytes).into_response();
     }
     // Batches have their own admission control.
-    let permit =
-        if route == BATCH_ROUTE { Ok(None) } else { api.bodies.admit(&caller_key(&api, &caller, source), &body) };
+    let is_batch = operation.name == op::CREATE_BATCH.name;
+    let permit = if is_batch { Ok(None) } else { api.bodies.admit(&api.service.caller_key(&caller), &body) };
     let body = match permit {
         Ok(None) => body,
         // The permit lives only as long as the body, so a handler that then waits (a long poll) does not block other
@@ -237,8 +138,7 @@ async fn discard_body(parts: &Parts, body: &mut Body, max_bytes: usize) {
 struct RequestInfo {
     /// Method and route.
     action: String,
-    requirement: Requirement,
-    class: RequestClass,
+    operation: &'static Operation,
     namespace: Option<String>,
     /// The path parameter other than the namespace, if any.
     resource: String,
@@ -257,25 +157,27 @@ impl RequestInfo {
         };
         // An in-process caller is already authenticated.
         let local_caller = parts.extensions.get::<Principal>().cloned();
-        let caller = match (local_caller, self.requirement) {
+        let caller = match (local_caller, self.operation.requirement) {
             (Some(principal), _) => principal,
             (None, Public) => Principal::anonymous(),
             (None, _) => {
                 let now = (api.service.clock.now(), api.service.clock.instant());
                 let (token, certificate) = (bearer(&parts.headers), parts.extensions.get::<PeerCertificate>());
                 let credentials = Credentials { token, certificate, from: self.source };
-                let identity = api.service.auth.identify(&api.service.replica, credentials, now).await;
+                let identity = api.service.auth.identify(&api.service.replica, credentials, now.0, now.1).await;
                 identity.map_err(|(name, error)| deny(&name, error))?
             }
         };
         // Public routes, such as health checks, skip the rate limits and the CSRF checks.
-        if self.requirement == Public {
+        if self.operation.requirement == Public {
             return Ok(caller);
         }
-        self.authorize(api, parts, caller.clone()).await.map_err(|error| deny(&caller.to_string(), error))
+        self.authorize(api, parts, caller.with_address(self.source))
+            .await
+            .map_err(|error| deny(&caller.to_string(), error))
     }
 
-    /// Applies the CSRF checks, the rate limits and the permission check to an authenticated caller.
+    /// Applies the CSRF checks, and has the service admit an authenticated caller.
     async fn authorize(&self, api: &Api, parts: &Parts, caller: Principal) -> Result<Principal, ServiceError> {
         let auth_enabled = api.service.auth.is_enabled();
         // In-process requests have no address. The embedding service does its own CSRF checks.
@@ -286,31 +188,15 @@ impl RequestInfo {
             Some(_) if bearer(&parts.headers).is_none() => csrf::check_origin(parts),
             _ => Ok(()),
         }?;
-        // Rate-limit before the permission check, so that denied requests count too.
-        check_caller_rate(api, &caller, self.source, self.class)?;
-        // One of the caller's roles may have just gained the permission, so reload the roles before denying.
-        let caller = match self.check_permission(&caller) {
-            Ok(()) => caller,
-            Err(_) => api.service.auth.refresh_roles(caller, &api.service.replica).await?,
-        };
-        self.check_permission(&caller).map_err(|mut error| {
-            let token = bearer(&parts.headers).filter(|_| caller.grants().is_empty());
+        let lacks_grants = caller.grants().is_empty();
+        api.service.admit(self.operation, caller, self.namespace.as_deref()).await.map_err(|mut error| {
+            let is_denial = matches!(error.0.code, Code::Forbidden | Code::NamespaceNotFound);
+            let token = bearer(&parts.headers).filter(|_| is_denial && lacks_grants);
             if let Some(hint) = token.and_then(|token| api.service.auth.hint(token, api.service.clock.now())) {
                 error.0.message += &format!(" ({hint})");
             }
             error
-        })?;
-        let counts_for_namespace =
-            matches!(self.requirement, Requirement::Permission(right) if !right.is_cluster_wide());
-        check_namespace_rate(api, self.namespace.as_deref().filter(|_| counts_for_namespace), self.class)?;
-        Ok(caller)
-    }
-
-    fn check_permission(&self, caller: &Principal) -> Result<(), ServiceError> {
-        match self.requirement {
-            Requirement::Permission(right) => caller.check(right, self.namespace.as_deref()),
-            Public | Authenticated => Ok(()),
-        }
+        })
     }
 
     fn record_denial(&self, api: &Api, caller: &str, code: Code) {
@@ -324,7 +210,7 @@ impl RequestInfo {
 
     /// Checks that an admitted caller still has the permission.
     fn recheck(&self, api: &Api, caller: &Principal) -> Result<(), Rejection> {
-        let Requirement::Permission(right) = self.requirement else { return Ok(()) };
+        let Requirement::Permission(right) = self.operation.requirement else { return Ok(()) };
         let (view, now) = (api.service.view(), api.service.clock.now());
         api.service.auth.reauthorize(&view, now, caller, right, self.namespace.as_deref())
     }
@@ -335,35 +221,6 @@ impl RequestInfo {
             api.service.clock.sleep(RECHECK_INTERVAL).await;
         }
     }
-}
-
-/// Returns the key under which a request counts towards per-caller limits: the caller's name, or its address when
-/// authentication is off.
-fn caller_key(api: &Api, caller: &Principal, source: Option<IpAddr>) -> String {
-    let address = source.filter(|_| !api.service.auth.is_enabled()).map(|source| source.to_string());
-    address.unwrap_or_else(|| caller.actor().name.clone())
-}
-
-/// Enforces the per-caller rate limit. The cluster's own requests are exempt.
-fn check_caller_rate(
-    api: &Api,
-    caller: &Principal,
-    source: Option<IpAddr>,
-    class: RequestClass,
-) -> Result<(), ServiceError> {
-    if caller.is_cluster() {
-        return Ok(());
-    }
-    api.rate_limiter.check_caller(&caller_key(api, caller, source), class, api.service.clock.instant())
-}
-
-/// Enforces this node's share of the namespace's request quota.
-fn check_namespace_rate(api: &Api, namespace: Option<&str>, class: RequestClass) -> Result<(), ServiceError> {
-    let Some(name) = namespace else { return Ok(()) };
-    let view = api.service.view();
-    let Some(allowed) = view.namespace(name)?.and_then(|row| row.quota().requests_per_second) else { return Ok(()) };
-    let node_share = rate_limit::node_share(allowed, &view.nodes()?, api.service.node);
-    api.rate_limiter.check_namespace(name, class, (allowed, node_share), api.service.clock.instant())
 }
 
 const REASON: &str = "campanile-reason";
@@ -443,23 +300,25 @@ mod tests {
             })
             .collect();
         let undocumented = ["/v1/openapi.json", "/v1/errors/{code}", "/livez", "/readyz", "/metrics"];
-        let listed = ROUTES.iter().filter(|(_, path, _)| !undocumented.contains(path));
+        let listed = op::ALL.iter().filter(|operation| !undocumented.contains(&operation.route));
         let listed: BTreeSet<(String, String)> =
-            listed.map(|(method, path, _)| ((*method).to_owned(), (*path).to_owned())).collect();
+            listed.map(|operation| (operation.method.to_owned(), operation.route.to_owned())).collect();
         assert_eq!(listed, documented);
     }
 
     /// Checks the route table in the access reference. `UPDATE_DOCS=1` regenerates it.
     #[test]
     fn the_access_reference_matches_the_route_table() {
-        let mut table = String::from("| Route | Takes |");
+        let mut table = String::from("| Route | Requires |");
         ROLES.iter().for_each(|(role, _)| write!(table, " {role} |").unwrap());
         table += "\n|---|---|";
         ROLES.iter().for_each(|_| table += ":-:|");
-        for (method, path, requirement) in ROUTES {
+        for (Operation { method, requirement, .. }, path) in
+            op::ALL.iter().flat_map(|operation| operation.routes().map(move |route| (operation, route)))
+        {
             let label = match requirement {
                 Public => "nothing".to_owned(),
-                Authenticated => "a token".to_owned(),
+                Requirement::Authenticated => "a token".to_owned(),
                 Requirement::Permission(right) => format!("`{right}`"),
             };
             write!(table, "\n| `{method} {path}` | {label} |").unwrap();

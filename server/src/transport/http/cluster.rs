@@ -8,16 +8,21 @@ use campanile_model::{Code, NodeId};
 
 use super::extract::{Empty, NoBody, Params, Segments, json};
 use super::{Api, ServiceResult};
+use crate::service::operations as op;
 use crate::service::{Principal, ServiceError};
 
 /// Returns this node's view of the cluster. Works without a leader.
-#[utoipa::path(get, path = "/v1/cluster", tag = "cluster", operation_id = "get_cluster", responses((status = 200, body = ClusterView)))]
-pub async fn status(State(api): State<Api>, Params(Empty {}): Params<Empty>) -> ServiceResult<Json<ClusterView>> {
-    api.service.cluster().map(Json)
+#[utoipa::path(get, path = op::GET_CLUSTER.route, operation_id = op::GET_CLUSTER.name, tag = "cluster", responses((status = 200, body = ClusterView)))]
+pub async fn status(
+    State(api): State<Api>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<ClusterView>> {
+    api.service.cluster_status(&caller).await.map(Json)
 }
 
 /// Adds a node. It receives the log as a learner and then becomes a voter, unless the request keeps it a learner.
-#[utoipa::path(post, path = "/v1/cluster/nodes", tag = "cluster", operation_id = "add_node", request_body = AddNode,
+#[utoipa::path(post, path = op::ADD_NODE.route, operation_id = op::ADD_NODE.name, tag = "cluster", request_body = AddNode,
     responses((status = 200, body = ClusterView)))]
 pub async fn add(
     State(api): State<Api>,
@@ -29,7 +34,7 @@ pub async fn add(
 }
 
 /// Removes a node. Its id is never used again.
-#[utoipa::path(delete, path = "/v1/cluster/nodes/{id}", tag = "cluster", operation_id = "remove_node", params(("id" = u64, Path, description = "Node id")),
+#[utoipa::path(delete, path = op::REMOVE_NODE.route, operation_id = op::REMOVE_NODE.name, tag = "cluster", params(("id" = u64, Path, description = "Node id")),
     responses((status = 200, body = ClusterView)))]
 pub async fn remove(
     State(api): State<Api>,
@@ -44,7 +49,7 @@ pub async fn remove(
 }
 
 /// Transfers leadership to another voter.
-#[utoipa::path(post, path = "/v1/cluster/leader", tag = "cluster", operation_id = "transfer_leader", request_body = TransferLeader,
+#[utoipa::path(post, path = op::TRANSFER_LEADER.route, operation_id = op::TRANSFER_LEADER.name, tag = "cluster", request_body = TransferLeader,
     responses((status = 200, body = ClusterView)))]
 pub async fn transfer(
     State(api): State<Api>,
@@ -58,7 +63,11 @@ pub async fn transfer(
 
 /// Returns a digest of this node's replicated state, with its applied index. All nodes have the same digest at the same
 /// index.
-#[utoipa::path(get, path = "/v1/cluster/digest", tag = "cluster", operation_id = "get_digest", responses((status = 200, body = DigestView)))]
-pub async fn digest(State(api): State<Api>, Params(Empty {}): Params<Empty>) -> ServiceResult<Json<DigestView>> {
-    api.service.digest().await.map(Json)
+#[utoipa::path(get, path = op::GET_DIGEST.route, operation_id = op::GET_DIGEST.name, tag = "cluster", responses((status = 200, body = DigestView)))]
+pub async fn digest(
+    State(api): State<Api>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<DigestView>> {
+    api.service.digest(&caller).await.map(Json)
 }

@@ -19,6 +19,7 @@ use serde::Deserialize;
 
 use super::extract::{Params, Segments};
 use super::{Api, ServiceResult};
+use crate::service::operations as op;
 use crate::service::{EventQuery, Principal, ServiceError};
 
 /// How often an idle stream sends a keep-alive.
@@ -95,7 +96,7 @@ pub struct EventParams {
 }
 
 /// Returns the next page of run events, or streams them with `Accept: text/event-stream`.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/events", tag = "runs", operation_id = "run_events",
+#[utoipa::path(get, path = op::RUN_EVENTS.route, operation_id = op::RUN_EVENTS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"),
         ("after" = Option<String>, Query, description = "Start after this event id or log index; by default, start now. `Last-Event-ID` does the same"),
         ("task" = Option<String>, Query, description = "Only events of this task, by name or id"),
@@ -111,10 +112,6 @@ pub async fn follow(
     headers: HeaderMap,
 ) -> ServiceResult<Response> {
     let EventParams { after, task, state, wait } = params;
-    if wait > limits::CLAIM_WAIT {
-        let message = format!("the wait is {wait}, the limit is {}", limits::CLAIM_WAIT);
-        return Err(ServiceError::field(Code::LimitExceeded, "wait", message));
-    }
     let after = match headers.get("last-event-id").and_then(|id| id.to_str().ok()) {
         // A reconnecting browser repeats the original URL, so the header takes precedence.
         Some(id) => Some(
@@ -125,16 +122,16 @@ pub async fn follow(
     let query = EventQuery { namespace, task, state, after };
     let wants_stream = headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream"));
     if !wants_stream && wait == Millis(0) {
-        return Ok(Json(api.service.run_events(&query, wait).await?).into_response());
+        return Ok(Json(api.service.run_events(&caller, &query, wait).await?).into_response());
     }
     // A long poll wakes on every event, as a stream does, so it needs a slot too.
     let slot = api.subscribers.admit(&api, &caller)?;
     if !wants_stream {
-        return Ok(Json(api.service.run_events(&query, wait).await?).into_response());
+        return Ok(Json(api.service.run_events(&caller, &query, wait).await?).into_response());
     }
     // Read the first page now, so that an invalid query gets an error response instead of a broken stream.
-    let first = api.service.run_events(&query, Millis(0)).await?;
-    let subscription = Subscription { api, query, first_chunk: Some(encode_page(&first)), slot };
+    let first = api.service.run_events(&caller, &query, Millis(0)).await?;
+    let subscription = Subscription { api, caller, query, first_chunk: Some(encode_page(&first)), slot };
     let subscription =
         Subscription { query: EventQuery { after: Some(first.next), ..subscription.query.clone() }, ..subscription };
     Ok(event_stream(Body::from_stream(stream::unfold(subscription, Subscription::next_chunk))))
@@ -154,6 +151,7 @@ pub(super) fn event_stream(body: Body) -> Response {
 /// The state of an event stream, which lasts until the client disconnects or the node stops.
 struct Subscription {
     api: Api,
+    caller: Principal,
     query: EventQuery,
     first_chunk: Option<String>,
     slot: SubscriberSlot,
@@ -169,7 +167,7 @@ impl Subscription {
             return None;
         }
         // An error ends the stream. A client that fell too far behind reconnects and then gets the error.
-        let page = self.api.service.run_events(&self.query, KEEP_ALIVE).await.ok()?;
+        let page = self.api.service.run_events(&self.caller, &self.query, KEEP_ALIVE).await.ok()?;
         self.query.after = Some(page.next);
         Some((Ok(encode_page(&page)), self))
     }

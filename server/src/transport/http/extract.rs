@@ -297,16 +297,8 @@ pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
 }
 
 /// Validates the requested page size, or returns the default.
-pub fn page_size(limit: Option<usize>) -> Result<usize, ServiceError> {
-    match limit {
-        None => Ok(knob!(PageItems, limits::PAGE_ITEMS_DEFAULT)),
-        Some(limit) if (1..=limits::PAGE_ITEMS).contains(&limit) => Ok(limit),
-        Some(limit) => Err(ServiceError::field(
-            Code::LimitExceeded,
-            "limit",
-            format!("{limit} is not between 1 and {}", limits::PAGE_ITEMS),
-        )),
-    }
+pub fn page_size(limit: Option<usize>) -> usize {
+    limit.unwrap_or(knob!(PageItems, limits::PAGE_ITEMS_DEFAULT))
 }
 
 /// Encodes a position as an opaque page token. Its checksum ties it to `list`, which names the list and its filters.
@@ -416,7 +408,7 @@ mod tests {
         };
         assert_eq!(extracted(valid, "a=1, b=2", Level::V16), Some(format!("{valid} a=1,b=2")));
         assert_eq!(extracted(valid, &format!("a=1,b={}", "x".repeat(600)), Level::V16), Some(format!("{valid} a=1")));
-        assert_eq!(extracted(valid, "a=1", Level::FLOW).as_deref(), Some(valid));
+        assert_eq!(extracted(valid, "a=1", Level::BASELINE).as_deref(), Some(valid));
         let zero_trace = format!("00-{}-b7ad6b7169203331-01", "0".repeat(32));
         for invalid in [valid.replacen("00", "ff", 1), valid.replace("b7ad6b7169203331", &"0".repeat(16)), zero_trace] {
             assert_eq!(extracted(&invalid, "a=1", Level::V16), None, "{invalid}");

@@ -18,6 +18,7 @@ use super::extract::{Params, Segments};
 use super::runs::RunPath;
 use super::{Api, ServiceResult};
 use crate::service::Principal;
+use crate::service::operations as op;
 
 /// How long a stream waits for new output before it sends a keep-alive.
 const KEEP_ALIVE: Millis = Millis::from_secs(15);
@@ -33,7 +34,7 @@ pub struct LogParams {
 }
 
 /// Returns the output of a run's command. With `Accept: text/event-stream`, streams it until the command ends.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}/logs", tag = "runs", operation_id = "run_logs",
+#[utoipa::path(get, path = op::RUN_LOGS.route, operation_id = op::RUN_LOGS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("attempt" = Option<u32>, Query, description = "Attempt number, starting at 1; the latest by default"),
         ("from" = Option<u64>, Query, description = "The first line to return: `next` of the previous page"),
@@ -47,7 +48,7 @@ pub async fn read(
     headers: HeaderMap,
 ) -> ServiceResult<Response> {
     let run = path.run()?;
-    let mut log = api.service.run_log(&path.ns, run, params.attempt, params.from, params.wait).await?;
+    let mut log = api.service.run_log(&caller, &path.ns, run, params.attempt, params.from, params.wait).await?;
     let wants_stream = headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream"));
     if !wants_stream {
         return Ok(Json(log).into_response());
@@ -57,7 +58,8 @@ pub async fn read(
     }
     let slot = api.subscribers.admit(&api, &caller)?;
     let (namespace, attempt) = (path.ns, log.attempt.max(1));
-    let subscription = LogSubscription { api, namespace, run, attempt, first_page: Some(log), next: 0, _slot: slot };
+    let subscription =
+        LogSubscription { api, caller, namespace, run, attempt, first_page: Some(log), next: 0, _slot: slot };
     Ok(event_stream(Body::from_stream(stream::unfold(subscription, LogSubscription::next_chunk))))
 }
 
@@ -70,6 +72,7 @@ fn resume_position(headers: &HeaderMap) -> Option<(u32, u64)> {
 /// The state of an output stream, which lasts until the command ends, the client disconnects or the node stops.
 struct LogSubscription {
     api: Api,
+    caller: Principal,
     namespace: String,
     run: RunId,
     attempt: u32,
@@ -88,7 +91,7 @@ impl LogSubscription {
                 // An error ends the stream. The client gets the error when it reconnects.
                 self.api
                     .service
-                    .run_log(&self.namespace, self.run, Some(self.attempt), self.next, KEEP_ALIVE)
+                    .run_log(&self.caller, &self.namespace, self.run, Some(self.attempt), self.next, KEEP_ALIVE)
                     .await
                     .ok()?
             }

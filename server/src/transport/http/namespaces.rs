@@ -12,9 +12,10 @@ use serde::Deserialize;
 use super::extract::{Empty, NoBody, Params, ReadParams, Segments, body, read_json};
 use super::{Api, ServiceResult};
 use crate::service::Principal;
+use crate::service::operations as op;
 
 /// Lists the namespaces that the caller may read, by name.
-#[utoipa::path(get, path = "/v1/namespaces", tag = "namespaces", operation_id = "list_namespaces",
+#[utoipa::path(get, path = op::LIST_NAMESPACES.route, operation_id = op::LIST_NAMESPACES.name, tag = "namespaces",
     params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Namespaces)))]
 pub async fn list(
@@ -26,20 +27,21 @@ pub async fn list(
 }
 
 /// Reads a namespace.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}", tag = "namespaces", operation_id = "get_namespace",
+#[utoipa::path(get, path = op::GET_NAMESPACE.route, operation_id = op::GET_NAMESPACE.name, tag = "namespaces",
     params(("ns" = String, Path, description = "Namespace"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = NamespaceView), (status = 404, body = Problem)))]
 pub async fn get(
     State(api): State<Api>,
+    caller: Principal,
     Segments(name): Segments<String>,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Json<NamespaceView>> {
-    api.service.get_namespace(&name, params.consistency).await.map(Json)
+    api.service.get_namespace(&caller, &name, params.consistency).await.map(Json)
 }
 
 /// Creates a namespace if it does not exist, and sets its quota and the networks that its webhooks may reach.
-#[utoipa::path(put, path = "/v1/namespaces/{ns}", tag = "namespaces", operation_id = "create_namespace", request_body = Option<PutNamespace>,
+#[utoipa::path(put, path = op::CREATE_NAMESPACE.route, operation_id = op::CREATE_NAMESPACE.name, tag = "namespaces", request_body = Option<PutNamespace>,
     params(("ns" = String, Path, description = "Namespace: a-z, 0-9 and -, at most 64 bytes")),
     responses((status = 201, body = NamespaceView), (status = 200, body = NamespaceView),
         (status = 409, description = "The namespace is being deleted", body = Problem)))]
@@ -65,7 +67,7 @@ pub struct DeleteParams {
 }
 
 /// Deletes an empty namespace. With `force`, also deletes everything in it.
-#[utoipa::path(delete, path = "/v1/namespaces/{ns}", tag = "namespaces", operation_id = "delete_namespace",
+#[utoipa::path(delete, path = op::DELETE_NAMESPACE.route, operation_id = op::DELETE_NAMESPACE.name, tag = "namespaces",
     params(("ns" = String, Path, description = "Namespace"),
         ("force" = Option<bool>, Query, description = "Deletes its tasks and cancels their runs first")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),

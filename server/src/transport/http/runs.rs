@@ -12,6 +12,7 @@ use super::extract::{
     Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json, page_position, page_size, page_token,
 };
 use super::{Api, ServiceResult};
+use crate::service::operations as op;
 use crate::service::{Consistency, Principal, ServiceError};
 
 #[derive(Deserialize)]
@@ -25,7 +26,7 @@ pub struct RunsParams {
 }
 
 /// Lists a task's runs, newest first.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}/runs", tag = "runs", operation_id = "list_runs",
+#[utoipa::path(get, path = op::LIST_RUNS.route, operation_id = op::LIST_RUNS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("state" = Option<String>, Query, description = "pending, running, retrying, succeeded, failed, cancelled, timed_out, missed"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
@@ -33,6 +34,7 @@ pub struct RunsParams {
     responses((status = 200, body = Page<RunView>)))]
 pub async fn list(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<ResourcePath>,
     Params(params): Params<RunsParams>,
 ) -> ServiceResult<Json<Page<RunView>>> {
@@ -40,10 +42,10 @@ pub async fn list(
     let list = format!("runs/{}/{}?{:?}", task.namespace, task.name, params.state);
     let query = RunQuery {
         state: params.state,
-        max: page_size(params.limit)?,
+        max: page_size(params.limit),
         after: page_position(&list, params.page_token.as_deref())?,
     };
-    let (items, next) = api.service.list_runs(task, query, params.consistency).await?;
+    let (items, next) = api.service.list_runs(&caller, task, query, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
@@ -60,15 +62,16 @@ impl RunPath {
 }
 
 /// Reads a run.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}", tag = "runs", operation_id = "get_run",
+#[utoipa::path(get, path = op::GET_RUN.route, operation_id = op::GET_RUN.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn get(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<RunPath>,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Json<RunView>> {
-    api.service.get_run(&path.ns, path.run()?, params.consistency).await.map(Json)
+    api.service.get_run(&caller, &path.ns, path.run()?, params.consistency).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -81,20 +84,21 @@ pub struct PartsParams {
 }
 
 /// Lists the parts of a fanned-out run in order, each with its output. A page may be shorter if outputs are large.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}/parts", tag = "runs", operation_id = "run_parts",
+#[utoipa::path(get, path = op::RUN_PARTS.route, operation_id = op::RUN_PARTS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = Page<RunView>), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn parts(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<RunPath>,
     Params(params): Params<PartsParams>,
 ) -> ServiceResult<Json<Page<RunView>>> {
     let run = path.run()?;
     let list = format!("parts/{}/{run}", path.ns);
-    let page = (page_size(params.limit)?, page_position(&list, params.page_token.as_deref())?);
-    let (items, next) = api.service.list_parts(path.ns, run, page, params.consistency).await?;
+    let (max, after) = (page_size(params.limit), page_position(&list, params.page_token.as_deref())?);
+    let (items, next) = api.service.list_parts(&caller, path.ns, run, max, after, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
@@ -106,7 +110,7 @@ pub struct CancelParams {
 }
 
 /// Cancels a run. An attempt that was already sent cannot be recalled, but its result is rejected.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/cancel", tag = "runs", operation_id = "cancel_run",
+#[utoipa::path(post, path = op::CANCEL_RUN.route, operation_id = op::CANCEL_RUN.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("grace" = Option<String>, Query, description = "How long the worker that holds the run has to stop it; none by default")),
     responses((status = 200, body = RunView),
@@ -122,7 +126,7 @@ pub async fn cancel(
 }
 
 /// Sets the priority of a waiting run.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/priority", tag = "runs", operation_id = "prioritize_run", request_body = PriorityRequest,
+#[utoipa::path(post, path = op::PRIORITIZE_RUN.route, operation_id = op::PRIORITIZE_RUN.name, tag = "runs", request_body = PriorityRequest,
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
         (status = 409, description = "The run has finished, or is a webhook in flight", body = campanile_model::api::Problem)))]
@@ -138,7 +142,7 @@ pub async fn prioritize(
 }
 
 /// Starts the next attempt of a run that is waiting to retry. No new run is created.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/retry-now", tag = "runs", operation_id = "retry_run_now",
+#[utoipa::path(post, path = op::RETRY_RUN_NOW.route, operation_id = op::RETRY_RUN_NOW.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
         (status = 409, description = "The run has finished, or is not waiting to retry", body = campanile_model::api::Problem)))]
@@ -164,7 +168,7 @@ pub struct LedgerParams {
 }
 
 /// Returns a task's ledger, oldest first: every occurrence and its outcome.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}/ledger", tag = "runs", operation_id = "get_ledger",
+#[utoipa::path(get, path = op::GET_LEDGER.route, operation_id = op::GET_LEDGER.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("after" = Option<String>, Query, description = "Scheduled at or after this time"),
         ("before" = Option<String>, Query, description = "Scheduled before this time"),
@@ -173,6 +177,7 @@ pub struct LedgerParams {
     responses((status = 200, body = LedgerView)))]
 pub async fn ledger(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<ResourcePath>,
     Params(params): Params<LedgerParams>,
 ) -> ServiceResult<Json<LedgerView>> {
@@ -181,10 +186,10 @@ pub async fn ledger(
     let query = LedgerQuery {
         from: params.after,
         until: params.before,
-        max: page_size(params.limit)?,
+        max: page_size(params.limit),
         after: page_position(&list, params.page_token.as_deref())?,
     };
-    let (mut ledger, next) = api.service.ledger(task, query, params.consistency).await?;
+    let (mut ledger, next) = api.service.ledger(&caller, task, query, params.consistency).await?;
     ledger.next_page_token = next.map(|position| page_token(&list, &position));
     Ok(Json(ledger))
 }

@@ -9,23 +9,25 @@ use http::StatusCode;
 use super::extract::{Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json};
 use super::{Api, ServiceResult};
 use crate::service::Principal;
+use crate::service::operations as op;
 
 /// Lists the names of all secrets.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/secrets", tag = "secrets", operation_id = "list_secrets",
+#[utoipa::path(get, path = op::LIST_SECRETS.route, operation_id = op::LIST_SECRETS.name, tag = "secrets",
     params(("ns" = String, Path, description = "Namespace"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Page<SecretView>)))]
 pub async fn list(
     State(api): State<Api>,
+    caller: Principal,
     Segments(ns): Segments<String>,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Json<Page<SecretView>>> {
-    let items = api.service.list_secrets(&ns, params.consistency).await?;
+    let items = api.service.list_secrets(&caller, &ns, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: None }))
 }
 
 /// Sets a secret's value. Tasks that reference it use the new value from their next attempt on.
-#[utoipa::path(put, path = "/v1/namespaces/{ns}/secrets/{name}", tag = "secrets", operation_id = "put_secret", request_body = SecretBody,
+#[utoipa::path(put, path = op::PUT_SECRET.route, operation_id = op::PUT_SECRET.name, tag = "secrets", request_body = SecretBody,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Secret name")),
     responses((status = 200, body = SecretView)))]
 pub async fn put(
@@ -40,7 +42,7 @@ pub async fn put(
 }
 
 /// Deletes a secret. Later attempts of tasks that reference it fail with an error that says so.
-#[utoipa::path(delete, path = "/v1/namespaces/{ns}/secrets/{name}", tag = "secrets", operation_id = "delete_secret",
+#[utoipa::path(delete, path = op::DELETE_SECRET.route, operation_id = op::DELETE_SECRET.name, tag = "secrets",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Secret name")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
 pub async fn delete(

@@ -15,15 +15,16 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Deserialize;
 
 use super::extract::{
-    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, if_match, page_position, page_size,
-    page_token, put_mode, read_json, reject_conditions, trace,
+    self, Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, if_match, page_position,
+    page_size, page_token, put_mode, read_json, reject_conditions,
 };
 use super::{Api, ServiceResult};
 use crate::definition::{self, Definition, PastInstants};
-use crate::service::{Consistency, Principal, ServiceError};
+use crate::service::operations as op;
+use crate::service::{Consistency, Principal, PutRequest, ServiceError};
 
 /// Creates a task, or updates it to this definition.
-#[utoipa::path(put, path = "/v1/namespaces/{ns}/tasks/{name}", tag = "tasks", operation_id = "put_task", request_body = campanile_model::TaskSpec,
+#[utoipa::path(put, path = op::PUT_TASK.route, operation_id = op::PUT_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name"),
         ("If-Match" = Option<String>, Header, description = "Update only if the task is at this version; `*` matches any version"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: create only")),
@@ -39,29 +40,13 @@ pub async fn put(
 ) -> ServiceResult<Response> {
     let task = path.task();
     let mode = put_mode(&headers, if_version(&api, &task, &headers).await?)?;
-    let mut definition = definition::read(&body(request, limits::BODY_BYTES).await?, api.service.clock.now())?;
-    definition.spec.carried = run_context(&api, &headers);
-    if definition.name.as_ref().is_some_and(|name| *name != task.name) {
-        return Err(ServiceError::field(
-            Code::InvalidField,
-            "name",
-            "the name in the body differs from the name in the path",
-        ));
-    }
-    // An unnamed task is addressed by its id. Do not let a body that was read from one task overwrite another.
-    let is_other_task = |id: TaskId| task.name.parse::<TaskId>().is_ok_and(|path_id| path_id != id);
-    if definition.id.is_some_and(is_other_task) {
-        return Err(ServiceError::field(
-            Code::InvalidField,
-            "id",
-            "the id in the body differs from the id in the path",
-        ));
-    }
-    write_task(&api, &caller, task, definition, mode, None).await
+    let definition = definition::read(&body(request, limits::BODY_BYTES).await?, api.service.clock.now())?;
+    write_task(&api, &caller, PutRequest { task, definition, mode, idempotency: None, trace: trace(&api, &headers) })
+        .await
 }
 
 /// Creates a task. A task without a name is addressed by its id.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks", tag = "tasks", operation_id = "create_task", request_body = campanile_model::TaskSpec,
+#[utoipa::path(post, path = op::CREATE_TASK.route, operation_id = op::CREATE_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 201, body = TaskWritten),
@@ -78,11 +63,11 @@ pub async fn post(
     reject_conditions(&headers, &["If-Match"])?;
     let bytes = body(request, limits::BODY_BYTES).await?;
     let idempotency = idempotency(&headers, &[b"create", ns.as_bytes(), &bytes])?;
-    let mut definition = definition::read(&bytes, api.service.clock.now())?;
+    let definition = definition::read(&bytes, api.service.clock.now())?;
     definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
-    definition.spec.carried = run_context(&api, &headers);
     let task = TaskName { namespace: ns, name: definition.name.clone().unwrap_or_default() };
-    write_task(&api, &caller, task, definition, PutMode::Create, idempotency).await
+    let (mode, trace) = (PutMode::Create, trace(&api, &headers));
+    write_task(&api, &caller, PutRequest { task, definition, mode, idempotency, trace }).await
 }
 
 /// Returns the version that a write is conditional on. If `If-Match` lists several, picks the task's current version
@@ -99,79 +84,25 @@ async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> ServiceR
     Ok(allowed.first().copied())
 }
 
-/// Returns the request's trace context, which the runs of the written tasks inherit.
-pub(super) fn run_context(api: &Api, headers: &HeaderMap) -> Option<Box<RunContext>> {
-    let trace = trace(headers, api.service.replica.levels().current()).filter(|_| api.service.supports_traces());
-    trace.map(|trace| Box::new(RunContext { trace: Some(trace), ..RunContext::default() }))
+/// Returns the request's trace context.
+pub(super) fn trace(api: &Api, headers: &HeaderMap) -> Option<String> {
+    extract::trace(headers, api.service.replica.levels().current())
 }
 
-async fn write_task(
-    api: &Api,
-    caller: &Principal,
-    task: TaskName,
-    definition: Definition,
-    mode: PutMode,
-    idempotency: Option<Idempotency>,
-) -> ServiceResult<Response> {
-    let Definition { spec, warnings, initial_status: begins, decided_until, .. } = definition;
-    let now = api.service.clock.now();
-    let prepared = decided_until.map(PreparedPut::restored);
-    let put = PutTask { task: task.clone(), spec: spec.clone(), mode, begins, idempotency, prepared };
-    let reply = api.service.put_task(caller, put).await?;
-    let past = PastInstants::of(&spec, now).warnings(&reply);
-    let unmatched = api.service.selector_warnings(&task.namespace, &[&spec]).await;
-    let mut result = write_response_with_advice(api, &task, reply, Some(&spec)).await;
-    result.warnings.extend(warnings);
-    result.warnings.extend(unmatched.into_iter().flatten());
-    if result.change != Change::Unchanged {
-        result.warnings.extend(past);
-    }
-    if (result.change, result.state) == (Change::Updated, TaskStatus::Finished) {
-        result.warnings.extend(definition::spent_delays(&spec, now));
-    }
+/// Writes a task, and responds with its version and, if it is new, its location.
+async fn write_task(api: &Api, caller: &Principal, request: PutRequest) -> ServiceResult<Response> {
+    let result = api.service.put_task(caller, request).await?;
     let status = if result.change == Change::Created { StatusCode::CREATED } else { StatusCode::OK };
     let mut response = (status, Json(&result)).into_response();
     set_etag(&mut response, result.version);
     // Escape slashes, because the name is a single path segment.
     let name = result.name.replace('/', "%2F");
     if status == StatusCode::CREATED
-        && let Ok(location) = HeaderValue::from_str(&format!("/v1/namespaces/{}/tasks/{name}", task.namespace))
+        && let Ok(location) = HeaderValue::from_str(&format!("/v1/namespaces/{}/tasks/{name}", result.namespace))
     {
         response.headers_mut().insert(LOCATION, location);
     }
     Ok(response)
-}
-
-/// Builds the response to a task write from the log's reply.
-pub(super) fn write_response(task: &TaskName, reply: TaskReply) -> TaskWritten {
-    TaskWritten {
-        id: reply.id,
-        namespace: task.namespace.clone(),
-        name: if task.name.is_empty() { reply.id.to_string() } else { task.name.clone() },
-        version: reply.version,
-        state: reply.status,
-        change: reply.change.into(),
-        next: reply.next.map(NextView::from),
-        warnings: Vec::new(),
-        fired: None,
-        live_runs: Vec::new(),
-    }
-}
-
-/// Builds the response to a task write, with its consequences: warnings, whether the task fired, and its live runs.
-async fn write_response_with_advice(
-    api: &Api,
-    task: &TaskName,
-    reply: TaskReply,
-    spec: Option<&TaskSpec>,
-) -> TaskWritten {
-    let advice = api.service.advise(&task.namespace, &reply, spec).await;
-    TaskWritten {
-        warnings: advice.warnings,
-        fired: advice.fired,
-        live_runs: advice.live_runs,
-        ..write_response(task, reply)
-    }
 }
 
 fn set_etag(response: &mut Response, version: u32) {
@@ -181,16 +112,17 @@ fn set_etag(response: &mut Response, version: u32) {
 }
 
 /// Reads a task.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}", tag = "tasks", operation_id = "get_task",
+#[utoipa::path(get, path = op::GET_TASK.route, operation_id = op::GET_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = TaskView), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn get(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<ResourcePath>,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Response> {
-    let task = api.service.get_task(&path.task(), params.consistency).await?;
+    let task = api.service.get_task(&caller, &path.task(), params.consistency).await?;
     let version = task.version;
     let mut response = Json(task).into_response();
     set_etag(&mut response, version);
@@ -231,7 +163,7 @@ impl From<StateFilter> for TaskStatus {
 }
 
 /// Lists tasks by name.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks", tag = "tasks", operation_id = "list_tasks",
+#[utoipa::path(get, path = op::LIST_TASKS.route, operation_id = op::LIST_TASKS.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"),
         ("prefix" = Option<String>, Query, description = "Names that start with this"),
         ("state" = Option<String>, Query, description = "active, paused or finished"),
@@ -244,6 +176,7 @@ impl From<StateFilter> for TaskStatus {
     responses((status = 200, body = Page<TaskView>)))]
 pub async fn list(
     State(api): State<Api>,
+    caller: Principal,
     Segments(ns): Segments<String>,
     Params(params): Params<ListParams>,
 ) -> ServiceResult<Json<Page<TaskView>>> {
@@ -268,11 +201,11 @@ pub async fn list(
         due_from: params.due_after,
         due_until: params.due_before,
         label,
-        max: page_size(params.limit)?,
+        max: page_size(params.limit),
         after: page_position(&list, params.page_token.as_deref())?,
         namespace: ns,
     };
-    let (items, next) = api.service.list_tasks(query, params.consistency).await?;
+    let (items, next) = api.service.list_tasks(&caller, query, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
@@ -293,7 +226,7 @@ enum LiveRunsPolicy {
 
 /// Deletes a task. After the response, the task fires no more. The response says whether it had fired, and which runs
 /// are still live.
-#[utoipa::path(delete, path = "/v1/namespaces/{ns}/tasks/{name}", tag = "tasks", operation_id = "delete_task",
+#[utoipa::path(delete, path = op::DELETE_TASK.route, operation_id = op::DELETE_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("runs" = Option<String>, Query, description = "What to do with live runs: keep (they finish) or cancel"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
@@ -310,12 +243,11 @@ pub async fn delete(
     let task = path.task();
     let cancel_runs = params.runs == LiveRunsPolicy::Cancel;
     let delete = DeleteTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await?, cancel_runs };
-    let reply = api.service.delete_task(&caller, delete).await?;
-    Ok(Json(write_response_with_advice(&api, &task, reply, None).await))
+    api.service.delete_task(&caller, delete).await.map(Json)
 }
 
 /// Pauses a task: its occurrences are skipped until it is resumed. A one-shot is held, and fires when it is resumed.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks/{name}/pause", tag = "tasks", operation_id = "pause_task",
+#[utoipa::path(post, path = op::PAUSE_TASK.route, operation_id = op::PAUSE_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten)))]
@@ -330,8 +262,7 @@ pub async fn pause(
     reject_conditions(&headers, &["If-None-Match"])?;
     let task = path.task();
     let pause = PauseTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await? };
-    let reply = api.service.pause_task(&caller, pause).await?;
-    Ok(Json(write_response_with_advice(&api, &task, reply, None).await))
+    api.service.pause_task(&caller, pause).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -342,7 +273,7 @@ pub struct ResumeParams {
 }
 
 /// Resumes a paused task with its next occurrence.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks/{name}/resume", tag = "tasks", operation_id = "resume_task",
+#[utoipa::path(post, path = op::RESUME_TASK.route, operation_id = op::RESUME_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("skip" = Option<bool>, Query, description = "Record a one-shot that came due during the pause as paused, instead of firing it"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
@@ -358,12 +289,12 @@ pub async fn resume(
     reject_conditions(&headers, &["If-None-Match"])?;
     let task = path.task();
     let resume = ResumeTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await? };
-    Ok(Json(write_response(&task, api.service.resume_task(&caller, resume, skip).await?)))
+    api.service.resume_task(&caller, resume, skip).await.map(Json)
 }
 
 /// Fires a task now, regardless of its schedules and even if it is paused. A payload in the request replaces the
 /// task's.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks/{name}/trigger", tag = "tasks", operation_id = "trigger_task", request_body = Option<TriggerRequest>,
+#[utoipa::path(post, path = op::TRIGGER_TASK.route, operation_id = op::TRIGGER_TASK.name, tag = "tasks", request_body = Option<TriggerRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 202, body = Triggered)))]
@@ -384,10 +315,7 @@ pub async fn trigger(
         idempotency(&headers, &[b"trigger", namespace, name, &bytes])?
     };
     let TriggerRequest { payload } = if bytes.is_empty() { TriggerRequest::default() } else { read_json(&bytes, &[])? };
-    let triggered = api
-        .service
-        .trigger_task(&caller, task, (payload, trace(&headers, api.service.replica.levels().current())), idempotency)
-        .await?;
+    let triggered = api.service.trigger_task(&caller, task, payload, trace(&api, &headers), idempotency).await?;
     Ok((StatusCode::ACCEPTED, Json(triggered)).into_response())
 }
 
@@ -400,49 +328,40 @@ pub struct PreviewParams {
     consistency: Consistency,
 }
 
-impl PreviewParams {
-    fn count(&self) -> ServiceResult<usize> {
-        match self.count {
-            None => Ok(10),
-            Some(count) if (1..=limits::PREVIEW_COUNT).contains(&count) => Ok(count),
-            Some(count) => Err(ServiceError::field(
-                Code::LimitExceeded,
-                "count",
-                format!("{count} is not between 1 and {}", limits::PREVIEW_COUNT),
-            )),
-        }
-    }
-}
+/// The number of occurrences in a preview, unless the request gives a count.
+const PREVIEW_COUNT: usize = 10;
 
 /// Lists the next occurrences of a task.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}/preview", tag = "tasks", operation_id = "preview_task",
+#[utoipa::path(get, path = op::PREVIEW_TASK.route, operation_id = op::PREVIEW_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("count" = Option<usize>, Query, description = "Number of occurrences, 1 to 1000; 10 by default"),
         ("after" = Option<String>, Query, description = "Start after this time; now by default")),
     responses((status = 200, body = Preview)))]
 pub async fn preview(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<ResourcePath>,
     Params(params): Params<PreviewParams>,
 ) -> ServiceResult<Json<Preview>> {
-    let count = params.count()?;
-    api.service.preview_task(&path.task(), params.after, count, params.consistency).await.map(Json)
+    let count = params.count.unwrap_or(PREVIEW_COUNT);
+    api.service.preview_task(&caller, &path.task(), params.after, count, params.consistency).await.map(Json)
 }
 
 /// Lists the next occurrences that a definition would have, without storing it.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/preview", tag = "tasks", operation_id = "preview", request_body = campanile_model::TaskSpec,
+#[utoipa::path(post, path = op::PREVIEW.route, operation_id = op::PREVIEW.name, tag = "tasks", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"),
         ("count" = Option<usize>, Query, description = "Number of occurrences, 1 to 1000; 10 by default"),
         ("after" = Option<String>, Query, description = "Start after this time; now by default")),
     responses((status = 200, body = Preview)))]
 pub async fn preview_definition(
     State(api): State<Api>,
+    caller: Principal,
     Segments(ns): Segments<String>,
     Params(params): Params<PreviewParams>,
     request: Body,
 ) -> ServiceResult<Json<Preview>> {
-    let count = params.count()?;
+    let count = params.count.unwrap_or(PREVIEW_COUNT);
     let definition = definition::read(&body(request, limits::BODY_BYTES).await?, api.service.clock.now())?;
-    let task = TaskName { namespace: ns, name: definition.name.unwrap_or_default() };
-    api.service.preview_definition(task, definition.spec, params.after, count).await.map(Json)
+    let task = TaskName { namespace: ns, name: definition.name.clone().unwrap_or_default() };
+    api.service.preview_definition(&caller, task, definition, params.after, count).await.map(Json)
 }

@@ -21,7 +21,8 @@ use super::extract::{
 };
 use super::runs::RunPath;
 use super::{Api, ServiceResult};
-use crate::service::{Consistency, Principal, ServiceError, rejected_completion};
+use crate::service::operations as op;
+use crate::service::{Consistency, DeadLetterFilter, Principal, ServiceError, rejected_completion};
 
 /// A response whose items succeed or fail separately. If one lacks a permission, the extension makes the auth layer
 /// audit a denial.
@@ -36,7 +37,7 @@ fn is_forbidden(code: &str) -> bool {
 }
 
 /// Claims waiting runs from a worker's queues. If there are none, waits up to `wait` for some.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/claims", tag = "work", operation_id = "claim", request_body = ClaimRequest,
+#[utoipa::path(post, path = op::CLAIM.route, operation_id = op::CLAIM.name, tag = "work", request_body = ClaimRequest,
     params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = Claimed), (status = 404, description = "None of the queues exists", body = Problem)))]
 pub async fn claim(
@@ -52,7 +53,7 @@ pub async fn claim(
 }
 
 /// Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own result.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/beats", tag = "work", operation_id = "beat", request_body = BeatRequest,
+#[utoipa::path(post, path = op::BEAT.route, operation_id = op::BEAT.name, tag = "work", request_body = BeatRequest,
     params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Beaten)))]
 pub async fn beat(
     State(api): State<Api>,
@@ -92,7 +93,7 @@ pub async fn beat(
 }
 
 /// Reports how runs ended. Each run gets its own result. A repeated completion gets the same result as the first.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/completions", tag = "work", operation_id = "complete", request_body = CompleteRequest,
+#[utoipa::path(post, path = op::COMPLETE.route, operation_id = op::COMPLETE.name, tag = "work", request_body = CompleteRequest,
     params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Completed)))]
 pub async fn complete(
     State(api): State<Api>,
@@ -110,31 +111,33 @@ pub async fn complete(
 }
 
 /// Lists all queues by name.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/queues", tag = "work", operation_id = "list_queues",
+#[utoipa::path(get, path = op::LIST_QUEUES.route, operation_id = op::LIST_QUEUES.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<QueueView>)))]
 pub async fn list_queues(
     State(api): State<Api>,
+    caller: Principal,
     Segments(ns): Segments<String>,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Json<Page<QueueView>>> {
-    api.service.list_queues(&ns, params.consistency).await.map(Json)
+    api.service.list_queues(&caller, &ns, params.consistency).await.map(Json)
 }
 
 /// Reads a queue.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/queues/{name}", tag = "work", operation_id = "get_queue",
+#[utoipa::path(get, path = op::GET_QUEUE.route, operation_id = op::GET_QUEUE.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 200, body = QueueView), (status = 404, body = Problem)))]
 pub async fn get_queue(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<ResourcePath>,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Json<QueueView>> {
     let (ns, name) = path.parts();
-    api.service.get_queue(&ns, &name, params.consistency).await.map(Json)
+    api.service.get_queue(&caller, &ns, &name, params.consistency).await.map(Json)
 }
 
 /// Creates a queue or replaces its settings. Omitted settings take their defaults.
-#[utoipa::path(put, path = "/v1/namespaces/{ns}/queues/{name}", tag = "work", operation_id = "put_queue", request_body = QueueSettings,
+#[utoipa::path(put, path = op::PUT_QUEUE.route, operation_id = op::PUT_QUEUE.name, tag = "work", request_body = QueueSettings,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 200, body = QueueView)))]
 pub async fn put_queue(
@@ -149,7 +152,7 @@ pub async fn put_queue(
 }
 
 /// Deletes a queue that has no waiting or leased runs.
-#[utoipa::path(delete, path = "/v1/namespaces/{ns}/queues/{name}", tag = "work", operation_id = "delete_queue",
+#[utoipa::path(delete, path = op::DELETE_QUEUE.route, operation_id = op::DELETE_QUEUE.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
         (status = 409, description = "The queue is not empty", body = Problem)))]
@@ -175,20 +178,21 @@ pub struct PageParams {
 }
 
 /// Lists a queue's waiting and leased runs, oldest first.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/queues/{name}/runs", tag = "work", operation_id = "list_queued",
+#[utoipa::path(get, path = op::LIST_QUEUED.route, operation_id = op::LIST_QUEUED.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = Page<RunView>), (status = 404, body = Problem)))]
 pub async fn list_queued(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<ResourcePath>,
     Params(params): Params<PageParams>,
 ) -> ServiceResult<Json<Page<RunView>>> {
-    let queue = path.parts();
-    let list = format!("queued/{}/{}", queue.0, queue.1);
-    let page = (page_size(params.limit)?, page_position(&list, params.page_token.as_deref())?);
-    let (items, next) = api.service.list_queued(queue, page, params.consistency).await?;
+    let (namespace, queue) = path.parts();
+    let list = format!("queued/{namespace}/{queue}");
+    let (max, after) = (page_size(params.limit), page_position(&list, params.page_token.as_deref())?);
+    let (items, next) = api.service.list_queued(&caller, namespace, queue, max, after, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
@@ -203,7 +207,7 @@ pub struct DeadParams {
 }
 
 /// Lists a queue's dead letters (runs that failed permanently), oldest first.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/queues/{name}/dead", tag = "work", operation_id = "list_dead",
+#[utoipa::path(get, path = op::LIST_DEAD.route, operation_id = op::LIST_DEAD.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("task" = Option<String>, Query, description = "Only runs of this task"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
@@ -211,13 +215,15 @@ pub struct DeadParams {
     responses((status = 200, body = Page<RunView>), (status = 404, body = Problem)))]
 pub async fn list_dead(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<ResourcePath>,
     Params(params): Params<DeadParams>,
 ) -> ServiceResult<Json<Page<RunView>>> {
-    let queue = path.parts();
-    let list = format!("dead/{}/{}?{:?}", queue.0, queue.1, params.task);
-    let page = (page_size(params.limit)?, page_position(&list, params.page_token.as_deref())?);
-    let (items, next) = api.service.list_dead_letters(queue, params.task, page, params.consistency).await?;
+    let (namespace, queue) = path.parts();
+    let list = format!("dead/{namespace}/{queue}?{:?}", params.task);
+    let (max, after) = (page_size(params.limit), page_position(&list, params.page_token.as_deref())?);
+    let filter = DeadLetterFilter { namespace, queue, task: params.task, max, after };
+    let (items, next) = api.service.list_dead_letters(&caller, filter, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
@@ -227,7 +233,7 @@ fn parse_dead_request(bytes: &[u8]) -> ServiceResult<DeadRequest> {
 }
 
 /// Replays dead letters as new runs.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/queues/{name}/dead/replay", tag = "work", operation_id = "replay_dead", request_body = Option<DeadRequest>,
+#[utoipa::path(post, path = op::REPLAY_DEAD.route, operation_id = op::REPLAY_DEAD.name, tag = "work", request_body = Option<DeadRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("Idempotency-Key" = Option<String>, Header, description = "With `runs`: makes the request safe to retry for 10 minutes")),
     responses((status = 200, body = DeadAnswer), (status = 404, body = Problem)))]
@@ -239,13 +245,16 @@ pub async fn replay_dead(
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<Json<DeadAnswer>> {
-    let (bytes, queue) = (body(request, limits::BODY_BYTES).await?, path.parts());
-    let idempotency = idempotency(&headers, &[b"replay", queue.0.as_bytes(), queue.1.as_bytes(), &bytes])?;
-    api.service.replay_or_purge(&caller, queue, (parse_dead_request(&bytes)?, idempotency), true).await.map(Json)
+    let (bytes, (namespace, queue)) = (body(request, limits::BODY_BYTES).await?, path.parts());
+    let idempotency = idempotency(&headers, &[b"replay", namespace.as_bytes(), queue.as_bytes(), &bytes])?;
+    api.service
+        .replay_or_purge(&caller, namespace, queue, parse_dead_request(&bytes)?, idempotency, true)
+        .await
+        .map(Json)
 }
 
 /// Removes runs from the dead letters. The runs stay readable for as long as their task's retention allows.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/queues/{name}/dead/purge", tag = "work", operation_id = "purge_dead", request_body = Option<DeadRequest>,
+#[utoipa::path(post, path = op::PURGE_DEAD.route, operation_id = op::PURGE_DEAD.name, tag = "work", request_body = Option<DeadRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 200, body = DeadAnswer), (status = 404, body = Problem)))]
 pub async fn purge_dead(
@@ -256,12 +265,13 @@ pub async fn purge_dead(
     request: Body,
 ) -> ServiceResult<Json<DeadAnswer>> {
     let request = parse_dead_request(&body(request, limits::BODY_BYTES).await?)?;
-    api.service.replay_or_purge(&caller, path.parts(), (request, None), false).await.map(Json)
+    let (namespace, queue) = path.parts();
+    api.service.replay_or_purge(&caller, namespace, queue, request, None, false).await.map(Json)
 }
 
 /// Retries a finished run as a new run of the task's current definition. A payload in the request replaces the original
 /// one.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/retry", tag = "runs", operation_id = "retry_run", request_body = Option<RetryRequest>,
+#[utoipa::path(post, path = op::RETRY_RUN.route, operation_id = op::RETRY_RUN.name, tag = "runs", request_body = Option<RetryRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 202, body = Triggered), (status = 404, body = Problem),
@@ -285,25 +295,26 @@ pub async fn retry(
 }
 
 /// Lists the workers that have made a claim, by name.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/workers", tag = "work", operation_id = "list_workers",
+#[utoipa::path(get, path = op::LIST_WORKERS.route, operation_id = op::LIST_WORKERS.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = Page<WorkerView>)))]
 pub async fn list_workers(
     State(api): State<Api>,
+    caller: Principal,
     Segments(namespace): Segments<String>,
     Params(params): Params<PageParams>,
 ) -> ServiceResult<Json<Page<WorkerView>>> {
     let list = format!("workers/{namespace}");
     let after = page_position(&list, params.page_token.as_deref())?;
-    let query = WorkerQuery { namespace, after, max: page_size(params.limit)? };
-    let (items, next) = api.service.list_workers(query, params.consistency).await?;
+    let query = WorkerQuery { namespace, after, max: page_size(params.limit) };
+    let (items, next) = api.service.list_workers(&caller, query, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
 /// Pauses a worker: it gets no new runs until it is resumed.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/workers/{name}/pause", tag = "work", operation_id = "pause_worker",
+#[utoipa::path(post, path = op::PAUSE_WORKER.route, operation_id = op::PAUSE_WORKER.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
 pub async fn pause_worker(
@@ -317,7 +328,7 @@ pub async fn pause_worker(
 }
 
 /// Drains a worker: it gets no new runs, and is told to exit after finishing the runs that it holds.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/workers/{name}/drain", tag = "work", operation_id = "drain_worker",
+#[utoipa::path(post, path = op::DRAIN_WORKER.route, operation_id = op::DRAIN_WORKER.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
 pub async fn drain_worker(
@@ -331,7 +342,7 @@ pub async fn drain_worker(
 }
 
 /// Resumes a worker, so that it can claim runs again.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/workers/{name}/resume", tag = "work", operation_id = "resume_worker",
+#[utoipa::path(post, path = op::RESUME_WORKER.route, operation_id = op::RESUME_WORKER.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
 pub async fn resume_worker(
@@ -356,13 +367,14 @@ async fn set_worker_mode(
 }
 
 /// Explains what a run is waiting for.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}/why", tag = "work", operation_id = "why",
+#[utoipa::path(get, path = op::WHY.route, operation_id = op::WHY.name, tag = "work",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = WhyView), (status = 404, body = Problem)))]
 pub async fn why(
     State(api): State<Api>,
+    caller: Principal,
     Segments(path): Segments<RunPath>,
     Params(params): Params<ReadParams>,
 ) -> ServiceResult<Json<WhyView>> {
-    api.service.explain_run(&path.ns, path.run()?, params.consistency).await.map(Json)
+    api.service.explain_run(&caller, &path.ns, path.run()?, params.consistency).await.map(Json)
 }

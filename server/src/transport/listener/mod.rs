@@ -45,7 +45,8 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// [`DRAIN_TIMEOUT`].
 pub async fn serve(
     max_connections: usize,
-    (listener, tls): (seam::Listener, Option<Tls>),
+    listener: seam::Listener,
+    tls: Option<Tls>,
     router: Router,
     metrics: Arc<Metrics>,
     drain: Drain,
@@ -121,7 +122,7 @@ async fn accept(
                 return drop((slot, entry));
             };
             let gauge = ConnectionGauge::new(metrics);
-            serve_connection((stream, from, certificate), router, budget, entry.activity.clone(), drain).await;
+            serve_connection(stream, from, certificate, router, budget, entry.activity.clone(), drain).await;
             drop((gauge, slot, entry));
         });
     }
@@ -164,7 +165,9 @@ async fn acquire_slot(slots: &Arc<Semaphore>, connections: &Connections) -> Opti
 
 /// Serves one connection until it closes or is aborted.
 async fn serve_connection(
-    (stream, from, certificate): (seam::Stream, IpAddr, PeerCertificate),
+    stream: seam::Stream,
+    from: IpAddr,
+    certificate: PeerCertificate,
     router: Router,
     budget: ResponseBudget,
     activity: Arc<Activity>,

@@ -75,7 +75,7 @@ impl<'h> RunFacts<'h> {
     /// retried at once.
     pub fn hit_stale_connection(&self, record: &AttemptRecord) -> bool {
         let is_answered = self.delivery(record.token).is_some_and(|delivered| delivered.answer.is_some());
-        record.error.contains("connection that was kept") && !is_answered
+        record.error.contains("stale pooled connection") && !is_answered
     }
 }
 

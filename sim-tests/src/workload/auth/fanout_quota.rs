@@ -21,7 +21,7 @@ pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, name: &
     // Below this level, quotas ignore child runs, and the audit log names a task only as the request did.
     let level =
         call_with_retry(nodes, stop, |client| async move { client.cluster().await.map(|cluster| cluster.level) }).await;
-    let task_count = set_quota(nodes, stop, Quota::default()).await.filter(|_| level >= Some(Level::ACCOUNTS));
+    let task_count = set_quota(nodes, stop, Quota::default()).await.filter(|_| level >= Some(Level::BASELINE));
     let Some(task_count) = task_count else { return };
     // The quota admits the task, but none of its child tasks.
     let quota = Quota { tasks: Some(task_count + 1), ..Quota::default() };

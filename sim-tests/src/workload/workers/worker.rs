@@ -192,7 +192,7 @@ impl Worker {
                 self.sleep_lease_thirds(0, 2).await;
                 let cluster = self.nodes.call_once(|client| async move { client.cluster().await }).await;
                 // Below this level, the cluster does not recognize a repeated release.
-                let is_remembered = cluster.is_ok_and(|cluster| cluster.level >= Level::PACE);
+                let is_remembered = cluster.is_ok_and(|cluster| cluster.level >= Level::BASELINE);
                 let result = if self.rng.random_bool(0.5) { WorkResult::Release } else { WorkResult::Decline };
                 self.complete(&runs, result, output).await;
                 if is_remembered {

@@ -23,21 +23,13 @@ use serde_json::{Value, json};
 use utoipa::OpenApi;
 
 use super::extract::Segments;
-use super::{Api, ServiceResult, access, batch, cluster, events, logs, namespaces, runs, secrets, tasks, work};
+use super::routes::Paths;
+use super::{Api, ServiceResult};
 use crate::service::ServiceError;
 
 #[derive(OpenApi)]
 #[openapi(
     info(title = "Campanile", description = "A job scheduler cluster with no external dependencies. Errors are RFC 9457 problem details with a stable `code`, explained at `/v1/errors/{code}`."),
-    paths(
-        tasks::put, tasks::post, tasks::get, tasks::list, tasks::delete, tasks::pause, tasks::resume, tasks::trigger,
-        tasks::preview, tasks::preview_definition, batch::post, runs::list, runs::get, runs::parts, runs::cancel, runs::prioritize, runs::retry_now, runs::ledger, events::follow, logs::read,
-        secrets::list, secrets::put, secrets::delete, access::whoami, access::list_tokens, access::create_token, access::get_token, access::revoke_token, access::revoke_tokens_made_by, access::replace_file_token, access::list_roles, access::put_role,
-        access::delete_role, access::list_audit,
-        namespaces::list, namespaces::get, namespaces::put, namespaces::delete, cluster::status, cluster::add, cluster::remove, cluster::transfer, cluster::digest,
-        work::claim, work::beat, work::complete, work::list_queues, work::get_queue, work::put_queue, work::delete_queue,
-        work::list_workers, work::pause_worker, work::drain_worker, work::resume_worker, work::why, work::list_queued, work::list_dead, work::replay_dead, work::purge_dead, work::retry,
-    ),
     components(schemas(
         NetworkRules, PutNamespace, SecretBody, Quota, SecretView, Page<SecretView>, AuditPage, AuditView, CreateToken, Grant, RoleBody, Right, RoleView, TokenCreated, TokenView, Whoami, Page<TokenView>, Page<RoleView>,
         AddNode, BatchLine, ClusterView, DigestView, EndedRun, EventId, LedgerView, NamespaceView, Namespaces, Page<RunView>, Page<TaskView>, Preview, Problem, RunView,
@@ -74,7 +66,7 @@ fn render(auth_enabled: bool) -> Result<Bytes, String> {
 
 /// Builds the document as a JSON value, before it is adapted to client generators.
 pub fn build_document() -> serde_json::Result<Value> {
-    let mut document = serde_json::to_value(Document::openapi())?;
+    let mut document = serde_json::to_value(Document::openapi().merge_from(Paths::openapi()))?;
     bodies::add_constraints(&mut document["components"]["schemas"]);
     let schemas = document["components"]["schemas"].clone();
     fix_schemas(&mut document, &schemas);

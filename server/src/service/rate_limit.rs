@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use campanile_model::{Code, NodeId, NodeState, Right, limits};
 use campanile_seam::sometimes;
 
-use crate::service::ServiceError;
+use crate::error::ServiceError;
 
 /// The requests allowed in this period may arrive in one burst.
 const BURST: Duration = Duration::from_secs(1);
@@ -52,18 +52,6 @@ pub enum RequestClass {
 }
 
 impl RequestClass {
-    /// Classifies a route by its method, its path and the permission that it requires.
-    pub fn of(method: &str, route: &str, right: Option<Right>) -> Self {
-        let action = route.rsplit('/').next().unwrap_or_default();
-        match (method, action, right) {
-            ("GET", ..) => Self::Ordinary,
-            (_, "beats" | "completions", _) => Self::WorkerReport,
-            ("DELETE", ..) | (_, "pause" | "cancel", _) => Self::Control,
-            (.., Some(right)) if right == Right::Operate || right.is_cluster_wide() => Self::Control,
-            _ => Self::Ordinary,
-        }
-    }
-
     /// Returns this class's requests per second, given the limit for ordinary requests.
     fn rate(self, allowed: u32) -> u32 {
         if self == Self::Ordinary { allowed } else { allowed.max(limits::RESERVED_REQUESTS) }
@@ -101,7 +89,8 @@ impl RateLimiter {
         &self,
         name: &str,
         class: RequestClass,
-        (allowed, node_share): (u32, u32),
+        allowed: u32,
+        node_share: u32,
         now: Instant,
     ) -> Result<(), ServiceError> {
         let (allowed, node_share) = (class.rate(allowed), class.rate(node_share));
@@ -142,10 +131,10 @@ mod tests {
         );
         assert!(RateLimiter::new(None).check_caller("token:ci", RequestClass::Ordinary, at(0)).is_ok());
         let accepted =
-            (0..9).filter(|_| limiter.check_namespace("a", RequestClass::Ordinary, (5, 2), at(0)).is_ok()).count();
+            (0..9).filter(|_| limiter.check_namespace("a", RequestClass::Ordinary, 5, 2, at(0)).is_ok()).count();
         assert_eq!(accepted, 2, "the node's share is two of five");
         assert!(
-            limiter.check_namespace("b", RequestClass::Ordinary, (0, 0), at(0)).is_err(),
+            limiter.check_namespace("b", RequestClass::Ordinary, 0, 0, at(0)).is_err(),
             "a limit of zero allows nothing"
         );
     }

@@ -1,0 +1,124 @@
+//! The leader's check of a command against its actor's permissions, just before the command is appended.
+
+use campanile_model::{Authenticated, Code, Command, Rejection, Right, Rights, RunId, Timestamp, parse_private_queue};
+use campanile_seam::{planted, sometimes};
+use campanile_store::View;
+
+use super::issuers::{Issuer, IssuerConfig};
+use super::principal::Principal;
+use super::{Auth, principal, rights, storage_error};
+use crate::commands::node_commands;
+
+impl Auth {
+    /// Authorizes a command by the actor that it carries. The leader calls this as the final check before appending.
+    pub fn authorize(&self, view: &View, now: Timestamp, command: &Command) -> Result<(), Rejection> {
+        let (Some(state), Some(action)) = (&self.0, command.audit_action()) else { return Ok(()) };
+        if planted!(PrincipalUnchecked) {
+            return Ok(());
+        }
+        let Command::By(acting) = command else {
+            // The command comes from a node with authentication off, whose client sees this message. A node of the last
+            // release also sends it before it has seen the baseline level, and then retries with the actor attached.
+            let why = "this node runs without --tokens, but the leader requires authentication: try another node";
+            return Err(Rejection::new(Code::LevelTooLow, why));
+        };
+        let Authenticated { by, command } = &**acting;
+        let rights = state.rights(view, now, by);
+        sometimes!(ForwardedRefused, rights.as_ref().is_err_and(|refused| refused.code == Code::Unauthenticated));
+        let rights = rights?;
+        principal::check(&rights, action.right, action.namespace)?;
+        for right in command.extra_rights() {
+            principal::check(&rights, right, action.namespace)?;
+        }
+        check_command(view, &rights, command)
+    }
+
+    /// Checks that an authenticated caller still has a permission: its token may have been revoked, or its roles
+    /// changed.
+    pub fn reauthorize(
+        &self,
+        view: &View,
+        now: Timestamp,
+        by: &Principal,
+        right: Right,
+        namespace: Option<&str>,
+    ) -> Result<(), Rejection> {
+        let Some(state) = &self.0 else { return Ok(()) };
+        if by.expires_at().is_some_and(|at| at <= now) {
+            return Err(Rejection::new(Code::Unauthenticated, format!("the token or certificate of {by} has expired")));
+        }
+
+        principal::check(&state.rights(view, now, by.actor())?, right, namespace)
+    }
+}
+
+/// Makes the checks that depend on a command's contents. The leader trusts the receiving node only for the caller's
+/// identity.
+fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Rejection> {
+    match command {
+        Command::Claim(claim) => claim.queues.iter().try_for_each(|queue| {
+            let shared = parse_private_queue(queue).map_or(queue.as_str(), |(shared, _)| shared);
+            principal::check_work(by, &claim.worker.namespace, shared)
+        }),
+        Command::Beat(beat) => check_runs(view, by, &beat.worker.namespace, beat.lines.iter().map(|line| line.run)),
+        Command::Complete(complete) => {
+            check_runs(view, by, &complete.worker.namespace, complete.lines.iter().map(|line| line.run))
+        }
+        Command::CreateToken { token, .. } => {
+            principal::check_no_escalation(by, &rights(view, &token.grants).map_err(storage_error)?, "token")
+        }
+        // The caller learns the new secret, and the nodes' files may give it any rights.
+        Command::ReplaceFileToken { .. } => {
+            principal::check_no_escalation(by, &Rights::everywhere(Right::ALL.to_vec()), "token")
+        }
+        Command::PutRole { role, .. } => {
+            principal::check_no_escalation(by, &Rights::everywhere(role.rights.clone()), "role")
+        }
+        Command::PutTask(_)
+        | Command::PauseTask(_)
+        | Command::ResumeTask(_)
+        | Command::DeleteTask(_)
+        | Command::TriggerTask(_)
+        | Command::CancelRun { .. }
+        | Command::CreateNamespace { .. }
+        | Command::DeleteNamespace { .. }
+        | Command::PutQueue { .. }
+        | Command::DeleteQueue { .. }
+        | Command::RetryRun(_)
+        | Command::ForgetDead { .. }
+        | Command::OrderWorker { .. }
+        | Command::StartRun(_)
+        | Command::StopRun { .. }
+        | Command::PrioritizeRun { .. }
+        | Command::By(_)
+        | Command::RevokeToken { .. }
+        | Command::PutSecret { .. }
+        | Command::DeleteSecret { .. }
+        | Command::SetQuota { .. }
+        | Command::DeleteRole { .. }
+        | Command::SetNetworks { .. }
+        | Command::RetryNow { .. }
+        | Command::ResumeSkipping(_)
+        | node_commands!() => Ok(()),
+    }
+}
+
+/// Rejects runs of queues that the caller may not work on.
+pub fn check_runs(
+    view: &View,
+    by: &Rights,
+    namespace: &str,
+    runs: impl Iterator<Item = RunId>,
+) -> Result<(), Rejection> {
+    if by.may_work(namespace, "") {
+        return Ok(());
+    }
+    for run in runs {
+        // An unknown run passes here, and is reported as unknown later.
+        let work = view.run(run).map_err(storage_error)?.and_then(|run| run.work);
+        if let Some(work) = work.filter(|work| work.route.namespace == namespace) {
+            principal::check_work(by, namespace, &work.route.queue)?;
+        }
+    }
+    Ok(())
+}

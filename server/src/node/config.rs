@@ -1,0 +1,98 @@
+//! A node's configuration.
+
+use campanile_model::{Labels, Millis, limits};
+use campanile_raft::ReplicaConfig;
+use campanile_seam::tls::Tls;
+
+use super::bind_check::Ports;
+use crate::auth::{FileTokens, Issuers};
+use crate::egress::{Egress, Networks};
+use crate::executor::{CommandsConfig, Handlers};
+use crate::secrets::vault::Vault;
+
+/// A node's configuration.
+#[derive(Clone)]
+pub struct NodeConfig {
+    /// The address that the HTTP API listens on. If `None`, the API is only available in this process: see
+    /// [`Node::router`].
+    pub listen: Option<String>,
+    pub replica: ReplicaConfig,
+    /// Overdue timers handled per second once a leader takes over.
+    pub catch_up_rate: u32,
+    /// This node's share of webhook deliveries, relative to the other nodes. The default is 100.
+    pub delivery_weight: u16,
+    /// Maximum webhooks in flight, in total and per host.
+    pub http_connections: usize,
+    pub http_connections_per_host: usize,
+    /// Signs webhooks whose target has no secret of its own.
+    pub webhook_secret: Option<String>,
+    /// The API's TLS certificate. If `None`, the API uses plain HTTP.
+    pub tls: Option<Tls>,
+    /// Whether the operator accepts that the node is reachable without authentication or TLS. The node then logs a
+    /// warning every hour.
+    pub insecure: bool,
+    /// Tokens that authenticate callers, in addition to those stored in the log. If `None`, authentication is off and
+    /// every caller has full access.
+    pub access: Option<FileTokens>,
+    /// The OIDC issuers whose tokens are also accepted.
+    pub issuers: Issuers,
+    /// Encrypts secrets before they are written, and decrypts them for use.
+    pub vault: Vault,
+    /// The networks that webhooks may reach. `egress` has their proxy and TLS settings.
+    pub networks: Networks,
+    pub egress: Egress,
+    /// How long audit rows are kept.
+    pub audit_kept: Millis,
+    /// Maximum requests per second from one caller. `None` means no limit.
+    pub requests_per_caller: Option<u32>,
+    /// The reverse proxies whose `X-Forwarded-For` header is trusted.
+    pub trusted_proxies: Vec<ipnet::IpNet>,
+    /// The node's labels, which tasks use to select nodes. The label with the node's id is added automatically.
+    pub labels: Labels,
+    /// The commands that this node may run for tasks. By default it runs none.
+    pub commands: Option<CommandsConfig>,
+    /// The in-process functions that this node calls for tasks.
+    pub handlers: Handlers,
+    /// Writes are rejected while the disk has fewer free bytes than this.
+    pub min_free_disk_bytes: u64,
+}
+
+impl NodeConfig {
+    /// Returns the listen addresses and their security settings.
+    pub fn ports(&self) -> Ports<'_> {
+        Ports {
+            api: self.listen.as_deref(),
+            has_tokens: self.access.is_some(),
+            has_tls: self.tls.is_some(),
+            peer: &self.replica.peer_listen,
+            peers_have_tls: self.replica.tls.is_some(),
+        }
+    }
+
+    /// Returns a configuration with the same defaults as `campanile serve`.
+    pub fn new(replica: ReplicaConfig) -> Self {
+        Self {
+            listen: None,
+            replica,
+            catch_up_rate: 2000,
+            delivery_weight: 100,
+            http_connections: 1024,
+            http_connections_per_host: 512,
+            webhook_secret: None,
+            tls: None,
+            insecure: false,
+            access: None,
+            issuers: Issuers::default(),
+            vault: Vault::default(),
+            networks: Networks::default(),
+            egress: Egress::default(),
+            audit_kept: limits::AUDIT_KEPT,
+            requests_per_caller: None,
+            trusted_proxies: Vec::new(),
+            labels: Labels::new(),
+            commands: None,
+            handlers: Handlers::default(),
+            min_free_disk_bytes: 256 << 20,
+        }
+    }
+}

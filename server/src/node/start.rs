@@ -1,0 +1,308 @@
+//! Starts a node's components in order, and connects them.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use campanile_raft::{Replica, ReplicaConfig, RunQuery, RunQueryReply};
+use campanile_seam::{self as seam, Clock, Supervisor, ThreadPool, Threads, knob};
+use campanile_store::StoreError;
+use campanile_store::engine::Disk;
+use futures::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use super::config::NodeConfig;
+use super::fd_budget::ConnectionLimits;
+use super::{Node, NodeError, config, gauges, scrub};
+use crate::auth::Auth;
+use crate::definition::check_node_labels;
+use crate::definition::plan_cache::PlanCache;
+use crate::delivery::{Dispatcher, DispatcherConfig, DispatcherHandle};
+use crate::drain::{self};
+use crate::events::{self};
+use crate::executor::{self, Executor};
+use crate::output::Logs;
+use crate::prepare::Preparer;
+use crate::scheduler::{self, SchedulerConfig};
+use crate::service::claims::waiters;
+use crate::service::{self, Service, read_local_output};
+use crate::telemetry::certificates::Certificates;
+use crate::telemetry::metrics::Metrics;
+use crate::transport::http::{self, ApiState};
+use crate::transport::listener;
+use crate::transport::listener::LocalRouter;
+
+/// Consensus (with the scheduler) and deliveries have separate thread pools, so that neither delays the other, and
+/// requests delay neither.
+const CONSENSUS_THREADS: usize = 4;
+
+const DELIVERY_THREADS: usize = 16;
+
+/// Low-priority threads for long lists and digests, so that time-critical work runs first.
+const SCAN_THREADS: usize = 4;
+
+const INSECURE_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+
+impl Node {
+    /// Starts a node on its disk. Returns once the node listens, possibly before there is a leader. Requests are served
+    /// on the caller's threads.
+    ///
+    /// The future is boxed, like that of [`Node::shutdown`]. Otherwise each crate that awaits it would compile it
+    /// again, with everything that it starts.
+    pub fn start(config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> BoxFuture<'static, Result<Self, NodeError>> {
+        Box::pin(Self::start_components(config, disk, clock))
+    }
+
+    async fn start_components(mut config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> Result<Self, NodeError> {
+        check_node_labels(&config.labels).map_err(|rejection| NodeError::Labels(rejection.message))?;
+        let listening = match &config.listen {
+            Some(address) => Some(listen(address).await?),
+            None => None,
+        };
+        let address = listening.as_ref().map(|(_, address)| *address);
+        if let Some(address) = address.filter(|_| config.replica.api_advertise.is_empty()) {
+            config.replica.api_advertise = advertised_address(address, &config);
+        }
+        config.replica.auth_enabled = config.access.is_some();
+        let node = config.replica.node;
+        let plans = Arc::new(PlanCache::default());
+        let metrics = Arc::new(Metrics::default());
+        let connections =
+            ConnectionLimits::within(seam::max_open_files(), config.http_connections, config.http_connections_per_host);
+        metrics.connections_limit.set(connections.api as i64);
+        let access = Auth::new(config.access.clone(), config.issuers.clone());
+        let preparer = Arc::new(Preparer::new(plans.clone(), access.clone(), config.vault.clone(), seam::rng()));
+        let consensus = ThreadPool::start("consensus", CONSENSUS_THREADS).map_err(NodeError::Threads)?;
+        let deliveries = ThreadPool::start("deliveries", DELIVERY_THREADS).map_err(NodeError::Threads)?;
+        let scans = ThreadPool::start_low_priority("reading", SCAN_THREADS).map_err(NodeError::Threads)?;
+        let replica = {
+            let (config, disk, clock) = (config.replica.clone(), disk.clone(), clock.clone());
+            let starting = consensus.run(async move { Replica::start(config, disk, preparer, clock).await });
+            starting.await.map_err(NodeError::Threads)??
+        };
+
+        let (drain_dispatcher, dispatcher_drain) = drain::channel();
+        let (drain_executor, executor_drain) = drain::channel();
+        let (drain_api, api_drain) = drain::channel();
+        let draining = Arc::new(AtomicBool::new(false));
+        let disk_full = Arc::new(AtomicBool::new(false));
+
+        let logs = config.commands.as_ref().and_then(|commands| commands.logs.clone());
+        let logs = logs.map_or_else(Logs::default, |dir| Logs::open(dir, replica.levels().clone()));
+        let (dispatcher_handle, queries) = DispatcherHandle::channel();
+        let (query_logs, query_dispatcher, api_threads) = (logs.clone(), dispatcher_handle.clone(), Threads::current());
+        replica.set_run_query_handler(move |run, query| {
+            let (logs, dispatcher_handle, api_threads) = (query_logs.clone(), query_dispatcher.clone(), api_threads.clone());
+            let reply = async move {
+                let (attempt, from, wait) = match query {
+                    RunQuery::BlockedBy => return Ok(RunQueryReply { log: None, blocked_by: dispatcher_handle.blocking_limit(run).await }),
+                    RunQuery::Output { from, wait } => (None, from, wait),
+                    RunQuery::AttemptOutput { attempt, from, wait } => (Some(attempt), from, wait),
+                };
+                tokio::select! {
+                    biased;
+                    // Fail instead of returning no output, or a client that follows the output would poll in a tight
+                    // loop.
+                    () = logs.closed() => Err("the node is shutting down".to_owned()),
+                    log = read_local_output(node, &logs, run, attempt, from, wait) => Ok(RunQueryReply { log, blocked_by: None }),
+                }
+            };
+            // The reply may be large, so build it off the consensus threads.
+            Box::pin(async move { api_threads.run(reply).await.unwrap_or_else(|error| Err(error.to_string())) })
+        });
+
+        let supervisor = replica.supervisor();
+        let dispatcher = {
+            let config = DispatcherConfig {
+                node,
+                weight: config.delivery_weight,
+                connections: connections.webhooks,
+                connections_per_host: connections.webhooks_per_host,
+                max_open_connections: connections.webhooks_open,
+                webhook_secret: config.webhook_secret.clone(),
+                api: address,
+                networks: config.networks.clone(),
+                egress: config.egress.clone(),
+                vault: config.vault.clone(),
+                tick: config.replica.timing.tick,
+            };
+            let (replica, clock, metrics) = (replica.clone(), clock.clone(), metrics.clone());
+            async move { Dispatcher::new(config, replica, clock, metrics, seam::rng()).run(dispatcher_drain, queries).await }
+        };
+        let dispatcher_ended = start(&deliveries, supervisor, "dispatcher", dispatcher);
+        let scheduler = scheduler::run(
+            SchedulerConfig { node, catch_up_rate: config.catch_up_rate, tick: config.replica.timing.tick },
+            replica.clone(),
+            clock.clone(),
+            plans.clone(),
+            metrics.clone(),
+        );
+        start(&consensus, supervisor, "scheduler", scheduler);
+        let gauges = gauges::watch(
+            node,
+            replica.clone(),
+            disk,
+            clock.clone(),
+            metrics.clone(),
+            disk_full.clone(),
+            config.min_free_disk_bytes,
+        );
+        let certificates = Certificates::new(config.tls.clone(), config.replica.tls.clone());
+        let (watched, watch_clock) = (certificates.clone(), clock.clone());
+        start(&consensus, supervisor, "certificates", async move { watched.watch(watch_clock).await });
+        metrics.insecure.set(i64::from(config.insecure));
+        metrics.set_security(config.ports().describe(&config.networks), !config.networks.lead_to_credentials());
+        start(&consensus, supervisor, "gauges", gauges);
+        if config.insecure {
+            let clock = clock.clone();
+            start(&consensus, supervisor, "insecure-warning", async move {
+                loop {
+                    tracing::warn!(
+                        "running with --insecure: anyone who can reach this node can read or change everything"
+                    );
+                    clock.sleep(INSECURE_WARNING_INTERVAL).await;
+                }
+            });
+        }
+
+        // Subscribe before the service reads the applied index, so that no event is missed in between.
+        let changes = replica.subscribe("run-events", knob!(EventEffects, events::EFFECTS), events::is_relevant);
+        let service = Service::new(service::Deps {
+            insecure: config.insecure,
+            replica: replica.clone(),
+            auth: access.clone(),
+            vault: config.vault.clone(),
+            clock: clock.clone(),
+            plans,
+            disk_full,
+            scan_threads: Threads::clone(&scans),
+            logs,
+            deliveries: dispatcher_handle,
+            requests_per_caller: config.requests_per_caller,
+        });
+        let executor_effects =
+            replica.subscribe("executor", knob!(ExecutorEffects, executor::EFFECT_BUFFER), executor::is_relevant);
+        let executor = Executor::new(
+            service.clone(),
+            config.labels.clone(),
+            config.commands.as_ref(),
+            config.handlers.clone(),
+            executor_effects,
+            metrics.clone(),
+        );
+        let executor_ended = start(&deliveries, supervisor, "executor", executor.run(executor_drain));
+        start(&consensus, supervisor, "namespace-deletion", service.clone().finish_deletions());
+        start(
+            &consensus,
+            supervisor,
+            "issuer-keys",
+            access.clone().run_key_fetcher(clock.clone(), config.egress.clone()),
+        );
+        let audit =
+            access.clone().run_audit_flusher(replica.clone(), clock.clone(), config.audit_kept, metrics.clone());
+        start(&consensus, supervisor, "audit", audit);
+        start(&consensus, supervisor, "key-rotation", service.clone().run_key_rotation());
+        start(&consensus, supervisor, "missing-key-scan", service.clone().run_missing_key_scan());
+        start(&consensus, supervisor, "worker-registry", service.clone().run_worker_registry());
+        start(&consensus, supervisor, "scrub", scrub::run(replica.clone(), clock.clone()));
+        let (waiters, events, logs) = (service.waiters.clone(), service.events.clone(), service.logs.clone());
+        let running = events.clone().run(changes);
+        start(&Threads::current(), supervisor, "run-events", async move {
+            running.await;
+            Ok(())
+        });
+        let changes =
+            replica.subscribe("claim-waiters", knob!(WaiterEffects, waiters::EFFECT_BUFFER), waiters::is_relevant);
+        let running = waiters.clone().run(changes, replica.leadership(), clock.clone());
+        start(&Threads::current(), supervisor, "claim-waiters", async move {
+            running.await;
+            Ok(())
+        });
+        let ReplicaConfig { api_advertise, cluster, .. } = &config.replica;
+        let own_names = config.listen.iter().chain([api_advertise]).chain(cluster.get(&node));
+        // Only a loopback listener restricts host names. Other machines may reach a public one under any name.
+        let names = address.is_some_and(|address| address.ip().is_loopback()).then(|| own_names.cloned().collect());
+        let state = ApiState {
+            service,
+            metrics: metrics.clone(),
+            certificates,
+            batches: http::BatchLimiter::default(),
+            bodies: http::BodyBudget::default(),
+            subscribers: http::Subscribers::default(),
+            trusted_proxies: config.trusted_proxies.clone(),
+            names,
+            draining: draining.clone(),
+        };
+        let router = http::router(state);
+        let local_router = LocalRouter::new(router.clone());
+        let server_ended = listening.map(|(listener, _)| {
+            let server = listener::serve(connections.api, listener, config.tls, router, metrics.clone(), api_drain);
+            start(&Threads::current(), supervisor, "api", async move {
+                server.await;
+                Ok(())
+            })
+        });
+        Ok(Self {
+            replica,
+            api: address,
+            access,
+            metrics,
+            local_router,
+            drain_dispatcher,
+            drain_executor,
+            drain_api,
+            draining,
+            waiters,
+            events,
+            logs,
+            dispatcher_ended,
+            executor_ended,
+            server_ended,
+            _threads: [scans, deliveries, consensus],
+        })
+    }
+
+    /// Returns a function with which the caller reports unusable configuration files, for the node's metrics.
+    pub fn unusable_files_reporter(&self) -> impl Fn(Vec<String>) + Send + use<> {
+        let metrics = self.metrics.clone();
+        move |files| metrics.set_unusable_files(files)
+    }
+}
+
+pub(super) async fn listen(address: &str) -> Result<(seam::Listener, SocketAddr), NodeError> {
+    let failed = |source| NodeError::Listen { address: address.to_owned(), source };
+    let listener = seam::Listener::bind(address).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    Ok((listener, address))
+}
+
+/// Returns the API address to advertise. An API on the unspecified address uses the host by which peers know this node.
+fn advertised_address(address: SocketAddr, config: &NodeConfig) -> String {
+    let replica = &config.replica;
+    let peer = replica.cluster.get(&replica.node).unwrap_or(&replica.peer_listen);
+    // A certificate names the host as it was given, not the address that the name resolved to.
+    let given = if address.ip().is_unspecified() { Some(peer) } else { config.listen.as_ref() };
+    match given.and_then(|given| given.rsplit_once(':')) {
+        Some((host, _)) => format!("{host}:{}", address.port()),
+        None => address.to_string(),
+    }
+}
+
+/// Starts a component whose error stops the node. The returned channel completes when the component ends.
+pub(super) fn start(
+    threads: &Threads,
+    supervisor: &Supervisor,
+    name: &'static str,
+    component: impl Future<Output = Result<(), StoreError>> + Send + 'static,
+) -> oneshot::Receiver<()> {
+    let (done, ended) = oneshot::channel();
+    let failed = supervisor.clone();
+    supervisor.start_on(threads, name, async move {
+        if let Err(error) = component.await {
+            failed.raise(format!("{name}: {error}"));
+        }
+        let _ = done.send(());
+    });
+    ended
+}

@@ -1,0 +1,204 @@
+//! Stores task definitions, singly or in batches, and builds the responses with their warnings.
+
+use campanile_model::api::{Change, NextView, TaskWritten, Warning};
+use campanile_model::{
+    Code, Command, Idempotency, PreparedPut, PutMode, PutTask, Rejection, Reply, RunContext, TaskId, TaskName,
+    TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
+};
+use futures::future::join_all;
+
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
+use crate::definition::{self, Definition, PastInstants};
+use crate::error::unexpected_reply;
+
+/// The most tasks of a batch in one proposal, and the approximate limit on the size of their definitions.
+const CHUNK_TASKS: usize = 500;
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// A request to store a definition. Only validation can build a [`Definition`].
+pub struct PutRequest {
+    /// An empty name lets the cluster assign an id.
+    pub task: TaskName,
+    pub definition: Definition,
+    pub mode: PutMode,
+    pub idempotency: Option<Idempotency>,
+    /// The caller's trace context.
+    pub trace: Option<String>,
+}
+
+/// A command, with what its response needs.
+struct Put {
+    command: PutTask,
+    warnings: Vec<Warning>,
+    past: PastInstants,
+}
+
+impl Put {
+    fn new(request: PutRequest, now: Timestamp) -> Self {
+        let PutRequest { task, mut definition, mode, idempotency, trace } = request;
+        let warnings = std::mem::take(&mut definition.warnings);
+        let (begins, prepared) = (definition.initial_status, definition.decided_until.map(PreparedPut::restored));
+        let mut spec = definition.into_spec();
+        spec.carried = trace.map(|trace| Box::new(RunContext { trace: Some(trace), ..RunContext::default() }));
+        let past = PastInstants::of(&spec, now);
+        Self { command: PutTask { task, spec, mode, begins, idempotency, prepared }, warnings, past }
+    }
+}
+
+/// One task of a batch, with its idempotency key, or the reason why it could not be read.
+pub type BatchItem = Result<(Definition, Option<Idempotency>), Rejection>;
+
+impl Service {
+    /// Creates a task or gives it a new version, as the request's mode allows.
+    pub async fn put_task(&self, by: &Principal, request: PutRequest) -> ServiceResult<TaskWritten> {
+        self.authorize(&op::PUT_TASK, by, Some(&request.task.namespace)).await?;
+        self.check_task_name(&request).await?;
+        self.check_partition(&request.task, request.idempotency.as_ref())?;
+        let now = self.clock.now();
+        let Put { command, warnings, past } = Put::new(request, now);
+        let (task, spec) = (command.task.clone(), command.spec.clone());
+        let reply = expect_task(self.write(by, Command::PutTask(Box::new(command))).await?)?;
+
+        let past = past.warnings(&reply);
+        let unmatched = self.selector_warnings(&task.namespace, &[&spec]).await;
+        let mut result = self.advised_response(&task, reply, Some(&spec)).await;
+        result.warnings.extend(warnings);
+        result.warnings.extend(unmatched.into_iter().flatten());
+        if result.change != Change::Unchanged {
+            result.warnings.extend(past);
+        }
+        if (result.change, result.state) == (Change::Updated, TaskStatus::Finished) {
+            result.warnings.extend(definition::spent_delays(&spec, now));
+        }
+        Ok(result)
+    }
+
+    /// Checks that the request names a valid task, and the same task as its definition. An id must already exist.
+    async fn check_task_name(&self, PutRequest { task, definition, .. }: &PutRequest) -> ServiceResult<()> {
+        let differs = |field: &str| {
+            let message = format!("the {field} in the body differs from the {field} in the path");
+            Err(ServiceError::field(Code::InvalidField, field, message))
+        };
+        if definition.name.as_ref().is_some_and(|name| *name != task.name) {
+            return differs("name");
+        }
+        match task.name.parse::<TaskId>() {
+            Ok(id) if definition.id.is_some_and(|own| own != id) => differs("id"),
+            Ok(_) => {
+                self.barrier(Consistency::Linearizable).await?;
+                find_task(&self.view(), task).map(drop).map_err(|mut error| {
+                    if error.0.code == Code::TaskNotFound {
+                        error.0.message.push_str("; it cannot name a new task either: it has the form of an id");
+                    }
+                    error
+                })
+            }
+            Err(_) if task.name.is_empty() => Ok(()),
+            Err(_) => Ok(definition::check_name(&task.name)?),
+        }
+    }
+
+    /// Creates many tasks, and returns a result for each, in order. An invalid item never fails the others.
+    pub async fn create_tasks(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        items: Vec<BatchItem>,
+        trace: Option<String>,
+    ) -> ServiceResult<Vec<Result<TaskWritten, Rejection>>> {
+        self.authorize(&op::CREATE_BATCH, by, Some(namespace)).await?;
+        if items.len() > limits::BATCH_TASKS {
+            return Err(batch_too_long());
+        }
+        let now = self.clock.now();
+        let to_put = |(definition, idempotency): (Definition, _)| {
+            definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
+            let task = TaskName { namespace: namespace.to_owned(), name: definition.name.clone().unwrap_or_default() };
+            Ok(Put::new(PutRequest { task, definition, mode: PutMode::Create, idempotency, trace: trace.clone() }, now))
+        };
+        // An oversized item gets a chunk of its own.
+        let (mut chunks, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+        for item in items {
+            let size = item.as_ref().map_or(0, |(definition, _)| definition.bytes);
+            bytes += size;
+            match chunks.last_mut() {
+                Some(chunk) if chunk.len() < CHUNK_TASKS && bytes <= CHUNK_BYTES => chunk.push(item.and_then(to_put)),
+                _ => {
+                    bytes = size;
+                    chunks.push(vec![item.and_then(to_put)]);
+                }
+            }
+        }
+        // Commit the chunks concurrently, so that they share log entries and fsyncs.
+        let results = join_all(chunks.into_iter().map(|chunk| self.create_chunk(by, namespace, chunk))).await;
+        Ok(results.into_iter().flatten().collect())
+    }
+
+    /// Proposes one chunk of a batch. If the whole proposal fails, each of its items fails with that error.
+    async fn create_chunk(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        chunk: Vec<Result<Put, Rejection>>,
+    ) -> Vec<Result<TaskWritten, Rejection>> {
+        let specs: Vec<&TaskSpec> = chunk.iter().flatten().map(|put| &put.command.spec).collect();
+        let mut unmatched = self.selector_warnings(namespace, &specs).await.into_iter();
+        let mut commands = Vec::with_capacity(chunk.len());
+        let mut take_command = |Put { command, warnings, past }| {
+            let task = command.task.clone();
+            commands.push(Command::PutTask(Box::new(command)));
+            (task, warnings, past)
+        };
+        let items: Vec<_> = chunk.into_iter().map(|item| item.map(&mut take_command)).collect();
+        let replies = if commands.is_empty() { Ok(Vec::new()) } else { self.write_all(by, commands).await };
+        let mut replies = replies.map(Vec::into_iter);
+        let mut respond = |(task, mut warnings, past): (TaskName, Vec<Warning>, PastInstants)| {
+            let reply = replies.as_mut().map_err(|error| error.0.clone())?.next();
+            warnings.extend(unmatched.next().flatten());
+            let reply = reply.ok_or_else(|| Rejection::new(Code::Internal, "the log returned too few replies"))?;
+            let reply = expect_task(reply).map_err(|error| error.0)?;
+            warnings.extend(past.warnings(&reply));
+            Ok(TaskWritten { warnings, ..write_response(&task, reply) })
+        };
+        items.into_iter().map(|item| item.and_then(&mut respond)).collect()
+    }
+
+    /// Builds the response to a change of a task, with advice on its consequences.
+    pub(super) async fn advised_response(
+        &self,
+        task: &TaskName,
+        reply: TaskReply,
+        spec: Option<&TaskSpec>,
+    ) -> TaskWritten {
+        let advice = self.advise(&task.namespace, &reply, spec).await;
+        let response = write_response(task, reply);
+        TaskWritten { warnings: advice.warnings, fired: advice.fired, live_runs: advice.live_runs, ..response }
+    }
+}
+
+pub fn batch_too_long() -> ServiceError {
+    ServiceError::new(Code::LimitExceeded, format!("the batch has more than {} tasks", limits::BATCH_TASKS))
+}
+
+pub(super) fn write_response(task: &TaskName, reply: TaskReply) -> TaskWritten {
+    TaskWritten {
+        id: reply.id,
+        namespace: task.namespace.clone(),
+        name: if task.name.is_empty() { reply.id.to_string() } else { task.name.clone() },
+        version: reply.version,
+        state: reply.status,
+        change: reply.change.into(),
+        next: reply.next.map(NextView::from),
+        warnings: Vec::new(),
+        fired: None,
+        live_runs: Vec::new(),
+    }
+}
+
+pub(super) fn expect_task(reply: Reply) -> ServiceResult<TaskReply> {
+    match reply {
+        Reply::Task(reply) => Ok(reply),
+        Reply::Rejected(rejection) => Err(rejection.into()),
+        other => Err(unexpected_reply(&other, "a write of a task")),
+    }
+}

@@ -1,0 +1,151 @@
+//! Every operation that a node offers, declared once: its name, route, permission, rate limit class and body limit.
+//!
+//! The router, the OpenAPI document and the access reference are derived from this table.
+
+use campanile_model::Right::{self, Access, Audit, Cluster, Namespaces, Observe, Operate, Read, Run, Work, Write};
+use campanile_model::limits;
+
+use super::rate_limit::RequestClass::{self, Control, Ordinary, WorkerReport};
+use Requirement::{Authenticated, Permission, Public};
+
+/// What a caller needs for an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requirement {
+    /// No credentials. The operation reveals no tenant's data.
+    Public,
+    /// Any authenticated caller. The response is limited to what that caller may see.
+    Authenticated,
+    /// A permission in the operation's namespace, or in all namespaces if it has none.
+    Permission(Right),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Operation {
+    /// The operation id in the OpenAPI document.
+    pub name: &'static str,
+    pub method: &'static str,
+    pub route: &'static str,
+    /// A second route with the same meaning.
+    pub alias: Option<&'static str>,
+    pub requirement: Requirement,
+    pub class: RequestClass,
+    /// The size limit of a request's body.
+    pub body_bytes: usize,
+}
+
+const fn new(name: &'static str, method: &'static str, route: &'static str, requirement: Requirement) -> Operation {
+    Operation { name, method, route, alias: None, requirement, class: Ordinary, body_bytes: limits::BODY_BYTES }
+}
+
+impl Operation {
+    const fn class(self, class: RequestClass) -> Self {
+        Self { class, ..self }
+    }
+
+    const fn body_bytes(self, body_bytes: usize) -> Self {
+        Self { body_bytes, ..self }
+    }
+
+    const fn alias(self, route: &'static str) -> Self {
+        Self { alias: Some(route), ..self }
+    }
+
+    /// Returns the route and its alias.
+    pub fn routes(&self) -> impl Iterator<Item = &'static str> {
+        std::iter::once(self.route).chain(self.alias)
+    }
+}
+
+/// Stands for a request that matches no operation. It requires authentication, so that anonymous callers cannot probe
+/// for methods.
+pub const UNKNOWN: Operation = new("unknown", "", "", Authenticated);
+
+macro_rules! operations {
+    ($($name:ident = $operation:expr;)*) => {
+        $(pub const $name: Operation = $operation;)*
+        pub const ALL: &[Operation] = &[$($name),*];
+    };
+}
+
+operations! {
+    LIST_NAMESPACES = new("list_namespaces", "GET", "/v1/namespaces", Authenticated);
+    GET_NAMESPACE = new("get_namespace", "GET", "/v1/namespaces/{ns}", Permission(Read));
+    CREATE_NAMESPACE = new("create_namespace", "PUT", "/v1/namespaces/{ns}", Permission(Namespaces))
+        .class(Control);
+    DELETE_NAMESPACE = new("delete_namespace", "DELETE", "/v1/namespaces/{ns}", Permission(Namespaces))
+        .class(Control);
+    LIST_TASKS = new("list_tasks", "GET", "/v1/namespaces/{ns}/tasks", Permission(Read));
+    CREATE_TASK = new("create_task", "POST", "/v1/namespaces/{ns}/tasks", Permission(Write));
+    CREATE_BATCH = new("create_batch", "POST", "/v1/namespaces/{ns}/tasks:batch", Permission(Write))
+        .body_bytes(limits::BATCH_BODY_BYTES);
+    GET_TASK = new("get_task", "GET", "/v1/namespaces/{ns}/tasks/{name}", Permission(Read));
+    PUT_TASK = new("put_task", "PUT", "/v1/namespaces/{ns}/tasks/{name}", Permission(Write));
+    DELETE_TASK = new("delete_task", "DELETE", "/v1/namespaces/{ns}/tasks/{name}", Permission(Write))
+        .class(Control);
+    PAUSE_TASK = new("pause_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/pause", Permission(Write))
+        .class(Control);
+    RESUME_TASK = new("resume_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/resume", Permission(Write));
+    TRIGGER_TASK = new("trigger_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/trigger", Permission(Run));
+    PREVIEW_TASK = new("preview_task", "GET", "/v1/namespaces/{ns}/tasks/{name}/preview", Permission(Read));
+    LIST_RUNS = new("list_runs", "GET", "/v1/namespaces/{ns}/tasks/{name}/runs", Permission(Read));
+    GET_LEDGER = new("get_ledger", "GET", "/v1/namespaces/{ns}/tasks/{name}/ledger", Permission(Read));
+    PREVIEW = new("preview", "POST", "/v1/namespaces/{ns}/preview", Permission(Read));
+    RUN_EVENTS = new("run_events", "GET", "/v1/namespaces/{ns}/events", Permission(Read));
+    GET_RUN = new("get_run", "GET", "/v1/namespaces/{ns}/runs/{id}", Permission(Read));
+    RUN_PARTS = new("run_parts", "GET", "/v1/namespaces/{ns}/runs/{id}/parts", Permission(Read));
+    RUN_LOGS = new("run_logs", "GET", "/v1/namespaces/{ns}/runs/{id}/logs", Permission(Read));
+    WHY = new("why", "GET", "/v1/namespaces/{ns}/runs/{id}/why", Permission(Read));
+    CANCEL_RUN = new("cancel_run", "POST", "/v1/namespaces/{ns}/runs/{id}/cancel", Permission(Run)).class(Control);
+    PRIORITIZE_RUN = new("prioritize_run", "POST", "/v1/namespaces/{ns}/runs/{id}/priority", Permission(Run));
+    RETRY_RUN = new("retry_run", "POST", "/v1/namespaces/{ns}/runs/{id}/retry", Permission(Run));
+    RETRY_RUN_NOW = new("retry_run_now", "POST", "/v1/namespaces/{ns}/runs/{id}/retry-now", Permission(Run));
+    CLAIM = new("claim", "POST", "/v1/namespaces/{ns}/claims", Permission(Work));
+    BEAT = new("beat", "POST", "/v1/namespaces/{ns}/beats", Permission(Work))
+        .class(WorkerReport).alias("/v1/namespaces/{ns}/heartbeats");
+    COMPLETE = new("complete", "POST", "/v1/namespaces/{ns}/completions", Permission(Work)).class(WorkerReport);
+    LIST_QUEUES = new("list_queues", "GET", "/v1/namespaces/{ns}/queues", Permission(Read));
+    GET_QUEUE = new("get_queue", "GET", "/v1/namespaces/{ns}/queues/{name}", Permission(Read));
+    PUT_QUEUE = new("put_queue", "PUT", "/v1/namespaces/{ns}/queues/{name}", Permission(Operate)).class(Control);
+    DELETE_QUEUE = new("delete_queue", "DELETE", "/v1/namespaces/{ns}/queues/{name}", Permission(Operate))
+        .class(Control);
+    LIST_QUEUED = new("list_queued", "GET", "/v1/namespaces/{ns}/queues/{name}/runs", Permission(Read));
+    LIST_DEAD = new("list_dead", "GET", "/v1/namespaces/{ns}/queues/{name}/dead", Permission(Read));
+    REPLAY_DEAD = new("replay_dead", "POST", "/v1/namespaces/{ns}/queues/{name}/dead/replay", Permission(Run));
+    PURGE_DEAD = new("purge_dead", "POST", "/v1/namespaces/{ns}/queues/{name}/dead/purge", Permission(Operate))
+        .class(Control);
+    LIST_WORKERS = new("list_workers", "GET", "/v1/namespaces/{ns}/workers", Permission(Read));
+    PAUSE_WORKER = new("pause_worker", "POST", "/v1/namespaces/{ns}/workers/{name}/pause", Permission(Operate))
+        .class(Control);
+    DRAIN_WORKER = new("drain_worker", "POST", "/v1/namespaces/{ns}/workers/{name}/drain", Permission(Operate))
+        .class(Control);
+    RESUME_WORKER = new("resume_worker", "POST", "/v1/namespaces/{ns}/workers/{name}/resume", Permission(Operate))
+        .class(Control);
+    LIST_SECRETS = new("list_secrets", "GET", "/v1/namespaces/{ns}/secrets", Permission(Read));
+    PUT_SECRET = new("put_secret", "PUT", "/v1/namespaces/{ns}/secrets/{name}", Permission(Operate))
+        .class(Control);
+    DELETE_SECRET = new("delete_secret", "DELETE", "/v1/namespaces/{ns}/secrets/{name}", Permission(Operate))
+        .class(Control);
+    GET_CLUSTER = new("get_cluster", "GET", "/v1/cluster", Permission(Observe));
+    ADD_NODE = new("add_node", "POST", "/v1/cluster/nodes", Permission(Cluster)).class(Control);
+    REMOVE_NODE = new("remove_node", "DELETE", "/v1/cluster/nodes/{id}", Permission(Cluster)).class(Control);
+    TRANSFER_LEADER = new("transfer_leader", "POST", "/v1/cluster/leader", Permission(Cluster)).class(Control);
+    GET_DIGEST = new("get_digest", "GET", "/v1/cluster/digest", Permission(Observe));
+    WHOAMI = new("whoami", "GET", "/v1/whoami", Authenticated);
+    LIST_TOKENS = new("list_tokens", "GET", "/v1/tokens", Permission(Access));
+    CREATE_TOKEN = new("create_token", "POST", "/v1/tokens", Permission(Access)).class(Control);
+    REVOKE_TOKENS_MADE_BY = new("revoke_tokens_made_by", "DELETE", "/v1/tokens", Permission(Access))
+        .class(Control);
+    REPLACE_FILE_TOKEN = new("replace_file_token", "POST", "/v1/tokens/{name}/replace", Permission(Access))
+        .class(Control);
+    GET_TOKEN = new("get_token", "GET", "/v1/tokens/{name}", Permission(Access));
+    REVOKE_TOKEN = new("revoke_token", "DELETE", "/v1/tokens/{name}", Permission(Access)).class(Control);
+    LIST_ROLES = new("list_roles", "GET", "/v1/roles", Permission(Access));
+    PUT_ROLE = new("put_role", "PUT", "/v1/roles/{name}", Permission(Access)).class(Control);
+    DELETE_ROLE = new("delete_role", "DELETE", "/v1/roles/{name}", Permission(Access)).class(Control);
+    LIST_AUDIT = new("list_audit", "GET", "/v1/audit", Permission(Audit));
+    GET_OPENAPI = new("get_openapi", "GET", "/v1/openapi.json", Public);
+    GET_ERROR_PAGE = new("get_error_page", "GET", "/v1/errors/{code}", Public);
+    LIVEZ = new("livez", "GET", "/livez", Public);
+    READYZ = new("readyz", "GET", "/readyz", Public);
+    METRICS = new("metrics", "GET", "/metrics", Permission(Observe));
+}

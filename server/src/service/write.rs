@@ -1,0 +1,134 @@
+//! Proposes commands on behalf of a caller: seals their secrets, attaches the actor, and refuses what the disk or the
+//! feature level cannot take.
+
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::Duration;
+
+use campanile_model::{Authenticated, Code, Command, Level, Rejection, Reply};
+use campanile_raft::{Lane, ProposeError, ReadError, RejectedItems};
+use rand::Rng;
+
+use super::Service;
+use super::dead_letters::DeadLetterFilter;
+use super::definitions::{BatchItem, PutRequest};
+use super::events::EventQuery;
+use super::local_worker::LocalRun;
+use crate::auth::{Principal, check_no_token};
+use crate::commands::node_commands;
+use crate::error::{ServiceError, ServiceResult};
+
+/// How long a write waits for a feature level, and how often it polls. A new cluster reaches the newest level once all
+/// its nodes have reported, and callers should not have to retry meanwhile.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
+
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Service {
+    /// Commits one command and returns its reply. A rejection becomes an error.
+    async fn write(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
+        match self.write_all(by, vec![command]).await?.pop() {
+            Some(Reply::Rejected(rejection)) => Err(rejection.into()),
+            Some(reply) => Ok(reply),
+            None => Err(ServiceError::new(Code::Internal, "the log returned no reply")),
+        }
+    }
+
+    /// Commits commands in one entry and returns the reply to each.
+    async fn write_all(&self, by: &Principal, commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
+        if self.disk_full.load(Ordering::Relaxed) && commands.iter().any(adds_data) {
+            let message = format!(
+                "the disk of node {} is nearly full, so nothing new is accepted; pausing, cancelling and deleting still work",
+                self.node
+            );
+            return Err(ServiceError::new(Code::DiskFull, message));
+        }
+        if self.replica.is_removed() {
+            // A removed node may never hear from a leader again, so fail now instead of waiting for one.
+            return Err(ServiceError::new(Code::NoLeader, ReadError::Removed.to_string()));
+        }
+        tracing::debug!(%by, commands = commands.len(), "proposing a client's write");
+        self.propose(Lane::Api, by, commands).await
+    }
+
+    /// Commits a worker's heartbeat or completion. Uses the outcome lane, so that a burst of API writes cannot cost the
+    /// worker its leases.
+    async fn report(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
+        tracing::debug!(%by, "proposing a worker's report");
+        match self.propose(Lane::Outcome, by, vec![command]).await?.pop() {
+            Some(Reply::Rejected(rejection)) => Err(rejection.into()),
+            Some(reply) => Ok(reply),
+            None => Err(ServiceError::new(Code::Internal, "the log returned no reply")),
+        }
+    }
+
+    /// Seals the commands' secrets and proposes them, with the actor attached if authentication is on.
+    async fn propose(&self, lane: Lane, by: &Principal, mut commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
+        self.wait_for_level(commands.iter().map(Command::since).fold(Level::BASELINE, Ord::max)).await;
+        let level = self.replica.levels().current();
+        if level < Level::BASELINE {
+            let message = "this node has not yet heard from a leader that the cluster has formed; try again shortly";
+            return Err(ServiceError::new(Code::NoLeader, message));
+        }
+        commands.iter_mut().for_each(|command| self.vault.seal_command(command, level));
+        if !self.auth.is_enabled() {
+            return Ok(self.replica.propose(lane, commands).await?);
+        }
+        let rejected = RejectedItems::extract(&mut commands, check_names)?;
+        let attach_actor = |command| Command::By(Box::new(Authenticated { by: by.actor().clone(), command }));
+        Ok(rejected.merge(self.replica.propose(lane, commands.into_iter().map(attach_actor).collect()).await?))
+    }
+
+    /// Waits up to [`LEVEL_TIMEOUT`] for the cluster to reach a feature level.
+    async fn wait_for_level(&self, level: Level) {
+        let deadline = self.clock.instant() + LEVEL_TIMEOUT;
+        while self.replica.levels().current() < level && self.clock.instant() < deadline {
+            self.clock.sleep(LEVEL_POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns whether a command adds data or work. Only these are rejected while the disk is nearly full: the others free
+/// space, stop growth, remove access or change a few small rows.
+fn adds_data(command: &Command) -> bool {
+    match command {
+        Command::PutSecret { instead_of, .. } => instead_of.is_none(),
+        Command::PutTask(_)
+        | Command::ResumeTask(_)
+        | Command::TriggerTask(_)
+        | Command::StartRun(_)
+        | Command::RetryRun(_)
+        | Command::ResumeSkipping(_)
+        | Command::CreateToken { .. } => true,
+        Command::PauseTask(_)
+        | Command::DeleteTask(_)
+        | Command::CancelRun { .. }
+        | Command::CreateNamespace { .. }
+        | Command::DeleteNamespace { .. }
+        | Command::PutQueue { .. }
+        | Command::DeleteQueue { .. }
+        | Command::Claim(_)
+        | Command::Beat(_)
+        | Command::Complete(_)
+        | Command::ForgetDead { .. }
+        | Command::OrderWorker { .. }
+        | Command::StopRun { .. }
+        | Command::PrioritizeRun { .. }
+        | Command::By(_)
+        | Command::RevokeToken { .. }
+        | Command::DeleteSecret { .. }
+        | Command::SetQuota { .. }
+        | Command::PutRole { .. }
+        | Command::DeleteRole { .. }
+        | Command::SetNetworks { .. }
+        | Command::RetryNow { .. }
+        | Command::ReplaceFileToken { .. }
+        | node_commands!() => false,
+    }
+}
+
+/// Rejects a command that has a token in place of a name.
+fn check_names(command: &Command) -> Result<(), Rejection> {
+    let Some(action) = command.audit_action() else { return Ok(()) };
+    check_no_token(action.namespace.unwrap_or_default())?;
+    check_no_token(&action.to)
+}

@@ -1,0 +1,70 @@
+//! Handlers for liveness, readiness and metrics.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use campanile_model::Code;
+use campanile_seam as seam;
+use http::header::{CONTENT_TYPE, HeaderValue};
+
+use super::Api;
+use crate::service::{ServiceError, ServiceResult, TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
+
+/// Reports that the process is alive.
+async fn livez() -> &'static str {
+    "ok\n"
+}
+
+/// Reports whether the node can take writes: there is a leader, its committed entries are applied here, and the log
+/// lists this node as up.
+async fn readyz(State(api): State<Api>) -> Response {
+    if api.draining.load(Ordering::Relaxed) {
+        return ServiceError::new(Code::ShuttingDown, "this node is shutting down").into_response();
+    }
+    if api.service.replica.is_removed() {
+        let node = api.service.node;
+        let message = format!("node {node} was removed from the cluster permanently; stop it and delete its data");
+        return ServiceError::new(Code::NotReady, message).into_response();
+    }
+    if api.service.replica.leadership().borrow().leader.is_none() {
+        return ServiceError::new(Code::NotReady, "this node knows of no leader").into_response();
+    }
+    let leader_responds = api.service.replica.status().leader.is_some();
+    let timeout = if leader_responds { READY_TIMEOUT } else { READY_TIMEOUT_SILENT_LEADER };
+    match seam::timeout(timeout, api.service.replica.read_barrier()).await {
+        Some(Ok(())) if !is_registered(&api.service.replica) => {
+            ServiceError::new(Code::NotReady, "this node is new, and the leader has not registered it yet")
+                .into_response()
+        }
+        Some(Ok(())) => {
+            let (status, time) = (api.service.replica.status(), api.service.view().time());
+            if time_ahead(&status, time, api.service.clock.now()) <= TIME_AHEAD_TOLERANCE {
+                return "ok\n".into_response();
+            }
+            // The node still accepts writes, so it is ready.
+            format!("ok, but the clocks were set back: nothing fires until {time}\n").into_response()
+        }
+        Some(Err(error)) => ServiceError::new(Code::NotReady, error.to_string()).into_response(),
+        None => ServiceError::new(Code::NotReady, "a majority did not confirm the leader in time").into_response(),
+    }
+}
+
+pub(super) async fn metrics(State(api): State<Api>) -> Response {
+    api.metrics.set_sealing_keys(api.service.sealed_with(), api.service.vault.missing());
+    api.certificates.update_metrics(&api.metrics);
+    api.metrics.set_issuers_without_keys(api.service.auth.issuers_without_keys());
+    let mut response =
+        api.metrics.render(api.service.replica.metrics(), &api.service.replica.databases()).into_response();
+    let openmetrics = HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
+    response.headers_mut().insert(CONTENT_TYPE, openmetrics);
+    response
+}
+
+/// How long `/readyz` waits for the read barrier. Load balancers have short timeouts.
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The shorter wait when the leader is not responding. It is not zero, because a newly elected leader may not have made
+/// contact yet.
+const READY_TIMEOUT_SILENT_LEADER: Duration = Duration::from_millis(200);

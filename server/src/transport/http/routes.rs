@@ -1,0 +1,106 @@
+//! Binds each operation of the service to its HTTP handler. The router and the paths of the OpenAPI document both come
+//! from this list.
+
+use axum::Router;
+use axum::handler::Handler;
+use axum::routing::{MethodFilter, on};
+use http::Method;
+
+use super::{Api, access, batch, cluster, events, health, logs, namespaces, runs, secrets, tasks, work};
+use crate::service::operations::{self as op, Operation};
+
+macro_rules! handlers {
+    (
+        documented { $($operation:ident => $module:ident::$handler:ident,)* }
+        undocumented { $($other:ident => $other_handler:path,)* }
+    ) => {
+        #[derive(utoipa::OpenApi)]
+        #[openapi(paths($($module::$handler),*))]
+        pub struct Paths;
+
+        /// Returns the routes, except those that serve the documentation.
+        pub fn router() -> Router<Api> {
+            let router = Router::new();
+            $(let router = bind(router, &op::$operation, $module::$handler);)*
+            $(let router = bind(router, &op::$other, $other_handler);)*
+            router
+        }
+    };
+}
+
+handlers! {
+    documented {
+        LIST_NAMESPACES => namespaces::list,
+        GET_NAMESPACE => namespaces::get,
+        CREATE_NAMESPACE => namespaces::put,
+        DELETE_NAMESPACE => namespaces::delete,
+        LIST_TASKS => tasks::list,
+        CREATE_TASK => tasks::post,
+        CREATE_BATCH => batch::post,
+        GET_TASK => tasks::get,
+        PUT_TASK => tasks::put,
+        DELETE_TASK => tasks::delete,
+        PAUSE_TASK => tasks::pause,
+        RESUME_TASK => tasks::resume,
+        TRIGGER_TASK => tasks::trigger,
+        PREVIEW_TASK => tasks::preview,
+        LIST_RUNS => runs::list,
+        GET_LEDGER => runs::ledger,
+        PREVIEW => tasks::preview_definition,
+        RUN_EVENTS => events::follow,
+        GET_RUN => runs::get,
+        RUN_PARTS => runs::parts,
+        RUN_LOGS => logs::read,
+        WHY => work::why,
+        CANCEL_RUN => runs::cancel,
+        PRIORITIZE_RUN => runs::prioritize,
+        RETRY_RUN => work::retry,
+        RETRY_RUN_NOW => runs::retry_now,
+        CLAIM => work::claim,
+        BEAT => work::beat,
+        COMPLETE => work::complete,
+        LIST_QUEUES => work::list_queues,
+        GET_QUEUE => work::get_queue,
+        PUT_QUEUE => work::put_queue,
+        DELETE_QUEUE => work::delete_queue,
+        LIST_QUEUED => work::list_queued,
+        LIST_DEAD => work::list_dead,
+        REPLAY_DEAD => work::replay_dead,
+        PURGE_DEAD => work::purge_dead,
+        LIST_WORKERS => work::list_workers,
+        PAUSE_WORKER => work::pause_worker,
+        DRAIN_WORKER => work::drain_worker,
+        RESUME_WORKER => work::resume_worker,
+        LIST_SECRETS => secrets::list,
+        PUT_SECRET => secrets::put,
+        DELETE_SECRET => secrets::delete,
+        GET_CLUSTER => cluster::status,
+        ADD_NODE => cluster::add,
+        REMOVE_NODE => cluster::remove,
+        TRANSFER_LEADER => cluster::transfer,
+        GET_DIGEST => cluster::digest,
+        WHOAMI => access::whoami,
+        LIST_TOKENS => access::list_tokens,
+        CREATE_TOKEN => access::create_token,
+        REVOKE_TOKENS_MADE_BY => access::revoke_tokens_made_by,
+        REPLACE_FILE_TOKEN => access::replace_file_token,
+        GET_TOKEN => access::get_token,
+        REVOKE_TOKEN => access::revoke_token,
+        LIST_ROLES => access::list_roles,
+        PUT_ROLE => access::put_role,
+        DELETE_ROLE => access::delete_role,
+        LIST_AUDIT => access::list_audit,
+    }
+    undocumented {
+        LIVEZ => health::livez,
+        READYZ => health::readyz,
+        METRICS => health::metrics,
+    }
+}
+
+/// Serves `operation` with `handler`, at the operation's route and alias.
+pub fn bind<H: Handler<T, Api>, T: 'static>(router: Router<Api>, operation: &Operation, handler: H) -> Router<Api> {
+    let method = Method::from_bytes(operation.method.as_bytes()).ok();
+    let filter = method.and_then(|method| MethodFilter::try_from(method).ok()).expect("a standard method");
+    operation.routes().fold(router, |router, route| router.route(route, on(filter, handler.clone())))
+}
