@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 
-use super::access::{Right, Role};
+use super::access::Right;
 use super::codec::Versioned;
 use crate::{Code, Command, RunSource, Target};
 
@@ -161,6 +161,7 @@ impl Versioned for AuditRow {
 
 #[cfg(test)]
 mod tests {
+    use crate::Role;
     use super::*;
     use crate::{ExecTarget, HttpTarget, Level, PutMode, PutTask, TaskName, TaskSpec, TaskStatus};
 

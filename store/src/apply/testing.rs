@@ -70,6 +70,11 @@ pub fn with_overlap(overlap: Overlap) -> TaskSpec {
     TaskSpec { overlap, ..recurring() }
 }
 
+/// Returns the commands that raise a state to `level`. Like a leader, a test must apply them as one entry.
+pub fn raise_to(level: Level) -> Vec<Command> {
+    (Level::FIRST.next().0..=level.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect()
+}
+
 /// A store and its applier. Each command is applied as its own log entry and committed at once.
 pub struct Machine {
     pub store: Store,
@@ -109,8 +114,8 @@ impl Machine {
     /// Creates an empty state at the given feature level.
     pub fn at_level(level: Level) -> Self {
         let mut machine = Self::blank();
-        while machine.store.level() < level {
-            machine.run(Command::RaiseLevel { to: machine.store.level().next() });
+        if level > Level::FIRST {
+            machine.run_all(raise_to(level));
         }
         machine
     }

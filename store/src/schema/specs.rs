@@ -13,7 +13,7 @@ use campanile_seam::probe_row;
 #[cfg(madsim)]
 use campanile_seam::sim::Detail;
 
-use super::rows::{get, get_many, put};
+use super::rows::{decode, get, get_many, put};
 use super::tasks::task_key;
 use crate::engine::{Family, Read};
 use crate::error::{StoreError, StoreResult};

@@ -20,7 +20,7 @@ pub fn next(from: &Uri, status: StatusCode, headers: &HeaderMap) -> Option<Resul
     let location = headers.get(LOCATION).filter(|_| redirects.contains(&status))?;
     let location = location.to_str().unwrap_or_default();
     Some(resolve(from, location).ok_or_else(|| match origin(location) {
-        Some(origin_text) => format!("the receiver has moved to {origin_text}, which is not followed"),
+        Some(origin_text) => format!("the redirect to {origin_text} was not followed"),
         None => "the redirect location is not a valid URL".into(),
     }))
 }

@@ -161,7 +161,11 @@ fn short(value: &dyn std::fmt::Debug) -> String {
 }
 
 fn record_transcript() -> Transcript {
-    let mut t = Transcript { m: Machine::empty(), text: "# A transcript of the state machine\n".into() };
+    // The script starts at a fixed index, on which all recorded ids depend.
+    let mut m = Machine::blank();
+    m.index = 14;
+    m.run_all(raise_to(Level::NEWEST));
+    let mut t = Transcript { m, text: "# A transcript of the state machine\n".into() };
     let shards = |owner| (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(owner))).collect::<Vec<_>>();
     t.step("The first node comes up", 0, vec![Command::NodeUp { node: NodeId(1), incarnation: 11, shards: shards(1) }]);
     let once = t.put("A one-shot task is created", 1, "once", one_shot(10), next(10));

@@ -3,5 +3,6 @@
 mod effects;
 mod encoding;
 mod golden;
+mod level_1;
 mod properties;
 mod queue_model;

@@ -622,7 +622,7 @@ fn commit_index_cannot_be_below_the_applied_index() {
 }
 
 #[test]
-#[should_panic(expected = "is stamped")]
+#[should_panic(expected = "earlier than the previous entry")]
 fn log_time_never_goes_back() {
     let mut m = Machine::new();
     m.applier.apply(m.index + 1, &Entry { time: at(-1), commands: Vec::new() }).unwrap();
