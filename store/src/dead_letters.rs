@@ -5,7 +5,7 @@ use campanile_model::{HTTP_QUEUE, Level, QueueSettings, Run, RunState, Timestamp
 
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::schema;
+use crate::{legacy, schema};
 
 /// Returns the queue in which the run is a dead letter, if it has failed permanently. A fan-out parent is never a dead
 /// letter; its parts are.
@@ -13,7 +13,7 @@ pub(crate) fn queue_of(run: &Run, level: Level) -> Option<&str> {
     match &run.work {
         _ if !matches!(run.state, RunState::Failed | RunState::TimedOut) => None,
         Some(work) => Some(&work.route.queue),
-        None => (run.shards().is_none() && level >= Level::LETTERS).then_some(HTTP_QUEUE),
+        None => (run.shards().is_none() && legacy::has_webhook_dead_letters(level)).then_some(HTTP_QUEUE),
     }
 }
 

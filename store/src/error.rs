@@ -3,6 +3,7 @@
 
 use std::io;
 
+use campanile_model::Level;
 use campanile_model::codec::CodecError;
 
 #[derive(Debug, thiserror::Error)]
@@ -15,6 +16,12 @@ pub enum StoreError {
     Codec { what: &'static str, source: CodecError },
     #[error("corrupt state: {0}")]
     Corrupt(String),
+    /// The state is at a level between 1 and 15, whose rules this build does not have.
+    #[error(
+        "the log or state is at feature level {0}, which this build cannot use; start the previous release without \
+         --max-level on all nodes, wait until the cluster is at level 15, stop this node cleanly, and then upgrade it"
+    )]
+    UnreleasedLevel(Level),
     /// A peer's snapshot data or request does not match the manifest. The transfer has failed, but this node's state is
     /// unaffected.
     #[error("snapshot rejected: {0}")]

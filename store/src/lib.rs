@@ -9,6 +9,7 @@
 //! *applied metadata* (Raft's applied log id and membership), which is stored in the same batch.
 
 mod apply;
+mod attempt_error;
 mod database;
 mod dead_letters;
 mod digest;
@@ -16,6 +17,7 @@ mod duplicate_completion;
 pub mod effect;
 pub mod engine;
 pub mod error;
+mod legacy;
 mod lookups;
 mod overlay;
 mod read_errors;

@@ -199,13 +199,9 @@ impl EndedRun {
         }
     }
 
-    /// Serializes the outcome exactly as every member does at this feature level.
-    pub fn to_json(&self, level: Level) -> Json {
-        match Json::of(self) {
-            Ok(json) if level >= Level::ROOM => json,
-            // Lower levels pass the output through a parsed value, which does not preserve its text.
-            _ => Json::from_value(&serde_json::to_value(self).unwrap_or_default()),
-        }
+    /// Serializes the outcome exactly as every member does. The result is the same at every supported level.
+    pub fn to_json(&self, _level: Level) -> Json {
+        Json::of(self).unwrap_or_else(|_| Json::from_value(&serde_json::to_value(self).unwrap_or_default()))
     }
 }
 

@@ -113,7 +113,25 @@ impl Command {
             Self::PutRole { name, .. } => return Some(AuditAction::cluster_wide("put_role", Access, name)),
             Self::DeleteRole { name } => return Some(AuditAction::cluster_wide("delete_role", Access, name)),
             Self::By(authenticated) => return authenticated.command.audit_action(),
-            _ => return None,
+            Self::Fire { .. }
+            | Self::Outcomes { .. }
+            | Self::Attempts { .. }
+            | Self::NodeUp { .. }
+            | Self::NodeLost { .. }
+            | Self::TrimTimers { .. }
+            | Self::TrimLedger { .. }
+            | Self::ExpireTask { .. }
+            | Self::NodeRemoved { .. }
+            | Self::ExpireKeys { .. }
+            | Self::MoveShards { .. }
+            | Self::RaiseLevel { .. }
+            | Self::PostponeTimer { .. }
+            | Self::HearWorkers { .. }
+            | Self::ForgetWorkers { .. }
+            | Self::UseTokens { .. }
+            | Self::Audit { .. }
+            | Self::TrimAudit { .. }
+            | Self::SealTask { .. } => return None,
         };
         Some(AuditAction { did, right, namespace: Some(namespace), to })
     }
@@ -161,9 +179,8 @@ impl Versioned for AuditRow {
 
 #[cfg(test)]
 mod tests {
-    use crate::Role;
     use super::*;
-    use crate::{ExecTarget, HttpTarget, Level, PutMode, PutTask, TaskName, TaskSpec, TaskStatus};
+    use crate::{ExecTarget, HttpTarget, Level, PutMode, PutTask, Role, TaskName, TaskSpec, TaskStatus};
 
     use std::collections::BTreeSet;
 
@@ -185,7 +202,7 @@ mod tests {
             name: "inward".into(),
             role: Role { tokens_expire_with_maker: false, rights: vec![Right::Reach] },
         };
-        assert_eq!(put.since(), Level::ROOM, "older builds cannot read it");
+        assert_eq!(put.since(), Level::BASELINE);
     }
 
     #[test]

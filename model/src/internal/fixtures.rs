@@ -3,6 +3,9 @@
 //!
 //! Each line holds a type's name, a feature level and the bytes written at that level. `UPDATE_GOLDEN=1` adds what this
 //! build writes. Never delete a line, except for peer calls that no build makes any more.
+//!
+//! `state-unreleased.txt` has the values that only levels 2 to 14 wrote. A state that was raised from such a level may
+//! still hold them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -30,11 +33,11 @@ impl Fixtures {
         Self { path, types: BTreeMap::new(), written: BTreeSet::new() }
     }
 
-    /// Adds an example value, encoded at every feature level.
+    /// Adds an example value, encoded at every supported feature level.
     pub fn add<T: Versioned>(&mut self, value: &T) {
         self.types.insert(T::NAME, |bytes, level| Ok(codec::encode(&codec::decode::<T>(bytes)?, level)));
-        for level in Level::FIRST.0..=Level::NEWEST.0 {
-            let bytes = codec::encode(value, Level(level));
+        for level in (Level::FIRST.0..=Level::NEWEST.0).map(Level).filter(|level| !level.is_unreleased()) {
+            let bytes = codec::encode(value, level);
             let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
                 // Writing to a string cannot fail.
                 let _ = write!(hex, "{byte:02x}");
@@ -44,8 +47,8 @@ impl Fixtures {
         }
     }
 
-    /// Checks that every stored fixture of a supported version decodes and re-encodes to the same bytes, and that each
-    /// type in `types` has an example.
+    /// Checks that every stored fixture decodes and re-encodes to the same bytes, and that each type in `types` has an
+    /// example.
     ///
     /// # Panics
     ///
@@ -69,16 +72,17 @@ impl Fixtures {
                 self.path.display()
             );
         }
-        for line in &stored {
+        let unreleased = self.path.to_string_lossy().replace(".txt", "-unreleased.txt");
+        let unreleased = std::fs::read_to_string(unreleased).unwrap_or_default();
+        for line in stored.iter().map(String::as_str).chain(unreleased.lines()) {
             let [name, level, hex] = line.split(" | ").collect::<Vec<_>>()[..] else { panic!("not a fixture: {line}") };
             let bytes: Vec<u8> = (0..hex.len() / 2)
                 .map(|index| u8::from_str_radix(&hex[2 * index..2 * index + 2], 16).expect("two digits"))
                 .collect();
             let level = Level(level.parse().expect("a level"));
             let recode = self.types.get(name).unwrap_or_else(|| panic!("{name} is no longer known"));
-            match recode(&bytes, level) {
+            match recode(&bytes, if level.is_unreleased() { Level::BASELINE } else { level }) {
                 Ok(encoded) => assert_eq!(encoded, bytes, "{name} at level {level} now encodes differently"),
-                Err(CodecError::Version { .. }) => {}
                 Err(error) => panic!("{name} of level {level}: {error}"),
             }
         }

@@ -16,7 +16,8 @@ pub const DEFAULT_NAMESPACE: &str = "default";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
     pub created_at: Timestamp,
-    /// The log position at which the namespace was created. Set from [`Level::ROOM`] on.
+    /// The log position at which the namespace was created. Absent for the default namespace, and possibly for
+    /// one that was created before level 15.
     pub place: Option<LogPosition>,
     /// The namespace is being deleted, and accepts no new tasks.
     pub closing: bool,
@@ -122,20 +123,20 @@ pub struct Quota {
     pub webhooks_in_flight: Option<u32>,
 }
 
-/// The fields that [`Quota`] gained at [`Level::TENANCY`].
+/// The fields of [`Quota`] that are encoded only if one of them is set.
 type QuotaExtension = (Option<u32>, Option<u32>, Option<u32>);
 
 impl Quota {
     /// Returns an error message if adding `added` to `counts` would exceed the quota of the namespace `name`.
     ///
-    /// `apply` may store the message in an attempt's record, so its text must be the same in every build.
+    /// `apply` may store the message in an attempt's record, so changing its text needs a feature level.
     pub fn exceeded(self, name: &str, counts: Counts, added: Counts) -> Option<String> {
         let tasks = ("tasks", counts.tasks, added.tasks, self.tasks);
         let runs = ("live runs", counts.live_runs, added.live_runs, self.live_runs);
         [tasks, runs].into_iter().find_map(|(resource, current, added, allowed)| {
             let allowed = allowed.filter(|allowed| added > 0 && current.saturating_add(added) > *allowed)?;
-            let added = if added == 1 { String::new() } else { format!(", {added} more are asked for") };
-            Some(format!("namespace {name:?} has {current} {resource}{added}, and {allowed} are allowed"))
+            let added = if added == 1 { String::new() } else { format!(" and {added} more were requested") };
+            Some(format!("namespace {name:?} has {current} {resource}{added}, but its quota is {allowed}"))
         })
     }
 
@@ -152,7 +153,7 @@ impl Quota {
 
     /// Returns the lowest feature level at which the quota may be written to the log.
     pub fn since(&self) -> Level {
-        if self.extension() == QuotaExtension::default() { Level::ACCESS } else { Level::TENANCY }
+        Level::BASELINE
     }
 }
 
@@ -225,6 +226,6 @@ mod tests {
         let (mut new, mut old) = (Vec::new(), Vec::new());
         codec::encode_body(&quota, &mut new);
         codec::encode_body(&(Some(7_u64), Some(9_u64)), &mut old);
-        assert_eq!((new, quota.since()), (old, Level::ACCESS));
+        assert_eq!(new, old);
     }
 }

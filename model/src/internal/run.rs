@@ -53,7 +53,7 @@ const V1_DEFAULTS: (Option<Box<QueuedRun>>, Option<RunId>, bool) = (None, None, 
 impl Versioned for Run {
     const NAME: &'static str = "run";
     const VERSION: u8 = 2;
-    const SINCE: Level = Level::WORK;
+    const SINCE: Level = Level::BASELINE;
 
     fn encode_previous(&self, out: &mut Vec<u8>) {
         codec::encode_without(self, &(&self.work, self.retry_of, self.own_payload, &self.flow), out);
@@ -199,13 +199,15 @@ impl Run {
 
     /// Returns why the run ended without a counted attempt.
     ///
-    /// These texts end up in the stored payloads of successors and callbacks, so they must be the same in every build.
+    /// These texts end up in the stored payloads of successors and callbacks, so changing one needs a feature level.
     pub fn no_attempt_reason(&self) -> Option<&'static str> {
         match self.state {
-            RunState::Cancelled if self.replaced_by().is_some() => Some("another run of its dedup key took its place"),
-            RunState::Missed => Some("it was not begun by its start_by"),
-            RunState::Failed if !self.has_begun() => Some("it was not begun before its deadline"),
-            RunState::Failed if self.attempt == 0 => Some("it was given back, and not begun again before its deadline"),
+            RunState::Cancelled if self.replaced_by().is_some() => {
+                Some("replaced by another run with the same dedup key")
+            }
+            RunState::Missed => Some("not started by its start_by"),
+            RunState::Failed if !self.has_begun() => Some("not started before its deadline"),
+            RunState::Failed if self.attempt == 0 => Some("released, and not restarted before its deadline"),
             _ => None,
         }
     }

@@ -85,7 +85,7 @@ const NO_ROUTE: Option<QueueBinding> = None;
 impl Versioned for TaskState {
     const NAME: &'static str = "task";
     const VERSION: u8 = 2;
-    const SINCE: Level = Level::WORK;
+    const SINCE: Level = Level::BASELINE;
 
     fn encode_previous(&self, out: &mut Vec<u8>) {
         codec::encode_without(self, &(&self.route, &self.flow), out);

@@ -219,7 +219,7 @@ pub enum Admission {
     /// Holding a concurrency permit.
     Through,
     /// Waiting for a rate slot. If the run also has a concurrency limit, it holds a permit meanwhile, which happens
-    /// only to runs queued below [`crate::Level::ACCOUNTS`].
+    /// only to runs queued before level 15.
     Slowed { since: Timestamp },
     /// Waiting for both a concurrency permit and a rate slot. The run holds no permit meanwhile.
     Both { since: Timestamp, lacks: BlockedOn },

@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn headers_and_variables_are_classified_by_name() {
         for name in ["Authorization", "proxy-authorization", "Cookie", "X_API_KEY", "X-Auth-Key", "X-Vault-Token"] {
-            assert!(is_secret_header(name, Level::ROOM), "{name}");
+            assert!(is_secret_header(name, Level::BASELINE), "{name}");
         }
         assert!(is_secret_variable("KEY") && is_secret_variable("DATABASE_URL") && is_secret_variable("path"));
         assert!(!is_secret_variable("PATH") && !is_secret_variable("LC_ALL"));

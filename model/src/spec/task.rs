@@ -273,20 +273,7 @@ impl TaskSpec {
 
     /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
-        match &self.target {
-            Target::Exec(_) | Target::Handler(_) if self.target.labels().is_some_and(|labels| !labels.is_empty()) => {
-                Level::ROOM
-            }
-            _ if self.reaches_denied() => Level::ROOM,
-            _ if self.receivers().into_iter().flatten().any(|http| http.follow_redirects) => Level::TENANCY,
-            _ if self.uses_broadcast() => Level::BROADCAST,
-            _ if self.fans_out() => Level::COMMANDS,
-            Target::Exec(_) | Target::Handler(_) => Level::COMMANDS,
-            Target::Queue(queue) if !queue.labels.is_empty() => Level::COMMANDS,
-            _ if self.uses_flow() => Level::FLOW,
-            Target::Queue(_) => Level::WORK,
-            Target::Http(_) => Level::FIRST,
-        }
+        Level::BASELINE
     }
 
     /// Returns whether the target or the callback may reach denied networks.
@@ -307,14 +294,13 @@ impl TaskSpec {
     }
 
     /// Returns the values that are secrets or refer to one, each with its field's path: signing secrets, credential
-    /// headers and a command's variables. Below [`Level::ROOM`], only signing secrets count.
+    /// headers and a command's variables. The level decides which headers count.
     pub fn secrets_mut(&mut self, level: Level) -> Vec<(String, &mut String)> {
-        let (mut found, includes_all) = (Vec::new(), level >= Level::ROOM);
+        let mut found = Vec::new();
         let target = match &mut self.target {
             Target::Http(http) => Some(http),
             Target::Exec(exec) => {
-                let variables =
-                    exec.env.iter_mut().filter(|(name, _)| includes_all && secrets::is_secret_variable(name));
+                let variables = exec.env.iter_mut().filter(|(name, _)| secrets::is_secret_variable(name));
                 found.extend(variables.map(|(name, text)| (format!("target.exec.env.{name}"), text)));
                 None
             }
@@ -323,8 +309,7 @@ impl TaskSpec {
         for (prefix, http) in [("target.http", target), ("callback", self.callback.as_mut())] {
             let Some(http) = http else { continue };
             found.extend(http.signing_secret.as_mut().map(|text| (format!("{prefix}.signing_secret"), text)));
-            let headers =
-                http.headers.iter_mut().filter(|(name, _)| includes_all && secrets::is_secret_header(name, level));
+            let headers = http.headers.iter_mut().filter(|(name, _)| secrets::is_secret_header(name, level));
             found.extend(headers.map(|(name, text)| (format!("{prefix}.headers.{name}"), text)));
         }
         found
@@ -522,7 +507,6 @@ mod tests {
         spec.callback = Some(http);
         let mut fields = |level| spec.secrets_mut(level).into_iter().map(|(field, _)| field).collect::<Vec<_>>();
         let all = ["target.exec.env.KEY", "callback.signing_secret", "callback.headers.Authorization"];
-        assert_eq!(fields(Level::ROOM), all);
-        assert_eq!(fields(Level::TENANCY), ["callback.signing_secret"]);
+        assert_eq!(fields(Level::BASELINE), all);
     }
 }

@@ -20,17 +20,17 @@ fn templates(spec: &TaskSpec) -> [(&'static str, Option<&String>); 4] {
     ]
 }
 
-/// Renders the keys that contain placeholders. `payload` is the run's own payload, if it has one. The result depends on
-/// the feature level, so that all members render the same keys.
-pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level) -> Result<RunContext, Rejection> {
+/// Renders the keys that contain placeholders. `payload` is the run's own payload, if it has one. The result is the
+/// same at every supported level.
+pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, _level: Level) -> Result<RunContext, Rejection> {
     let templates = templates(spec);
     let has_placeholder = |text: &&String| text.contains("{{");
     let mut rendered = [None, None, None, None];
     if templates.iter().any(|(_, text)| text.as_ref().is_some_and(has_placeholder)) {
-        let values = values(spec, task, payload.or(spec.payload.as_ref()), level);
+        let values = values(spec, task, payload.or(spec.payload.as_ref()));
         for (slot, (field, text)) in rendered.iter_mut().zip(templates) {
             let Some(text) = text.filter(has_placeholder) else { continue };
-            let key = render(text, &values, level).and_then(check_key);
+            let key = render(text, &values).and_then(check_key);
             *slot = Some(key.map_err(|message| Rejection::new(Code::InvalidField, message).with_field(field))?);
         }
     }
@@ -39,13 +39,12 @@ pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Lev
 }
 
 /// Rejects placeholders that no payload could fill, such as a label that the task does not have.
-pub fn check_static_placeholders(spec: &TaskSpec, task: &TaskName, level: Level) -> Result<(), Rejection> {
-    let values = values(spec, task, None, level);
+pub fn check_static_placeholders(spec: &TaskSpec, task: &TaskName, _level: Level) -> Result<(), Rejection> {
+    let values = values(spec, task, None);
     for (field, text) in templates(spec) {
         let static_paths = text.into_iter().flat_map(|text| paths(text)).filter(|path| root(path) != "payload");
         for path in static_paths {
-            lookup(path, &values, level)
-                .map_err(|message| Rejection::new(Code::InvalidField, message).with_field(field))?;
+            lookup(path, &values).map_err(|message| Rejection::new(Code::InvalidField, message).with_field(field))?;
         }
     }
     Ok(())
@@ -97,10 +96,10 @@ pub fn check_templates(spec: &TaskSpec) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level) -> Value {
+fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>) -> Value {
     let read = |json: &Json| {
         // Numbers are kept as text, so that two long numeric ids never round to the same key.
-        let as_text = |number: &str| if level < Level::ROOM { number.to_owned() } else { format!("\"{number}\"") };
+        let as_text = |number: &str| format!("\"{number}\"");
         // A payload is always valid JSON.
         serde_json::from_str(&map_numbers(json.as_str(), as_text)).unwrap_or_default()
     };
@@ -122,20 +121,20 @@ fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level
     })
 }
 
-fn render(template: &str, values: &Value, level: Level) -> Result<String, String> {
+fn render(template: &str, values: &Value) -> Result<String, String> {
     let (mut text, mut rest) = (String::new(), template);
     while let Some((before, inside)) = rest.split_once("{{") {
         let (path, after) = inside.split_once("}}").ok_or("a placeholder has no closing }}")?;
         text.push_str(before);
-        text.push_str(&lookup(path.trim(), values, level)?);
+        text.push_str(&lookup(path.trim(), values)?);
         rest = after;
     }
     text.push_str(rest);
     Ok(text)
 }
 
-fn lookup(path: &str, values: &Value, level: Level) -> Result<String, String> {
-    match values.pointer(&pointer(path, level)) {
+fn lookup(path: &str, values: &Value) -> Result<String, String> {
+    match values.pointer(&pointer(path)) {
         Some(Value::String(value)) => Ok(value.clone()),
         Some(value @ (Value::Number(_) | Value::Bool(_))) => Ok(value.to_string()),
         Some(Value::Null) | None => Err(format!("{path} is missing from both the task and the run")),
@@ -144,10 +143,7 @@ fn lookup(path: &str, values: &Value, level: Level) -> Result<String, String> {
 }
 
 /// Converts a path to an RFC 6901 JSON pointer: `labels."a.example/team"` becomes `/labels/a.example~1team`.
-fn pointer(path: &str, level: Level) -> String {
-    if level < Level::ROOM {
-        return format!("/{}", path.replace('.', "/"));
-    }
+fn pointer(path: &str) -> String {
     let (mut pointer, mut is_quoted) = ("/".to_owned(), false);
     for c in path.chars() {
         match c {
@@ -200,14 +196,13 @@ mod tests {
     #[test]
     fn numbers_render_as_written() {
         let task = TaskName { namespace: "default".into(), name: "mail".into() };
-        let key = |payload: &str, level| {
+        let key = |payload: &str| {
             let payload = payload.parse().unwrap();
-            keys(&limited_by("{{ payload.id }}"), &task, Some(&payload), level).unwrap().concurrency.unwrap()
+            keys(&limited_by("{{ payload.id }}"), &task, Some(&payload), Level::NEWEST).unwrap().concurrency.unwrap()
         };
         for id in ["18446744073709551617", "18446744073709551616", "-0", "1E+2", "7"] {
-            assert_eq!(key(&format!(r#"{{"id": {id}}}"#), Level::ROOM), id);
+            assert_eq!(key(&format!(r#"{{"id": {id}}}"#)), id);
         }
-        assert_eq!(key(r#"{"id": 1E+2}"#, Level::TENANCY), "100.0", "lower levels parse the number");
     }
 
     #[test]

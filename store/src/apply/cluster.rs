@@ -4,7 +4,7 @@
 //! A node's row is never removed. After the node has left, its fence still rejects late reports, and the row shows that
 //! its id has been used.
 
-use campanile_model::{Code, Level, NodeId, NodeState, Reply, ShardId, ShardOwner, Token};
+use campanile_model::{Code, NodeId, NodeState, Reply, ShardId, ShardOwner, Token};
 use campanile_seam::planted;
 
 use super::context::{Apply, ApplyResult, reject};
@@ -58,10 +58,8 @@ impl Apply<'_> {
     }
 
     fn set_node(&mut self, node: NodeState) {
-        if self.cached.globals.level >= Level::PACE {
-            // Runs that this entry admits from here on need a token above the fence.
-            self.shared_position = None;
-        }
+        // Runs that this entry admits from here on need a token above the fence.
+        self.shared_position = None;
         schema::put_node(self.overlay, self.partition, &node);
         self.cached.nodes.insert(node.id, node);
     }

@@ -8,12 +8,13 @@ use campanile_model::{
 use campanile_seam::{planted, probe_row, sometimes};
 
 use super::StateCache;
+use crate::attempt_error::AttemptError;
 use crate::database::Database;
 use crate::effect::{Effect, RunChange};
 use crate::engine::Read;
 use crate::error::StoreError;
 use crate::overlay::{Layered, Overlay};
-use crate::schema;
+use crate::{legacy, schema};
 
 /// Why a handler stops early.
 pub(super) enum ApplyError {
@@ -88,6 +89,11 @@ impl<'a> Apply<'a> {
     /// The cluster's feature level.
     pub fn level(&self) -> Level {
         self.cached.globals.level
+    }
+
+    /// Returns the text that an attempt record stores for `error`.
+    pub fn error_text(&self, error: AttemptError<'_>) -> String {
+        legacy::attempt_error(self.level(), error)
     }
 
     /// Returns the state, including this entry's changes so far.

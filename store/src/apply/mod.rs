@@ -34,7 +34,8 @@ use campanile_model::{Entry, Level, Namespace, NodeId, NodeState, Reply, ShardTa
 
 use crate::database::Database;
 use crate::effect::{Effect, Effects};
-use crate::error::StoreResult;
+use crate::error::{StoreError, StoreResult};
+use crate::legacy;
 use crate::overlay::Overlay;
 use crate::schema::{self, AccessCounts, AppliedPosition, Globals};
 use crate::shared::Shared;
@@ -136,6 +137,7 @@ impl Applier {
     /// Applies one entry to the pending batch. Returns one reply per command, in order.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> StoreResult<Vec<Reply>> {
         let batch = self.pending_batch()?;
+        check_level(batch.cached.globals.level)?;
         let last = batch.applied;
         assert!(last.is_none_or(|last| index > last), "entry {index} comes after {last:?}");
         let before = batch.cached.globals.time;
@@ -156,7 +158,9 @@ impl Applier {
             report_command_applied(&apply);
             reply
         };
-        entry.commands.iter().map(apply_command).collect()
+        let replies = entry.commands.iter().map(apply_command).collect::<StoreResult<Vec<_>>>()?;
+        check_level(apply.level())?;
+        Ok(replies)
     }
 
     /// Writes everything applied since the last commit, together with Raft's `applied_meta` and `index`, in one
@@ -175,7 +179,7 @@ impl Applier {
             &AppliedPosition { index, applied_meta: applied_meta.to_vec() },
         );
         schema::put_globals(&mut overlay, partition, &globals);
-        if globals.level >= Level::NAMESPACES {
+        if legacy::has_namespace_rows(globals.level) {
             for (name, namespace) in batch.cached.namespaces.iter_mut().filter(|(_, namespace)| namespace.changed) {
                 schema::put_namespace(&mut overlay, partition, name, &namespace.row);
                 namespace.changed = false;
@@ -217,6 +221,11 @@ impl Applier {
             none => Ok(none.insert(PendingBatch::load(self.shared.database())?)),
         }
     }
+}
+
+/// Fails at a level that a state may only pass through, within the entry that raises it to the baseline.
+fn check_level(level: Level) -> StoreResult<()> {
+    if level.is_unreleased() { Err(StoreError::UnreleasedLevel(level)) } else { Ok(()) }
 }
 
 /// Reports to the simulator that a command is done, with the changed rows that are only written at commit.

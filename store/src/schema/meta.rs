@@ -8,6 +8,7 @@ use super::keys::with_partition;
 use super::rows::{get, put};
 use crate::engine::{Family, Read};
 use crate::error::StoreResult;
+use crate::legacy::GlobalsV1;
 use crate::overlay::Overlay;
 
 pub const META: Family = Family::new("meta");
@@ -63,7 +64,7 @@ impl Default for Globals {
 impl Versioned for Globals {
     const NAME: &'static str = "global counters";
     const VERSION: u8 = 2;
-    const SINCE: Level = Level(2);
+    const SINCE: Level = Level::BASELINE;
 
     fn encode_previous(&self, out: &mut Vec<u8>) {
         let Self { time, timers_trimmed_until, counts, level: _ } = *self;
@@ -74,14 +75,6 @@ impl Versioned for Globals {
         let GlobalsV1 { time, timers_trimmed_until, counts } = codec::decode_body(Self::NAME, body)?;
         Ok(Self { time, timers_trimmed_until, counts, level: Level::FIRST })
     }
-}
-
-/// The encoding of [`Globals`] at the first feature level, which does not store the level.
-#[derive(Encode, Decode)]
-struct GlobalsV1 {
-    time: Timestamp,
-    timers_trimmed_until: Timestamp,
-    counts: Counts,
 }
 
 /// The numbers of tokens and audit rows.

@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use campanile_model::{DEFAULT_NAMESPACE, Level, Namespace, Partition, Timestamp};
+use campanile_model::{DEFAULT_NAMESPACE, Namespace, Partition};
 
 use super::keys::with_partition;
 use super::meta::Globals;
 use super::rows::{bad_key, decode, get, put};
 use crate::engine::{Family, Read};
 use crate::error::StoreResult;
+use crate::legacy;
 use crate::overlay::Overlay;
 
 pub const NAMESPACES: Family = Family::new("namespaces");
@@ -28,8 +29,7 @@ pub fn parse_namespace_key(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key.get(1..)?).ok()
 }
 
-/// Reads all namespaces by name. Below [`Level::NAMESPACES`] they have no rows: only the default namespace exists, and
-/// the global counts are its counts.
+/// Reads all namespaces by name.
 pub(crate) fn namespaces(read: &dyn Read, globals: &Globals) -> StoreResult<BTreeMap<String, Namespace>> {
     let mut namespaces = BTreeMap::new();
     for row in read.scan(NAMESPACES, Bound::Unbounded, Bound::Unbounded, false) {
@@ -37,15 +37,10 @@ pub(crate) fn namespaces(read: &dyn Read, globals: &Globals) -> StoreResult<BTre
         let name = parse_namespace_key(&key).ok_or_else(|| bad_key(NAMESPACES, &key))?;
         namespaces.insert(name.to_owned(), decode(&row)?);
     }
-    if globals.level < Level::NAMESPACES {
-        namespaces.insert(DEFAULT_NAMESPACE.to_owned(), default_namespace(globals));
+    if !legacy::has_namespace_rows(globals.level) {
+        namespaces.insert(DEFAULT_NAMESPACE.to_owned(), legacy::default_namespace(globals.counts));
     }
     Ok(namespaces)
-}
-
-/// Builds the default namespace for feature levels at which it has no row.
-pub(crate) fn default_namespace(globals: &Globals) -> Namespace {
-    Namespace::new(Timestamp::MIN, globals.counts)
 }
 
 pub(crate) fn namespace(
@@ -54,8 +49,8 @@ pub(crate) fn namespace(
     globals: &Globals,
     name: &str,
 ) -> StoreResult<Option<Namespace>> {
-    if globals.level < Level::NAMESPACES {
-        return Ok((name == DEFAULT_NAMESPACE).then(|| default_namespace(globals)));
+    if !legacy::has_namespace_rows(globals.level) {
+        return Ok((name == DEFAULT_NAMESPACE).then(|| legacy::default_namespace(globals.counts)));
     }
     get(read, NAMESPACES, &namespace_key(partition, name))
 }

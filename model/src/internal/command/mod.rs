@@ -17,8 +17,8 @@ use bincode::{Decode, Encode};
 
 use super::codec::Versioned;
 use crate::{
-    AboutWorker, AccessToken, AuditRow, Authenticated, Level, Millis, NetworkRules, NodeId, QueueSettings, Quota,
-    Right, Role, RunId, Secret, ShardId, TaskId, Timestamp, WorkerName, WorkerOrder,
+    AboutWorker, AccessToken, AuditRow, Authenticated, Level, Millis, NetworkRules, NodeId, QueueSettings, Quota, Role,
+    RunId, Secret, ShardId, TaskId, Timestamp, WorkerName, WorkerOrder,
 };
 
 pub use items::*;
@@ -268,45 +268,39 @@ impl Command {
         // Avoids recursion: with optimizations on, rustc 1.95 miscompiles `since().max(..)` to always return the
         // maximum.
         let level = self.inner().inner_since();
-        if matches!(self, Self::By(_)) { level.max(Level::ACCESS) } else { level }
+        if matches!(self, Self::By(_)) { level.max(Level::BASELINE) } else { level }
     }
 
     fn inner_since(&self) -> Level {
         match self {
-            Self::CreateNamespace { .. } | Self::DeleteNamespace { .. } | Self::FinishNamespace { .. } => {
-                Level::NAMESPACES
-            }
+            Self::RaiseLevel { .. } => Level::FIRST,
             Self::ResumeSkipping(_) | Self::ReplaceFileToken { .. } => Level::V16,
             Self::PutRole { role, .. } if role.tokens_expire_with_maker => Level::V16,
             Self::PutSecret { secret, .. } if !secret.hosts.is_empty() => Level::V16,
             Self::CreateToken { token, .. } if !token.makers.is_empty() => Level::V16,
-            Self::PutTask(put) if put.mode == PutMode::Update => Level::ROOM,
             Self::PutTask(put) => put.spec.since(),
             Self::SetQuota { quota, .. } => quota.since(),
-            Self::SetNetworks { .. } | Self::SealTask { .. } => Level::TENANCY,
-            Self::PutQueue { settings, .. } if settings.weak_after.is_some() => Level::PATIENCE,
-            Self::PutQueue { settings, .. } if settings.retention.is_some() => Level::LETTERS,
-            Self::PutQueue { settings, .. } if settings.lost_after.is_some() => Level::COMMANDS,
-            Self::StartRun(start) if matches!(start.what, RunSource::Letter(_)) => Level::ACCOUNTS,
-            Self::StartRun(_) | Self::StopRun { .. } | Self::PrioritizeRun { .. } => Level::FLOW,
-            Self::RetryNow { .. } => Level::RETRY_NOW,
-            Self::Outcomes { lines } if lines.iter().any(|item| item.result == Outcome::Missed) => Level::ACCOUNTS,
-            Self::Complete(complete) if complete.lines.iter().any(|item| item.result == Completion::Declined) => {
-                Level::ACCOUNTS
-            }
-            Self::Complete(complete) if complete.lines.iter().any(|item| item.result.is_unrunnable()) => Level::ROOM,
-            Self::PutRole { role, .. } if role.rights.contains(&Right::Reach) => Level::ROOM,
-            Self::By(_)
-            | Self::CreateToken { .. }
-            | Self::RevokeToken { .. }
-            | Self::UseTokens { .. }
-            | Self::PutSecret { .. }
-            | Self::DeleteSecret { .. }
-            | Self::PutRole { .. }
-            | Self::DeleteRole { .. }
-            | Self::Audit { .. }
-            | Self::TrimAudit { .. } => Level::ACCESS,
-            Self::PutQueue { .. }
+            Self::PauseTask(_)
+            | Self::ResumeTask(_)
+            | Self::DeleteTask(_)
+            | Self::TriggerTask(_)
+            | Self::CancelRun { .. }
+            | Self::Fire { .. }
+            | Self::Outcomes { .. }
+            | Self::Attempts { .. }
+            | Self::NodeUp { .. }
+            | Self::NodeLost { .. }
+            | Self::TrimTimers { .. }
+            | Self::TrimLedger { .. }
+            | Self::ExpireTask { .. }
+            | Self::NodeRemoved { .. }
+            | Self::ExpireKeys { .. }
+            | Self::MoveShards { .. }
+            | Self::CreateNamespace { .. }
+            | Self::DeleteNamespace { .. }
+            | Self::PostponeTimer { .. }
+            | Self::FinishNamespace { .. }
+            | Self::PutQueue { .. }
             | Self::DeleteQueue { .. }
             | Self::Claim(_)
             | Self::Beat(_)
@@ -315,8 +309,23 @@ impl Command {
             | Self::ForgetDead { .. }
             | Self::HearWorkers { .. }
             | Self::ForgetWorkers { .. }
-            | Self::OrderWorker { .. } => Level::WORK,
-            _ => Level::FIRST,
+            | Self::OrderWorker { .. }
+            | Self::StartRun(_)
+            | Self::StopRun { .. }
+            | Self::PrioritizeRun { .. }
+            | Self::By(_)
+            | Self::CreateToken { .. }
+            | Self::RevokeToken { .. }
+            | Self::UseTokens { .. }
+            | Self::PutSecret { .. }
+            | Self::DeleteSecret { .. }
+            | Self::PutRole { .. }
+            | Self::DeleteRole { .. }
+            | Self::Audit { .. }
+            | Self::TrimAudit { .. }
+            | Self::SetNetworks { .. }
+            | Self::SealTask { .. }
+            | Self::RetryNow { .. } => Level::BASELINE,
         }
     }
 
@@ -347,7 +356,39 @@ impl Command {
             Self::UseTokens { names } => 2 + names.len(),
             Self::Audit { rows } => 2 + rows.len(),
             Self::TrimAudit { max_rows, .. } => 2 + *max_rows as usize,
-            _ => 2,
+            Self::PutTask(_)
+            | Self::PauseTask(_)
+            | Self::ResumeTask(_)
+            | Self::DeleteTask(_)
+            | Self::TriggerTask(_)
+            | Self::CancelRun { .. }
+            | Self::NodeUp { .. }
+            | Self::NodeLost { .. }
+            | Self::TrimTimers { .. }
+            | Self::NodeRemoved { .. }
+            | Self::MoveShards { .. }
+            | Self::RaiseLevel { .. }
+            | Self::CreateNamespace { .. }
+            | Self::PostponeTimer { .. }
+            | Self::PutQueue { .. }
+            | Self::DeleteQueue { .. }
+            | Self::RetryRun(_)
+            | Self::OrderWorker { .. }
+            | Self::StartRun(_)
+            | Self::StopRun { .. }
+            | Self::PrioritizeRun { .. }
+            | Self::CreateToken { .. }
+            | Self::RevokeToken { .. }
+            | Self::PutSecret { .. }
+            | Self::DeleteSecret { .. }
+            | Self::SetQuota { .. }
+            | Self::PutRole { .. }
+            | Self::DeleteRole { .. }
+            | Self::SetNetworks { .. }
+            | Self::SealTask { .. }
+            | Self::RetryNow { .. }
+            | Self::ResumeSkipping(_)
+            | Self::ReplaceFileToken { .. } => 2,
         }
     }
 }

@@ -108,9 +108,4 @@ impl Completion {
     pub fn gives_back(&self) -> bool {
         matches!(self, Self::Released | Self::Declined)
     }
-
-    /// Returns whether a node reports that it cannot execute the run.
-    pub(super) fn is_unrunnable(&self) -> bool {
-        matches!(self, Self::Failed { retry: RetryAsked::Elsewhere, .. })
-    }
 }

@@ -8,9 +8,9 @@
 //! If other runs took every permit and every slot, the head would starve. So a run that had to pass up a permit keeps
 //! its next slot while it waits for another permit.
 //!
-//! Below [`Level::ACCOUNTS`], a run takes the permit first and holds it while it waits for a slot.
+//! A stored run that was queued before level 15 may still hold a permit while it waits for a slot.
 
-use campanile_model::{Admission, BlockedOn, Level, Run, RunPolicyState};
+use campanile_model::{Admission, BlockedOn, Run, RunPolicyState};
 use campanile_seam::sometimes;
 
 use super::{MAX_ADMITTED_PER_RELEASE, has_capacity, set_gate, waiting_since};
@@ -19,13 +19,10 @@ use crate::error::StoreResult;
 use crate::schema::{self};
 
 impl Apply<'_> {
-    /// Returns the key of the combined queue for a run's two keys. `None` unless the run has both limits and the level
-    /// supports such queues.
+    /// Returns the key of the combined queue for a run's two keys. `None` unless the run has both limits.
     pub(super) fn combined_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
         let (concurrency, rate) = (flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?);
-        let level_reached = self.cached.globals.level >= Level::ACCOUNTS;
-        level_reached
-            .then(|| schema::combined_wait_queue_key(self.partition, &flow.namespace, &concurrency.key, &rate.key))
+        Some(schema::combined_wait_queue_key(self.partition, &flow.namespace, &concurrency.key, &rate.key))
     }
 
     /// Returns whether a run with both limits may start its next attempt now. Otherwise the run is stored as waiting.

@@ -28,17 +28,14 @@ fn prioritize(m: &mut Machine, run: RunId, priority: i8) {
 
 #[test]
 fn run_waiting_for_a_slot_holds_no_permit() {
-    // At the older level the run keeps its permit.
-    for (level, state) in [(Level::PACE, RunState::Pending), (Level::ACCOUNTS, RunState::Running)] {
-        let mut m = Machine::at_level(level).with_node();
-        m.create("a", with_limits(Some(1), Some("1/1d")), None);
-        m.create("b", TaskSpec { priority: 100, ..with_limits(Some(1), None) }, None);
-        let first = m.trigger("a");
-        m.outcome(first, Outcome::Succeeded);
-        let [blocked, other] = ["a", "b"].map(|task| m.trigger(task));
-        assert_eq!((m.get_run(blocked).state, m.get_run(other).state), (RunState::Pending, state), "{level}");
-        assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
-    }
+    let mut m = Machine::new();
+    m.create("a", with_limits(Some(1), Some("1/1d")), None);
+    m.create("b", TaskSpec { priority: 100, ..with_limits(Some(1), None) }, None);
+    let first = m.trigger("a");
+    m.outcome(first, Outcome::Succeeded);
+    let [blocked, other] = ["a", "b"].map(|task| m.trigger(task));
+    assert_eq!((m.get_run(blocked).state, m.get_run(other).state), (RunState::Pending, RunState::Running));
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
 #[test]
@@ -143,22 +140,6 @@ fn lost_attempt_releases_its_permit_until_the_next_slot() {
     assert_eq!((m.ready_attempts(), m.get_run(lost).waits_for_rate()), (vec![blocked], true));
     m.outcome(blocked, Outcome::Succeeded);
     assert_eq!(run_timers_until(&mut m, at(60)), [(60_000, lost)]);
-    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
-}
-
-#[test]
-fn runs_queued_at_an_old_level_still_start() {
-    let mut m = Machine::at_level(Level::PACE).with_node();
-    m.create("a", with_limits(Some(1), Some("1/m")), None);
-    let runs = [0; 4].map(|_| m.trigger("a"));
-    m.outcome(runs[0], Outcome::Succeeded);
-    m.run(Command::RaiseLevel { to: Level::ACCOUNTS });
-    let last = m.trigger("a");
-    for (minute, run) in (1..).zip(runs[1..].iter().copied().chain([last])) {
-        assert_eq!(run_timers_until(&mut m, at(60 * minute)), [(60_000 * minute, run)]);
-        assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
-        m.outcome(run, Outcome::Succeeded);
-    }
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 

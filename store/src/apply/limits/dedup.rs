@@ -83,7 +83,7 @@ impl Apply<'_> {
     ) -> StoreResult<()> {
         let Some(dedup) = dedup else { return Ok(()) };
         let key = self.dedup_key(namespace, dedup);
-        if dedup.mode == DedupMode::Replace && self.level() >= Level::ACCOUNTS {
+        if dedup.mode == DedupMode::Replace {
             self.mark_replaced(&key, started.run)?;
         }
         self.put_expiring_key(key, &self.dedup_row(started, dedup.ttl, due_at))
@@ -115,8 +115,7 @@ impl Apply<'_> {
 
     /// Returns whether a new run of the task would be skipped or rejected even if `run` were cancelled.
     fn is_blocked_even_without(&self, task: &TaskState, run: &Run, origin: Origin) -> StoreResult<bool> {
-        // Builds before this level do not check the quota.
-        let checks_quota = origin != Origin::Schedule && self.level() >= Level::ROOM;
+        let checks_quota = origin != Origin::Schedule;
         if checks_quota && !self.fits_quota_without_one_run(&task.namespace, quota_for_run(task)) {
             return Ok(true);
         }

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use campanile_model::{
-    Admission, BlockedOn, Code, Concurrency, Level, Partition, Run, RunId, RunPolicy, RunPolicyState, RunState,
-    TaskSpec, TaskState, Timestamp, Token, WaitQueue, effective_wait_start, limits,
+    Admission, BlockedOn, Code, Concurrency, Partition, Run, RunId, RunPolicy, RunPolicyState, RunState, TaskSpec,
+    TaskState, Timestamp, Token, WaitQueue, effective_wait_start, limits,
 };
 use campanile_seam::{knob, probe_fill, sometimes};
 
@@ -139,8 +139,7 @@ impl Apply<'_> {
         let original = run.flow.as_deref().and_then(|flow| limit(&flow.flow));
         let read = self.read();
         let (id, version) = lookups::definition_of(&read, run, self.level())?;
-        let task =
-            schema::task(&read, id)?.filter(|task| task.version != version && self.uses_aging_and_current_limits());
+        let task = schema::task(&read, id)?.filter(|task| task.version != version);
         let Some(task) = task else { return Ok(original) };
         let current = task.flow.as_deref().and_then(limit);
         if current == original {
@@ -158,9 +157,6 @@ impl Apply<'_> {
     /// `before`. The leader finds the rest: runs whose keys come from payloads, and runs beyond what one entry may
     /// admit.
     pub fn on_concurrency_changed(&mut self, task: &TaskState, before: Option<Concurrency>) -> StoreResult<()> {
-        if !self.uses_aging_and_current_limits() {
-            return Ok(());
-        }
         let current = task.flow.as_ref().and_then(|flow| flow.concurrency.clone());
         let limit = current.as_ref().map_or(u32::MAX, |concurrency| concurrency.limit);
         if before.as_ref().is_some_and(|before| before.limit < limit) {
@@ -186,7 +182,7 @@ impl Apply<'_> {
         if run.waits_for_rate() {
             return self.wake_rate_queue(run);
         }
-        let flow = run.flow.as_deref().filter(|_| self.uses_aging_and_current_limits());
+        let flow = run.flow.as_deref();
         let Some((flow, concurrency)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
             return Ok(false);
         };
@@ -201,12 +197,6 @@ impl Apply<'_> {
         let admitted = self.admit_waiting_runs(&key, MAX_ADMITTED_PER_ENTRY.saturating_sub(self.admitted_in_entry))?;
         self.admitted_in_entry += admitted;
         Ok(admitted > 0)
-    }
-
-    /// Returns whether wait queues use aging and the current limits. Below `Level::ROOM` they use only priority and the
-    /// limits at fire time, as older builds do.
-    fn uses_aging_and_current_limits(&self) -> bool {
-        self.cached.globals.level >= Level::ROOM
     }
 
     fn concurrency_queue_key(&self, namespace: &str, key: &str) -> Vec<u8> {
@@ -301,11 +291,7 @@ impl Apply<'_> {
         let read = self.read();
         let run = schema::required_live_run(&read, first.1)?;
         let (mut next, mut earliest) = (first, effective_wait_start(first.0, waiting_since(&run)));
-        let heads = self
-            .cached
-            .wait_queue_heads
-            .get(&schema::wait_entry_prefix(key))
-            .filter(|_| self.uses_aging_and_current_limits());
+        let heads = self.cached.wait_queue_heads.get(&schema::wait_entry_prefix(key));
         for (priority, (id, since)) in heads.into_iter().flatten().rev() {
             let since = effective_wait_start(*priority, *since);
             if since < earliest {
@@ -386,7 +372,7 @@ impl Apply<'_> {
     /// Rejects a manual run that needs a new dedup or rate key when the namespace has too many. Scheduled runs are not
     /// checked, and always get their keys.
     pub fn check_run_keys(&self, namespace: &str, flow: Option<&RunPolicy>) -> ApplyResult<()> {
-        let Some(flow) = flow.filter(|_| self.cached.globals.level >= Level::ROOM) else { return Ok(()) };
+        let Some(flow) = flow else { return Ok(()) };
         let (mut used, limit) = (self.cached.namespaces[namespace].run_keys, knob!(RunKeys, limits::RUN_KEYS));
         let dedup = flow.dedup.as_ref().map(|dedup| (TtlKeyKind::Dedup, "dedup", &dedup.key));
         let rate = flow.rate.as_ref().map(|rate| (TtlKeyKind::Rate, "rate_limit", &rate.key));

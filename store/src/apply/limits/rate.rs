@@ -5,13 +5,13 @@
 //! timer, for the next slot, however many runs wait. So waiting costs nothing, a run that leaves wastes no slot, and a
 //! new rate applies from the next slot.
 //!
-//! Below [`Level::PACE`], each run reserves a future slot on arrival. Such runs keep their slots when the level is
-//! raised, and the queue starts after them.
+//! A stored run may still hold a future slot that it reserved before level 15. It keeps the slot, and the queue starts
+//! after it.
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    Admission, BlockedOn, IdempotencyRow, Level, Millis, Rate, RateLimit, Reply, Run, RunState, TaskState, Timestamp,
-    WaitQueue, WakeTimer,
+    Admission, BlockedOn, IdempotencyRow, Millis, Rate, RateLimit, Reply, Run, TaskState, Timestamp, WaitQueue,
+    WakeTimer,
 };
 use campanile_seam::sometimes;
 
@@ -33,11 +33,6 @@ impl Apply<'_> {
     pub(super) fn admit_by_rate(&mut self, run: &mut Run) -> StoreResult<bool> {
         let Some(flow) = run.flow.as_deref().filter(|flow| !flow.is_paced) else { return Ok(true) };
         let Some(limit) = &flow.flow.rate else { return Ok(true) };
-        if self.cached.globals.level < Level::PACE {
-            let row_key = schema::ttl_key(self.partition, TtlKeyKind::Rate, &flow.namespace, &limit.key);
-            let rate = limit.rate;
-            return self.reserve_rate_slot(run, row_key, rate);
-        }
         let (key, priority) =
             (schema::rate_wait_queue_key(self.partition, &flow.namespace, &limit.key), flow.flow.priority);
         let queue = schema::wait_queue(&self.read(), &key)?;
@@ -95,7 +90,7 @@ impl Apply<'_> {
     /// Grants slots to runs that wait on the task's own rate key, if an update has raised or removed the limit
     /// `before`. The leader finds runs whose keys come from payloads.
     pub fn on_rate_raised(&mut self, task: &TaskState, before: Option<RateLimit>) -> StoreResult<()> {
-        let Some(before) = before.filter(|_| self.cached.globals.level >= Level::PACE) else { return Ok(()) };
+        let Some(before) = before else { return Ok(()) };
         let current = task.flow.as_ref().and_then(|flow| flow.rate.as_ref()).map(|limit| limit.rate);
         if current.is_none_or(|current| current.interval_nanos() < before.rate.interval_nanos()) {
             self.emit(Effect::LimitRaised);
@@ -208,31 +203,6 @@ impl Apply<'_> {
         let (fingerprint, expires_at) = (free | (interval << 64), instant(free + burst));
         self.put_expiring_key(row_key, &IdempotencyRow { fingerprint, expires_at, reply: Reply::Done })?;
         Ok(None)
-    }
-
-    /// Reserves the next free slot for a run, even a future one, as levels below [`Level::PACE`] require. The slot is
-    /// used up whatever happens to the run. Returns whether the slot is due.
-    fn reserve_rate_slot(&mut self, run: &mut Run, row_key: Vec<u8>, rate: Rate) -> StoreResult<bool> {
-        let (now, interval) = (nanos(self.time), rate.interval_nanos());
-        let next_free = schema::idempotency(&self.read(), &row_key)?.map_or(0, |row| row.fingerprint);
-        let burst_allowance = (u128::from(BURST.0) * NANOS_PER_MILLI).saturating_sub(interval);
-        let begins_at = instant(now.max(next_free.saturating_sub(burst_allowance)));
-        let free = next_free.max(now) + interval;
-        let row = IdempotencyRow { fingerprint: free, expires_at: instant(free), reply: Reply::Done };
-        self.put_expiring_key(row_key, &row)?;
-        if let Some(flow) = run.flow.as_mut() {
-            flow.is_paced = true;
-        }
-        if begins_at <= self.time {
-            return Ok(true);
-        }
-        (run.state, run.retry_at) = (RunState::Pending, Some(begins_at));
-        schema::put_retry_timer(self.overlay, begins_at, run.id, run.token);
-        self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at: begins_at });
-        self.arm_deadline(run);
-        self.emit_run_changed(run);
-        schema::put_live_run(self.overlay, run);
-        Ok(false)
     }
 }
 

@@ -16,9 +16,8 @@ fn rate_limited(rate: &str) -> TaskSpec {
 #[test]
 fn attempts_with_one_key_are_spaced_across_tasks() {
     let cases = [("10/s", [0, 0, 50, 150, 250]), ("3/s", [0, 334, 667, 1000, 1334]), ("1000/s", [0; 5])];
-    let cases_by_level = [Level::PATIENCE, Level::PACE].into_iter().flat_map(|level| cases.map(|case| (level, case)));
-    for (level, (rate, expected)) in cases_by_level {
-        let mut m = Machine::at_level(level).with_node();
+    for (rate, expected) in cases {
+        let mut m = Machine::new();
         for name in ["a", "b"] {
             m.create(name, rate_limited(rate), None);
         }
@@ -28,7 +27,7 @@ fn attempts_with_one_key_are_spaced_across_tasks() {
             start_times.extend(m.ready_attempts().iter().map(|_| 0));
         }
         start_times.extend(run_timers_until(&mut m, at(60)).into_iter().map(|(ms, _)| ms));
-        assert_eq!(start_times, expected, "{rate} at level {level}");
+        assert_eq!(start_times, expected, "{rate}");
         let run = m.trigger("b");
         assert_eq!(m.get_run(run).state, RunState::Running, "the rate limit has recovered");
     }
@@ -123,18 +122,6 @@ fn one_entry_grants_a_bounded_number_of_slots() {
     m.put("a", manual_task(), None);
     assert_eq!(m.ready_attempts().len(), super::MAX_ADMITTED_PER_ENTRY as usize);
     assert_eq!(run_timers_until(&mut m, at(0)).len(), 2, "the rest start with the next entry");
-}
-
-#[test]
-fn runs_keep_slots_reserved_at_an_old_level() {
-    let mut m = Machine::at_level(Level::PATIENCE).with_node();
-    m.create("a", rate_limited("1/s"), None);
-    let old = [0; 3].map(|_| m.trigger("a"));
-    assert_eq!(m.get_run(old[2]).retry_at, Some(at(2)));
-    m.run(Command::RaiseLevel { to: Level::PACE });
-    let new = [0; 2].map(|_| m.trigger("a"));
-    m.run(Command::PrioritizeRun { namespace: "default".into(), run: new[1], priority: 1 });
-    assert_eq!(run_timers_until(&mut m, at(60)), [(1000, old[1]), (2000, old[2]), (3000, new[1]), (4000, new[0])]);
 }
 
 #[test]

@@ -128,35 +128,18 @@ fn run_without_a_limit_overtakes_waiting_runs() {
 }
 
 #[test]
-fn old_levels_ignore_age_and_changed_limits() {
-    for (level, is_new) in [(Level::TENANCY, false), (Level::ROOM, true)] {
-        let mut m = Machine::at_level(level).with_node();
-        m.create("a", limited(1), None);
-        m.create("b", TaskSpec { priority: 1, ..limited(1) }, None);
-        let (first, low) = (m.trigger("a"), m.trigger("a"));
-        m.now = at(6);
-        let high = m.trigger("b");
-        m.outcome(first, Outcome::Succeeded);
-        assert_eq!(m.ready_attempts(), [if is_new { low } else { high }], "{level}");
-        m.put("a", limited(2), None);
-        m.put("b", TaskSpec { priority: 1, ..limited(2) }, None);
-        assert_eq!(m.view().concurrency_wait_queue("default", "k").unwrap().waiting, u64::from(!is_new), "{level}");
-    }
-}
-
-#[test]
-fn old_levels_reserve_rate_slots_on_arrival() {
-    let mut m = Machine::at_level(Level::PATIENCE).with_node();
-    let spec = TaskSpec { dedup: None, ..with_rate_and_dedup(DedupMode::Reject) };
-    m.create("a", spec, None);
-    let runs = [m.trigger("a"), m.trigger("a"), m.trigger("a")];
-    let due = |m: &Machine, run| m.get_run(run).retry_at.map(|at| at.millis_from(m.now));
-    assert_eq!(runs.map(|run| due(&m, run)), [None, Some(500), Some(1000)]);
-    let second = m.get_run(runs[1]).token;
-    assert!(!m.attempt(runs[1], second, AttemptAction::Retry), "not yet");
-    m.now = m.now.saturating_add(Millis(500));
-    assert!(m.attempt(runs[1], second, AttemptAction::Retry));
-    assert_eq!((m.ready_attempts(), m.get_run(runs[1]).attempt), (vec![runs[1]], 1));
+fn wait_queue_uses_age_and_changed_limits() {
+    let mut m = Machine::new();
+    m.create("a", limited(1), None);
+    m.create("b", TaskSpec { priority: 1, ..limited(1) }, None);
+    let (first, low) = (m.trigger("a"), m.trigger("a"));
+    m.now = at(6);
+    m.trigger("b");
+    m.outcome(first, Outcome::Succeeded);
+    assert_eq!(m.ready_attempts(), [low]);
+    m.put("a", limited(2), None);
+    m.put("b", TaskSpec { priority: 1, ..limited(2) }, None);
+    assert_eq!(m.view().concurrency_wait_queue("default", "k").unwrap().waiting, 0);
 }
 
 fn with_dedup(key: &str, mode: DedupMode, base: TaskSpec) -> TaskSpec {
@@ -206,14 +189,9 @@ fn run_is_not_replaced_by_a_skipped_occurrence() {
 
 #[test]
 fn run_is_not_replaced_by_one_over_quota() {
-    let cases = [
-        (Level::ROOM, 1, Some(Code::QuotaExceeded), RunState::Pending),
-        (Level::ROOM, 2, None, RunState::Cancelled),
-        // At the older level both runs are lost.
-        (Level::TENANCY, 1, Some(Code::QuotaExceeded), RunState::Cancelled),
-    ];
-    for (level, live_runs, rejection, state) in cases {
-        let mut m = Machine::at_level(level).with_node();
+    let cases = [(1, Some(Code::QuotaExceeded), RunState::Pending), (2, None, RunState::Cancelled)];
+    for (live_runs, rejection, state) in cases {
+        let mut m = Machine::new();
         m.create("a", with_dedup("k", DedupMode::Replace, queue_task()), None);
         m.create("b", manual_task(), None);
         let waiting = m.trigger("a");
@@ -222,7 +200,7 @@ fn run_is_not_replaced_by_one_over_quota() {
         assert_eq!(m.run(Command::SetQuota { namespace: "default".into(), quota }), Reply::Done);
         let reply = m.run(Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None }));
         let actual = (code(&reply), m.get_run(waiting).state);
-        assert_eq!(actual, (rejection, state), "quota of {live_runs} live runs at level {level}");
+        assert_eq!(actual, (rejection, state), "quota of {live_runs} live runs");
     }
 }
 
@@ -303,19 +281,17 @@ fn run_released_after_starting_is_neither_missed_nor_replaced() {
 }
 
 #[test]
-fn dedup_replies_and_started_flags_depend_on_the_level() {
-    for (level, level_reached) in [(Level::PACE, false), (Level::ACCOUNTS, true)] {
-        let mut m = Machine::at_level(level).with_node();
-        m.create("a", with_dedup("k", DedupMode::Reject, queue_task()), None);
-        let trigger = Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None });
-        let [first, again] = [m.run(trigger.clone()), m.run(trigger)];
-        assert_eq!(first != again, level_reached, "{again:?}");
-        let LeasedRun { run, token, .. } = m.claim(claim_of("w", None, 1))[0];
-        m.heartbeat("w", (run, token), None);
-        m.complete("w", (run, token), Completion::Released);
-        let remembered = m.view().worker(&worker("w")).unwrap().unwrap().claims.len();
-        assert_eq!((m.get_run(run).has_begun(), remembered), (level_reached, usize::from(level_reached)));
-    }
+fn deduplication_is_reported_and_a_released_run_stays_started() {
+    let mut m = Machine::new();
+    m.create("a", with_dedup("k", DedupMode::Reject, queue_task()), None);
+    let trigger = Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None });
+    let [first, again] = [m.run(trigger.clone()), m.run(trigger)];
+    assert_ne!(first, again);
+    let LeasedRun { run, token, .. } = m.claim(claim_of("w", None, 1))[0];
+    m.heartbeat("w", (run, token), None);
+    m.complete("w", (run, token), Completion::Released);
+    let remembered = m.view().worker(&worker("w")).unwrap().unwrap().claims.len();
+    assert_eq!((m.get_run(run).has_begun(), remembered), (true, 1));
 }
 
 #[test]

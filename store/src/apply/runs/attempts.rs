@@ -2,14 +2,15 @@
 //! applies `RetryNow`.
 
 use campanile_model::{
-    AttemptAction, AttemptItem, AttemptResult, Code, Level, NodeId, Outcome, Reply, Run, RunId, RunReply, RunState,
-    TaskSpec, Token,
+    AttemptAction, AttemptItem, AttemptResult, Code, NodeId, Outcome, Reply, Run, RunId, RunReply, RunState, TaskSpec,
+    Token,
 };
 use campanile_seam::sometimes;
 
 use crate::apply::context::{Apply, ApplyResult, reject};
+use crate::attempt_error::AttemptError;
 use crate::effect::Effect;
-use crate::schema;
+use crate::{legacy, schema};
 
 impl Apply<'_> {
     pub fn handle_attempts(&mut self, items: &[AttemptItem]) -> ApplyResult {
@@ -46,9 +47,8 @@ impl Apply<'_> {
         // A fan-out parent has no owner, so it cannot be lost with a node.
         let holder_is_gone = leased_until.is_some() || (self.is_fenced(run.owner, run.token) && run.shards().is_none());
         let lost = run.state == RunState::Running && holder_is_gone;
-        // The first heartbeat may have arrived since the decision. Below this level the run is requeued anyway.
-        let has_started =
-            run.lease().is_some_and(|lease| lease.confirmed) && self.cached.globals.level >= Level::ACCOUNTS;
+        // The first heartbeat may have arrived since the decision.
+        let has_started = run.lease().is_some_and(|lease| lease.confirmed);
         match self.override_if_cancelled(item.action, &run) {
             AttemptAction::Retry if awaits_retry => {
                 if let Some(wake_at) = run.retry_at.filter(|due| *due > self.time) {
@@ -76,7 +76,7 @@ impl Apply<'_> {
             AttemptAction::TimeOut { retry_after } if lost && leased_until.is_some() => {
                 let outcome = retry_after.map_or(Outcome::TimedOut, |after| Outcome::Retry { after, timed_out: true });
                 let error = self.timeout_error(&run);
-                self.finish_attempt(run, None, outcome, None, error.to_owned())?;
+                self.finish_attempt(run, None, outcome, None, error)?;
             }
             AttemptAction::TimeOut { retry_after } if self.targets_lost_node(&run) => {
                 self.fail_on_lost_node(run, retry_after)?;
@@ -106,18 +106,17 @@ impl Apply<'_> {
     }
 
     /// Turns a decision about an expired lease into `Cancel` if the run was cancelled after the decision was made: the
-    /// run must neither be retried nor fail. Below `Level::GRACE` the decision stands.
+    /// run must neither be retried nor fail.
     fn override_if_cancelled(&self, action: AttemptAction, run: &Run) -> AttemptAction {
         let is_cancelled = run.lease().is_some() && run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
         let requeues_or_fails = matches!(action, AttemptAction::Return | AttemptAction::Repeat | AttemptAction::GiveUp);
         sometimes!(CancelMetLeaseEnd, is_cancelled && requeues_or_fails);
-        let level_reached = self.cached.globals.level >= Level::GRACE;
-        if is_cancelled && requeues_or_fails && level_reached { AttemptAction::Cancel } else { action }
+        if is_cancelled && requeues_or_fails { AttemptAction::Cancel } else { action }
     }
 
-    /// Returns whether a lost attempt does not count because no node ever owned it. Below `Level::PACE` it counts.
+    /// Returns whether a lost attempt does not count because no node ever owned it.
     fn is_unowned_attempt(&self, run: &Run) -> bool {
-        run.owner == NodeId::default() && self.cached.globals.level >= Level::PACE
+        run.owner == NodeId::default() && legacy::restarts_unowned_attempts(self.level())
     }
 
     /// Starts the next attempt of a run that is in its retry back-off, even if the back-off has just ended and the
@@ -146,15 +145,11 @@ impl Apply<'_> {
         Ok(reply)
     }
 
-    /// Returns the error to record for a leased attempt that timed out. The text is replicated state and must not
-    /// change within a feature level.
-    fn timeout_error(&self, run: &Run) -> &'static str {
+    /// Returns the error to record for a leased attempt that timed out.
+    fn timeout_error(&self, run: &Run) -> String {
         let times_out = run.lease().map(|lease| lease.times_out);
-        match run.ends_by() {
-            _ if self.cached.globals.level < Level::ROOM => "",
-            Some(ends_by) if times_out >= Some(ends_by) => "the run's deadline had come",
-            _ => "it took longer than its timeout",
-        }
+        let at_deadline = run.ends_by().is_some_and(|ends_by| times_out >= Some(ends_by));
+        self.error_text(if at_deadline { AttemptError::DeadlinePassed } else { AttemptError::TimedOut })
     }
 
     /// Ends a run that will get no further attempt, and updates its task.
@@ -256,13 +251,13 @@ mod tests {
     }
 
     #[test]
-    fn unowned_attempt_counts_at_old_levels() {
-        let mut m = Machine::at_level(Level::PATIENCE);
+    fn unowned_attempt_counts_at_level_1() {
+        let mut m = Machine::at_level(Level::FIRST);
         m.create("a", manual_task(), None);
         let run = m.trigger("a");
         let token = m.get_run(run).token;
         let mut m = m.with_node();
-        assert!(!m.attempt(run, token, AttemptAction::Return), "older builds ignore this action");
+        assert!(!m.attempt(run, token, AttemptAction::Return), "level 1 ignores this action");
         assert!(m.attempt(run, token, AttemptAction::Repeat));
         assert_eq!(m.get_run(run).attempt, 2);
     }

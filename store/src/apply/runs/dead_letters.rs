@@ -159,8 +159,8 @@ mod tests {
     }
 
     #[test]
-    fn failed_webhooks_are_dead_letters_only_at_newer_levels() {
-        for level in [Level::ROOM, Level::LETTERS] {
+    fn failed_webhooks_are_dead_letters_except_at_level_1() {
+        for level in [Level::FIRST, Level::BASELINE] {
             let mut m = Machine::at_level(level).with_node();
             m.create("a", manual_task(), None);
             let repeated = Outcome::Retry { after: Millis(1), timed_out: false };
@@ -172,7 +172,7 @@ mod tests {
             });
             let cancelled = m.trigger("a");
             m.run(Command::CancelRun { namespace: "default".into(), run: cancelled });
-            assert_eq!(dead_webhooks(&m), if level == Level::ROOM { &[][..] } else { &runs[2..] });
+            assert_eq!(dead_webhooks(&m), if level == Level::FIRST { &[][..] } else { &runs[2..] });
             assert_eq!(m.view().queue("default", HTTP_QUEUE).unwrap(), None, "there is no such queue");
             assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
         }
@@ -219,7 +219,6 @@ mod tests {
             let (namespace, what, carried) = ("default".into(), RunSource::Letter(run), RunContext::default());
             Command::StartRun(Box::new(StartRun { namespace, what, payload: None, carried, idempotency: None }))
         };
-        assert_eq!(replay().since(), Level::ACCOUNTS);
         let replies = m.run_all(vec![replay(), replay()]);
         let Reply::Run(again) = &replies[0] else { panic!("{replies:?}") };
         assert_eq!(code(&replies[1]), Some(Code::NoDeadLetter));

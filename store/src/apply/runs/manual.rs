@@ -35,9 +35,7 @@ impl Apply<'_> {
         if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), Origin::Manual(0), self.time)?
             && (input.retry_of.is_none() || schema::is_live(&self.read(), holder.run)?)
         {
-            // Below this level the reply does not reveal the deduplication.
-            let reports_dedup = self.cached.globals.level >= Level::ACCOUNTS;
-            return Ok(if reports_dedup { Reply::Deduplicated(holder) } else { Reply::Run(holder) });
+            return Ok(Reply::Deduplicated(holder));
         }
         self.check_quota(&task.namespace, quota_for_run(&task))?;
         let origin = Origin::Manual(task.triggers + 1);
@@ -131,8 +129,7 @@ impl Apply<'_> {
         let Reply::Run(started) = &reply else { return Ok(reply) };
         // If the dedup key was taken, the reply may name another run.
         let is_the_retry = schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id);
-        let letter_removed = is_the_retry && self.remove_dead_letter(&run, namespace);
-        if letter_removed && self.cached.globals.level >= Level::PACE {
+        if is_the_retry && self.remove_dead_letter(&run, namespace) {
             // Remember the new run for a caller that loses the reply and asks again.
             schema::put_run_blob(self.overlay, id, RunBlob::Replay, &Json::from_value(&started.run.to_string().into()));
         }
@@ -167,7 +164,7 @@ impl Apply<'_> {
         let (run, _) = self.unfinished_run(namespace, id)?;
         let has_children = run.shards().is_some() && self.level() >= Level::V16;
         let is_sent = run.state == RunState::Running && run.work.is_none() && !has_children;
-        if is_sent && self.cached.globals.level >= Level::ACCOUNTS {
+        if is_sent {
             return reject(Code::RunLive, format!("run {id} is already running, so its priority has no effect"));
         }
         let reply = RunReply { run: id, occurrence: run.occurrence() };
@@ -219,9 +216,7 @@ impl Apply<'_> {
 
     /// Returns whether a task belongs to this namespace, and not to a deleted namespace of the same name.
     fn task_is_in_namespace(&self, task: &TaskState, namespace: &str) -> bool {
-        // Below this level only the names are compared.
-        let level_reached = self.cached.globals.level >= Level::ROOM;
-        let cached = self.cached.namespaces.get(namespace).filter(|_| level_reached);
+        let cached = self.cached.namespaces.get(namespace);
         task.namespace == namespace && cached.is_none_or(|cached| cached.row.owns(task))
     }
 }
@@ -309,45 +304,40 @@ mod tests {
 
     #[test]
     fn running_webhook_cannot_be_prioritized() {
-        for (level, rejection) in [(Level::PACE, None), (Level::ACCOUNTS, Some(Code::RunLive))] {
-            let mut m = Machine::at_level(level).with_node();
-            let concurrency = Some(Concurrency { key: "k".into(), limit: 1 });
-            m.create("a", TaskSpec { concurrency, ..manual_task() }, None);
-            let [sent, waiting] = [m.trigger("a"), m.trigger("a")];
-            let urgent = |run| Command::PrioritizeRun { namespace: "default".into(), run, priority: 5 };
-            assert_eq!([sent, waiting].map(|run| code(&m.run(urgent(run)))), [rejection, None], "{level}");
-            assert_eq!(m.get_run(waiting).priority(), Some(5));
-        }
+        let mut m = Machine::new();
+        let concurrency = Some(Concurrency { key: "k".into(), limit: 1 });
+        m.create("a", TaskSpec { concurrency, ..manual_task() }, None);
+        let [sent, waiting] = [m.trigger("a"), m.trigger("a")];
+        let urgent = |run| Command::PrioritizeRun { namespace: "default".into(), run, priority: 5 };
+        assert_eq!([sent, waiting].map(|run| code(&m.run(urgent(run)))), [Some(Code::RunLive), None]);
+        assert_eq!(m.get_run(waiting).priority(), Some(5));
     }
 
     #[test]
     fn run_of_a_deleted_namespace_is_not_found_in_its_namesake() {
-        // At the older level only the names are compared.
-        for (level, rejection) in [(Level::ROOM, Code::RunNotFound), (Level::TENANCY, Code::RunFinished)] {
-            let mut m = Machine::at_level(level).with_node();
-            let namespace = || "x".to_owned();
-            let task = TaskName { namespace: namespace(), name: "a".into() };
-            m.run(Command::CreateNamespace { namespace: namespace() });
-            let put = m.prepared(task.clone(), manual_task(), PutMode::Create, None);
-            m.run(Command::PutTask(Box::new(put)));
-            let trigger = TriggerTask { task: task.clone(), idempotency: None };
-            let Reply::Run(RunReply { run, .. }) = m.run(Command::TriggerTask(trigger)) else {
-                panic!("the run did not start")
-            };
-            m.run(Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true }));
-            let commands = [
-                Command::CancelRun { namespace: namespace(), run },
-                Command::StopRun { namespace: namespace(), run, within: Millis::from_secs(9) },
-                Command::PrioritizeRun { namespace: namespace(), run, priority: 5 },
-            ];
-            let codes = |m: &mut Machine| commands.clone().map(|command| code(&m.run(command)));
-            assert_eq!(codes(&mut m), [Some(Code::RunFinished); 3]);
-            // Log time does not advance here, so it cannot distinguish the two namespaces.
-            let deleted = m.run(Command::DeleteNamespace { namespace: namespace(), force: false, max_keys: 9 });
-            assert_eq!(deleted, Reply::Namespace(NamespaceChange::Deleted));
-            m.run(Command::CreateNamespace { namespace: namespace() });
-            assert_eq!(codes(&mut m), [Some(rejection); 3], "{level}");
-        }
+        let mut m = Machine::new();
+        let namespace = || "x".to_owned();
+        let task = TaskName { namespace: namespace(), name: "a".into() };
+        m.run(Command::CreateNamespace { namespace: namespace() });
+        let put = m.prepared(task.clone(), manual_task(), PutMode::Create, None);
+        m.run(Command::PutTask(Box::new(put)));
+        let trigger = TriggerTask { task: task.clone(), idempotency: None };
+        let Reply::Run(RunReply { run, .. }) = m.run(Command::TriggerTask(trigger)) else {
+            panic!("the run did not start")
+        };
+        m.run(Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true }));
+        let commands = [
+            Command::CancelRun { namespace: namespace(), run },
+            Command::StopRun { namespace: namespace(), run, within: Millis::from_secs(9) },
+            Command::PrioritizeRun { namespace: namespace(), run, priority: 5 },
+        ];
+        let codes = |m: &mut Machine| commands.clone().map(|command| code(&m.run(command)));
+        assert_eq!(codes(&mut m), [Some(Code::RunFinished); 3]);
+        // Log time does not advance here, so it cannot distinguish the two namespaces.
+        let deleted = m.run(Command::DeleteNamespace { namespace: namespace(), force: false, max_keys: 9 });
+        assert_eq!(deleted, Reply::Namespace(NamespaceChange::Deleted));
+        m.run(Command::CreateNamespace { namespace: namespace() });
+        assert_eq!(codes(&mut m), [Some(Code::RunNotFound); 3]);
     }
 
     #[test]

@@ -217,9 +217,7 @@ impl Apply<'_> {
             sometimes!(AttemptForgotten);
             run.attempts.remove(0);
         }
-        // Older builds record no node for an attempt that a node claimed from a queue.
-        let records_claiming_node = self.cached.globals.level >= Level::ROOM;
-        let node = if records_claiming_node { run.node().unwrap_or_default() } else { run.owner };
+        let node = run.node().unwrap_or_default();
         run.attempts.push(AttemptRecord {
             number: run.attempt,
             token: run.token,
@@ -403,15 +401,13 @@ mod tests {
 
     #[test]
     fn attempt_records_the_node_that_executed_it() {
-        for (level, expected) in [(Level::TENANCY, NodeId(0)), (Level::ROOM, NodeId(7))] {
-            let mut m = Machine::at_level(level).with_node();
-            m.create("a", TaskSpec::new(Vec::new(), Target::Exec(ExecTarget::new(vec!["/bin/true".into()]))), None);
-            let run = m.trigger("a");
-            let claim = Claim { queues: vec![EXEC_QUEUE.to_owned()], ..claim_of("node-7", None, 1) };
-            let token = m.claim(claim)[0].token;
-            m.complete("node-7", (run, token), Completion::Succeeded { output: None });
-            assert_eq!((m.get_run(run).attempts[0].node, m.get_run(run).node()), (expected, Some(NodeId(7))));
-        }
+        let mut m = Machine::new();
+        m.create("a", TaskSpec::new(Vec::new(), Target::Exec(ExecTarget::new(vec!["/bin/true".into()]))), None);
+        let run = m.trigger("a");
+        let claim = Claim { queues: vec![EXEC_QUEUE.to_owned()], ..claim_of("node-7", None, 1) };
+        let token = m.claim(claim)[0].token;
+        m.complete("node-7", (run, token), Completion::Succeeded { output: None });
+        assert_eq!((m.get_run(run).attempts[0].node, m.get_run(run).node()), (NodeId(7), Some(NodeId(7))));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::RunInput;
 use crate::apply::context::{Apply, ApplyError, ApplyResult};
 use crate::effect::Effect;
 use crate::schema::RunBlob;
-use crate::{lookups, schema};
+use crate::{legacy, lookups, schema};
 
 /// The retry policy of callbacks. The receiver may be down for long, so retries last a day and slow down to one an
 /// hour.
@@ -47,7 +47,7 @@ impl Apply<'_> {
         let task = schema::required_task(&self.read(), run.task)?;
         let spec = schema::required_spec(&self.read(), run.task, run.version)?;
         let output = if run.work.is_some() { schema::run_blob(&self.read(), run.id, RunBlob::Output)? } else { None };
-        let ended = EndedRun::new(&run, task.display_name(), output);
+        let ended = legacy::ended_run(self.level(), &run, EndedRun::new(&run, task.display_name(), output));
         let outcome = ended.to_json(self.level());
         let next = match run.state {
             RunState::Succeeded => spec.on_success.as_ref(),
@@ -82,11 +82,9 @@ impl Apply<'_> {
         Ok(true)
     }
 
-    /// Returns the trace context that a run passes to its successors, callbacks and retries. Below `Level::ACCOUNTS` it
-    /// passes none.
+    /// Returns the trace context that a run passes to its successors, callbacks and retries.
     pub fn inherited_trace(&self, run: &Run) -> Option<String> {
-        let trace = run.flow.as_deref().and_then(|flow| flow.flow.trace.clone());
-        trace.filter(|_| self.cached.globals.level >= Level::ACCOUNTS)
+        run.flow.as_deref().and_then(|flow| flow.flow.trace.clone())
     }
 
     /// Starts a successor with the outcome as its payload. Returns `None` if the start is rejected or deduplicated: for
@@ -109,9 +107,7 @@ impl Apply<'_> {
     fn create_callback_task(&mut self, run: &Run, task: &TaskState, target: HttpTarget, outcome: Json) -> TaskId {
         let mut spec = TaskSpec::new(vec![Schedule::At(self.time)], Target::Http(target));
         spec.payload = Some(outcome);
-        if self.cached.globals.level >= Level::PATIENCE {
-            spec.retry = CALLBACK_RETRY;
-        }
+        spec.retry = CALLBACK_RETRY;
         spec.labels = [("campanile/callback-of".to_owned(), run.id.to_string())].into();
         let trace = self.inherited_trace(run);
         spec.carried = trace.map(|trace| Box::new(RunContext { trace: Some(trace), ..RunContext::default() }));
@@ -252,48 +248,61 @@ mod tests {
 
     #[test]
     fn successors_callbacks_and_retries_inherit_the_trace() {
-        for (level, expected) in [(Level::PACE, None), (Level::ACCOUNTS, Some("trace"))] {
+        let mut m = Machine::new();
+        let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
+        m.create("after", manual_task(), None);
+        let (on_end, callback) = (Some("after".into()), Some(receiver));
+        m.create("a", TaskSpec { on_end, callback, ..manual_task() }, None);
+        let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
+        let carried = RunContext { trace: Some("trace".into()), ..RunContext::default() };
+        let start = StartRun { namespace, what, payload: None, carried, idempotency: None };
+        let Reply::Run(RunReply { run, .. }) = m.run(Command::StartRun(Box::new(start))) else {
+            panic!("the run did not start")
+        };
+        m.outcome(run, Outcome::Failed);
+        assert!(follow(&mut m, run));
+        let followed = m.get_run(run).flow.as_ref().map(|flow| flow.followed.clone());
+        let Some(OnEndState::Done { runs, callback: Some(callback) }) = &followed else { panic!("{followed:?}") };
+        let retry = RetryRun { namespace: "default".into(), run, payload: None, idempotency: None };
+        let Reply::Run(again) = m.run(Command::RetryRun(Box::new(retry))) else { panic!("the retry did not start") };
+        for run in [runs[0], again.run] {
+            let trace = m.get_run(run).flow.as_ref().and_then(|flow| flow.flow.trace.clone());
+            assert_eq!(trace.as_deref(), Some("trace"));
+        }
+        let carried = m.view().spec(*callback, 1).unwrap().and_then(|spec| spec.carried);
+        assert_eq!(carried.and_then(|carried| carried.trace).as_deref(), Some("trace"));
+    }
+
+    #[test]
+    fn reason_in_a_successors_payload_keeps_its_released_text_at_level_15() {
+        let cases =
+            [(Level::BASELINE, "it was not begun by its start_by"), (Level::V16, "not started by its start_by")];
+        for (level, reason) in cases {
             let mut m = Machine::at_level(level).with_node();
-            let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
             m.create("after", manual_task(), None);
-            let (on_end, callback) = (Some("after".into()), Some(receiver));
-            m.create("a", TaskSpec { on_end, callback, ..manual_task() }, None);
-            let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
-            let carried = RunContext { trace: Some("trace".into()), ..RunContext::default() };
-            let start = StartRun { namespace, what, payload: None, carried, idempotency: None };
-            let Reply::Run(RunReply { run, .. }) = m.run(Command::StartRun(Box::new(start))) else {
-                panic!("the run did not start")
-            };
-            m.outcome(run, Outcome::Failed);
+            let (start_by, on_end) = (Some(Millis::from_secs(5)), Some("after".into()));
+            m.create("a", TaskSpec { start_by, on_end, ..queue_task() }, None);
+            let run = m.trigger("a");
+            m.now = at(6);
+            assert!(m.attempt(run, Token::default(), AttemptAction::Expire));
             assert!(follow(&mut m, run));
-            let followed = m.get_run(run).flow.as_ref().map(|flow| flow.followed.clone());
-            let Some(OnEndState::Done { runs, callback: Some(callback) }) = &followed else { panic!("{followed:?}") };
-            let retry = RetryRun { namespace: "default".into(), run, payload: None, idempotency: None };
-            let Reply::Run(again) = m.run(Command::RetryRun(Box::new(retry))) else {
-                panic!("the retry did not start")
-            };
-            for run in [runs[0], again.run] {
-                let trace = m.get_run(run).flow.as_ref().and_then(|flow| flow.flow.trace.clone());
-                assert_eq!(trace.as_deref(), expected, "{level}");
-            }
-            let carried = m.view().spec(*callback, 1).unwrap().and_then(|spec| spec.carried);
-            assert_eq!(carried.and_then(|carried| carried.trace).as_deref(), expected, "{level}");
+            let successor = m.view().live_runs(None, 9).unwrap()[0].id;
+            let payload = m.view().run_blob(successor, RunBlob::Payload).unwrap().unwrap();
+            assert!(payload.as_str().contains(reason), "{payload:?}");
         }
     }
 
     #[test]
     fn callback_is_retried_for_a_day() {
-        for (level, retry) in [(Level::RETRY_NOW, Retry::default()), (Level::PATIENCE, CALLBACK_RETRY)] {
-            let mut m = Machine::at_level(level).with_node();
-            let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
-            m.create("a", TaskSpec { callback: Some(receiver), ..manual_task() }, None);
-            let run = m.trigger("a");
-            m.outcome(run, Outcome::Succeeded);
-            assert!(follow(&mut m, run));
-            let followed = m.get_run(run).flow.as_ref().map(|flow| flow.followed.clone());
-            let Some(OnEndState::Done { callback: Some(callback), .. }) = followed else { panic!("{followed:?}") };
-            assert_eq!(m.view().spec(callback, 1).unwrap().map(|spec| spec.retry), Some(retry), "{level}");
-        }
+        let mut m = Machine::new();
+        let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
+        m.create("a", TaskSpec { callback: Some(receiver), ..manual_task() }, None);
+        let run = m.trigger("a");
+        m.outcome(run, Outcome::Succeeded);
+        assert!(follow(&mut m, run));
+        let followed = m.get_run(run).flow.as_ref().map(|flow| flow.followed.clone());
+        let Some(OnEndState::Done { callback: Some(callback), .. }) = followed else { panic!("{followed:?}") };
+        assert_eq!(m.view().spec(callback, 1).unwrap().map(|spec| spec.retry), Some(CALLBACK_RETRY));
         let delays = (1..CALLBACK_RETRY.max_attempts)
             .map(|failed| (CALLBACK_RETRY.initial.0 << (failed - 1).min(20)).min(CALLBACK_RETRY.max.0));
         let total = Millis(delays.sum());
@@ -335,17 +344,15 @@ mod tests {
 
     #[test]
     fn callback_is_subject_to_the_task_quota() {
-        for (level, tasks) in [(Level::PACE, 2), (Level::ACCOUNTS, 1)] {
-            let mut m = Machine::at_level(level).with_node();
-            let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
-            m.create("a", TaskSpec { callback: Some(receiver), ..manual_task() }, None);
-            let run = m.trigger("a");
-            m.outcome(run, Outcome::Succeeded);
-            let quota = Quota { tasks: Some(1), ..Quota::default() };
-            assert_eq!(m.run(Command::SetQuota { namespace: "default".into(), quota }), Reply::Done);
-            assert!(follow(&mut m, run));
-            assert_eq!(m.view().counts().unwrap().tasks, tasks, "{level}");
-        }
+        let mut m = Machine::new();
+        let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
+        m.create("a", TaskSpec { callback: Some(receiver), ..manual_task() }, None);
+        let run = m.trigger("a");
+        m.outcome(run, Outcome::Succeeded);
+        let quota = Quota { tasks: Some(1), ..Quota::default() };
+        assert_eq!(m.run(Command::SetQuota { namespace: "default".into(), quota }), Reply::Done);
+        assert!(follow(&mut m, run));
+        assert_eq!(m.view().counts().unwrap().tasks, 1);
     }
 
     #[test]

@@ -235,9 +235,6 @@ mod tests {
         assert!(m.outcome(runs[0], Outcome::Missed) && m.outcome(runs[1], Outcome::Succeeded));
         assert_eq!((m.task(id).tally.fired, m.task(id).tally.not_started), (2, 1));
         assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
-        let item = |result| OutcomeItem { run: runs[0], token: Token(1), result, status: None, error: String::new() };
-        let required_level = |result| Command::Outcomes { lines: vec![item(Outcome::Succeeded), item(result)] }.since();
-        assert_eq!([Outcome::Failed, Outcome::Missed].map(required_level), [Level::FIRST, Level::ACCOUNTS]);
     }
 
     #[test]

@@ -5,15 +5,16 @@
 //! Parts are created and cancelled in batches, because the work per log entry is bounded. Nothing here executes a part.
 
 use campanile_model::{
-    AttemptItem, CatchUp, CatchUpPolicy, Counts, EXEC_QUEUE, FanOut, HANDLER_QUEUE, Inherited, Json, Level, Millis,
-    OnEndState, Origin, Outcome, PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Run,
-    RunContext, RunState, Schedule, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkerOrder,
-    WorkerState, labels_match, limits, parse_node_worker,
+    AttemptItem, CatchUp, CatchUpPolicy, Counts, FanOut, Inherited, Json, Level, Millis, OnEndState, Origin, Outcome,
+    PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Run, RunContext, RunState, Schedule, TaskId,
+    TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkerOrder, WorkerState, labels_match, limits,
+    parse_node_worker,
 };
 use campanile_seam::{knob, sometimes};
 
 use super::RunInput;
 use crate::apply::context::{Apply, ApplyResult};
+use crate::attempt_error::AttemptError;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::lookups;
@@ -49,16 +50,9 @@ fn part_spec(part: Part, run: &Run, parent_spec: TaskSpec, own_payload: Option<J
     }
 }
 
-/// Explains why a broadcast found no worker. The text fits into an attempt record for any queue name.
-fn no_workers_error(queue: &str, have_labels: bool) -> String {
-    let with_labels = if have_labels { " with the labels wanted" } else { "" };
-    match queue.strip_prefix(HANDLER_QUEUE) {
-        Some(handler) => format!("no node{with_labels} has a handler {handler:?}, or all that do are down or paused"),
-        None if queue == EXEC_QUEUE => {
-            format!("no node{with_labels} runs commands (exec_allow), or all that do are down or paused")
-        }
-        None => format!("no worker of queue {queue:?}{with_labels} was heard in the last minute, or all are paused"),
-    }
+/// Whether the queue is an internal one that nodes serve.
+fn is_node_queue(queue: &str) -> bool {
+    queue.starts_with('@')
 }
 
 impl Apply<'_> {
@@ -243,12 +237,11 @@ impl Apply<'_> {
     /// Returns the names of the workers that a broadcast would reach now, or an error for the attempt record.
     fn broadcast_workers(&self, namespace: &str, spec: &TaskSpec) -> StoreResult<Result<Vec<String>, String>> {
         let (Some(queue), Some(broadcast)) = (spec.target.queue(), &spec.broadcast) else {
-            return Ok(Err("no worker does what it wants".to_owned()));
+            return Ok(Err(self.error_text(AttemptError::BroadcastUnsupported)));
         };
         let worker_count = self.cached.workers.get(namespace).copied().unwrap_or_default();
         if worker_count > limits::BROADCAST_WORKERS {
-            let max = limits::BROADCAST_WORKERS;
-            return Ok(Err(format!("the namespace remembers {worker_count} workers, and {max} can be looked at")));
+            return Ok(Err(self.error_text(AttemptError::TooManyWorkersToScan { count: worker_count })));
         }
         let selectors = || spec.target.labels().into_iter().chain([&broadcast.labels]);
         let prefix = schema::subspace_key(self.partition, Subspace::Worker, namespace, "");
@@ -265,14 +258,11 @@ impl Apply<'_> {
             }
         }
         Ok(match found.len() {
-            // Older builds write this text even if no labels are required, and all replicas must store the same row.
-            0 if self.cached.globals.level < Level::RETRY_NOW => {
-                Err(format!("no worker of queue {queue:?} that was heard in the last minute has the labels wanted"))
+            0 => {
+                let has_labels = selectors().any(|labels| !labels.is_empty());
+                Err(self.error_text(AttemptError::NoWorkers { queue: &queue, has_labels }))
             }
-            0 => Err(no_workers_error(&queue, selectors().any(|labels| !labels.is_empty()))),
-            count if count > limits::SHARDS as usize => {
-                Err(format!("{count} workers are to do it, and a run has at most {} parts", limits::SHARDS))
-            }
+            count if count > limits::SHARDS as usize => Err(self.error_text(AttemptError::TooManyParts { count })),
             _ => Ok(found),
         })
     }
@@ -280,22 +270,16 @@ impl Apply<'_> {
     /// Whether a worker can take a broadcast part. A node must be up: a recent contact is not enough, because the node
     /// may have been lost since.
     fn is_worker_available(&self, queue: &str, worker: &str, row: &WorkerState) -> bool {
-        match parse_node_worker(worker).filter(|_| self.is_node_queue(queue)) {
+        match parse_node_worker(worker).filter(|_| is_node_queue(queue)) {
             Some(id) => row.order == WorkerOrder::Work && self.cached.nodes.get(&id).is_some_and(|node| node.up),
             None => row.is_accepting_runs(self.time),
         }
     }
 
-    /// Whether the queue is an internal one that nodes serve. Always false at levels whose builds treat nodes as
-    /// ordinary workers.
-    fn is_node_queue(&self, queue: &str) -> bool {
-        self.cached.globals.level >= Level::ROOM && queue.starts_with('@')
-    }
-
     /// Whether a run waits in the private queue of a node that is lost.
     pub fn targets_lost_node(&self, run: &Run) -> bool {
         let route = run.work.as_ref().map(|work| &work.route).filter(|_| run.is_in_queue());
-        let worker = route.filter(|route| self.is_node_queue(&route.queue)).and_then(|route| route.worker.as_deref());
+        let worker = route.filter(|route| is_node_queue(&route.queue)).and_then(|route| route.worker.as_deref());
         let node = worker.and_then(parse_node_worker);
         node.is_some_and(|id| self.cached.nodes.get(&id).is_none_or(|node| !node.up))
     }
@@ -306,7 +290,8 @@ impl Apply<'_> {
         let mut error = String::new();
         if let Some(work) = run.work.as_mut() {
             work.stage = QueueStage::Outside;
-            error = format!("{} was lost before it began", work.route.worker.as_deref().unwrap_or_default());
+            let worker = work.route.worker.as_deref().unwrap_or_default();
+            error = self.error_text(AttemptError::NodeLost { worker });
         }
         (run.state, run.token) = (RunState::Running, Token::at(self.next_log_position()));
         run.attempt += 1;
@@ -320,7 +305,7 @@ impl Apply<'_> {
     fn fan_out_start_time(&self, run: &Run) -> StoreResult<Timestamp> {
         let is_broadcast = run.flow.as_ref().is_some_and(|flow| matches!(flow.flow.fan, Some(FanOut::Each(_))));
         let task = if is_broadcast { Some(schema::required_task(&self.read(), run.task)?) } else { None };
-        let route = task.and_then(|task| task.route).filter(|route| self.is_node_queue(&route.queue));
+        let route = task.and_then(|task| task.route).filter(|route| is_node_queue(&route.queue));
         let created_at = route.and_then(|route| self.queue_created_at(&route));
         Ok(created_at.map_or(self.time, |created_at| created_at.saturating_add(NODE_REGISTRATION_DELAY).max(self.time)))
     }
@@ -355,18 +340,17 @@ impl Apply<'_> {
             sometimes!(ChildRunsJoined);
             (Outcome::Succeeded, String::new())
         } else {
-            (Outcome::Failed, format!("{succeeded} of {total} parts have succeeded, and {needed} had to"))
+            (Outcome::Failed, self.error_text(AttemptError::TooFewPartsSucceeded { succeeded, total, needed }))
         };
         self.finish_attempt(parent, None, outcome, None, error)?;
         Ok(())
     }
 
     /// Cancels a parent with a grace period: its parts must end by the deadline, and it ends with the last one. Returns
-    /// false and changes nothing unless the run is running, all its parts exist, and the feature level allows it.
+    /// false and changes nothing unless the run is running and all its parts exist.
     pub fn cancel_parts_by(&mut self, run: &mut Run, deadline: Timestamp) -> bool {
         let has_all_parts = run.state == RunState::Running && run.shards().is_some() && !run.has_pending_parts();
-        let is_supported = self.cached.globals.level >= Level::ROOM;
-        let Some(flow) = run.flow.as_mut().filter(|_| has_all_parts && is_supported) else { return false };
+        let Some(flow) = run.flow.as_mut().filter(|_| has_all_parts) else { return false };
         flow.cancelled_by = Some(deadline);
         // From here on, `made` counts the parts that have been notified of the cancel.
         flow.parts.iter_mut().for_each(|parts| parts.made = 0);

@@ -155,15 +155,13 @@ fn second_cancel_of_a_parent_waits_only_with_a_grace_period() {
 fn graceful_cancel_waits_only_for_existing_parts() {
     let concurrency = Some(Concurrency { key: "k".into(), limit: 9 });
     let cases = [
-        (Level::ROOM, sharded(2, 1000), RunState::Running),
-        // This level has no graceful cancel of parts.
-        (Level::TENANCY, sharded(2, 1000), RunState::Cancelled),
-        (Level::ROOM, TaskSpec { concurrency, ..manual_task() }, RunState::Cancelled),
+        (sharded(2, 1000), RunState::Running),
+        (TaskSpec { concurrency, ..manual_task() }, RunState::Cancelled),
         // The broadcast has found no workers yet.
-        (Level::ROOM, broadcast_spec(), RunState::Cancelled),
+        (broadcast_spec(), RunState::Cancelled),
     ];
-    for (number, (level, spec, expected)) in cases.into_iter().enumerate() {
-        let mut m = Machine::at_level(level).with_node();
+    for (number, (spec, expected)) in cases.into_iter().enumerate() {
+        let mut m = Machine::new();
         m.create("a", spec, None);
         let run = m.trigger("a");
         drive(&mut m, run, AttemptAction::Parts);
@@ -183,7 +181,7 @@ fn broadcast_has_a_part_for_each_available_worker() {
     assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
     let run = m.get_run(parent);
     assert_eq!(run.state, RunState::Retrying, "no worker has registered yet");
-    assert!(run.attempts[0].error.contains("with the labels wanted"), "{:?}", run.attempts);
+    assert!(run.attempts[0].error.contains("with the required labels"), "{:?}", run.attempts);
     let about = |zone, queue: &str| AboutWorker {
         labels: labels(zone),
         queues: vec![queue.to_owned()],
@@ -278,28 +276,25 @@ fn every_node_that_is_up_has_a_part() {
 }
 
 #[test]
-fn older_levels_treat_a_node_as_an_ordinary_worker() {
-    for (level, start_secs, expected) in [(Level::TENANCY, 0, 2), (Level::ROOM, 2, 1)] {
-        let mut m = Machine::at_level(level).with_node();
-        let (broadcast, target) = (Some(Broadcast::default()), ExecTarget::new(vec!["/bin/true".into()]));
-        m.create("a", TaskSpec { broadcast, ..TaskSpec::new(Vec::new(), Target::Exec(target)) }, None);
-        m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() });
-        let about = AboutWorker { queues: vec![EXEC_QUEUE.to_owned()], ..AboutWorker::default() };
-        let workers = ["node-1", "node-2"].map(|name| (worker(name), about.clone()));
-        m.run(Command::HearWorkers { workers: workers.into() });
-        m.run(Command::NodeLost { node: NodeId(2), shards: Vec::new() });
-        let run = m.trigger("a");
-        let armed = Effect::RunTimerArmed { run, token: m.get_run(run).token, wake_at: at(start_secs) };
-        assert!(m.effects.contains(&armed), "{level}: {:?}", m.effects);
-        assert_eq!(drive(&mut m, run, AttemptAction::Parts), 1);
-        assert_eq!(m.get_run(run).shards(), Some((expected, expected)), "{level}");
-    }
+fn broadcast_waits_for_nodes_to_register_and_skips_lost_ones() {
+    let mut m = Machine::new();
+    let (broadcast, target) = (Some(Broadcast::default()), ExecTarget::new(vec!["/bin/true".into()]));
+    m.create("a", TaskSpec { broadcast, ..TaskSpec::new(Vec::new(), Target::Exec(target)) }, None);
+    m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() });
+    let about = AboutWorker { queues: vec![EXEC_QUEUE.to_owned()], ..AboutWorker::default() };
+    let workers = ["node-1", "node-2"].map(|name| (worker(name), about.clone()));
+    m.run(Command::HearWorkers { workers: workers.into() });
+    m.run(Command::NodeLost { node: NodeId(2), shards: Vec::new() });
+    let run = m.trigger("a");
+    let armed = Effect::RunTimerArmed { run, token: m.get_run(run).token, wake_at: at(2) };
+    assert!(m.effects.contains(&armed), "{:?}", m.effects);
+    assert_eq!(drive(&mut m, run, AttemptAction::Parts), 1);
+    assert_eq!(m.get_run(run).shards(), Some((1, 1)));
 }
 
 #[test]
 fn lost_node_does_not_block_a_broadcast() {
-    // The first level that distinguishes nodes from other workers.
-    let mut m = Machine::at_level(Level::ROOM).with_node();
+    let mut m = Machine::new();
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
     m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }, None);
     m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() });
@@ -319,7 +314,7 @@ fn lost_node_does_not_block_a_broadcast() {
     let retrying = m.get_run(run);
     assert_eq!((retrying.state, retrying.attempt), (RunState::Retrying, 1));
     let record = (retrying.attempts[0].result, retrying.attempts[0].error.as_str());
-    assert_eq!(record, (AttemptResult::Failed, "node-2 was lost before it began"));
+    assert_eq!(record, (AttemptResult::Failed, "node-2 was lost before it started the run"));
     assert!(!times_out(&mut m, None), "the run waits for its retry, not for the node");
     m.now = at(60);
     assert!(m.attempt(run, retrying.token, AttemptAction::Retry));
@@ -444,7 +439,7 @@ fn broadcast_without_workers_retries_up_to_max_attempts() {
     assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
     let run = m.get_run(parent);
     assert_eq!((run.state, run.attempt), (RunState::Failed, 2));
-    assert_eq!(run.attempts[1].error, r#"no worker of queue "mail" was heard in the last minute, or all are paused"#);
+    assert_eq!(run.attempts[1].error, r#"no worker of queue "mail" was seen in the last minute, or all are paused"#);
     let nodes = [
         (Target::Exec(ExecTarget::new(vec!["/bin/true".into()])), "no node runs commands"),
         (Target::Handler(HandlerTarget::new("press")), r#"no node has a handler "press""#),
@@ -458,13 +453,18 @@ fn broadcast_without_workers_retries_up_to_max_attempts() {
 }
 
 #[test]
-fn older_levels_keep_the_old_no_workers_error() {
-    for (level, error) in [(Level::LETTERS, "has the labels wanted"), (Level::RETRY_NOW, "or all are paused")] {
-        let mut m = Machine::at_level(level).with_node();
-        m.create("a", broadcast_spec(), None);
+fn attempt_errors_keep_their_released_text_at_level_15() {
+    let cases = [
+        (broadcast_spec(), r#"no worker of queue "mail" was heard in the last minute, or all are paused"#),
+        (sharded(3, 1000), r#"namespace "default" has 1 tasks, 3 more are asked for, and 2 are allowed"#),
+    ];
+    for (spec, error) in cases {
+        let mut m = Machine::at_level(Level::BASELINE).with_node();
+        m.create("a", spec, None);
         let parent = m.trigger("a");
+        set_quota(&mut m, Quota { tasks: Some(2), ..Quota::default() });
         assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
-        assert!(m.get_run(parent).attempts[0].error.ends_with(error), "{level}: {:?}", m.get_run(parent).attempts);
+        assert_eq!(m.get_run(parent).attempts[0].error, error);
     }
 }
 
@@ -506,21 +506,19 @@ fn fan_out_stopped_by_quota(m: &mut Machine, retry: Retry) -> (RunId, Vec<TaskId
     assert!(m.attempt(parent, token, AttemptAction::Parts));
     set_quota(m, Quota { tasks: Some(u64::from(PARTS_AT_ONCE) + 1), ..Quota::default() });
     assert!(m.attempt(parent, token, AttemptAction::Parts));
-    assert!(m.get_run(parent).attempts[0].error.contains("are allowed"), "{:?}", m.get_run(parent).attempts);
+    assert!(m.get_run(parent).attempts[0].error.contains("but its quota is"), "{:?}", m.get_run(parent).attempts);
     (parent, parts_of(m, parent))
 }
 
 #[test]
 fn scheduled_fan_out_respects_the_task_quota() {
-    for (level, state) in [(Level::PACE, RunState::Running), (Level::ACCOUNTS, RunState::Retrying)] {
-        for (max_tasks, state) in [(3, state), (4, RunState::Running)] {
-            let mut m = Machine::at_level(level).with_node();
-            let id = m.create("a", TaskSpec { shards: Some(3), ..recurring() }, next(60));
-            set_quota(&mut m, Quota { tasks: Some(max_tasks), live_runs: Some(0), ..Quota::default() });
-            let parent = m.fire(id, next(120)).unwrap();
-            assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
-            assert_eq!(m.get_run(parent).state, state, "{max_tasks} tasks at level {level}");
-        }
+    for (max_tasks, state) in [(3, RunState::Retrying), (4, RunState::Running)] {
+        let mut m = Machine::new();
+        let id = m.create("a", TaskSpec { shards: Some(3), ..recurring() }, next(60));
+        set_quota(&mut m, Quota { tasks: Some(max_tasks), live_runs: Some(0), ..Quota::default() });
+        let parent = m.fire(id, next(120)).unwrap();
+        assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
+        assert_eq!(m.get_run(parent).state, state, "{max_tasks} tasks");
     }
 }
 

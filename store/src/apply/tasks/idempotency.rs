@@ -3,7 +3,7 @@
 
 use std::ops::Bound;
 
-use campanile_model::{Code, Idempotency, IdempotencyRow, Level, Partition, Reply, limits};
+use campanile_model::{Code, Idempotency, IdempotencyRow, Partition, Reply, limits};
 use campanile_seam::{knob, planted, sometimes};
 
 use crate::apply::CachedNamespace;
@@ -93,9 +93,7 @@ impl Apply<'_> {
     /// Counts a namespace's idempotency keys.
     fn idempotency_key_count(&self, namespace: &str) -> u64 {
         let CachedNamespace { row, run_keys, .. } = &self.cached.namespaces[namespace];
-        // Below this level, dedup and rate keys count against the same limit.
-        let excluded = if self.cached.globals.level < Level::ROOM { 0 } else { run_keys.rates + run_keys.dedups };
-        row.counts.idempotency_keys - excluded
+        row.counts.idempotency_keys - run_keys.rates - run_keys.dedups
     }
 
     /// Updates the namespace's counts after a key was added or removed.
@@ -154,36 +152,26 @@ mod tests {
     #[test]
     fn idempotency_key_limit_excludes_dedup_and_rate_keys() {
         let limit = limits::IDEMPOTENCY_KEYS;
-        let cases = [
-            (Level::ROOM, limit + 4, None),
-            (Level::ROOM, limit + 5, Some(Code::QuotaExceeded)),
-            (Level::TENANCY, limit - 1, None),
-            (Level::TENANCY, limit, Some(Code::QuotaExceeded)),
-        ];
-        for (level, all, rejected) in cases {
-            let mut m = Machine::at_level(level).with_node();
+        let cases = [(limit + 4, None), (limit + 5, Some(Code::QuotaExceeded))];
+        for (all, rejected) in cases {
+            let mut m = Machine::new();
             m.create("a", manual_task(), None);
             set_key_counts(&mut m, RunKeyCounts { rates: 2, dedups: 3 }, all);
-            assert_eq!(code(&m.run(trigger(Some("new")))), rejected, "{all} keys at level {level}");
+            assert_eq!(code(&m.run(trigger(Some("new")))), rejected, "{all} keys");
         }
     }
 
     #[test]
     fn dedup_and_rate_keys_are_limited_separately() {
         let limit = limits::RUN_KEYS;
-        let cases = [
-            (Level::ROOM, limit - 1, limit - 1, false),
-            (Level::ROOM, limit, 0, true),
-            (Level::ROOM, 0, limit, true),
-            (Level::TENANCY, limit, limit, false),
-        ];
-        for (level, rates, dedups, rejected) in cases {
-            let mut m = Machine::at_level(level).with_node();
+        let cases = [(limit - 1, limit - 1, false), (limit, 0, true), (0, limit, true)];
+        for (rates, dedups, rejected) in cases {
+            let mut m = Machine::new();
             m.create("a", with_keys(), None);
             set_key_counts(&mut m, RunKeyCounts { rates, dedups }, rates + dedups);
             let actual = code(&m.run(trigger(None)));
             let expected = rejected.then_some(Code::QuotaExceeded);
-            assert_eq!(actual, expected, "{rates} rates, {dedups} dedups at level {level}");
+            assert_eq!(actual, expected, "{rates} rates, {dedups} dedups");
         }
         let mut m = Machine::new();
         m.create("a", with_keys(), None);

@@ -1,11 +1,11 @@
 //! Arms the timers of tasks. A paused task wakes less often the longer it is paused, and together with other paused
 //! tasks, only to record the occurrences that it has skipped.
 
-use campanile_model::{Level, Millis, Next, Reply, TaskId, TaskState, TaskStatus, Timestamp};
+use campanile_model::{Millis, Next, Reply, TaskId, TaskState, TaskStatus, Timestamp};
 
 use crate::apply::context::{Apply, ApplyResult};
 use crate::effect::{Effect, TaskTimer};
-use crate::schema;
+use crate::{legacy, schema};
 
 /// The shortest interval at which a paused task wakes to record its skipped occurrences in the ledger.
 const PAUSED_MIN_INTERVAL: Millis = Millis::from_secs(5);
@@ -51,14 +51,8 @@ impl<'a> Apply<'a> {
         }
         let wake_at = next.due_at.max(self.time);
         let wake_at = match task.status {
-            TaskStatus::Paused if self.cached.globals.level >= Level::PACE => {
-                paused_wake_at(wake_at, paused_interval(task, next, self.time))
-            }
-            TaskStatus::Paused if self.cached.globals.level >= Level::ROOM => {
-                paused_wake_at(wake_at, PAUSED_MIN_INTERVAL)
-            }
-            // Below `Level::ROOM`, each paused task wakes on its own.
-            TaskStatus::Paused => wake_at.max(self.time.saturating_add(PAUSED_MIN_INTERVAL)),
+            TaskStatus::Paused => legacy::paused_wake_at(self.level(), next.due_at, self.time)
+                .unwrap_or_else(|| paused_wake_at(wake_at, paused_interval(task, next, self.time))),
             _ => wake_at,
         };
         self.arm_task_timer_at(task, next, wake_at);
@@ -140,8 +134,8 @@ mod tests {
     }
 
     /// Returns the seconds between wake-ups of a task that stays paused for two hours.
-    fn wake_gaps_while_paused(level: Level, spacing: Millis, schedules: usize) -> Vec<u64> {
-        let mut m = Machine::at_level(level).with_node();
+    fn wake_gaps_while_paused(spacing: Millis, schedules: usize) -> Vec<u64> {
+        let mut m = Machine::new();
         let due = |at: Timestamp| Some(Next { scheduled_at: at, due_at: at });
         let spec = TaskSpec { schedules: vec![Schedule::Every(spacing); schedules], ..recurring() };
         let id = m.create("a", spec, due(at(0).saturating_add(spacing)));
@@ -166,14 +160,12 @@ mod tests {
     #[test]
     fn paused_task_wakes_less_often_over_time() {
         let often = Millis(100);
-        let gaps = wake_gaps_while_paused(Level::PACE, often, 1);
+        let gaps = wake_gaps_while_paused(often, 1);
         assert!(gaps.len() < 40, "{gaps:?}");
         assert_eq!((gaps[0], gaps.last()), (5, Some(&2560)));
         // With two schedules the leader enumerates occurrences, so few may accumulate.
-        assert_eq!(wake_gaps_while_paused(Level::PACE, often, 2).iter().max(), Some(&40));
-        assert_eq!(wake_gaps_while_paused(Level::PACE, Millis::from_mins(1), 2).iter().max(), Some(&2560));
-        let before = wake_gaps_while_paused(Level::PATIENCE, often, 1);
-        assert!(before.iter().all(|secs| *secs == 5), "the interval is fixed at older levels");
+        assert_eq!(wake_gaps_while_paused(often, 2).iter().max(), Some(&40));
+        assert_eq!(wake_gaps_while_paused(Millis::from_mins(1), 2).iter().max(), Some(&2560));
     }
 
     #[test]
@@ -204,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn paused_tasks_wake_separately_at_old_levels() {
-        for (level, wake_at) in [(Level::TENANCY, at(5)), (Level::ROOM, at(0).saturating_add(PAUSED_WAKE_OFFSET))] {
+    fn paused_tasks_wake_separately_at_level_1() {
+        for (level, wake_at) in [(Level::FIRST, at(5)), (Level::BASELINE, at(0).saturating_add(PAUSED_WAKE_OFFSET))] {
             let mut m = Machine::at_level(level).with_node();
             m.create("a", recurring(), next(1));
             m.pause("a");

@@ -38,10 +38,7 @@ fn truncate(name: &str, max_bytes: usize) -> String {
 impl Apply<'_> {
     /// Applies a command on behalf of its actor, and audits it.
     pub fn apply_authenticated(&mut self, request: &Authenticated) -> StoreResult<Reply> {
-        // Below this level, a fencing token alone proves a lease, and repeats, no-ops and overlong names are audited as
-        // they come.
-        let level_reached = self.cached.globals.level >= Level::ROOM;
-        (self.is_external, self.is_repeated) = (level_reached && request.by.name != CLUSTER, false);
+        (self.is_external, self.is_repeated) = (request.by.name != CLUSTER, false);
         let reply = self.command(&request.command);
         self.is_external = false;
         let reply = reply?;
@@ -51,19 +48,16 @@ impl Apply<'_> {
         // again.
         let should_audit =
             action.right != Right::Work && request.by.name != CLUSTER && rejection_code != Some(Code::Conflict);
-        let should_audit =
-            should_audit && (!level_reached || (!self.is_repeated && is_worth_auditing(&request.command, &reply)));
+        let should_audit = should_audit && !self.is_repeated && is_worth_auditing(&request.command, &reply);
         if should_audit {
             let task =
                 if let Reply::Task(TaskReply { id, version, .. }) = &reply { Some((id, *version)) } else { None };
             let task_id = task.map(|(id, _)| id.to_string()).unwrap_or_default();
-            let name_limit = |bytes| if level_reached { bytes } else { usize::MAX };
-            let resource =
-                if action.to.is_empty() { task_id } else { truncate(&action.to, name_limit(limits::NAME_BYTES)) };
+            let resource = if action.to.is_empty() { task_id } else { truncate(&action.to, limits::NAME_BYTES) };
             self.write_audit_row(AuditRow {
                 by: request.by.clone(),
                 did: action.did.to_owned(),
-                namespace: action.namespace.map(|name| truncate(name, name_limit(limits::NAMESPACE_BYTES))),
+                namespace: action.namespace.map(|name| truncate(name, limits::NAMESPACE_BYTES)),
                 to: resource,
                 version: task.map(|(_, version)| version),
                 refused: rejection_code,
@@ -97,18 +91,14 @@ impl Apply<'_> {
     }
 
     fn write_audit_row(&mut self, mut row: AuditRow) -> StoreResult<()> {
-        if self.cached.globals.level >= Level::ACCOUNTS {
-            self.add_task_name_to_audit(&mut row)?;
-            self.add_token_creator(&mut row.by)?;
-        }
+        self.add_task_name_to_audit(&mut row)?;
+        self.add_token_creator(&mut row.by)?;
         let position = self.next_log_position();
         let key = schema::audit_key(self.partition, self.time, position);
         self.access_counts_mut().rows += 1;
-        if self.cached.globals.level >= Level::ROOM {
-            let bucket = row.by.audit_bucket();
-            self.overlay.put(schema::NAMES, schema::audit_index_key(bucket, &key), Vec::new());
-            self.adjust_audit_count(bucket, 1);
-        }
+        let bucket = row.by.audit_bucket();
+        self.overlay.put(schema::NAMES, schema::audit_index_key(bucket, &key), Vec::new());
+        self.adjust_audit_count(bucket, 1);
         schema::put_audit(self.overlay, key, &row);
         Ok(())
     }
@@ -127,8 +117,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Adds the creator of the caller's token to the actor, which selects the audit bucket: see [`Actor::share`]. All
-    /// revoked tokens count as having one creator. Otherwise each token that revokes itself would get its own bucket.
+    /// Adds the creator of the caller's token to the actor, which selects the audit bucket ([`Actor::audit_bucket`]).
+    /// All revoked tokens count as having one creator, or each token that revokes itself would get its own bucket.
     fn add_token_creator(&self, by: &mut Actor) -> StoreResult<()> {
         let Some(name) = by.name.strip_prefix("token:") else { return Ok(()) };
         let creator = match schema::token(&self.read(), &self.token_key(name))? {
@@ -206,7 +196,7 @@ impl Apply<'_> {
     /// rows are removed.
     fn fullest_audit_bucket(&self, max_kept: u64) -> (Option<u64>, u64) {
         let rows = self.cached.access.rows;
-        if rows <= max_kept || self.cached.globals.level < Level::ROOM {
+        if rows <= max_kept {
             return (None, max_kept);
         }
         let counts = &self.cached.audit_counts;

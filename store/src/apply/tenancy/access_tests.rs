@@ -61,26 +61,22 @@ fn audit_records_callers_changes_and_rejections() {
 
 #[test]
 fn repeated_request_is_audited_once() {
-    for (level, rows) in [(Level::ROOM, 2), (Level::TENANCY, 3)] {
-        let mut m = Machine::at_level(level).with_node();
-        m.create("a", manual_task(), None);
-        for key in ["x", "x", "y"] {
-            let idempotency = Some(Idempotency { key: key.into(), fingerprint: 1 });
-            m.run(as_actor("token:ci", Command::TriggerTask(TriggerTask { task: named("a"), idempotency })));
-        }
-        assert_eq!(audit(&m).len(), rows, "{level}");
+    let mut m = Machine::new();
+    m.create("a", manual_task(), None);
+    for key in ["x", "x", "y"] {
+        let idempotency = Some(Idempotency { key: key.into(), fingerprint: 1 });
+        m.run(as_actor("token:ci", Command::TriggerTask(TriggerTask { task: named("a"), idempotency })));
     }
+    assert_eq!(audit(&m).len(), 2);
 }
 
 #[test]
-fn no_ops_are_audited_only_at_old_levels() {
-    for (level, rows) in [(Level::ROOM, 1), (Level::TENANCY, 2)] {
-        let mut m = Machine::at_level(level).with_node();
-        m.create("a", manual_task(), None);
-        let pause = || Command::PauseTask(PauseTask { task: named("a"), if_version: None });
-        m.run_all(vec![as_actor("token:ci", pause()), as_actor("token:ci", pause())]);
-        assert_eq!(audit(&m).len(), rows, "{level}");
-    }
+fn no_ops_are_not_audited() {
+    let mut m = Machine::new();
+    m.create("a", manual_task(), None);
+    let pause = || Command::PauseTask(PauseTask { task: named("a"), if_version: None });
+    m.run_all(vec![as_actor("token:ci", pause()), as_actor("token:ci", pause())]);
+    assert_eq!(audit(&m).len(), 1);
 }
 
 /// Builds a command that writes `count` audit rows for this actor.
@@ -118,23 +114,20 @@ fn busy_actor_does_not_evict_rows_of_others() {
 
 #[test]
 fn creating_many_tokens_does_not_evict_rows_of_others() {
-    // At the older level, each token has its own bucket.
-    for (level, quiet) in [(Level::PACE, 3), (Level::ACCOUNTS, 9)] {
-        let mut m = Machine::at_level(level).with_node();
-        m.run(audit_rows("token:quiet", 9));
-        let commands = (0..200).flat_map(|number| {
-            let (name, mut token) = (format!("made-{number}"), token("viewer", None));
-            token.created_by = "token:boss".into();
-            let activity = audit_rows(&format!("token:{name}"), 5);
-            [Command::CreateToken { name, token }, activity]
-        });
-        m.run_all(commands.collect());
-        let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 700, max_rows: 999 };
-        while m.run(trim.clone()) != (Reply::Lines { done: 0 }) {}
-        let query = AuditQuery { actor: Some("token:quiet".into()), max: 99, ..AuditQuery::default() };
-        assert_eq!(m.view().list_audit(&query).unwrap().items.len(), quiet, "{level}");
-        assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
-    }
+    let mut m = Machine::new();
+    m.run(audit_rows("token:quiet", 9));
+    let commands = (0..200).flat_map(|number| {
+        let (name, mut token) = (format!("made-{number}"), token("viewer", None));
+        token.created_by = "token:boss".into();
+        let activity = audit_rows(&format!("token:{name}"), 5);
+        [Command::CreateToken { name, token }, activity]
+    });
+    m.run_all(commands.collect());
+    let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 700, max_rows: 999 };
+    while m.run(trim.clone()) != (Reply::Lines { done: 0 }) {}
+    let query = AuditQuery { actor: Some("token:quiet".into()), max: 99, ..AuditQuery::default() };
+    assert_eq!(m.view().list_audit(&query).unwrap().items.len(), 9);
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
 #[test]
@@ -179,9 +172,15 @@ fn old_rows_are_trimmed_when_the_audit_is_exactly_full() {
 
 #[test]
 fn rows_from_before_buckets_count_as_one_bucket() {
-    let mut m = Machine::at_level(Level::TENANCY);
-    m.run(audit_rows("token:old", 9));
-    m.run(Command::RaiseLevel { to: Level::ROOM });
+    let mut m = Machine::empty();
+    // A state that was raised from an unreleased level may have rows that are in no bucket.
+    let batch = m.applier.pending_batch().unwrap();
+    let row = AuditRow { by: Actor { name: "token:old".into(), ..Actor::default() }, count: 1, ..AuditRow::default() };
+    for position in 0..9 {
+        let key = crate::schema::audit_key(Partition::FIRST, at(0), LogPosition::new(Partition::FIRST, 1, position));
+        crate::schema::put_audit(&mut batch.overlay, key, &row);
+    }
+    (batch.cached.access.rows, batch.cached.access_changed) = (9, true);
     m.run(audit_rows("token:new", 5));
     assert_eq!(rows_by_actor(&m).values().sum::<usize>(), 14);
     let trim = |kept| Command::TrimAudit { before: Timestamp::MIN, kept, max_rows: 99 };
@@ -332,17 +331,15 @@ fn audit_records_the_id_of_a_created_task() {
 
 #[test]
 fn task_addressed_by_id_is_found_in_the_audit_by_name() {
-    for (level, found) in [(Level::PACE, 0), (Level::ACCOUNTS, 1)] {
-        let mut m = Machine::at_level(level).with_node();
-        let id = m.create("backup", manual_task(), None).to_string();
-        let delete = DeleteTask { task: named(&id), if_version: None, cancel_runs: false };
-        m.run(as_actor("token:ci", Command::DeleteTask(delete)));
-        let rows = ["backup", "default/backup", &id].map(|to| {
-            let query = AuditQuery { resource: Some(to.into()), max: 9, ..AuditQuery::default() };
-            m.view().list_audit(&query).unwrap().items.len()
-        });
-        assert_eq!(rows, [found, found, 1], "{level}");
-    }
+    let mut m = Machine::new();
+    let id = m.create("backup", manual_task(), None).to_string();
+    let delete = DeleteTask { task: named(&id), if_version: None, cancel_runs: false };
+    m.run(as_actor("token:ci", Command::DeleteTask(delete)));
+    let rows = ["backup", "default/backup", &id].map(|to| {
+        let query = AuditQuery { resource: Some(to.into()), max: 9, ..AuditQuery::default() };
+        m.view().list_audit(&query).unwrap().items.len()
+    });
+    assert_eq!(rows, [1, 1, 1]);
 }
 
 /// A node that has to catch up applies many entries at once.

@@ -12,7 +12,7 @@ use crate::apply::CachedNamespace;
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::apply::tasks::idempotency::RunKeyCounts;
 use crate::engine::Read;
-use crate::schema;
+use crate::{legacy, schema};
 
 impl Apply<'_> {
     pub fn check_namespace(&self, name: &str) -> ApplyResult<()> {
@@ -47,11 +47,11 @@ impl Apply<'_> {
         self.exceeded_quota(name, additional, 1).is_none()
     }
 
-    /// Returns why the quota has no room for a run's callback or child runs, if so. Below `Level::ACCOUNTS` these are
-    /// not limited.
+    /// Returns why the quota has no room for a run's callback or child runs, if so. An attempt record may store the
+    /// text.
     pub fn check_derived_quota(&self, name: &str, additional: Counts) -> Option<String> {
-        let level_reached = self.cached.globals.level >= Level::ACCOUNTS;
-        let reason = self.exceeded_quota(name, additional, 0).filter(|_| level_reached);
+        let row = &self.cached.namespaces.get(name)?.row;
+        let reason = legacy::quota_error(self.level(), row.quota(), name, row.counts, additional);
         sometimes!(QuotaReached, reason.is_some());
         reason
     }
@@ -69,10 +69,7 @@ impl Apply<'_> {
         let quota = self.cached.namespaces.get(name).map(|namespace| namespace.row.quota()).unwrap_or_default();
         match quota.payload_error(name, payload) {
             Some(reason) => {
-                // The code is written to the audit log, so it must be the same on every node.
-                let level_reached = self.cached.globals.level >= Level::PACE;
-                let code = if level_reached { Code::QuotaExceeded } else { Code::LimitExceeded };
-                Err(ApplyError::Rejected(Rejection::new(code, reason).with_field("payload")))
+                Err(ApplyError::Rejected(Rejection::new(Code::QuotaExceeded, reason).with_field("payload")))
             }
             None => Ok(()),
         }
@@ -114,9 +111,7 @@ impl Apply<'_> {
                 format!("the limit of {} namespaces is reached; delete one first", limits::NAMESPACES),
             );
         }
-        // Builds before this level cannot decode the position.
-        let level_reached = self.cached.globals.level >= Level::ROOM;
-        let position = level_reached.then(|| self.next_log_position());
+        let position = Some(self.next_log_position());
         let row = Namespace { place: position, ..Namespace::new(self.time, Counts::default()) };
         let namespace = CachedNamespace { row, changed: true, run_keys: RunKeyCounts::default() };
         self.cached.namespaces.insert(name.to_owned(), namespace);
@@ -193,12 +188,12 @@ impl Apply<'_> {
             return Ok(Reply::Lines { done: 0 });
         }
         sometimes!(LevelRaised);
-        self.cached.globals.level = to;
-        self.overlay.level = to;
-        if to == Level::NAMESPACES {
+        if !legacy::has_namespace_rows(self.level()) {
             // The default namespace becomes a row, with the global counts so far.
             self.cached.namespaces.values_mut().for_each(|namespace| namespace.changed = true);
         }
+        self.cached.globals.level = to;
+        self.overlay.level = to;
         Ok(Reply::Lines { done: 1 })
     }
 }
@@ -328,11 +323,20 @@ mod tests {
         m.create("a", manual_task(), None);
         assert_eq!(m.view().namespace("default").unwrap().unwrap().counts.tasks, 1);
         let raise = |to| Command::RaiseLevel { to };
-        assert_eq!(m.run(raise(Level(3))), Reply::Lines { done: 0 });
-        assert_eq!(m.run(raise(Level(2))), Reply::Lines { done: 1 });
-        assert_eq!(m.run(raise(Level(2))), Reply::Lines { done: 0 });
-        assert_eq!((m.store.level(), m.view().level()), (Level(2), Level(2)));
+        assert_eq!(m.run(raise(Level::BASELINE)), Reply::Lines { done: 0 });
+        assert_eq!(m.run_all(raise_to(Level::BASELINE)), vec![Reply::Lines { done: 1 }; 14]);
+        assert_eq!(m.run_all(raise_to(Level::BASELINE)), vec![Reply::Lines { done: 0 }; 14]);
+        assert_eq!((m.store.level(), m.view().level()), (Level::BASELINE, Level::BASELINE));
         assert_eq!(m.view().namespace("default").unwrap().unwrap().counts.tasks, 1);
+    }
+
+    #[test]
+    fn entry_fails_if_it_ends_or_starts_at_an_unreleased_level() {
+        let mut m = Machine::blank();
+        for (index, to) in [(1, Level(7)), (2, Level::BASELINE)] {
+            let result = m.applier.apply(index, &Entry { time: m.now, commands: raise_to(to) });
+            assert!(matches!(result, Err(crate::StoreError::UnreleasedLevel(Level(7)))), "{result:?}");
+        }
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub enum Step {
     TrimLedger { pick: u8, max: u8 },
     Expire { pick: u8, max: u8 },
     ExpireKeys(u8),
-    RaiseLevel(u8),
+    RaiseLevel(u16),
     CreateNamespace,
     DeleteNamespace { force: bool, max: u8 },
     FinishNamespace { max: u8 },
@@ -82,7 +82,7 @@ pub fn any_step() -> impl Strategy<Value = Step> {
         1 => (any::<u8>(), 0..4u8).prop_map(|(pick, max)| Step::TrimLedger { pick, max }),
         2 => (any::<u8>(), 0..4u8).prop_map(|(pick, max)| Step::Expire { pick, max }),
         1 => (0..4u8).prop_map(Step::ExpireKeys),
-        1 => (1..=Level::NEWEST.0 as u8).prop_map(Step::RaiseLevel),
+        1 => (Level::BASELINE.0..=Level::NEWEST.0).prop_map(Step::RaiseLevel),
         1 => Just(Step::CreateNamespace),
         1 => (any::<bool>(), 0..3u8).prop_map(|(force, max)| Step::DeleteNamespace { force, max }),
         1 => (0..3u8).prop_map(|max| Step::FinishNamespace { max }),
@@ -177,8 +177,43 @@ fn assert_integrity(view: &View) {
     assert!(violations.is_empty(), "at entry {}: {violations:#?}", view.index());
 }
 
-/// Turns a step into a command for the current state. Returns `None` if the step has nothing to act on, or the feature
-/// level is too low.
+/// Returns whether a cluster at level 1 could have written the step's command.
+fn exists_at_level_1(step: Step) -> bool {
+    matches!(
+        step,
+        Step::Put { kind: 0..=3, .. }
+            | Step::Pause(_)
+            | Step::Resume(_)
+            | Step::Delete { .. }
+            | Step::Trigger { .. }
+            | Step::Cancel(_)
+            | Step::Fire { .. }
+            | Step::Skip { .. }
+            | Step::Outcome { result: 0..=4, .. }
+            | Step::Attempt { .. }
+            | Step::NodeUp { .. }
+            | Step::NodeLost(_)
+            | Step::MoveShards(_)
+            | Step::NodeRemoved(_)
+            | Step::TrimTimers
+            | Step::PostponeTimer { .. }
+            | Step::TrimLedger { .. }
+            | Step::Expire { .. }
+            | Step::ExpireKeys(_)
+    )
+}
+
+/// Turns a step into the commands of one entry. Returns `None` if the step has nothing to act on, or the feature level
+/// is too low.
+fn commands_for(step: Step, m: &Machine) -> Option<Vec<Command>> {
+    match step {
+        Step::RaiseLevel(to) => Some(raise_to(Level(to))),
+        _ if m.store.level() == Level::FIRST && !exists_at_level_1(step) => None,
+        _ => command_for(step, m).map(|command| vec![command]),
+    }
+}
+
+/// Turns a step into a command for the current state.
 fn command_for(step: Step, m: &Machine) -> Option<Command> {
     let view = m.view();
     let tasks = all_tasks(&view);
@@ -189,24 +224,23 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let decided = found.map_or(m.now, |task| task.decided_until.max(m.now));
             let next = Some(seconds_after(decided, delay + 1));
             let (mut spec, next) = match kind {
-                4 | 5 if view.level() >= Level::WORK => {
-                    let needs_labels = number == 0 && view.level() >= Level::COMMANDS;
-                    let labels = if needs_labels { gpu() } else { Labels::new() };
+                4 | 5 => {
+                    let labels = if number == 0 { gpu() } else { Labels::new() };
                     let fair_key = Some(number.to_string());
                     let target = Target::Queue(QueueTarget { fair_key, labels, ..QueueTarget::new("mail") });
                     let deadline = (kind == 5).then(|| Millis::from_secs(20));
                     (TaskSpec { target, deadline, priority: delay as i8 - 4, ..recurring() }, next)
                 }
-                6 | 7 if view.level() >= Level::FLOW => (spec_with_policies(number, kind == 7, delay), next),
-                8 if view.level() >= Level::COMMANDS => {
+                6 | 7 => (spec_with_policies(number, kind == 7, delay), next),
+                8 => {
                     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
                     (TaskSpec { target, ..recurring() }, next)
                 }
-                9 if view.level() >= Level::BROADCAST && delay % 2 == 0 => {
+                9 if delay % 2 == 0 => {
                     let target = Target::Queue(QueueTarget::new("mail"));
                     (TaskSpec { target, broadcast: Some(Broadcast::default()), ..recurring() }, next)
                 }
-                9 if view.level() >= Level::COMMANDS => {
+                9 => {
                     let success_ratio = Some(Ratio(u32::from(delay) * 100));
                     (TaskSpec { shards: Some(u32::from(delay) % 3 + 1), success_ratio, ..recurring() }, next)
                 }
@@ -257,7 +291,6 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let item = FireItem { task: task.id, version: task.version, scheduled_at, decision, next: next_occurrence };
             Command::Fire { lines: vec![item] }
         }
-        Step::Outcome { result: 5, .. } if view.level() < Level::ACCOUNTS => return None,
         Step::Outcome { pick: number, result, stale } => {
             let run = pick(&live, number)?;
             let result = [
@@ -307,37 +340,17 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             Command::ExpireTask { task: pick(&tasks, number)?.id, max_lines: max.into() }
         }
         Step::ExpireKeys(max) => Command::ExpireKeys { before: m.now, max_keys: max.into() },
-        Step::RaiseLevel(to) => Command::RaiseLevel { to: Level(to.into()) },
-        // Like the proposer, send no command before its feature level is reached.
-        Step::CreateNamespace | Step::DeleteNamespace { .. } | Step::FinishNamespace { .. }
-            if view.level() < Level::NAMESPACES =>
-        {
-            return None;
-        }
         Step::FinishNamespace { max } => Command::FinishNamespace { namespace: OTHER.into(), max_keys: max.into() },
         Step::CreateNamespace => Command::CreateNamespace { namespace: OTHER.into() },
         Step::DeleteNamespace { force, max } => {
             Command::DeleteNamespace { namespace: OTHER.into(), force, max_keys: max.into() }
         }
-        Step::PutQueue { .. }
-        | Step::DeleteQueue
-        | Step::Claim { .. }
-        | Step::Heartbeat { .. }
-        | Step::Complete { .. }
-        | Step::EndLease { .. }
-        | Step::TouchWorkers
-        | Step::SetWorkerMode(_)
-        | Step::Retry { .. }
-            if view.level() < Level::WORK =>
-        {
-            return None;
-        }
         Step::PutQueue { limits } => {
             let concurrency = (limits > 2).then(|| u32::from(limits));
             let rate = (limits == 1).then(|| Rate { count: 1, per: Millis::from_secs(2) });
-            let lost_after = (limits == 4 && view.level() >= Level::COMMANDS).then(|| Millis::from_secs(30));
-            let weak_after = (limits == 4 && view.level() >= Level::PATIENCE).then(|| Millis::from_secs(9));
-            let retention = (limits > 1 && view.level() >= Level::LETTERS).then(|| Millis::from_secs(30));
+            let lost_after = (limits == 4).then(|| Millis::from_secs(30));
+            let weak_after = (limits == 4).then(|| Millis::from_secs(9));
+            let retention = (limits > 1).then(|| Millis::from_secs(30));
             let settings = QueueSettings { paused: limits == 0, rate, concurrency, lost_after, weak_after, retention };
             let queue = if limits == 2 { HTTP_QUEUE } else { "mail" };
             Command::PutQueue { namespace: DEFAULT_NAMESPACE.into(), queue: queue.into(), settings }
@@ -346,18 +359,16 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
         Step::Claim { worker, id, max } => {
             let id = (id > 0).then(|| id.to_string());
             let mut claim = claim_of(&format!("w{worker}"), id.as_deref(), max.into());
-            if worker == 0 && view.level() >= Level::COMMANDS {
+            if worker == 0 {
                 claim.about.labels = gpu();
                 claim.queues.push(EXEC_QUEUE.into());
             }
-            if view.level() >= Level::BROADCAST {
-                // A worker may claim from each of its queues separately.
-                if max % 2 == 0 && claim.queues.len() > 1 {
-                    claim.queues.remove(0);
-                }
-                claim.about.queues = claim.queues.clone();
-                claim.queues.insert(0, private_queue("mail", &claim.worker.name));
+            // A worker may claim from each of its queues separately.
+            if max % 2 == 0 && claim.queues.len() > 1 {
+                claim.queues.remove(0);
             }
+            claim.about.queues = claim.queues.clone();
+            claim.queues.insert(0, private_queue("mail", &claim.worker.name));
             Command::Claim(Box::new(claim))
         }
         Step::Heartbeat { pick: number, stale } => {
@@ -409,7 +420,6 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let workers = vec![(worker("w1"), AboutWorker::default())];
             Command::HearWorkers { workers }
         }
-        Step::Start { .. } | Step::Stop { .. } | Step::Prioritize { .. } if view.level() < Level::FLOW => return None,
         Step::Start { name: number, key } => {
             let TaskName { namespace, name } = task_name(number);
             let payload = (key > 0).then(|| Json::from_value(&key.into()));
@@ -427,7 +437,6 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let namespace = view.task(run.task).unwrap()?.namespace;
             Command::PrioritizeRun { namespace, run: run.id, priority }
         }
-        Step::RetryNow(_) if view.level() < Level::RETRY_NOW => return None,
         Step::RetryNow(number) => {
             let waiting: Vec<_> = live.iter().filter(|run| run.state == RunState::Retrying).collect();
             let run = pick(&waiting, number)?;
@@ -442,7 +451,6 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             // The second item is a duplicate.
             Command::Attempts { lines: vec![item.clone(), item] }
         }
-        Step::Audit(_) | Step::TrimAudit { .. } if view.level() < Level::ACCESS => return None,
         Step::Audit(number) => {
             let by = Actor { name: format!("token:{number}"), ..Actor::default() };
             Command::Audit { rows: vec![AuditRow { by, count: 1, ..AuditRow::default() }; 2] }
@@ -451,7 +459,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let before = m.now.saturating_sub(Millis::from_secs(60));
             Command::TrimAudit { before, kept: kept.into(), max_rows: max.into() }
         }
-        Step::Wait(_) => return None,
+        Step::RaiseLevel(_) | Step::Wait(_) => return None,
     })
 }
 
@@ -488,18 +496,21 @@ fn spec_with_policies(number: u8, for_workers: bool, variant: u8) -> TaskSpec {
 
 /// Runs a history, checks the invariants after every entry, and returns the final state and the log.
 pub fn run_history(steps: &[Step]) -> (Machine, Vec<(u64, Entry)>) {
-    // Two thirds of the histories start at the newest level. The rest may start lower and see the level rise.
-    let newest = Level::NEWEST.0;
-    let level = if steps.len().is_multiple_of(3) { steps.len() as u16 / 3 % newest + 1 } else { newest };
-    let mut m = Machine::at_level(Level(level)).with_node();
+    // Two thirds of the histories start at the newest level. The rest start lower and may see the level rise.
+    let level = match steps.len() % 6 {
+        0 => Level::FIRST,
+        3 => Level::BASELINE,
+        _ => Level::NEWEST,
+    };
+    let mut m = Machine::at_level(level).with_node();
     let mut checker = HistoryChecker::default();
     for step in steps {
         if let Step::Wait(secs) = step {
             m.now = m.now.saturating_add(Millis::from_secs(u64::from(*secs)));
         }
-        let Some(command) = command_for(*step, &m) else { continue };
+        let Some(commands) = commands_for(*step, &m) else { continue };
         let before = m.view();
-        m.run(command);
+        m.run_all(commands);
         let view = m.view();
         checker.observe(&m.effects, &view);
         check_effects(&before, &view, &m.effects);
@@ -549,8 +560,8 @@ proptest! {
         let digest = view.digest().unwrap();
         let live = view.live_runs(None, usize::MAX).unwrap();
         for step in after {
-            if let Some(command) = command_for(step, &m) {
-                m.run(command);
+            if let Some(commands) = commands_for(step, &m) {
+                m.run_all(commands);
                 m.view().live_runs(None, usize::MAX).unwrap();
             }
         }

@@ -81,11 +81,6 @@ fn at_most_once_run_fails_if_released_after_starting() {
         let begun = m.get_run(run).work.is_some_and(|work| work.begun);
         assert_eq!(begun, delivery == Delivery::AtLeastOnce, "{sent_heartbeat} {result:?}");
     }
-    let required_level = |result| {
-        let lines = vec![CompleteItem { run: RunId(1), token: Token(1), result }];
-        Command::Complete(Box::new(Complete { worker: worker("w"), lines })).since()
-    };
-    assert_eq!([Completion::Released, Completion::Declined].map(required_level), [Level::WORK, Level::ACCOUNTS]);
 }
 
 #[test]
@@ -106,49 +101,44 @@ fn claim_confirmed_meanwhile_is_not_requeued() {
 #[test]
 fn cancel_overrides_an_earlier_lease_decision() {
     use AttemptAction::{GiveUp, Repeat, Return};
-    for (action, before) in [(Return, RunState::Pending), (Repeat, RunState::Pending), (GiveUp, RunState::Failed)] {
-        for (level, state) in [(Level::ACCOUNTS, before), (Level::GRACE, RunState::Cancelled)] {
-            let mut m = Machine::at_level(level).with_node();
-            m.create("a", queue_task(), None);
-            let run = m.trigger("a");
-            let claimed = m.claim(claim_of("w", None, 1));
-            if action != Return {
-                m.heartbeat("w", lease_of(&claimed[0]), None);
-            }
-            m.now = at(31);
-            m.run(Command::StopRun { namespace: "default".into(), run, within: Millis::from_secs(5) });
-            assert!(m.attempt(run, claimed[0].token, action), "{action:?} at level {level}");
-            assert_eq!(m.get_run(run).state, state, "{action:?} at level {level}");
+    for action in [Return, Repeat, GiveUp] {
+        let mut m = Machine::new();
+        m.create("a", queue_task(), None);
+        let run = m.trigger("a");
+        let claimed = m.claim(claim_of("w", None, 1));
+        if action != Return {
+            m.heartbeat("w", lease_of(&claimed[0]), None);
         }
+        m.now = at(31);
+        m.run(Command::StopRun { namespace: "default".into(), run, within: Millis::from_secs(5) });
+        assert!(m.attempt(run, claimed[0].token, action), "{action:?}");
+        assert_eq!(m.get_run(run).state, RunState::Cancelled, "{action:?}");
     }
 }
 
 #[test]
 fn repeated_release_gets_the_same_reply_until_the_next_release() {
-    for (level, again) in
-        [(Level::PATIENCE, CompleteReply::Lost), (Level::PACE, CompleteReply::Taken(RunState::Pending))]
-    {
-        let mut m = Machine::at_level(level).with_node();
-        m.create("a", queue_task(), None);
-        let run = m.trigger("a");
-        let first = m.claim(claim_of("w", None, 1));
-        let release =
-            |m: &mut Machine, by, claimed: &[LeasedRun]| m.complete(by, lease_of(&claimed[0]), Completion::Released);
-        assert_eq!(release(&mut m, "w", &first), CompleteReply::Taken(RunState::Pending));
-        assert_eq!(release(&mut m, "w", &first), again, "at level {level}");
-        let second = m.claim(claim_of("x", None, 1));
-        assert_eq!(release(&mut m, "w", &first), again, "even though another worker holds the run");
-        let held_by_x = m.get_run(run).lease().is_some_and(|lease| lease.worker == "x");
-        assert!(held_by_x, "the other worker keeps the run");
-        assert_eq!(
-            m.complete("w", lease_of(&first[0]), SUCCEEDED),
-            CompleteReply::Lost,
-            "the worker reported a different result before"
-        );
-        release(&mut m, "x", &second);
-        assert_eq!(release(&mut m, "w", &first), CompleteReply::Lost, "only the last release is remembered");
-        assert_eq!(release(&mut m, "x", &second), again);
-    }
+    let again = CompleteReply::Taken(RunState::Pending);
+    let mut m = Machine::new();
+    m.create("a", queue_task(), None);
+    let run = m.trigger("a");
+    let first = m.claim(claim_of("w", None, 1));
+    let release =
+        |m: &mut Machine, by, claimed: &[LeasedRun]| m.complete(by, lease_of(&claimed[0]), Completion::Released);
+    assert_eq!(release(&mut m, "w", &first), CompleteReply::Taken(RunState::Pending));
+    assert_eq!(release(&mut m, "w", &first), again);
+    let second = m.claim(claim_of("x", None, 1));
+    assert_eq!(release(&mut m, "w", &first), again, "even though another worker holds the run");
+    let held_by_x = m.get_run(run).lease().is_some_and(|lease| lease.worker == "x");
+    assert!(held_by_x, "the other worker keeps the run");
+    assert_eq!(
+        m.complete("w", lease_of(&first[0]), SUCCEEDED),
+        CompleteReply::Lost,
+        "the worker reported a different result before"
+    );
+    release(&mut m, "x", &second);
+    assert_eq!(release(&mut m, "w", &first), CompleteReply::Lost, "only the last release is remembered");
+    assert_eq!(release(&mut m, "x", &second), again);
 }
 
 #[test]
@@ -290,10 +280,10 @@ fn timed_out_attempt_follows_the_retry_policy() {
 #[test]
 fn timeout_error_names_the_deadline_or_the_timeout() {
     let cases = [
-        (Level::ROOM, Some(7), "the run's deadline had come"),
-        (Level::ROOM, Some(60), "it took longer than its timeout"),
-        (Level::ROOM, None, "it took longer than its timeout"),
-        (Level::TENANCY, Some(7), ""),
+        (Level::BASELINE, Some(7), "the run's deadline had come"),
+        (Level::V16, Some(60), "the attempt timed out"),
+        (Level::BASELINE, None, "it took longer than its timeout"),
+        (Level::V16, Some(7), "the run's deadline passed"),
     ];
     for (level, deadline, error) in cases {
         let mut m = Machine::at_level(level).with_node();

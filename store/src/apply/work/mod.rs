@@ -17,6 +17,7 @@ use campanile_model::{
 use campanile_seam::{knob, planted, sometimes};
 
 use super::context::{Apply, ApplyResult, reject};
+use crate::attempt_error::AttemptError;
 use crate::duplicate_completion::reply;
 use crate::effect::Effect;
 use crate::error::StoreResult;
@@ -44,9 +45,7 @@ impl Apply<'_> {
         }
         if reply.runs.is_empty() && worker.order == WorkerOrder::Work {
             self.claim_new_runs(claim, max, &mut reply, &mut expiries)?;
-            // Older builds do not store claims without an id.
-            let is_stored = claim.id.is_some() || self.cached.globals.level >= Level::ACCOUNTS;
-            if !reply.runs.is_empty() && is_stored {
+            if !reply.runs.is_empty() {
                 self.store_claim(&claim.worker, &mut worker, id, &reply.runs);
             }
         }
@@ -90,12 +89,11 @@ impl Apply<'_> {
         let now = self.time;
         let replay_window = Millis(ClaimRow::REPEAT_WINDOW_FACTOR * knob!(ConfirmWithin, limits::CONFIRM_WITHIN).0);
         let is_old = claim.since.as_deref().is_some_and(|since| now.since(*since) >= replay_window);
-        let honours_cancel_deadline = self.cached.globals.level >= Level::ACCOUNTS;
         let mut held = Vec::new();
         for (id, token) in &claim.runs {
             let run = schema::live_run(&self.read(), *id)?;
             let Some(mut run) = run.filter(|run| run.token == *token && run.lease().is_some()) else { continue };
-            let cancelled_by = run.flow.as_ref().and_then(|flow| flow.cancelled_by).filter(|_| honours_cancel_deadline);
+            let cancelled_by = run.flow.as_ref().and_then(|flow| flow.cancelled_by);
             let deadline = run.ends_by().into_iter().chain(cancelled_by).min();
             if let Some(work) = &mut run.work
                 && let QueueStage::Leased(lease) = &mut work.stage
@@ -290,7 +288,7 @@ impl Apply<'_> {
                 None => CompleteReply::Lost,
             });
         };
-        if item.result.gives_back() && self.cached.globals.level >= Level::PACE {
+        if item.result.gives_back() {
             let released = Some(item.token);
             run.work.iter_mut().for_each(|work| work.released = released);
         }
@@ -304,8 +302,8 @@ impl Apply<'_> {
                 run.state
             }
             Completion::Released if self.is_started_at_most_once(&run)? => {
-                let error = "its worker gave it back after it had begun, and it is delivered at most once";
-                self.finish_attempt(run, task, Outcome::Failed, None, error.to_owned())?
+                let error = self.error_text(AttemptError::ReleasedAfterStart);
+                self.finish_attempt(run, task, Outcome::Failed, None, error)?
             }
             Completion::Released | Completion::Declined => {
                 let has_started = item.result == Completion::Released && self.has_worker_started(&run);
@@ -334,10 +332,9 @@ impl Apply<'_> {
     }
 
     /// Whether the worker has started the run, which its first heartbeat shows. A node releases only runs that it has
-    /// not started. Always false at older levels.
+    /// not started.
     fn has_worker_started(&self, run: &Run) -> bool {
-        let is_confirmed = run.node().is_none() && run.lease().is_some_and(|lease| lease.confirmed);
-        is_confirmed && self.cached.globals.level >= Level::ACCOUNTS
+        run.node().is_none() && run.lease().is_some_and(|lease| lease.confirmed)
     }
 
     /// Whether the worker has started an at-most-once run, which no other worker may then start.

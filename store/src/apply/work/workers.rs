@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    AboutWorker, ClaimRow, Code, LeasedRun, Level, Millis, Partition, Reply, WorkerName, WorkerOrder, WorkerState,
-    limits, parse_node_worker,
+    AboutWorker, ClaimRow, Code, LeasedRun, Millis, Partition, Reply, WorkerName, WorkerOrder, WorkerState, limits,
+    parse_node_worker,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -70,7 +70,7 @@ impl Apply<'_> {
         let mut recent_queues = row.other_queues.take().map_or_else(Vec::new, |recent_queues| *recent_queues);
         // A node always names all its queues.
         let may_omit_queues = !about.queues.is_empty() && parse_node_worker(&worker.name).is_none();
-        if may_omit_queues && self.cached.globals.level >= Level::ACCOUNTS {
+        if may_omit_queues {
             let until = self.time.saturating_add(limits::WORKER_LOST_AFTER);
             let is_known = |queue: &String| {
                 about.queues.contains(queue) || recent_queues.iter().any(|(recent, _)| recent == queue)
@@ -104,8 +104,7 @@ impl Apply<'_> {
     pub fn is_suspect_with_leases(&self, worker: &WorkerName) -> StoreResult<bool> {
         let key = self.worker_key(worker);
         let stored = schema::worker(&self.read(), &key)?;
-        let is_suspect = |row: &WorkerState| self.cached.globals.level >= Level::COMMANDS && row.is_weak(self.time);
-        let Some(row) = stored.filter(is_suspect) else { return Ok(false) };
+        let Some(row) = stored.filter(|row| row.is_weak(self.time)) else { return Ok(false) };
         for slot in 0..row.claims.len() {
             let Some(claim) = schema::claim(&self.read(), &key, slot as u8)? else { continue };
             for (run, token) in claim.runs {
@@ -158,7 +157,7 @@ impl Apply<'_> {
         });
         let runs = runs.iter().map(|claimed| (claimed.run, claimed.token)).collect();
         let key = self.worker_key(worker);
-        let since = Trailing((self.cached.globals.level >= Level::ACCOUNTS).then(|| Box::new(self.time)));
+        let since = Trailing(Some(Box::new(self.time)));
         schema::put_claim(self.overlay, &key, slot as u8, &ClaimRow { runs, since });
     }
 
@@ -337,17 +336,15 @@ mod tests {
     }
 
     #[test]
-    fn older_levels_do_not_cap_the_claim_of_a_suspect_worker() {
-        for (level, runs) in [(Level::FLOW, 3), (Level::COMMANDS, 1)] {
-            let mut m = Machine::at_level(level).with_node();
-            m.create("a", queue_task(), None);
-            for _ in 0..5 {
-                m.trigger("a");
-            }
-            m.claim(claim_of("w", Some("1"), 2));
-            m.now = at(45);
-            assert_eq!(m.claim(claim_of("w", Some("2"), 3)).len(), runs, "{level}");
+    fn claim_of_a_suspect_worker_gets_one_run() {
+        let mut m = Machine::new();
+        m.create("a", queue_task(), None);
+        for _ in 0..5 {
+            m.trigger("a");
         }
+        m.claim(claim_of("w", Some("1"), 2));
+        m.now = at(45);
+        assert_eq!(m.claim(claim_of("w", Some("2"), 3)).len(), 1);
     }
 
     #[test]
@@ -379,7 +376,6 @@ mod tests {
             assert_eq!(row(&m).heard_at, at(secs / 2 * 2));
         }
         assert_eq!([7, 8].map(|secs| row(&m).is_weak(at(secs))), [false, true]);
-        assert_eq!(put("mail", settings(Some(9), Some(6))).since(), Level::PATIENCE, "older builds cannot read it");
     }
 
     #[test]
