@@ -5,6 +5,19 @@
 //! feature level decides which of the two is written, so that builds that know both write the same bytes, and a build
 //! that knows only the old one can read them. A reader accepts the current and the previous version, and rejects any
 //! other with an error that names the type.
+//!
+//! # Adding a field to a stored struct
+//!
+//! Use `extended_layout!`, as `TaskSpec` does. It needs no new version, and works for a struct nested in another.
+//!
+//! 1. Add the field. Its type's `Default` must mean "as before".
+//! 2. Name it in the struct's `extended_layout!`, at the end of the group of the unreleased level, or in a new last
+//!    group. Never change a released group. If the struct derives `Encode` and `Decode`, replace the derives with the
+//!    macro, and list the existing fields in order as the first group.
+//! 3. Set the field only from the new level on: return that level from the command's `since`, or check it in `apply`.
+//!
+//! [`Trailing`], [`encode_without`], `Extended` and `encode_extended` are kept for released layouts. Do not use them
+//! for new fields.
 
 use bincode::de::read::Reader;
 use bincode::de::{BorrowDecoder, Decoder};
@@ -79,7 +92,7 @@ pub fn encode_body<T: Encode>(value: &T, out: &mut Vec<u8>) {
 }
 
 /// Appends `value` without its trailing field or tuple of fields, `last`. This gives the previous version of a type
-/// that has only gained fields at its end.
+/// that has only gained fields at its end. Kept for released layouts.
 pub fn encode_without<T: Encode, L: Encode>(value: &T, last: &L, out: &mut Vec<u8>) {
     let mut tail = Vec::new();
     encode_body(last, &mut tail);
@@ -94,7 +107,7 @@ pub fn decode_with<T: Decode<()>, L: Encode>(name: &'static str, body: &[u8], la
     decode_body(name, &padded)
 }
 
-/// An optional field appended to the end of an existing row.
+/// An optional field appended to the end of an existing row. Kept for released layouts.
 ///
 /// `None` writes no bytes, so a build that does not know the field can still read the row. The field may therefore be
 /// `Some` only from the feature level that introduced it.
@@ -144,9 +157,105 @@ impl<'de, Context, T: Decode<Context>> BorrowDecode<'de, Context> for Trailing<T
 /// extended type starts with one of those.
 const EXTENDED_MARKER: u8 = 255;
 
+/// Implements `Encode` and `Decode` for a struct whose fields were added in groups, oldest first.
+///
+/// The first group is always written. Later groups are written up to the last one that has a field with a non-default
+/// value, so a value that uses no new field keeps its old bytes. A marker byte precedes each group that another
+/// follows. A group's first field must therefore never start with that byte: it must not be a `u8`, an `i8` or a type
+/// that is itself extended. An `Option` is always safe.
+macro_rules! extended_layout {
+    ($name:ident, [$($base:ident),+ $(,)?], $([$($field:ident),+ $(,)?]),+ $(,)?) => {
+        impl bincode::Encode for $name {
+            fn encode<E: bincode::enc::Encoder>(&self, encoder: &mut E) -> Result<(), bincode::error::EncodeError> {
+                use $crate::internal::codec::{GroupWriter, is_default};
+                let Self { $($base,)+ $($($field,)+)+ } = self;
+                let mut groups = GroupWriter::new(&[$([$(is_default($field)),+].contains(&false)),+]);
+                groups.begin(encoder)?;
+                $(bincode::Encode::encode($base, encoder)?;)+
+                $(if groups.begin(encoder)? {
+                    $(bincode::Encode::encode($field, encoder)?;)+
+                })+
+                Ok(())
+            }
+        }
+
+        impl<Context> bincode::Decode<Context> for $name {
+            fn decode<D: bincode::de::Decoder<Context = Context>>(
+                decoder: &mut D,
+            ) -> Result<Self, bincode::error::DecodeError> {
+                let mut groups = $crate::internal::codec::GroupReader::new(decoder);
+                $(let $base = bincode::Decode::<Context>::decode(decoder)?;)+
+                $(
+                    let is_stored = groups.begin(decoder);
+                    $(let $field =
+                        if is_stored { bincode::Decode::<Context>::decode(decoder)? } else { Default::default() };)+
+                )+
+                Ok(Self { $($base,)+ $($($field,)+)+ })
+            }
+        }
+
+        bincode::impl_borrow_decode!($name);
+    };
+}
+pub(crate) use extended_layout;
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Writes the markers of `extended_layout!`.
+pub(crate) struct GroupWriter {
+    remaining: usize,
+}
+
+impl GroupWriter {
+    /// `is_used` tells for each group after the first whether it has a non-default field.
+    pub(crate) fn new(is_used: &[bool]) -> Self {
+        Self { remaining: is_used.iter().rposition(|is_used| *is_used).map_or(1, |last| last + 2) }
+    }
+
+    /// Starts the next group. Returns whether its fields are to be written.
+    pub(crate) fn begin<E: Encoder>(&mut self, encoder: &mut E) -> Result<bool, EncodeError> {
+        let is_written = self.remaining > 0;
+        self.remaining = self.remaining.saturating_sub(1);
+        if self.remaining > 0 {
+            encoder.writer().write(&[EXTENDED_MARKER])?;
+        }
+        Ok(is_written)
+    }
+}
+
+/// Reads the markers of `extended_layout!`.
+pub(crate) struct GroupReader {
+    has_next: bool,
+}
+
+impl GroupReader {
+    /// Starts the first group.
+    pub(crate) fn new<D: Decoder>(decoder: &mut D) -> Self {
+        Self { has_next: take_marker(decoder) }
+    }
+
+    /// Starts the next group. Returns whether its fields are stored.
+    pub(crate) fn begin<D: Decoder>(&mut self, decoder: &mut D) -> bool {
+        let is_stored = self.has_next;
+        self.has_next = is_stored && take_marker(decoder);
+        is_stored
+    }
+}
+
+/// Consumes the marker if it is the next byte, and returns whether it was.
+fn take_marker<D: Decoder>(decoder: &mut D) -> bool {
+    let is_marked = decoder.reader().peek_read(1) == Some(&[EXTENDED_MARKER]);
+    if is_marked {
+        decoder.reader().consume(1);
+    }
+    is_marked
+}
+
 /// Encodes a value with optional extension fields. Unlike [`Trailing`], this also works for a value nested in another.
 ///
-/// Without `extra`, the bytes are exactly those of `base`, so older builds can read them.
+/// Without `extra`, the bytes are exactly those of `base`, so older builds can read them. Kept for released layouts.
 pub(crate) fn encode_extended<E: Encoder>(
     encoder: &mut E,
     base: &impl Encode,
@@ -162,16 +271,13 @@ pub(crate) fn encode_extended<E: Encoder>(
 pub(crate) fn decode_extended<D: Decoder, A: Decode<D::Context>, B: Decode<D::Context>>(
     decoder: &mut D,
 ) -> Result<(A, Option<B>), DecodeError> {
-    let has_extra = decoder.reader().peek_read(1) == Some(&[EXTENDED_MARKER]);
-    if has_extra {
-        decoder.reader().consume(1);
-    }
+    let has_extra = take_marker(decoder);
     let base = A::decode(decoder)?;
     Ok((base, if has_extra { Some(B::decode(decoder)?) } else { None }))
 }
 
 /// A base value and its optional extension, encoded as by [`encode_extended`]. Used for fields that have no type of
-/// their own.
+/// their own. Kept for released layouts.
 #[derive(Default)]
 pub(crate) struct Extended<A, B>(pub A, pub Option<B>);
 
@@ -233,3 +339,40 @@ pub fn decode_body<T: Decode<()>>(name: &'static str, body: &[u8]) -> Result<T, 
 #[doc(hidden)]
 #[deprecated = "use the new name"]
 pub use self::Trailing as Later;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, PartialEq)]
+    struct Row {
+        id: u32,
+        second: Option<u32>,
+        third: bool,
+    }
+
+    extended_layout!(Row, [id], [second], [third]);
+
+    fn body(value: &impl Encode) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        encode_body(value, &mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn added_fields_change_the_bytes_only_when_set() {
+        let cases = [
+            (None, false, body(&7_u32)),
+            (Some(8), false, body(&Extended(7_u32, Some(Some(8_u32))))),
+            (None, true, body(&Extended(7_u32, Some(Extended(None::<u32>, Some(true)))))),
+        ];
+        for (second, third, bytes) in cases {
+            let row = Row { id: 7, second, third };
+            assert_eq!(body(&row), bytes);
+            assert_eq!(decode_body::<Row>("row", &bytes).unwrap(), row);
+            // What follows a nested value is not mistaken for a group.
+            let nested = (row, EXTENDED_MARKER);
+            assert_eq!(decode_body::<(Row, u8)>("pair", &body(&nested)).unwrap(), nested);
+        }
+    }
+}

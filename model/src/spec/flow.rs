@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::internal::codec::{Extended, Trailing, Versioned, decode_extended, encode_extended};
-use crate::{FanOut, HttpTarget, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
+use crate::{FanOut, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
 
 /// Limits how many runs with the same key are in progress at once, across tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -278,10 +278,3 @@ pub struct WakeTimer {
 impl Versioned for WaitQueue {
     const NAME: &'static str = "line";
 }
-
-/// The fields that [`TaskSpec`] gained at [`crate::Level::FLOW`], in encoding order.
-pub(crate) type SpecFlowFields = (
-    (Option<Concurrency>, Option<RateLimit>, Option<Dedup>, Option<Millis>),
-    (Option<String>, Option<String>, Option<String>, Option<HttpTarget>),
-    Option<Box<RunContext>>,
-);

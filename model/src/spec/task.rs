@@ -2,15 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bincode::de::Decoder;
-use bincode::enc::Encoder;
-use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::flow::SpecFlowFields;
 use super::secrets;
-use crate::internal::codec::{Extended, Versioned, decode_extended, encode_extended, encoded_len};
+use crate::internal::codec::{Versioned, encoded_len, extended_layout};
 use crate::{
     Broadcast, Concurrency, Dedup, HttpTarget, Json, Level, Millis, Part, RateLimit, Ratio, RunContext, Schedule,
     Target, Timestamp,
@@ -108,89 +104,17 @@ pub struct TaskSpec {
     pub for_worker: Option<String>,
 }
 
-/// The base fields of a definition, in encoding order.
-type SpecBaseFields = (
-    (Vec<Schedule>, Target, Option<Json>, BTreeMap<String, String>, i8, Millis, Option<Millis>, Overlap, CatchUp),
-    (Retry, Delivery, Millis, Option<Timestamp>, Option<Timestamp>, Option<u32>, Option<u32>, Retention, OnFinish),
-);
-
-/// The fields added at [`Level::COMMANDS`], encoded after [`SpecFlowFields`].
-type SpecFanOutFields = (Option<u32>, Option<Ratio>, Option<Part>);
-
-/// The fields added at [`Level::BROADCAST`], encoded after [`SpecFanOutFields`].
-type SpecBroadcastFields = (Option<Broadcast>, Option<String>);
-
-type SpecExtension = Extended<SpecFlowFields, Extended<SpecFanOutFields, SpecBroadcastFields>>;
-
-impl Encode for TaskSpec {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up, .. } = self;
-        let Self { retry, delivery, jitter, start_at, end_at, remaining, pause_on_failure, retention, .. } = self;
-        let Self { on_finish, concurrency, rate_limit, dedup, start_by, .. } = self;
-        let Self { on_success, on_failure, on_end, callback, carried, shards, success_ratio, part, .. } = self;
-        let Self { broadcast, for_worker, .. } = self;
-        let base = (
-            (schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up),
-            (retry, delivery, jitter, start_at, end_at, remaining, pause_on_failure, retention, on_finish),
-        );
-        let extra = ((concurrency, rate_limit, dedup, start_by), (on_success, on_failure, on_end, callback), carried);
-        let broadcast_fields = (broadcast, for_worker);
-        let fan_out_fields =
-            Extended((shards, success_ratio, part), (broadcast_fields != (&None, &None)).then_some(broadcast_fields));
-        let extra = Extended(extra, self.fans_out().then_some(fan_out_fields));
-        encode_extended(encoder, &base, self.uses_flow().then_some(&extra))
-    }
+// These four groups are released. To add a field, see the header of `codec`.
+extended_layout! {
+    TaskSpec,
+    [
+        schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up, retry, delivery, jitter,
+        start_at, end_at, remaining, pause_on_failure, retention, on_finish,
+    ],
+    [concurrency, rate_limit, dedup, start_by, on_success, on_failure, on_end, callback, carried],
+    [shards, success_ratio, part],
+    [broadcast, for_worker],
 }
-
-impl<Context> Decode<Context> for TaskSpec {
-    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (base, extra): (SpecBaseFields, Option<SpecExtension>) = decode_extended(decoder)?;
-        let (schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up) = base.0;
-        let (retry, delivery, jitter, start_at, end_at, remaining, pause_on_failure, retention, on_finish) = base.1;
-        let Extended(extra, fan_out_fields) = extra.unwrap_or_default();
-        let (limits, on_end_fields, carried) = extra;
-        let Extended((shards, success_ratio, part), broadcast_fields) = fan_out_fields.unwrap_or_default();
-        let (broadcast, for_worker) = broadcast_fields.unwrap_or_default();
-        let (concurrency, rate_limit, dedup, start_by) = limits;
-        let (on_success, on_failure, on_end, callback) = on_end_fields;
-        Ok(Self {
-            schedules,
-            target,
-            payload,
-            labels,
-            priority,
-            timeout,
-            deadline,
-            overlap,
-            catch_up,
-            retry,
-            delivery,
-            jitter,
-            start_at,
-            end_at,
-            remaining,
-            pause_on_failure,
-            retention,
-            on_finish,
-            concurrency,
-            rate_limit,
-            dedup,
-            start_by,
-            on_success,
-            on_failure,
-            on_end,
-            callback,
-            shards,
-            broadcast,
-            success_ratio,
-            carried,
-            part,
-            for_worker,
-        })
-    }
-}
-
-bincode::impl_borrow_decode!(TaskSpec);
 
 impl Versioned for TaskSpec {
     const NAME: &'static str = "task version";
@@ -250,25 +174,6 @@ impl TaskSpec {
             part: None,
             for_worker: None,
         }
-    }
-
-    /// Returns whether the task fans out or is a part of a fan-out, which needs [`Level::COMMANDS`].
-    fn fans_out(&self) -> bool {
-        self.shards.is_some() || self.success_ratio.is_some() || self.part.is_some() || self.uses_broadcast()
-    }
-
-    /// Returns whether the task is a broadcast or a part of one, which needs [`Level::BROADCAST`].
-    fn uses_broadcast(&self) -> bool {
-        self.broadcast.is_some() || self.for_worker.is_some()
-    }
-
-    /// Returns whether the task sets any field beyond the base fields, such as limits or successors, which needs
-    /// [`Level::FLOW`].
-    fn uses_flow(&self) -> bool {
-        let limited = self.concurrency.is_some() || self.rate_limit.is_some() || self.dedup.is_some();
-        let has_successor = [&self.on_success, &self.on_failure, &self.on_end].into_iter().any(Option::is_some);
-        let others = self.start_by.is_some() || self.callback.is_some() || self.carried.is_some();
-        limited || has_successor || others || self.fans_out()
     }
 
     /// Returns the lowest feature level that supports everything in this definition.
