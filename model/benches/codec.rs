@@ -1,11 +1,10 @@
 //! Benchmarks encoding and decoding of log entries, per command or item.
 
-use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use campanile_model::{
-    Command, Decision, Entry, FireItem, HttpMethod, HttpTarget, Json, Level, Millis, Next, PreparedPut, PutMode,
-    PutTask, Schedule, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timestamp, codec,
+    Command, Decision, Entry, FireItem, HttpTarget, Json, Level, Millis, Next, PreparedPut, PutMode, PutTask, Schedule,
+    Target, TaskId, TaskName, TaskSpec, TaskStatus, Timestamp, codec,
 };
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
@@ -31,14 +30,7 @@ fn fires() -> Entry {
 
 /// Builds an entry that creates one-time webhook tasks.
 fn puts() -> Entry {
-    let target = Target::Http(HttpTarget {
-        url: "http://127.0.0.1:9000/hook".into(),
-        method: HttpMethod::Post,
-        headers: BTreeMap::new(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-    });
+    let target = Target::Http(HttpTarget::new("http://127.0.0.1:9000/hook"));
     let put = |n| {
         Command::PutTask(Box::new(PutTask {
             task: TaskName { namespace: "default".into(), name: String::new() },

@@ -1,14 +1,13 @@
 //! Benchmarks of `apply` and of the timer key codec. Each entry becomes one write batch, on the simulated disk (which
 //! measures this crate's own cost) and on RocksDB. Throughput is per command or batch item.
 
-use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::sync::Arc;
 
 use campanile_model::{
-    Command, Decision, Entry, FireItem, HttpMethod, HttpTarget, Json, Millis, Next, NodeId, Outcome, OutcomeItem,
-    Partition, PreparedPut, PutMode, PutTask, Reply, Schedule, ShardId, Target, TaskId, TaskName, TaskSpec, TaskStatus,
-    Timer, Timestamp,
+    Command, Decision, Entry, FireItem, HttpTarget, Json, Millis, Next, NodeId, Outcome, OutcomeItem, Partition,
+    PreparedPut, PutMode, PutTask, Reply, Schedule, ShardId, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timer,
+    Timestamp,
 };
 use campanile_store::engine::{Disk, FsDisk, MemDisk};
 use campanile_store::schema::{self, TimerKey};
@@ -57,14 +56,7 @@ impl Harness {
     }
 
     fn put(&mut self, schedule: Schedule, first: Timestamp) -> (Vec<Reply>, Vec<Effect>) {
-        let target = Target::Http(HttpTarget {
-            url: "http://127.0.0.1:9000/hook".into(),
-            method: HttpMethod::Post,
-            headers: BTreeMap::new(),
-            signing_secret: None,
-            follow_redirects: false,
-            reach_denied: false,
-        });
+        let target = Target::Http(HttpTarget::new("http://127.0.0.1:9000/hook"));
         let next = Some(Next { scheduled_at: first, due_at: first });
         let put = PutTask {
             task: TaskName { namespace: "default".into(), name: String::new() },

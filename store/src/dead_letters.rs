@@ -21,7 +21,8 @@ pub(crate) fn queue_of(run: &Run, level: Level) -> Option<&str> {
 /// remove it.
 pub(crate) fn is_retained(
     read: &dyn Read,
-    (queue_key, settings): (&[u8], &QueueSettings),
+    queue_key: &[u8],
+    settings: &QueueSettings,
     run: &Run,
     now: Timestamp,
 ) -> StoreResult<bool> {

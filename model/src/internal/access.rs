@@ -61,6 +61,7 @@ pub enum Right {
     /// Read the audit log, including denied requests.
     Audit,
     /// Create tasks whose webhooks may reach networks that are otherwise denied.
+    #[serde(alias = "allow_denied_networks")]
     Reach,
 }
 

@@ -123,7 +123,7 @@ pub struct HttpTarget {
     pub follow_redirects: bool,
     /// Allows the webhook to reach denied networks, except the nodes' own addresses and link-local addresses. Writing
     /// such a task requires the `reach` permission. Redirects are not followed.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "is_false", alias = "allow_denied_networks")]
     pub reach_denied: bool,
 }
 
@@ -333,6 +333,15 @@ bincode::impl_borrow_decode!(HandlerTarget);
 mod tests {
     use super::*;
     use crate::internal::codec::{decode_body, encode_body};
+
+    #[test]
+    fn allow_denied_networks_is_an_input_alias() {
+        let target: HttpTarget =
+            serde_json::from_str(r#"{"url": "http://a/", "allow_denied_networks": true}"#).unwrap();
+        assert_eq!(serde_json::to_value(target).unwrap()["reach_denied"], true);
+        let right: crate::Right = serde_json::from_str(r#""allow_denied_networks""#).unwrap();
+        assert_eq!(serde_json::to_value(right).unwrap(), "reach");
+    }
 
     #[test]
     fn a_webhook_without_new_fields_keeps_its_old_encoding() {

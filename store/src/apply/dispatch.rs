@@ -54,12 +54,12 @@ impl<'a> Apply<'a> {
             Command::RevokeToken { name } => self.revoke_token(name),
             Command::UseTokens { names } => self.use_tokens(names),
             Command::PutSecret { namespace, name, secret, instead_of } => {
-                self.put_secret((namespace, name), secret, instead_of.as_ref())
+                self.put_secret(namespace, name, secret, instead_of.as_ref())
             }
             Command::DeleteSecret { namespace, name } => self.delete_secret(namespace, name),
             Command::SetQuota { namespace, quota } => self.set_quota(namespace, *quota),
             Command::SetNetworks { namespace, networks } => self.set_networks(namespace, networks),
-            Command::SealTask { task, version, sealed } => self.reseal_task_secrets((*task, *version), sealed),
+            Command::SealTask { task, version, sealed } => self.reseal_task_secrets(*task, *version, sealed),
             Command::PutRole { name, role } => self.put_role(name, role),
             Command::DeleteRole { name } => self.delete_role(name),
             Command::Audit { rows } => self.audit(rows),

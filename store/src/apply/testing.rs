@@ -1,8 +1,6 @@
 //! Test harness for the state machine: an in-memory disk, a manual clock, and a stand-in for the leader's preparation
 //! of writes.
 
-use std::collections::BTreeMap;
-
 use campanile_model::*;
 
 use crate::engine::mem::MemDisk;
@@ -23,14 +21,7 @@ pub fn named(name: &str) -> TaskName {
 }
 
 fn target() -> Target {
-    Target::Http(HttpTarget {
-        url: "http://127.0.0.1:9000/hook".into(),
-        method: HttpMethod::Post,
-        headers: BTreeMap::new(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-    })
+    Target::Http(HttpTarget::new("http://127.0.0.1:9000/hook"))
 }
 
 /// A task that fires every minute. The tests supply the actual occurrences.
@@ -236,12 +227,8 @@ impl Machine {
         }
     }
 
-    pub fn heartbeat(
-        &mut self,
-        worker_name: &str,
-        (run, token): (RunId, Token),
-        checkpoint: Option<&str>,
-    ) -> HeartbeatReply {
+    pub fn heartbeat(&mut self, worker_name: &str, lease: (RunId, Token), checkpoint: Option<&str>) -> HeartbeatReply {
+        let (run, token) = lease;
         let checkpoint = checkpoint.map(|text| Json::from_value(&text.into()));
         let items = vec![HeartbeatItem { run, token, progress: Some(500), checkpoint }];
         match self.run(Command::Beat(Box::new(Beat { worker: worker(worker_name), lines: items }))) {
@@ -250,7 +237,8 @@ impl Machine {
         }
     }
 
-    pub fn complete(&mut self, worker_name: &str, (run, token): (RunId, Token), result: Completion) -> CompleteReply {
+    pub fn complete(&mut self, worker_name: &str, lease: (RunId, Token), result: Completion) -> CompleteReply {
+        let (run, token) = lease;
         let items = vec![CompleteItem { run, token, result }];
         match self.run(Command::Complete(Box::new(Complete { worker: worker(worker_name), lines: items }))) {
             Reply::Completed { lines: items } => items[0],

@@ -34,7 +34,8 @@ pub fn combined_wait_queue_key(
 pub const WAIT_ENTRY_SUFFIX_BYTES: usize = 9;
 
 /// Returns the key of a run's entry in a wait queue. The highest priority sorts first.
-pub fn wait_entry_key(queue_key: &[u8], (priority, id): (i8, RunId)) -> Vec<u8> {
+pub fn wait_entry_key(queue_key: &[u8], position: (i8, RunId)) -> Vec<u8> {
+    let (priority, id) = position;
     let mut key = wait_entry_prefix(queue_key);
     key.push((127 - i16::from(priority)) as u8);
     key.extend_from_slice(&run_key(id));

@@ -99,7 +99,7 @@ impl View {
             return Ok(paging.page);
         }
         let upper = after.or(end.as_deref()).map_or(Bound::Unbounded, Bound::Excluded);
-        self.walk_ledger(id, (Bound::Included(&start), upper), true, |entry, row| {
+        self.walk_ledger(id, Bound::Included(&start), upper, true, |entry, row| {
             let run = match row {
                 LedgerRow::Fired { run } => Some(self.required_run(run)?),
                 LedgerRow::Range { .. } => None,
@@ -129,7 +129,7 @@ impl View {
             _ => Bound::Included(start.as_slice()),
         };
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.walk_ledger(id, (lower, upper), false, |entry, row| {
+        self.walk_ledger(id, lower, upper, false, |entry, row| {
             let run = match row {
                 LedgerRow::Fired { run }
                     if self.read().get(schema::NAMES, &schema::dead_letter_key(queue_key, run))?.is_some() =>
@@ -192,7 +192,7 @@ impl View {
             _ => Bound::Included(first.as_slice()),
         };
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.walk_ledger(id, (lower, upper), false, |entry, row| {
+        self.walk_ledger(id, lower, upper, false, |entry, row| {
             let item = LedgerRecord::new(entry, row);
             let item = Some(item).filter(|item| query.from.is_none_or(|from| item.last >= from));
             Ok(paging.push(item, || schema::ledger_key(entry)))
@@ -230,7 +230,8 @@ impl View {
     fn walk_ledger(
         &self,
         id: TaskId,
-        (lower, upper): (Bound<&[u8]>, Bound<&[u8]>),
+        lower: Bound<&[u8]>,
+        upper: Bound<&[u8]>,
         reverse: bool,
         mut visit: impl FnMut(LedgerKey, LedgerRow) -> StoreResult<bool>,
     ) -> StoreResult<()> {

@@ -383,7 +383,7 @@ impl View {
         let Some(queue) = dead_letters::queue_of(&run, self.level()) else { return Ok(false) };
         let key = schema::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
         let Some(row) = schema::queue(self.read(), &key)? else { return Ok(false) };
-        dead_letters::is_retained(self.read(), (&key, &row.settings), &run, now)
+        dead_letters::is_retained(self.read(), &key, &row.settings, &run, now)
     }
 }
 

@@ -89,7 +89,7 @@ impl Apply<'_> {
         let queue = self.dead_letter_queue_key(run, &task.namespace).filter(|_| task.status != TaskStatus::Deleted);
         let Some(queue) = queue else { return Ok(false) };
         let Some(settings) = self.queue_settings(&queue) else { return Ok(false) };
-        dead_letters::is_retained(&self.read(), (&queue, &settings), run, self.time)
+        dead_letters::is_retained(&self.read(), &queue, &settings, run, self.time)
     }
 
     /// Purges dead letters. Ignores runs of other namespaces.

@@ -47,8 +47,8 @@ impl Apply<'_> {
             );
         }
         task.triggers += 1;
-        let now = (self.time, self.time);
-        let started = self.start_run(&mut task, now, origin, start == OverlapDecision::Buffer, input)?;
+        let now = self.time;
+        let started = self.start_run(&mut task, now, now, origin, start == OverlapDecision::Buffer, input)?;
         self.save_task(&task);
         Ok(Reply::Run(started))
     }

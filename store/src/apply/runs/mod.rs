@@ -112,7 +112,8 @@ impl Apply<'_> {
     pub fn start_run(
         &mut self,
         task: &mut TaskState,
-        (scheduled_at, due_at): (Timestamp, Timestamp),
+        scheduled_at: Timestamp,
+        due_at: Timestamp,
         origin: Origin,
         is_buffered: bool,
         input: &RunInput,

@@ -399,8 +399,7 @@ impl Apply<'_> {
         let Some(mut task) = schema::task(&self.read(), id)? else { return Ok(()) };
         if let Some(next) = task.next.take() {
             // The part has not fired yet. Fire its only occurrence as a waiting run, which is cancelled below.
-            let due = (next.scheduled_at, next.due_at);
-            self.start_run(&mut task, due, Origin::Schedule, true, &RunInput::default())?;
+            self.start_run(&mut task, next.scheduled_at, next.due_at, Origin::Schedule, true, &RunInput::default())?;
             task.decided_until = next.scheduled_at;
             self.finish_task(&mut task);
             self.save_task(&task);

@@ -51,7 +51,7 @@ impl Apply<'_> {
         match item.decision {
             Decision::Fire => self.fire_occurrence(&mut task, next)?,
             Decision::Lapse { last, count, reason } => {
-                self.record_skipped(&mut task, (scheduled_at, last), count, reason)?;
+                self.record_skipped(&mut task, scheduled_at, last, count, reason)?;
             }
         }
         task.decided_until = last_decided(item);
@@ -68,14 +68,14 @@ impl Apply<'_> {
         let dedup = task.flow.as_ref().and_then(|flow| flow.dedup.clone());
         if self.apply_dedup(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some() {
             let reason = Reason::Deduplicated;
-            return self.record_skipped(task, (next.scheduled_at, next.scheduled_at), 1, reason);
+            return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, reason);
         }
         let start = self.apply_overlap(task, Origin::Schedule)?;
         if let OverlapDecision::Skip(reason) = start {
-            return self.record_skipped(task, (next.scheduled_at, next.scheduled_at), 1, reason);
+            return self.record_skipped(task, next.scheduled_at, next.scheduled_at, 1, reason);
         }
-        let (due, is_buffered) = ((next.scheduled_at, next.due_at), start == OverlapDecision::Buffer);
-        self.start_run(task, due, Origin::Schedule, is_buffered, &RunInput::default())?;
+        let is_buffered = start == OverlapDecision::Buffer;
+        self.start_run(task, next.scheduled_at, next.due_at, Origin::Schedule, is_buffered, &RunInput::default())?;
         task.open_line = None;
         task.remaining = task.remaining.map(|left| left.saturating_sub(1));
         Ok(())

@@ -31,7 +31,8 @@ impl Apply<'_> {
     pub fn record_skipped(
         &mut self,
         task: &mut TaskState,
-        (first, last): (Timestamp, Timestamp),
+        first: Timestamp,
+        last: Timestamp,
         count: u64,
         reason: Reason,
     ) -> ApplyResult<()> {

@@ -38,7 +38,7 @@ impl Apply<'_> {
     /// Records an overdue held occurrence as skipped by the pause. It will never fire.
     pub fn skip_held(&mut self, task: &mut TaskState) -> ApplyResult<()> {
         let Some(held) = task.overdue_held(self.level(), self.time) else { return Ok(()) };
-        self.record_skipped(task, (held.scheduled_at, held.scheduled_at), 1, Reason::Paused)?;
+        self.record_skipped(task, held.scheduled_at, held.scheduled_at, 1, Reason::Paused)?;
         (task.decided_until, task.next) = (held.scheduled_at, None);
         Ok(())
     }

@@ -64,14 +64,14 @@ impl Apply<'_> {
                 count: 1,
             })?;
             if let (Command::PutTask(put), Some((id, version))) = (&request.command, task) {
-                self.audit_secrets_used(&request.by, put, (*id, version))?;
+                self.audit_secrets_used(&request.by, put, *id, version)?;
             }
         }
         Ok(reply)
     }
 
     /// Writes a row for each secret that a new version of a task names.
-    fn audit_secrets_used(&mut self, by: &Actor, put: &PutTask, (id, version): (TaskId, u32)) -> StoreResult<()> {
+    fn audit_secrets_used(&mut self, by: &Actor, put: &PutTask, id: TaskId, version: u32) -> StoreResult<()> {
         if self.cached.globals.level < Level::V16 {
             return Ok(());
         }
@@ -296,7 +296,8 @@ impl Apply<'_> {
 
     pub fn put_secret(
         &mut self,
-        (namespace, name): (&str, &str),
+        namespace: &str,
+        name: &str,
         secret: &Secret,
         expected: Option<&String>,
     ) -> ApplyResult {
@@ -320,7 +321,7 @@ impl Apply<'_> {
 
     /// Replaces encrypted values in one version of a task with their re-encrypted forms. Replies with the number of
     /// values found and replaced.
-    pub fn reseal_task_secrets(&mut self, (task, version): (TaskId, u32), sealed: &[(String, String)]) -> ApplyResult {
+    pub fn reseal_task_secrets(&mut self, task: TaskId, version: u32, sealed: &[(String, String)]) -> ApplyResult {
         let Some(mut spec) = schema::spec(&self.read(), task, version)? else { return Ok(Reply::Lines { done: 0 }) };
         let mut done = 0;
         for (_, text) in spec.secrets_mut(self.cached.globals.level) {

@@ -36,7 +36,7 @@ impl Apply<'_> {
         }
         let max = if self.is_suspect_with_leases(&claim.worker)? { claim.max.min(1) } else { claim.max };
         let mut worker = self.touch_worker(&claim.worker)?;
-        self.update_worker(&claim.worker, &mut worker, (&claim.about, &claim.queues));
+        self.update_worker(&claim.worker, &mut worker, &claim.about, &claim.queues);
         let (mut reply, mut expiries) = (ClaimReply::default(), LeaseExpiries::new());
         let id = claim.id.as_deref().unwrap_or_default();
         if let Some(previous) = self.stored_claim(&claim.worker, &worker, id)? {
@@ -71,12 +71,12 @@ impl Apply<'_> {
             if is_other_workers_queue {
                 continue;
             }
-            let from = (claim.worker.namespace.as_str(), queue.as_str());
-            let (runs, retry_in) = self.dequeue_for_claim(from, &claim.about.labels, remaining)?;
+            let (runs, retry_in) =
+                self.dequeue_for_claim(&claim.worker.namespace, queue, &claim.about.labels, remaining)?;
             reply.again_in = reply.again_in.into_iter().chain(retry_in).min();
             for (run, id) in schema::live_runs(self.base, &runs)?.into_iter().zip(runs) {
                 let run = schema::overlaid_live_run(self.overlay, run, id)?;
-                reply.runs.push(self.grant_lease((run, id), claim, expiries)?);
+                reply.runs.push(self.grant_lease(run, id, claim, expiries)?);
             }
         }
         Ok(())
@@ -127,7 +127,8 @@ impl Apply<'_> {
     /// Leases a dequeued run to the claiming worker, which starts its next attempt.
     fn grant_lease(
         &mut self,
-        (run, id): (Option<Run>, RunId),
+        run: Option<Run>,
+        id: RunId,
         claim: &Claim,
         expiries: &mut LeaseExpiries,
     ) -> StoreResult<LeasedRun> {
@@ -265,7 +266,7 @@ impl Apply<'_> {
         let mut results = Vec::with_capacity(complete.lines.len());
         for (item, run) in complete.lines.iter().zip(runs) {
             let task = run.as_ref().and_then(|_| tasks.next()).flatten();
-            results.push(self.apply_completion_item(item, (run, task), &complete.worker)?);
+            results.push(self.apply_completion_item(item, run, task, &complete.worker)?);
         }
         Ok(Reply::Completed { lines: results })
     }
@@ -274,7 +275,8 @@ impl Apply<'_> {
     fn apply_completion_item(
         &mut self,
         item: &CompleteItem,
-        (run, task): (Option<Run>, Option<TaskState>),
+        run: Option<Run>,
+        task: Option<TaskState>,
         worker: &WorkerName,
     ) -> ApplyResult<CompleteReply> {
         let live = schema::overlaid_live_run(self.overlay, run, item.run)?;

@@ -61,12 +61,7 @@ impl Apply<'_> {
 
     /// Updates a worker's row with its self-description and with the timeouts of the queues that it claims from. A
     /// worker may claim from each of its queues separately, so queues that it named recently count as well.
-    pub fn update_worker(
-        &self,
-        worker: &WorkerName,
-        row: &mut WorkerState,
-        (about, claimed): (&AboutWorker, &[String]),
-    ) {
+    pub fn update_worker(&self, worker: &WorkerName, row: &mut WorkerState, about: &AboutWorker, claimed: &[String]) {
         let mut recent_queues = row.other_queues.take().map_or_else(Vec::new, |recent_queues| *recent_queues);
         // A node always names all its queues.
         let may_omit_queues = !about.queues.is_empty() && parse_node_worker(&worker.name).is_none();
@@ -173,7 +168,7 @@ impl Apply<'_> {
             let stored = schema::overlaid_worker(self.overlay, row, &key)?;
             match self.touch_worker_row(worker, stored) {
                 Ok(mut row) => {
-                    self.update_worker(worker, &mut row, (about, &about.queues));
+                    self.update_worker(worker, &mut row, about, &about.queues);
                     schema::put_worker(self.overlay, key, &row);
                 }
                 Err(ApplyError::Rejected(_)) => continue,

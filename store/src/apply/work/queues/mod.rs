@@ -443,7 +443,8 @@ impl Apply<'_> {
     /// returns the delay until it allows the next.
     pub fn dequeue_for_claim(
         &mut self,
-        (namespace, queue): (&str, &str),
+        namespace: &str,
+        queue: &str,
         labels: &Labels,
         max: u64,
     ) -> StoreResult<(Vec<RunId>, Option<Millis>)> {
