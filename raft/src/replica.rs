@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use campanile_model::{Command, Level, NodeId, Partition, Reply, RunId};
+use campanile_model::{Command, NodeId, Partition, Reply, RunId};
 use campanile_seam::{self as seam, Clock, Failure, Supervisor, Threads};
 use campanile_store::engine::{Disk, Statistic};
 use campanile_store::{Effect, Store};

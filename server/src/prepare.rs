@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use campanile_model::api::RetryAsked;
 use campanile_model::{
     Claim, Code, Command, Complete, CompleteItem, Completion, FireItem, HttpTarget, Idempotency, Json, Level, Millis,
-    PreparedPut, PutMode, PutTask, Queue, Rejection, RetryRun, RunContext, RunSource, Schedule, StartRun, Target,
-    TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, WorkerOrder, limits, templates,
+    PreparedPut, PutMode, PutTask, Rejection, RetryRun, RunContext, RunSource, Schedule, StartRun, Target, TaskName,
+    TaskSpec, TaskState, TaskStatus, Timestamp, WorkerOrder, limits, templates,
 };
 use campanile_raft::{Prepare, Prepared};
 use campanile_seam::{knob, planted};

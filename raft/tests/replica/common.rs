@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use campanile_model::{
-    Command, HttpMethod, HttpTarget, NodeId, PreparedPut, PutMode, PutTask, Rejection, Reply, Target, TaskChange,
-    TaskName, TaskSpec, TaskStatus, Timestamp,
+    Command, HttpMethod, HttpTarget, Level, NodeId, PreparedPut, PutMode, PutTask, Rejection, Reply, Target,
+    TaskChange, TaskName, TaskSpec, TaskStatus, Timestamp,
 };
 use campanile_raft::{Lane, Leadership, Prepare, Prepared, Replica, ReplicaConfig};
 use campanile_seam::Clock;

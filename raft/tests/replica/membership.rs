@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::common::*;
-use campanile_model::{Command, Level, NodeId, TaskChange};
+use campanile_model::{NodeId, TaskChange};
 use campanile_raft::{Lane, MembershipError, ProposeError, ReadError, ReplicaConfig, Role, StartError};
 
 fn keep_no_log(config: &mut ReplicaConfig) {

@@ -10,7 +10,6 @@ use campanile_seam::{self as seam, Clock, knob};
 use campanile_store::{StoreError, View};
 
 use super::denials::Denial;
-use super::issuers::{Issuer, IssuerConfig};
 use super::{Auth, AuthState};
 use crate::telemetry::metrics::Metrics;
 

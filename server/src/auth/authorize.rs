@@ -4,7 +4,6 @@ use campanile_model::{Authenticated, Code, Command, Rejection, Right, Rights, Ru
 use campanile_seam::{planted, sometimes};
 use campanile_store::View;
 
-use super::issuers::{Issuer, IssuerConfig};
 use super::principal::Principal;
 use super::{Auth, principal, rights, storage_error};
 use crate::commands::node_commands;

@@ -22,12 +22,10 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use campanile_model::{
-    AccessToken, Actor, Code, Command, Grant, Rejection, Rights, SecretHash, Timestamp, built_in_role,
-};
+use campanile_model::{AccessToken, Actor, Code, Grant, Rejection, Rights, SecretHash, Timestamp, built_in_role};
 use campanile_raft::Replica;
+use campanile_seam::Clock;
 use campanile_seam::tls::PeerCertificate;
-use campanile_seam::{self as seam, Clock};
 use campanile_store::{StoreError, View};
 use tokio::sync::Semaphore;
 
@@ -340,6 +338,8 @@ fn storage_error(error: StoreError) -> Rejection {
 mod tests {
     use super::*;
     use crate::testing::OneNode;
+    use campanile_model::Command;
+    use campanile_seam as seam;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn waiters_with_unknown_tokens_are_bounded_without_a_leader() {

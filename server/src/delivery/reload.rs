@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use campanile_model::{Level, Run, RunId, RunState, TaskSpec, Token};
+use campanile_model::{Run, RunId, RunState, TaskSpec, Token};
 use campanile_seam::{probe_fill, sometimes};
 use campanile_store::{RunBlob, StoreError};
 

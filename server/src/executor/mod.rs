@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
 use campanile_model::secrets::is_secret_variable;
 use campanile_model::{
-    Claim, Code, CompleteItem, Completion, EXEC_QUEUE, ExecTarget, Labels, Level, Millis, NodeId, RunId, Target, Token,
+    Claim, Code, CompleteItem, Completion, EXEC_QUEUE, ExecTarget, Labels, Millis, NodeId, RunId, Target, Token,
     labels_match, limits, node_labels, private_queue,
 };
 use campanile_raft::{EffectEvent, EffectStream};
@@ -574,9 +574,7 @@ mod tests {
     use campanile_model::{AboutWorker, HANDLER_QUEUE, HandlerTarget, TaskSpec};
 
     use super::*;
-    use crate::auth::Auth;
-    use crate::delivery::DispatcherHandle;
-    use crate::secrets::vault::Vault;
+
     use crate::testing::OneNode;
 
     fn executor(node: &OneNode) -> Executor {

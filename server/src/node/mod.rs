@@ -15,9 +15,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use axum::{Extension, Router};
-use campanile_model::Labels;
 use campanile_raft::{Replica, StartError};
-use campanile_seam::{self as seam, Failure, ThreadPool, Threads};
+use campanile_seam::{self as seam, Failure, ThreadPool};
 use tokio::sync::oneshot;
 
 use crate::auth::{Auth, Principal};

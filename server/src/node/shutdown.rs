@@ -11,10 +11,7 @@ use campanile_raft::{MembershipError, PeerStatus, Replica, Role};
 use campanile_seam as seam;
 use futures::future::BoxFuture;
 
-use super::config::NodeConfig;
-use super::{Node, NodeError, shutdown};
-use crate::events::{self};
-use crate::service::claims::waiters;
+use super::{Node, NodeError};
 
 /// Only a node that was seen within this time can be given leadership.
 const RECENTLY_SEEN: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::config::NodeConfig;
 use super::fd_budget::ConnectionLimits;
-use super::{Node, NodeError, config, gauges, scrub};
+use super::{Node, NodeError, gauges, scrub};
 use crate::auth::Auth;
 use crate::definition::check_node_labels;
 use crate::definition::plan_cache::PlanCache;

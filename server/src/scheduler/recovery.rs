@@ -11,13 +11,15 @@
 
 mod unblocked;
 
+use crate::policy::attempt::after_loss;
+use crate::policy::attempt::after_unowned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_model::{
-    AttemptAction, AttemptItem, Command, Level, Millis, NodeId, NodeState, Reply, RunId, RunState, Timestamp, Token,
+    AttemptAction, AttemptItem, Command, NodeId, NodeState, Reply, RunId, RunState, Timestamp, Token,
     parse_node_worker, parse_private_queue,
 };
 use campanile_raft::Lane;
@@ -183,15 +185,15 @@ fn scan_page(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<P
 
 #[cfg(test)]
 mod tests {
+    use campanile_model::Millis;
     use campanile_model::{
-        AboutWorker, Broadcast, Concurrency, Decision, Delivery, EXEC_QUEUE, ExecTarget, FireItem, Json, PutMode,
-        PutTask, RateLimit, RunContext, RunSource, ShardId, StartRun, Target, TaskSpec, TaskStatus, WorkerName,
-        node_worker,
+        AboutWorker, Broadcast, Decision, Delivery, EXEC_QUEUE, ExecTarget, FireItem, ShardId, Target, TaskSpec,
+        WorkerName, node_worker,
     };
 
     use super::super::testing::leader_context;
     use super::*;
-    use crate::testing::{OneNode, named, queue_task, webhook};
+    use crate::testing::{OneNode, queue_task, webhook};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn run_started_before_any_node_is_up_loses_no_attempt() {

@@ -2,7 +2,7 @@
 
 use campanile_model::api::{DeadAnswer, DeadRequest, DeadRun, RunView, Triggered};
 use campanile_model::{
-    Code, Command, HTTP_QUEUE, Idempotency, Json, Level, Reply, RetryRun, Run, RunContext, RunId, RunSource, StartRun,
+    Code, Command, HTTP_QUEUE, Idempotency, Json, Reply, RetryRun, Run, RunContext, RunId, RunSource, StartRun,
     TaskName, limits, templates,
 };
 use campanile_store::{DeadLetterQuery, Page, RunBlob, View};

@@ -1,5 +1,6 @@
 //! Explains a run's state: what it is waiting for, or how it ended.
 
+use crate::service::runs::find_run;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
@@ -90,7 +91,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
         if error.0.code != Code::RunLive || !by.may_read(namespace) {
             return error;
         }
-        match self.explain_run(namespace, run, Consistency::Linearizable).await {
+        match self.explain_run(&Principal::cluster(), namespace, run, Consistency::Linearizable).await {
             Ok(why) => append_detail(error, &why, is_blocking),
             Err(_) => error,
         }

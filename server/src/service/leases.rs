@@ -7,7 +7,7 @@ use campanile_model::api::{
     BeatRequest, BeatRun, Beaten, BeatenRun, CompleteRun, Completed, CompletedRun, Holding, RetryAsked, WorkResult,
 };
 use campanile_model::{
-    Beat, Code, Command, Complete, CompleteItem, CompleteReply, Completion, HeartbeatItem, HeartbeatReply, Json, Level,
+    Beat, Code, Command, Complete, CompleteItem, CompleteReply, Completion, HeartbeatItem, HeartbeatReply, Json,
     Millis, Ratio, Reply, Run, RunId, RunState, Token, WorkerName, limits, parse_node_worker,
 };
 use campanile_seam::planted;

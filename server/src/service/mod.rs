@@ -30,11 +30,11 @@ mod tasks;
 mod workers;
 mod write;
 
-use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use campanile_model::{Code, DEFAULT_NAMESPACE, Idempotency, NodeId, TaskName, TaskState};
-use campanile_raft::{ProposeError, Replica};
+use campanile_raft::Replica;
 use campanile_seam::{self as seam, Clock, Threads};
 use campanile_store::View;
 use rand::Rng;
@@ -57,6 +57,7 @@ use leases::Renewals;
 pub use leases::rejected_completion;
 pub use local_worker::LocalRun;
 pub use logs::read_local_output;
+use operations as op;
 use partitioning::{PARTITIONS, partition_of};
 use rate_limit::RateLimiter;
 pub use read::Consistency;

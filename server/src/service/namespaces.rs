@@ -64,7 +64,7 @@ impl Service {
         if let Some(networks) = networks {
             self.write(by, Command::SetNetworks { namespace: name.to_owned(), networks }).await?;
         }
-        let view = self.get_namespace(name, Consistency::Linearizable).await?;
+        let view = self.get_namespace(&Principal::cluster(), name, Consistency::Linearizable).await?;
         Ok((view, change == NamespaceChange::Created))
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use campanile_model::{Code, NodeId, NodeState, Right, limits};
+use campanile_model::{Code, NodeId, NodeState, limits};
 use campanile_seam::sometimes;
 
 use crate::error::ServiceError;

@@ -1,21 +1,13 @@
 //! Reads the state for a caller: the read barrier, and scans on low-priority threads.
 
 use std::io;
-use std::sync::atomic::AtomicU16;
 
 use campanile_model::Code;
-use campanile_raft::ProposeError;
 use campanile_seam::{self as seam};
 use campanile_store::{StoreResult, View};
-use rand::Rng;
 
 use super::Service;
-use super::dead_letters::DeadLetterFilter;
-use super::definitions::{BatchItem, PutRequest};
-use super::events::EventQuery;
-use super::local_worker::LocalRun;
 use super::scan_limiter::Permit;
-use crate::auth::Principal;
 use crate::error::{ServiceError, ServiceResult};
 
 /// Whether a read must see every write acknowledged before it.
@@ -38,7 +30,7 @@ impl Service {
 
     /// Runs a scan on the low-priority threads, so that it delays neither requests nor consensus. Namespaces take
     /// turns.
-    async fn read<T: Send + 'static>(
+    pub(super) async fn read<T: Send + 'static>(
         &self,
         namespace: &str,
         read: impl FnOnce(&View) -> ServiceResult<T> + Send + 'static,
@@ -53,7 +45,7 @@ impl Service {
 
     /// Like [`Self::read`], for the node's background work. Waits for a permit indefinitely, so an error is never mere
     /// overload.
-    async fn read_in_background<T: Send + 'static>(
+    pub(super) async fn read_in_background<T: Send + 'static>(
         &self,
         read: impl FnOnce(&View) -> StoreResult<T> + Send + 'static,
     ) -> StoreResult<T> {

@@ -2,9 +2,9 @@
 
 use campanile_model::api::{NextView, Preview, TaskView, Triggered};
 use campanile_model::{
-    Code, Command, DeleteTask, Idempotency, Json, Level, Millis, Overlap, PauseTask, PutTask, Rejection, Reply,
-    ResumeTask, Run, RunContext, RunSource, RunState, StartRun, TaskId, TaskName, TaskReply, TaskSpec, TaskState,
-    TaskStatus, Timestamp, TriggerTask, limits,
+    Code, Command, DeleteTask, Idempotency, Json, Level, Millis, Overlap, PauseTask, Reply, ResumeTask, Run,
+    RunContext, RunSource, RunState, StartRun, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp,
+    TriggerTask, limits,
 };
 use campanile_raft::Lane;
 use campanile_seam::{knob, planted, sometimes};
@@ -14,7 +14,6 @@ use campanile_timer::{Anchors, Plan};
 use super::admission::check_page_size;
 use super::definitions::{expect_task, write_response};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
-use crate::definition;
 use crate::definition::Definition;
 use crate::definition::plan_cache::PlanError;
 use crate::secrets::redact;

@@ -1,18 +1,13 @@
 //! Proposes commands on behalf of a caller: seals their secrets, attaches the actor, and refuses what the disk or the
 //! feature level cannot take.
 
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use campanile_model::{Authenticated, Code, Command, Level, Rejection, Reply};
-use campanile_raft::{Lane, ProposeError, ReadError, RejectedItems};
-use rand::Rng;
+use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
-use super::dead_letters::DeadLetterFilter;
-use super::definitions::{BatchItem, PutRequest};
-use super::events::EventQuery;
-use super::local_worker::LocalRun;
 use crate::auth::{Principal, check_no_token};
 use crate::commands::node_commands;
 use crate::error::{ServiceError, ServiceResult};
@@ -25,7 +20,7 @@ const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Service {
     /// Commits one command and returns its reply. A rejection becomes an error.
-    async fn write(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
+    pub(super) async fn write(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
         match self.write_all(by, vec![command]).await?.pop() {
             Some(Reply::Rejected(rejection)) => Err(rejection.into()),
             Some(reply) => Ok(reply),
@@ -34,7 +29,7 @@ impl Service {
     }
 
     /// Commits commands in one entry and returns the reply to each.
-    async fn write_all(&self, by: &Principal, commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
+    pub(super) async fn write_all(&self, by: &Principal, commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
         if self.disk_full.load(Ordering::Relaxed) && commands.iter().any(adds_data) {
             let message = format!(
                 "the disk of node {} is nearly full, so nothing new is accepted; pausing, cancelling and deleting still work",
@@ -52,7 +47,7 @@ impl Service {
 
     /// Commits a worker's heartbeat or completion. Uses the outcome lane, so that a burst of API writes cannot cost the
     /// worker its leases.
-    async fn report(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
+    pub(super) async fn report(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
         tracing::debug!(%by, "proposing a worker's report");
         match self.propose(Lane::Outcome, by, vec![command]).await?.pop() {
             Some(Reply::Rejected(rejection)) => Err(rejection.into()),

@@ -1,9 +1,7 @@
 //! Tests concurrency and rate limits, deduplication, successors and fan-out through the HTTP API.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use campanile_model::Level;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;

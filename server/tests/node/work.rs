@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use campanile_model::Level;
 use campanile_server::Handlers;
 use serde_json::{Value, json};
 

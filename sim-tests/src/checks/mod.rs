@@ -267,10 +267,10 @@ mod tests {
 
     #[test]
     fn a_good_history_holds_in_every_respect() {
-        for (name, finding) in by_facts(&calm()) {
+        for (name, result) in by_facts(&calm()) {
             let has_work = !IDLE_WHEN_CALM.contains(&name);
-            assert!(matches!(finding, Finding::Held { checked } if checked > 0) == has_work, "{name}: {finding:?}");
-            assert!(!matches!(finding, Finding::Violated(_)), "{name}: {finding:?}");
+            assert!(matches!(result, Finding::Held { checked } if checked > 0) == has_work, "{name}: {result:?}");
+            assert!(!matches!(result, Finding::Violated(_)), "{name}: {result:?}");
         }
     }
 
@@ -284,8 +284,8 @@ mod tests {
     fn long_history_is_checked_quickly() {
         let history = long(22_000);
         assert!(history.events.len() > 190_000, "{}", history.events.len());
-        for (name, finding) in by_facts(&history) {
-            assert!(!matches!(finding, Finding::Violated(_)), "{name}: {finding:?}");
+        for (name, result) in by_facts(&history) {
+            assert!(!matches!(result, Finding::Violated(_)), "{name}: {result:?}");
         }
         let history = fixtures::minutely(|script| script.minutes = 40_000);
         assert!(history.events.len() > 200_000);

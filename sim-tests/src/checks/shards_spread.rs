@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Level, NodeId, ShardId};
+use campanile_model::{NodeId, ShardId};
 use campanile_seam::sim::Bound;
 
 use super::index::Facts;

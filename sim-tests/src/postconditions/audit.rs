@@ -56,7 +56,7 @@ fn expected_row(step: &Step) -> Option<AuditRow> {
     let (task, refused) = match step.reply {
         Reply::Rejected(rejection) if rejection.code == Code::Conflict => return None,
         Reply::Rejected(rejection) => (None, Some(rejection.code)),
-        _ if super::schema::stored_reply(step).is_some() => return None,
+        _ if super::keys::stored_reply(step).is_some() => return None,
         Reply::Task(reply) if reply.change == TaskChange::Unchanged => return None,
         Reply::Namespace(NamespaceChange::Unchanged) => return None,
         Reply::Namespace(_) if matches!(step.command, Command::FinishNamespace { .. }) => return None,

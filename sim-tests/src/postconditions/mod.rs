@@ -185,10 +185,10 @@ impl Step<'_> {
         if let Reply::Rejected(rejection) = self.reply {
             return rejections::check(self, rejection.code);
         }
-        if let Some(row) = schema::stored_reply(self) {
-            return schema::check_repeated(self, &row);
+        if let Some(row) = keys::stored_reply(self) {
+            return keys::check_repeated(self, &row);
         }
-        schema::check(self);
+        keys::check(self);
         tasks::check(self);
         runs::check(self);
         effects::check(self);

@@ -78,7 +78,7 @@ fn namespace_cause(step: &Step, code: Code) -> Option<bool> {
         (Code::LimitExceeded, Command::CreateNamespace { .. }) => old.keys(NAMESPACES, &[]).len() >= limits::NAMESPACES,
         (Code::QuotaExceeded, _) => is_over_quota(step, namespace),
         (Code::IdempotencyMismatch, command) => {
-            let both = schema::stored_reply(step).zip(schema::idempotency_of(command));
+            let both = keys::stored_reply(step).zip(keys::idempotency_of(command));
             both.is_some_and(|(row, (_, idempotency))| row.fingerprint != idempotency.fingerprint)
         }
         (Code::WorkerNotFound, Command::OrderWorker { worker, .. }) => !step.before.workers.contains_key(worker),
@@ -124,7 +124,7 @@ fn is_over_quota(step: &Step, namespace: &str) -> bool {
     let is_over =
         |current: u64, more: u64, limit: Option<u64>| more > 0 && limit.is_some_and(|limit| current + more > limit);
     let is_too_long = |payload: &Option<Json>| namespaces::is_too_long(step.old_rows(), namespace, payload);
-    let is_full = |kind| schema::is_full(step, namespace, kind);
+    let is_full = |kind| keys::is_full(step, namespace, kind);
     let task = step.target_task().and_then(|(name, _)| step.find_task(&name));
     let exceeds_quota = |task: &TaskState| {
         let flow = task.flow.as_deref().cloned().unwrap_or_default();
@@ -144,7 +144,7 @@ fn is_over_quota(step: &Step, namespace: &str) -> bool {
         Command::RetryRun(retry) => is_too_long(&retry.payload) || retried_task.is_some_and(exceeds_quota),
         _ => step.old_rows().count(Subspace::Worker, namespace) as u64 >= limits::WORKERS,
     };
-    command_exceeds || (schema::idempotency_of(step.command).is_some() && is_full(None))
+    command_exceeds || (keys::idempotency_of(step.command).is_some() && is_full(None))
 }
 
 /// Returns the namespace and run that a command names.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, DeleteTask, Error, ErrorKind, NamedTask, RunQuery, RunsOnDelete};
 use campanile_model::api::BatchLine;
-use campanile_model::{Level, Millis, NodeId, RunId, RunState, TaskSpec, TaskStatus};
+use campanile_model::{Millis, NodeId, RunId, RunState, TaskSpec, TaskStatus};
 
 use super::auth::MASTER_KEY;
 use super::pages;

@@ -13,7 +13,7 @@ use campanile_seam::probe_row;
 #[cfg(madsim)]
 use campanile_seam::sim::Detail;
 
-use super::rows::{decode, get, get_many, put};
+use super::rows::{get, get_many, put};
 use super::tasks::task_key;
 use crate::engine::{Family, Read};
 use crate::error::{StoreError, StoreResult};
@@ -80,7 +80,7 @@ pub(crate) fn required_version_refs(read: &dyn Read, id: TaskId, version: u32) -
 /// Decodes the number of ledger entries in a row of `versions`.
 #[cfg(any(test, madsim))]
 pub(crate) fn decode_version_refs(value: &[u8]) -> StoreResult<u32> {
-    decode::<VersionRow>(value).map(|row| row.entries)
+    super::decode::<VersionRow>(value).map(|row| row.entries)
 }
 
 pub(crate) fn put_spec(overlay: &mut Overlay, id: TaskId, version: u32, spec: &TaskSpec) {

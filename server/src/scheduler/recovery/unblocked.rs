@@ -1,11 +1,7 @@
 //! Finds queued runs that a changed limit no longer blocks. No timer fires for them.
 
-use campanile_model::{BlockedOn, Command, Level, Millis, Reply, Run};
-use campanile_raft::Lane;
+use campanile_model::{BlockedOn, Millis, Run};
 use campanile_store::{StoreResult, View};
-use rand::Rng;
-
-use super::recover_runs;
 
 /// Returns whether a queued run can proceed because its task's limit was raised or removed after it fired.
 pub(super) fn is_unblocked(view: &View, run: &Run) -> StoreResult<bool> {
@@ -46,14 +42,15 @@ fn wakes_too_late(view: &View, run: &Run) -> StoreResult<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::leader_context;
+    use super::super::recover_runs;
     use super::*;
-    use crate::testing::{OneNode, named, queue_task, webhook};
+    use crate::scheduler::testing::leader_context;
+    use crate::testing::{OneNode, named, queue_task};
+    use campanile_model::{Command, Reply};
     use campanile_model::{
-        AboutWorker, Broadcast, Concurrency, Decision, Delivery, EXEC_QUEUE, ExecTarget, FireItem, Json, PutMode,
-        PutTask, RateLimit, RunContext, RunSource, ShardId, StartRun, Target, TaskSpec, TaskStatus, WorkerName,
-        node_worker,
+        Concurrency, Json, PutMode, PutTask, RateLimit, RunContext, RunSource, StartRun, TaskSpec, TaskStatus,
     };
+    use campanile_raft::Lane;
 
     /// Returns a task whose runs share a concurrency limit when their payloads are equal.
     fn limited(limit: u32) -> TaskSpec {

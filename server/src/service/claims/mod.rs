@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use campanile_model::api::{ClaimRequest, Claimed, ClaimedRun, Held, RefusedQueue};
 use campanile_model::{
-    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, Json, Labels, Level, Millis,
-    Rejection, Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits, private_queue,
+    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, Json, Labels, Millis, Rejection,
+    Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits, private_queue,
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};

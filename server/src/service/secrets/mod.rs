@@ -8,7 +8,7 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use campanile_model::api::{SecretBody, SecretView};
-use campanile_model::{Code, Command, Level, Secret, Timestamp, limits};
+use campanile_model::{Code, Command, Secret, Timestamp, limits};
 use campanile_seam::sometimes;
 use campanile_store::{StoreError, StoreResult};
 use http::uri::Authority;
@@ -231,15 +231,11 @@ impl Service {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
-    use campanile_model::{HttpTarget, NodeId, Target, TaskSpec};
-    use campanile_seam::Threads;
+    use campanile_model::{HttpTarget, Target, TaskSpec};
 
     use super::*;
-    use crate::auth::Auth;
-    use crate::delivery::DispatcherHandle;
-    use crate::output::Logs;
+
     use crate::secrets::vault::Vault;
     use crate::testing::{OneNode, vault_keys};
 

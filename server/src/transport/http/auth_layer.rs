@@ -7,7 +7,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::{FromRequestParts, MatchedPath, RawPathParams, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use campanile_model::{Actor, Code, Rejection, Right, limits};
+use campanile_model::{Actor, Code, Rejection, limits};
 use campanile_seam::tls::PeerCertificate;
 use futures::StreamExt;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, EXPECT, HeaderMap};
@@ -33,7 +33,7 @@ const DISCARD_BYTES: usize = 64 << 10;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Passes a request to its handler with the caller's `Principal` attached, or rejects it.
-pub async fn authorize_request(State(api): State<Api>, caller: Principal, request: Request, next: Next) -> Response {
+pub async fn authorize_request(State(api): State<Api>, request: Request, next: Next) -> Response {
     let (mut parts, mut body) = request.into_parts();
     let route = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
     // `HEAD` has the same requirement as `GET`.

@@ -5,11 +5,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use campanile_model::api::{BatchLine, Change, TaskWritten, Warning};
-use campanile_model::{
-    Code, Idempotency, PreparedPut, PutMode, PutTask, Rejection, TaskName, TaskSpec, Timestamp, limits,
-};
-use futures::future::join_all;
+use campanile_model::api::{BatchLine, Change, TaskWritten};
+use campanile_model::{Code, Idempotency, Rejection, Timestamp, limits};
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue};
 
@@ -19,7 +16,7 @@ use super::problem;
 use super::tasks::trace;
 use super::{Api, ServiceResult};
 use crate::definition::Definition;
-use crate::definition::{self, PastInstants};
+use crate::definition::{self};
 use crate::service::operations as op;
 use crate::service::{BatchItem, Principal, ServiceError, batch_too_long};
 

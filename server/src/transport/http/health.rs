@@ -10,16 +10,16 @@ use campanile_seam as seam;
 use http::header::{CONTENT_TYPE, HeaderValue};
 
 use super::Api;
-use crate::service::{ServiceError, ServiceResult, TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
+use crate::service::{ServiceError, TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
 
 /// Reports that the process is alive.
-async fn livez() -> &'static str {
+pub(super) async fn livez() -> &'static str {
     "ok\n"
 }
 
 /// Reports whether the node can take writes: there is a leader, its committed entries are applied here, and the log
 /// lists this node as up.
-async fn readyz(State(api): State<Api>) -> Response {
+pub(super) async fn readyz(State(api): State<Api>) -> Response {
     if api.draining.load(Ordering::Relaxed) {
         return ServiceError::new(Code::ShuttingDown, "this node is shutting down").into_response();
     }

@@ -31,7 +31,7 @@ use std::sync::atomic::AtomicBool;
 use axum::Router;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 
 use crate::service::{Service, ServiceResult, operations as op};
 use crate::telemetry::certificates::Certificates;

@@ -4,11 +4,8 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use campanile_model::api::{Change, NextView, Page, Preview, TaskView, TaskWritten, TriggerRequest, Triggered};
-use campanile_model::{
-    Code, DeleteTask, Idempotency, PauseTask, PreparedPut, PutMode, PutTask, ResumeTask, RunContext, TaskId, TaskName,
-    TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
-};
+use campanile_model::api::{Change, Page, Preview, TaskView, TaskWritten, TriggerRequest, Triggered};
+use campanile_model::{Code, DeleteTask, PauseTask, PutMode, ResumeTask, TaskName, TaskStatus, Timestamp, limits};
 use campanile_store::TaskQuery;
 use http::header::{ETAG, LOCATION};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -19,7 +16,7 @@ use super::extract::{
     page_size, page_token, put_mode, read_json, reject_conditions,
 };
 use super::{Api, ServiceResult};
-use crate::definition::{self, Definition, PastInstants};
+use crate::definition::{self};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal, PutRequest, ServiceError};
 

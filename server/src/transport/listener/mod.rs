@@ -252,7 +252,7 @@ mod tests {
         let entry = connections.admit(stream.1, 1).unwrap();
         let budget = ResponseBudget::new(connections.clone());
         tokio::select! {
-            () = serve_connection(stream, router, budget, entry.activity.clone(), drain) => {}
+            () = serve_connection(stream.0, stream.1, stream.2, router, budget, entry.activity.clone(), drain) => {}
             () = connections.enforce_timeouts(&timeouts) => {}
         }
     }

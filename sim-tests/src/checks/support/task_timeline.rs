@@ -294,7 +294,7 @@ fn from_final<'h>(view: &'h TaskView, ledger: &'h LedgerView, t: u64) -> TaskTim
             since: Vec::new(),
             decided_until,
             is_exhausted: view.remaining_fires == Some(0),
-            starts_finished: starts_finished,
+            starts_finished,
             next: view.next.map(|next| next.scheduled_at),
             ended_at: None,
             is_paused: view.state == TaskStatus::Paused,

@@ -103,7 +103,7 @@ fn deleting_a_namespace_removes_only_its_own_queues() {
 
 #[test]
 fn unrelated_commands_remove_no_ledger_entry() {
-    let entry = Detail::Stored(LEDGER.0, vec![1], Some(Vec::new()));
+    let entry = Detail::Stored(LEDGER.name, vec![1], Some(Vec::new()));
     let (command, reply) = (Command::TrimTimers { before: NOW }, Reply::Done);
     assert_detects("no task or ledger entry", std::slice::from_ref(&entry), command, reply, &[], &[deletion(&entry)]);
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 
 use campanile_client::{AuditQuery, Client, Condition};
-use campanile_model::{Level, Millis, QueueTarget, Quota, Schedule, Target, TaskSpec};
+use campanile_model::{Millis, QueueTarget, Quota, Schedule, Target, TaskSpec};
 
 use super::{
     NAMESPACE, QUEUE, ROUND_INTERVAL, call_with_retry, connect_with_token, count_audit_rows, count_tasks, outcome_of,
@@ -18,11 +18,7 @@ const FAN_OUT_TASK: &str = "crew";
 const FAN_OUT: u32 = 20;
 
 pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, name: &str, key: &str, recorder: &Recorder) {
-    // Below this level, quotas ignore child runs, and the audit log names a task only as the request did.
-    let level =
-        call_with_retry(nodes, stop, |client| async move { client.cluster().await.map(|cluster| cluster.level) }).await;
-    let task_count = set_quota(nodes, stop, Quota::default()).await.filter(|_| level >= Some(Level::BASELINE));
-    let Some(task_count) = task_count else { return };
+    let Some(task_count) = set_quota(nodes, stop, Quota::default()).await else { return };
     // The quota admits the task, but none of its child tasks.
     let quota = Quota { tasks: Some(task_count + 1), ..Quota::default() };
     let (Some(tasks_before), Ok(token_client)) =
@@ -34,7 +30,7 @@ pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, name: &
     let spec = TaskSpec { shards: Some(FAN_OUT), ..TaskSpec::new(vec![Schedule::Delay(Millis(1))], target) };
     let put = token_client.put_task(FAN_OUT_TASK, &spec, Condition::None).await;
     tokio::time::sleep(ROUND_INTERVAL).await;
-    count_tasks(nodes, stop, (quota, tasks_before), recorder).await;
+    count_tasks(nodes, stop, quota, tasks_before, recorder).await;
     trigger_over_quota(nodes, stop, &token_client, recorder).await;
     if let Ok(task) = put
         && token_client.delete_task(&task.id.to_string(), restricted_roles::cancelling_runs()).await.is_ok()
