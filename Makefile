@@ -98,7 +98,9 @@ RELEASE := a1c7896
 
 compat: setup
 	cargo build --workspace --bins --locked
-	old=$$(scripts/build-release.sh $(RELEASE)) && python3 tests/compat/mixed.py "$$old" "$(TARGET)/debug/campanile"
+	old=$$(scripts/build-release.sh $(RELEASE)) && \
+		python3 tests/compat/mixed.py "$$old" "$(TARGET)/debug/campanile" && \
+		python3 tests/compat/levels.py "$$old" "$(TARGET)/debug/campanile"
 
 # The simulator is built with optimisations. It reads its commit id from a file next to the binary.
 SIMULATOR = $(abspath $(TARGET))/sim/release/campanile-sim

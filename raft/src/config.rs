@@ -27,7 +27,7 @@ pub struct ReplicaConfig {
     /// `host:port` under which clients and other nodes reach this node's API.
     pub api_advertise: String,
     /// Whether this node's API requires authentication. Reported to other nodes.
-    pub auth_enabled: bool,
+    pub asks_callers: bool,
     pub timing: Timing,
     pub snapshots: SnapshotPolicy,
     /// A leader whose clock is further than this from the median of the reachable voters appends nothing.
@@ -47,7 +47,7 @@ impl ReplicaConfig {
             tls: None,
             peer_listen,
             api_advertise,
-            auth_enabled: false,
+            asks_callers: false,
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
             max_clock_skew: Duration::from_millis(500),

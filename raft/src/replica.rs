@@ -256,7 +256,7 @@ impl Replica {
             bootstrap,
             self_check,
             clock,
-            auth_enabled: config.auth_enabled,
+            auth_enabled: config.asks_callers,
             keep_alive: config.timing.keep_alive,
             peers,
             candidate_timeout: config.timing.election_min,

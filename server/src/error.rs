@@ -1,6 +1,6 @@
 //! The error type of service operations: a stable code and a message, whichever layer failed.
 
-use campanile_model::{Code, Rejection};
+use campanile_model::{Code, Rejection, Reply};
 use campanile_raft::{MembershipError, ProposeError, ReadError};
 use campanile_store::StoreError;
 
@@ -78,4 +78,9 @@ impl From<StoreError> for ServiceError {
         tracing::error!(%error, "reading state failed");
         Self::new(Code::Internal, "reading state failed; see the node's log")
     }
+}
+
+/// Returns the error for a reply that does not fit its command.
+pub fn unexpected_reply(reply: &Reply, operation: &str) -> ServiceError {
+    ServiceError::new(Code::Internal, format!("unexpected reply to {operation}: {reply:?}"))
 }

@@ -479,7 +479,7 @@ async fn invalid_settings_fail_with_specific_errors() {
 
     let open = || Node::builder().data(data.path()).listen(Listen::Tcp("0.0.0.0:0".into()));
     let message = error(open()).await.to_string();
-    assert!(message.starts_with("0.0.0.0:0 can be reached") && message.contains("NodeBuilder::insecure"), "{message}");
+    assert!(message.starts_with("0.0.0.0:0 is reachable") && message.contains("NodeBuilder::insecure"), "{message}");
     let peers = Node::builder().data(data.path()).peers([(1, "10.0.0.1:7801")]);
     assert!(matches!(error(peers).await, StartError::Exposed(_)));
     let open = open().insecure().start().await.unwrap();

@@ -536,7 +536,7 @@ fn import_over_quota_writes_nothing() {
     let output = api.run(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 3), "nothing is written: {printed}");
-    assert!(printed.contains("nothing was imported") && printed.contains("has 3 tasks, 2 more"), "{printed}");
+    assert!(printed.contains("nothing was imported") && printed.contains("has 3 tasks and 2 more"), "{printed}");
 
     std::fs::write(&file, "* * * * * x\n* * * * * cat%long text\n* * * * * y\n").unwrap();
     for dry_run in [&[][..], &["--dry-run"]] {

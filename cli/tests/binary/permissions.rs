@@ -130,7 +130,7 @@ async fn discover_permissions(
 }
 
 fn table(required: &BTreeMap<&str, BTreeSet<Right>>) -> String {
-    let mut table = String::from("| Command | Takes |");
+    let mut table = String::from("| Command | Requires |");
     ROLES.iter().for_each(|(role, _)| write!(table, " {role} |").unwrap());
     table += "\n|---|---|";
     ROLES.iter().for_each(|_| table += ":-:|");

@@ -151,16 +151,10 @@ impl Cluster {
         for host in cluster.hosts.values_mut() {
             host.start().await;
         }
-        cluster.raise_level().await;
-        cluster
-    }
-
-    /// Sets the new cluster's feature level, as the scheduler of a node does.
-    pub async fn raise_level(&self) {
-        let raise = (Level::FIRST.0 + 1..=Level::BASELINE.0).map(|to| Command::RaiseLevel { to: Level(to) });
-        self.replica(self.leader().await).propose(Lane::Api, raise.collect()).await.unwrap();
+        raise_level(cluster.replica(cluster.leader().await)).await;
         let is_raised = |(_, replica): (u64, &Replica)| replica.levels().current() == Level::BASELINE;
-        wait_until("every node has applied the level", || self.running().all(is_raised)).await;
+        wait_until("every node has applied the level", || cluster.running().all(is_raised)).await;
+        cluster
     }
 
     pub fn host(&mut self, id: u64) -> &mut Host {
@@ -248,4 +242,10 @@ pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
         }
     };
     tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+}
+
+/// Sets a new cluster's feature level, as the scheduler of a node does.
+pub async fn raise_level(leader: &Replica) {
+    let steps = (Level::FIRST.0 + 1..=Level::BASELINE.0).map(|to| Command::RaiseLevel { to: Level(to) });
+    leader.propose(Lane::Api, steps.collect()).await.unwrap();
 }

@@ -401,7 +401,11 @@ mod tests {
             (r#""retry": {"jitter": -0.1}"#, "retry.jitter", "is negative"),
             (r#""timeout": 30"#, "timeout", "such as \"60s\""),
             (r#""start_at": 1798761600"#, "start_at", "such as \"2026-12-01T09:00:00Z\""),
-            (r#""payload": {"$serde_json::private::RawValue": "[1]"}"#, "$serde_json::private::RawValue", "no field"),
+            (
+                r#""payload": {"$serde_json::private::RawValue": "[1]"}"#,
+                "$serde_json::private::RawValue",
+                "is reserved",
+            ),
         ] {
             let body = format!(r#"{{"target": {{"http": {{"url": "http://a/"}}}}, {extra_fields}}}"#);
             let rejection = read(body.as_bytes(), NOW).unwrap_err();

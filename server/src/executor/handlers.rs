@@ -114,6 +114,12 @@ impl Handlers {
         self.lock().contains_key(name)
     }
 
+    #[doc(hidden)]
+    #[deprecated = "use `contains`"]
+    pub fn knows(&self, name: &str) -> bool {
+        self.contains(name)
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<Handler> {
         self.lock().get(name).cloned()
     }

@@ -64,7 +64,7 @@ impl Node {
         if let Some(address) = address.filter(|_| config.replica.api_advertise.is_empty()) {
             config.replica.api_advertise = advertised_address(address, &config);
         }
-        config.replica.auth_enabled = config.access.is_some();
+        config.replica.asks_callers = config.access.is_some();
         let node = config.replica.node;
         let plans = Arc::new(PlanCache::default());
         let metrics = Arc::new(Metrics::default());

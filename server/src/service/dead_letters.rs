@@ -9,9 +9,10 @@ use campanile_store::{DeadLetterQuery, Page, RunBlob, View};
 
 use super::admission::check_page_size;
 use super::runs::find_run;
-use super::tasks::{Listed, check_payload, triggered, unexpected_reply};
+use super::tasks::{Listed, check_payload, triggered};
 use super::workers::check_count;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
+use crate::error::unexpected_reply;
 
 /// Maximum total payload bytes in one log entry. Each replayed run gets its own copy of the request's payload.
 const MAX_BATCH_BYTES: usize = 4 << 20;

@@ -7,9 +7,9 @@ use campanile_model::{
 };
 use futures::future::join_all;
 
-use super::tasks::unexpected_reply;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
 use crate::definition::{self, Definition, PastInstants};
+use crate::error::unexpected_reply;
 
 /// The most tasks of a batch in one proposal, and the approximate limit on the size of their definitions.
 const CHUNK_TASKS: usize = 500;

@@ -14,10 +14,10 @@ use campanile_seam::planted;
 use campanile_store::View;
 use lru::LruCache;
 
-use super::tasks::unexpected_reply;
 use super::workers::{check_count, check_worker};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::auth::check_runs;
+use crate::error::unexpected_reply;
 
 /// The longest retry delay that a worker may request. A task's retry policy has the same limit.
 const MAX_RETRY_DELAY: Millis = Millis::from_days(7);

@@ -12,8 +12,8 @@ use campanile_model::{
 use campanile_store::RunBlob;
 
 use super::claims::with_private_queues;
-use super::tasks::unexpected_reply;
 use super::{Principal, Service, ServiceError, ServiceResult};
+use crate::error::unexpected_reply;
 
 /// How long to wait for this node to apply a committed claim.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -12,9 +12,9 @@ use campanile_store::{StoreError, TaskQuery};
 
 use futures::{StreamExt, TryStreamExt, future, stream};
 
-use super::tasks::unexpected_reply;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 use crate::egress::{Proxies, parse_network};
+use crate::error::unexpected_reply;
 
 /// Tasks, runs or keys removed in one step of a deletion.
 const DELETE_BATCH: usize = 100;

@@ -1,6 +1,6 @@
 //! Operations on tasks: write, read, list, delete, pause, resume, trigger and preview.
 
-use campanile_model::api::{NextView, Preview, TaskView, Triggered};
+use campanile_model::api::{NextView, Preview, TaskView, TaskWritten, Triggered};
 use campanile_model::{
     Code, Command, DeleteTask, Idempotency, Json, Level, Millis, Overlap, PauseTask, Reply, ResumeTask, Run,
     RunContext, RunSource, RunState, StartRun, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp,
@@ -16,8 +16,8 @@ use super::definitions::{expect_task, write_response};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 use crate::definition::Definition;
 use crate::definition::plan_cache::PlanError;
+use crate::error::unexpected_reply;
 use crate::secrets::redact;
-use campanile_model::api::TaskWritten;
 
 /// When a task is deleted: the runs cancelled by one log entry, and the ledger entries compacted by one.
 const CANCEL_BATCH: usize = 500;
@@ -226,10 +226,6 @@ pub(super) fn triggered(reply: Reply, operation: &str) -> ServiceResult<Triggere
         }
         other => Err(unexpected_reply(&other, operation)),
     }
-}
-
-pub(super) fn unexpected_reply(reply: &Reply, operation: &str) -> ServiceError {
-    ServiceError::new(Code::Internal, format!("unexpected reply to {operation}: {reply:?}"))
 }
 
 /// Builds the view of a task from its current definition, with secrets redacted.

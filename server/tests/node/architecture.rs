@@ -1,5 +1,5 @@
 //! Checks that crates depend only on what the architecture page allows, and that no crate except the simulator has a
-//! dependency cycle between its files.
+//! dependency cycle between its files or folders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -72,25 +72,48 @@ fn modules(root: &Path, directory: &Path, found: &mut BTreeMap<String, String>) 
     }
 }
 
-/// Returns the modules that a file imports, except its own ancestors and descendants.
-fn uses(module: &str, text: &str, all: &BTreeMap<String, String>) -> BTreeSet<String> {
-    let parent = module.rsplit_once('/').map_or(String::new(), |(parent, _)| format!("{parent}/"));
-    let is_ancestor = |outer: &str, inner: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
+/// Returns the modules that a file's `use crate::` and `use super::` declarations name.
+fn imports(module: &str, text: &str, all: &BTreeMap<String, String>) -> BTreeSet<String> {
     // Tests may import anything.
     let (text, _) = text.split_once("\nmod tests {").unwrap_or((text, ""));
-    let lines = text.lines().map(|line| line.trim_start_matches("pub(crate) ").trim_start_matches("pub "));
-    lines
-        .filter_map(|line| {
-            let within = line.strip_prefix("use crate::").map(str::to_owned);
-            let path = within.or_else(|| Some(parent.clone() + line.strip_prefix("use super::")?))?;
-            let mut path = path.split(['{', ';', ' ']).next()?.trim_end_matches(':').replace("::", "/");
-            while !all.contains_key(&path) {
-                path = path.rsplit_once('/')?.0.to_owned();
+    let text = text.replace("\npub(crate) use ", "\nuse ").replace("\npub use ", "\nuse ");
+    let mut found = BTreeSet::new();
+    for declaration in text.split("\nuse ").skip(1).filter_map(|rest| rest.split(';').next()) {
+        let (prefix, names) = declaration.split_once('{').unwrap_or((declaration, ""));
+        if !prefix.starts_with("crate::") && !prefix.starts_with("super::") {
+            continue;
+        }
+        for name in names.split([',', '}']) {
+            let mut path: Vec<&str> = module.split('/').collect();
+            for segment in prefix.split("::").chain(name.trim().split("::")).filter(|segment| !segment.is_empty()) {
+                match segment {
+                    "crate" => path.clear(),
+                    "super" => drop(path.pop()),
+                    _ => path.push(segment),
+                }
             }
-            Some(path)
-        })
-        .filter(|used| !is_ancestor(used, module) && !is_ancestor(module, used))
-        .collect()
+            let mut prefixes = (1..=path.len()).rev().map(|length| path[..length].join("/"));
+            found.extend(prefixes.find(|prefix| all.contains_key(prefix)));
+        }
+    }
+    found
+}
+
+/// Returns the two files or folders, side by side in one folder, that contain the two modules. Returns `None` if one
+/// module contains the other.
+fn siblings(from: &str, to: &str) -> Option<(String, String)> {
+    let depth = from.split('/').zip(to.split('/')).position(|(left, right)| left != right)?;
+    let prefix = |module: &str| module.split('/').take(depth + 1).collect::<Vec<_>>().join("/");
+    Some((prefix(from), prefix(to)))
+}
+
+#[test]
+fn an_import_counts_for_the_folders_around_both_files() {
+    let all = ["auth/jwks", "egress", "egress/connect"].map(|module| (module.to_owned(), String::new())).into();
+    let found = imports("auth/jwks", "\nuse crate::egress::{\n    Egress, connect::Connector,\n};", &all);
+    assert_eq!(found, ["egress", "egress/connect"].map(str::to_owned).into());
+    assert_eq!(siblings("auth/jwks", "egress/connect"), Some(("auth".into(), "egress".into())));
+    assert_eq!(siblings("egress/connect", "egress"), None);
 }
 
 #[test]
@@ -98,14 +121,18 @@ fn modules_have_no_dependency_cycle() {
     for name in ["model", "seam", "timer", "store", "raft", "runner", "server", "client", "campanile", "bench", "cli"] {
         let (root, mut all) = (Path::new("..").join(name).join("src"), BTreeMap::new());
         modules(&root, &root, &mut all);
-        let mut remaining: BTreeMap<&String, BTreeSet<String>> =
-            all.iter().map(|(module, text)| (module, uses(module, text, &all))).collect();
+        let mut remaining: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (module, text) in all.iter().filter(|(module, _)| !module.contains("test")) {
+            for (from, to) in imports(module, text, &all).iter().filter_map(|used| siblings(module, used)) {
+                remaining.entry(from).or_default().insert(to);
+            }
+        }
         assert!(remaining.values().any(|uses| !uses.is_empty()), "{name}: no imports were found");
         // Sort topologically, as for the crates.
         while !remaining.is_empty() {
             let free = |uses: &BTreeSet<String>| !uses.iter().any(|used| remaining.contains_key(used));
-            let next: Vec<&String> =
-                remaining.iter().filter(|(_, uses)| free(uses)).map(|(module, _)| *module).collect();
+            let next: Vec<String> =
+                remaining.iter().filter(|(_, uses)| free(uses)).map(|(module, _)| module.clone()).collect();
             assert!(!next.is_empty(), "{name}: there is a dependency cycle among these files: {remaining:#?}");
             remaining.retain(|module, _| !next.contains(module));
         }

@@ -225,6 +225,6 @@ async fn the_status_decides_despite_malformed_response_headers() {
     put(api, "tls", receiver("\u{15}\u{3}\u{1}\r\n\r\n").await, &json!({"retry": {"max_attempts": 1}})).await;
     let run = run_to_end(api, "tls").await;
     let error = run["attempts"][0]["error"].as_str().unwrap_or_default();
-    assert!(error.starts_with("the head of the receiver's answer cannot be read"), "{run}");
+    assert!(error.starts_with("cannot parse the receiver's response headers"), "{run}");
     node.shutdown(common::DRAIN).await.unwrap();
 }

@@ -129,16 +129,10 @@ mod tests {
     }
 
     #[test]
-    fn weights_count_once_an_upgrade_has_raised_the_level() {
-        let equal_shares = |count| {
-            let upgrade = Fault::RollingUpgrade { every: campanile_model::Millis(1000), back: false };
-            let script = Script::new().with_bound(Bound::DeliveryWeight, 24).begin(0, upgrade).end(0);
-            let script = script.node_row(1, 1, 7, 1, true).node_row(2, 2, 7, 2, true).at(9_000);
-            let script = script.rows(4, |rows| rows.shards = vec![(NodeId(1), 128), (NodeId(2), 128)]);
-            script.event(Event::CommandCount { command: "RaiseLevel".into(), count })
-        };
-        refuses(NAME, equal_shares(4));
-        accepts(NAME, equal_shares(3));
+    fn a_lower_weight_means_fewer_shards() {
+        let script = Script::new().with_bound(Bound::DeliveryWeight, 24);
+        let script = script.node_row(1, 1, 7, 1, true).node_row(2, 2, 7, 2, true).at(9_000);
+        refuses(NAME, script.rows(4, |rows| rows.shards = vec![(NodeId(1), 128), (NodeId(2), 128)]));
     }
 
     #[test]

@@ -26,7 +26,7 @@ fn errors_give_their_position_and_cause() {
         (format!("nodes = \"drawn\"\n{gone}{TASK}"), "1:1", "need a fixed number of nodes"),
         (format!("span = \"10 parsecs\"\n{TASK}"), "1:8", "not a duration"),
         (format!("span = \"0s\"\n{TASK}"), "1:1", "`span` must be longer than 0"),
-        (format!("time_scale = \"corse\"\n{TASK}"), "1:8", "did you mean `coarse`?"),
+        (format!("time_scale = \"corse\"\n{TASK}"), "1:14", "did you mean `coarse`?"),
         (format!("start = \"yesterday\"\n{TASK}"), "1:9", "not an RFC 3339 instant"),
         (String::new(), "1:1", "the workload is empty"),
         ("nodes = 3\n[workload]\nclients = 3\n".into(), "2:2", "must be set together"),

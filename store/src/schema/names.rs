@@ -8,11 +8,11 @@ use std::ops::Bound;
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{Partition, TaskId, TaskName, TaskState};
+use campanile_model::{Partition, TaskId, TaskName, TaskState, TaskStatus};
 
 use super::keys::{namespaced_key, prefix_end};
 use super::rows::{decode, get, put};
-use super::tasks::task_key;
+use super::tasks::{required_task, task, task_key};
 use crate::engine::{Family, Read, Rows};
 use crate::error::StoreResult;
 use crate::overlay::Overlay;
@@ -145,4 +145,16 @@ pub(crate) fn put_task_name(overlay: &mut Overlay, task: &TaskState) {
 
 pub(crate) fn delete_task_name(overlay: &mut Overlay, task: &TaskState) {
     overlay.delete(NAMES, task_name_key(task));
+}
+
+/// Finds a task by the name that a client uses, which may be the text of its id. Ignores deleted tasks.
+pub(crate) fn find_task(read: &dyn Read, partition: Partition, task_name: &TaskName) -> StoreResult<Option<TaskState>> {
+    let found = match task_name.name.parse::<TaskId>() {
+        Ok(id) => task(read, id)?,
+        Err(_) => match task_id_by_name(read, partition, task_name)? {
+            Some(id) => Some(required_task(read, id)?),
+            None => None,
+        },
+    };
+    Ok(found.filter(|task| task.namespace == task_name.namespace && task.status != TaskStatus::Deleted))
 }

@@ -4,10 +4,9 @@
 //! |---|---|
 //! | `TaskId` | `TaskState` |
 
-use campanile_model::{Partition, TaskId, TaskName, TaskState, TaskStatus};
+use campanile_model::{TaskId, TaskState};
 use campanile_seam::probe_row;
 
-use super::names::task_id_by_name;
 use super::rows::{get, get_many, overlaid, put};
 use crate::engine::{Family, Read};
 use crate::error::{StoreError, StoreResult};
@@ -47,18 +46,6 @@ pub(crate) fn required_task(read: &dyn Read, id: TaskId) -> StoreResult<TaskStat
 pub(crate) fn required_tasks(read: &dyn Read, ids: &[TaskId]) -> StoreResult<Vec<TaskState>> {
     let rows = tasks(read, ids)?.into_iter().zip(ids);
     rows.map(|(task, id)| task.ok_or_else(|| StoreError::Corrupt(format!("task {id} has no row")))).collect()
-}
-
-/// Finds a task by the name that a client uses, which may be the text of its id. Ignores deleted tasks.
-pub(crate) fn find_task(read: &dyn Read, partition: Partition, task_name: &TaskName) -> StoreResult<Option<TaskState>> {
-    let found = match task_name.name.parse::<TaskId>() {
-        Ok(id) => task(read, id)?,
-        Err(_) => match task_id_by_name(read, partition, task_name)? {
-            Some(id) => Some(required_task(read, id)?),
-            None => None,
-        },
-    };
-    Ok(found.filter(|task| task.namespace == task_name.namespace && task.status != TaskStatus::Deleted))
 }
 
 pub(crate) fn put_task(overlay: &mut Overlay, task: &TaskState) {

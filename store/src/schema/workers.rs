@@ -58,7 +58,7 @@ pub(crate) fn delete_worker(overlay: &mut Overlay, key: Vec<u8>) {
 
 #[cfg(madsim)]
 fn worker_detail(key: &[u8], row: Option<&WorkerState>) -> Detail {
-    let (namespace, name) = parse_subspace_key(key).unwrap_or_default();
+    let (namespace, name) = super::parse_subspace_key(key).unwrap_or_default();
     let worker = campanile_model::WorkerName { namespace: namespace.to_owned(), name: name.to_owned() };
     Detail::Worker(worker, row.cloned().map(Box::new))
 }

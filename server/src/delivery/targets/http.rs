@@ -444,7 +444,7 @@ mod tests {
         assert_eq!(read("120"), Some(Millis::from_secs(120)));
         assert_eq!(read("Sat, 21 Nov 2026 08:02:00 GMT"), Some(Millis::from_secs(120)));
         assert_eq!(read("Sat, 21 Nov 2026 07:00:00 GMT"), Some(Millis(0)));
-        assert!(read("an overflowing value is still a delay") > Some(Millis::from_days(1)), "long is not never");
+        assert!(read("99999999999999999999") > Some(Millis::from_days(1)), "an overflowing value is still a delay");
         assert_eq!(read("soon"), None);
         assert_eq!(read(""), None);
         assert_eq!(read("-5"), None);

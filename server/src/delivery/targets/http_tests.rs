@@ -267,7 +267,7 @@ async fn stale_connection_is_retried_at_once_on_a_new_one() {
         }
     }
     assert_eq!(ended.kind, ResultKind::RetryAfter { wait: Millis(0) }, "{}", ended.error);
-    assert!(ended.error.ends_with("at once again on another"), "{}", ended.error);
+    assert!(ended.error.ends_with("retrying at once on a new one)"), "{}", ended.error);
     attempt.run.attempt = 2;
     for _ in 0..3 {
         assert_eq!(targets.deliver(&attempt).await.kind, ResultKind::Succeeded, "a retry uses a new connection");

@@ -116,7 +116,7 @@ mod tests {
             assert!(to(invalid_for_tasks).is_err_and(|why| !why.contains("hush")), "{invalid_for_tasks}");
         }
         let why = |location| to(location).unwrap_err();
-        assert!(why("ftp://x:hush@b.example/hush?hush").contains("moved to ftp://b.example, "));
+        assert!(why("ftp://x:hush@b.example/hush?hush").contains("redirect to ftp://b.example was"));
         assert!(!why("hush:hush").contains("hush"), "the location may echo a secret");
         let deep = |location| moved("http://a.example/hooks/v1/in?x=1", 302, location).unwrap();
         assert_eq!(deep("../v2/./in").as_deref(), Ok("http://a.example/hooks/v2/in"));

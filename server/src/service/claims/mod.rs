@@ -14,10 +14,10 @@ use campanile_model::{
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
 
-use super::tasks::unexpected_reply;
 use super::workers::{check_bytes, check_count, check_worker};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::definition::{check_labels, check_queue_name};
+use crate::error::unexpected_reply;
 use waiters::WaitHandle;
 
 /// Delay before checking again after a claim came back empty, or was skipped because other claims were in flight.

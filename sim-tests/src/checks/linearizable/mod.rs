@@ -70,7 +70,7 @@ fn last_answer(operations: &[Operation]) -> u64 {
 struct Call<'h> {
     id: u64,
     invoked: u64,
-    /// `NoOrder` if the call need not have taken effect.
+    /// `None` if the call need not have taken effect.
     returned: Option<u64>,
     action: &'h Action,
     outcome: Option<&'h Outcome>,

@@ -11,7 +11,7 @@
 //! | `version_mismatch` | 412 | the task has a version other than the requested one |
 //! | `task_finished` | 409 | the request pauses or resumes a finished task |
 //! | `conflict` | 409 | the task changed as often as the leader retries |
-//! | `check_catching_up` | 503 | more occurrences are overdue than one entry may decide |
+//! | `catching_up` | 503 | more occurrences are overdue than one entry may decide |
 //! | `run_finished` | 409 | the run has ended |
 //! | `run_live` | 409 | an immediate retry was requested for a run that was not waiting for one |
 //! | `run_not_found` | 404 | the run may have been compacted, or its task removed |
@@ -20,7 +20,7 @@
 //! | `quota_exceeded` | 429 | the limit on idempotency keys is reached |
 //! | `rate_limited` | 429 | the request rate of each caller is limited |
 //! | `invalid_field`, `limit_exceeded` | 400 | the definition has that defect, or the item count is out of range |
-//! | `check_never_occurs` | 400 | the definition has no future occurrence |
+//! | `never_occurs` | 400 | the definition has no future occurrence |
 //! | `overloaded` | 503 | the task's buffer is full, the API lane is small, or there is a fault |
 //! | `no_leader` | 503 | the node was removed from the cluster, or there is a fault |
 //! | `clock_skew`, `shutting_down`, `disk_full`, `level_too_low`, `outcome_unknown`, `internal`, none | 503, 500 | there is a fault |
@@ -170,7 +170,9 @@ impl RefusalChecker<'_, '_> {
                 return definition::check_refusal(action, code, from, to);
             }
             // The `dedup` checker verifies which request used the key. This one only requires a key.
-            "the request has no idempotency key" => return ensure(key_of(action).is_some(), || "it has no key".into()),
+            "idempotency_mismatch" => {
+                return ensure(key_of(action).is_some(), || "the request has no idempotency key".into());
+            }
             RATE_LIMITED => {
                 let is_bounded = self.is_lowered(Bound::RequestsPerCaller);
                 return ensure(is_bounded, || "no request rate limit is set".into());

@@ -1,0 +1,87 @@
+#!/usr/bin/env python3
+"""Upgrades clusters whose logs have entries below feature level 15, and lets a node of the new build join them."""
+
+import argparse
+import sys
+import tempfile
+from functools import partial
+from pathlib import Path
+
+from harness import DEFAULT, HOST, KEY_ARGUMENTS, Node, create_keys, expect, free_ports, wait_for, webhook_receiver
+from mixed import Report
+
+# The kinds of entry that a joining node meets: those of level 1 it replays, and those of later levels it cannot.
+FIRST_LEVEL = 1
+UNRELEASED_LEVEL = 7
+
+
+def write_history(node: Node, level: int) -> None:
+    """Writes a paused task and a webhook that fails for good, whose rows differ between levels."""
+    with webhook_receiver() as receiver:
+        task = {"schedules": [{"every": "1h"}], "target": {"http": {"url": f"{receiver.url}/400"}}}
+        node.call("PUT", f"{DEFAULT}/tasks/hook", task)
+        node.wait_for_run(DEFAULT, node.trigger(DEFAULT, "hook"), "failed")
+        node.call("POST", f"{DEFAULT}/tasks/hook/pause")
+    expect(node.get("/v1/cluster")["level"] == level, f"the cluster is not held at level {level}")
+
+
+def expect_refusal(node: Node, binary: Path) -> None:
+    node.start(binary)
+    assert node.process is not None
+    expect(node.process.wait(60) != 0, "the new build accepted an unreleased level")
+    expect("start the previous release without --max-level" in node.log.read_text(), "the error names no way out")
+
+
+def upgrade_and_join(old: Path, new: Path, level: int) -> None:
+    with tempfile.TemporaryDirectory(prefix="campanile-levels-") as name:
+        directory, ports = Path(name), free_ports(4)
+        token = create_keys(old, directory)
+        common = [*KEY_ARGUMENTS, "--cluster", f"1={HOST}:{ports[1]}"]
+        first = Node(directory, [*common, "--node", "1", "--data", "1"], ports[:2], token, directory / "1.log")
+        common.append("--join")
+        second = Node(directory, [*common, "--node", "2", "--data", "2"], ports[2:], token, directory / "2.log")
+        try:
+            first.arguments += ["--max-level", str(level)]
+            first.start(old)
+            first.wait_until_ready()
+            write_history(first, level)
+            first.stop()
+            del first.arguments[-2:]
+            if level == UNRELEASED_LEVEL:
+                expect_refusal(first, new)
+            first.start(old)
+            first.wait_until_ready()
+            wait_for("level 15", lambda: first.get("/v1/cluster")["level"] == 15)
+            first.stop()
+
+            first.start(new)
+            first.wait_until_ready()
+            if level == UNRELEASED_LEVEL:
+                wait_for("the log to be purged", lambda: first.metric("campanile_purged_index") > 0)
+            second.start(new)
+            add = {"id": 2, "peer": f"{HOST}:{ports[3]}"}
+            wait_for("node 2 to join", lambda: first.send("POST", "/v1/cluster/nodes", add)[0] == 200)
+            second.wait_until_ready()
+            wait_for("equal digests", lambda: first.get("/v1/cluster/digest") == second.get("/v1/cluster/digest"))
+            snapshots = second.metric("campanile_raft_snapshots_installed_total")
+            expect((snapshots == 0) == (level == FIRST_LEVEL), f"node 2 installed {snapshots} snapshots")
+        finally:
+            first.kill()
+            second.kill()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("old", type=Path, help="the released campanile binary")
+    parser.add_argument("new", type=Path, help="the binary to test")
+    arguments = parser.parse_args()
+    report = Report()
+    for level in (FIRST_LEVEL, UNRELEASED_LEVEL):
+        action = partial(upgrade_and_join, arguments.old.resolve(), arguments.new.resolve(), level)
+        report.check(f"a node joins a cluster that was once held at level {level}", action)
+    print(f"{report.passed} passed, {report.failed} failed")
+    return 1 if report.failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
