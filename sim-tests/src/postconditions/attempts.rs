@@ -131,9 +131,11 @@ fn check_expired_lease(step: &Step, action: AttemptAction, before: &Run, lease: 
             let hit_deadline = before.ends_by().is_some_and(|deadline| deadline <= lease.times_out);
             let error = run.attempts.last().map_or("", |last| &last.error);
             check_attempt_ended(step, before, outcome, (None, error));
+            // The wording differs between levels 15 and 16.
+            let names_timeout = error.contains("timeout") || error.contains("timed out");
             (
                 "the error names the limit that expired",
-                error.contains(if hit_deadline { "deadline" } else { "timeout" }),
+                if hit_deadline { error.contains("deadline") } else { names_timeout },
             )
         }
         AttemptAction::Return | AttemptAction::Repeat | AttemptAction::GiveUp if cancel_deadline(before).is_some() => {
