@@ -21,6 +21,15 @@ class Tasks(Case):
         self.assertEqual(self.runs("skipped"), [])
         self.assertIn("paused", str(self.node.items(f"{DEFAULT}/tasks/skipped/ledger")))
 
+    def test_heartbeats_have_two_routes(self):
+        self.start()
+        self.put("a", target={"queue": {"name": "mail"}})
+        self.node.trigger(DEFAULT, "a")
+        leases = wait_for("a run", lambda: self.node.claim(DEFAULT, "mail", "w"))
+        for route in ("heartbeats", "beats"):
+            answer = self.node.call("POST", f"{DEFAULT}/{route}", {"worker": "w", "runs": leases})
+            self.assertIn("expires_in", answer["runs"][0], route)
+
     def test_a_run_that_never_began_frees_its_dedup_key(self):
         self.start()
         self.put("a", dedup={"key": "k", "ttl": "1h"})

@@ -398,8 +398,9 @@ async fn a_new_node_soon_records_that_it_has_a_log() {
     put_on(cluster.replica(1), "first").await;
     let disk = cluster.hosts[&1].disk.attach();
     let is_recorded = || {
-        let file = disk.read_file("node.json").unwrap().unwrap_or_default();
-        !String::from_utf8_lossy(&file).contains("\"log_until\":null")
+        let file = disk.read_file("node.json").unwrap().expect("a node in a cluster has an identity file");
+        let file = String::from_utf8_lossy(&file).into_owned();
+        file.contains("\"log_until\":") && !file.contains("\"log_until\":null")
     };
     let soon =
         tokio::time::timeout(Duration::from_secs(5), wait_until("the identity file records the log", is_recorded));
