@@ -36,7 +36,7 @@ pub const ALL: &[Regression] = regressions! {
     "jump_ends_leases": 10,
     "leader_restored": 10,
     "lease_before_fence": 10,
-    "logs_not_compared": 10,
+    "logs_not_compared": 40,
     "lost_node_given_shards": 10,
     "principal_unchecked": 20,
     "proposal_taken_twice": 3,
