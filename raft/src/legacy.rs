@@ -8,7 +8,7 @@ use openraft::{EntryPayload, RaftLogReader};
 
 use crate::log_store::LogStore;
 
-/// A cluster that nothing holds back sets its level within so many entries.
+/// How many entries are searched for the first `RaiseLevel`. Without `--max-level`, it is among the first few.
 const FIRST_ENTRIES: u64 = 1000;
 
 /// Returns whether the log is complete, and may have entries of an unreleased level.

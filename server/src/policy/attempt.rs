@@ -85,7 +85,7 @@ pub fn after_lease(run: &Run, lease: &Lease, spec: &TaskSpec, now: Timestamp, ra
     if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) {
         return AttemptAction::Cancel;
     }
-    // A worker starts only when its first heartbeat is answered. By then the heartbeat is in the log, whoever leads.
+    // A worker starts only after its first heartbeat is answered. That heartbeat is committed, so every leader has it.
     if !lease.confirmed {
         return AttemptAction::Return;
     }
