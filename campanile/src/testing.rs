@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use campanile_client::Client;
-use campanile_model::api::RunView;
+use campanile_model::api::{RunView, StepContext};
 use campanile_model::{
     HANDLER_QUEUE, Millis, Partition, QueueStage, Run, RunId, RunState, Timer, Timestamp, WorkerName, node_worker,
 };
@@ -86,6 +86,14 @@ pub struct Attempt {
 pub fn attempt(task: &str) -> Attempt {
     let (context, cancel) = HandlerContext::alone(task, BEGINNING);
     Attempt { context, cancel }
+}
+
+/// Like [`attempt`], for a step of the workflow `task`. Set `item` or `undo` in the context's `workflow` as needed.
+pub fn step_attempt(task: &str, step: &str) -> Attempt {
+    let (mut attempt, mut context) = (attempt(task), StepContext::default());
+    (context.task, context.step) = (task.to_owned(), step.to_owned());
+    attempt.context.workflow = Some(context);
+    attempt
 }
 
 impl Attempt {
@@ -176,7 +184,8 @@ impl Cluster {
     /// Moves the clock forward to `to`. The clock stops at each due time until the timers have fired and their runs
     /// have ended (or have taken 10 s of real time), so everything happens at its scheduled time.
     ///
-    /// Returns the new runs, each in the state that it had when the clock moved on.
+    /// Returns the new runs, each in the state that it had when the clock moved on. The runs of workflow steps are
+    /// among them, with [`RunView::workflow`] set.
     pub async fn set(&mut self, to: Timestamp) -> Vec<RunView> {
         assert!(to >= self.now, "cannot move the clock back: it is already at {}", self.now);
         let mut runs = self.settle().await;
@@ -229,6 +238,7 @@ impl Cluster {
             view.is_pending(row, task.as_ref()).expect("the timer's state")
         };
         self.nodes_are_registered(&view)
+            && view.runs_to_evaluate(RunId(0), 1).expect("the evaluations").is_empty()
             && !timers.iter().any(is_pending)
             && !view.live_runs(None, usize::MAX).expect("the live runs").iter().any(|run| self.is_active(run))
     }
@@ -253,8 +263,8 @@ impl Cluster {
         let queue = run.work.as_ref().filter(|work| matches!(work.stage, QueueStage::Waiting { .. }));
         let handler = queue.and_then(|work| work.route.queue.strip_prefix(HANDLER_QUEUE));
         let has_handler = |name| self.nodes.iter().any(|node| node.handlers.contains(name));
-        // A fan-out parent only waits for its child runs.
-        let is_executing = run.state == RunState::Running && run.parts().is_none();
+        // A fan-out parent or a workflow run only waits for other runs.
+        let is_executing = run.state == RunState::Running && !run.is_parent();
         is_executing || handler.is_some_and(has_handler)
     }
 

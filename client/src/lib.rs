@@ -51,6 +51,7 @@ mod tasks;
 mod tls;
 mod transport;
 mod worker;
+mod workflows;
 
 /// The API's data types: tasks, schedules, ids, and request and response bodies.
 pub use campanile_model as model;
@@ -64,3 +65,4 @@ pub use options::ClientBuilder;
 pub use runs::{EventQuery, LedgerQuery, RunQuery};
 pub use tasks::{Condition, DeleteTask, NamedTask, RunsOnDelete, TaskQuery};
 pub use worker::{Job, JobError, Worker, WorkerBuilder, WorkerHandle};
+pub use workflows::StepQuery;

@@ -16,10 +16,12 @@ pub use base::ratio::Ratio;
 pub use base::time::{Millis, ParseTimeError, Timestamp};
 pub use base::{json, limits, text};
 pub use spec::flow::{Concurrency, Dedup, DedupMode, RateLimit};
+pub use spec::graph::Graph;
 pub use spec::parts::{Broadcast, Part};
 pub use spec::schedule::{Dst, Schedule};
 pub use spec::target::*;
 pub use spec::task::*;
+pub use spec::workflow::*;
 pub use spec::{secrets, templates};
 
 // Stored types that also appear in requests and responses.
@@ -29,6 +31,7 @@ pub use internal::namespace::{DEFAULT_NAMESPACE, NetworkRules, Quota};
 pub use internal::run::{AttemptRecord, AttemptResult, RunState};
 pub use internal::state::{Kind, Reason, Tally, TaskStatus};
 pub use internal::work::{AboutWorker, Labels, QueueSettings, Rate, WorkerOrder};
+pub use internal::workflow::{StepCounts, StepState};
 
 // The replicated formats, for the other crates of a node. No call of the SDK needs them.
 #[cfg(feature = "fixtures")]
@@ -38,7 +41,10 @@ pub use internal::fixtures;
 pub use {
     base::ids::LogPosition,
     deprecated::*,
-    internal::{access::*, audit::*, codec, command::*, namespace::*, run::*, secret::*, state::*, tokens::*, work::*},
+    internal::{
+        access::*, audit::*, codec, command::*, namespace::*, run::*, secret::*, state::*, tokens::*, work::*,
+        workflow::*,
+    },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},
 };

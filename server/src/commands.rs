@@ -24,6 +24,7 @@ macro_rules! node_commands {
             | Command::Audit { .. }
             | Command::TrimAudit { .. }
             | Command::SealTask { .. }
+            | Command::Evaluations { .. }
     };
 }
 

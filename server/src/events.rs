@@ -154,7 +154,15 @@ mod tests {
 
     fn change(index: u64, run: u64) -> RunChange {
         let at = Timestamp::from_millis(0);
-        RunChange { index, at, run: RunId(run), task: TaskId(1), state: RunState::Running, attempt: 1 }
+        RunChange {
+            index,
+            at,
+            run: RunId(run),
+            task: TaskId(1),
+            state: RunState::Running,
+            attempt: 1,
+            workflow_run: None,
+        }
     }
 
     fn runs(events: &RunEvents, after: EventId) -> Result<Vec<u64>, EventsGone> {

@@ -4,6 +4,7 @@
 //! `raft`, reads from `store` views, and computes due times with `timer`.
 
 mod auth;
+mod capture;
 mod commands;
 mod definition;
 mod delivery;
@@ -12,6 +13,7 @@ mod egress;
 mod error;
 mod events;
 mod executor;
+mod expression;
 mod node;
 mod output;
 mod policy;
@@ -24,6 +26,7 @@ mod telemetry;
 mod testing;
 mod ticker;
 mod transport;
+mod workflows;
 
 pub use auth::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
 pub use campanile_runner::Rules;

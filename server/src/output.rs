@@ -22,7 +22,7 @@ use campanile_seam as seam;
 use tokio::sync::watch;
 
 use files::OutputFiles;
-use redact::Redactor;
+pub use redact::Redactor;
 
 /// Consecutive chunks of one stream are merged up to this length.
 const MAX_MERGED_BYTES: usize = 4 << 10;

@@ -170,6 +170,7 @@ impl Preparer {
             | Command::DeleteRole { .. }
             | Command::SetNetworks { .. }
             | Command::RetryNow { .. }
+            | Command::Workflow(_)
             | Command::ReplaceFileToken { .. }
             | node_commands!() => Ok(()),
         }
@@ -244,7 +245,7 @@ impl Preparer {
                 .map_err(storage_error)?
                 .filter(|run| run.token == *token && run.lease().is_some());
             let Some(run) = run else { continue };
-            let Some(spec) = proposal.view.spec(run.task, run.version).map_err(storage_error)? else { continue };
+            let Some(spec) = proposal.view.run_spec(&run).map_err(storage_error)? else { continue };
             let kind = match retry {
                 // If no other node can take the run, this is an ordinary failure.
                 RetryAsked::Auto | RetryAsked::Elsewhere => ResultKind::Failed { wait: None },
@@ -252,7 +253,7 @@ impl Preparer {
                 RetryAsked::After(wait) => ResultKind::RetryAfter { wait: *wait },
                 RetryAsked::TimedOut => ResultKind::TimedOut,
             };
-            let attempt_result = SendResult { kind, status: None, error: std::mem::take(error) };
+            let attempt_result = SendResult::without_response(kind, std::mem::take(error));
             let outcome = attempt::report(&run, &spec, attempt_result, proposal.time, self.random());
             (*error, *prepared) = (outcome.error, Some(outcome.result));
         }
@@ -440,7 +441,9 @@ pub(crate) fn spread_of(task: &TaskName) -> u64 {
 fn reload_if_has_secrets(view: &View, current: &TaskState, spec: &TaskSpec) -> Result<Option<TaskSpec>, Rejection> {
     let may_hold_secret = |http: &HttpTarget| http.signing_secret.is_some() || !http.headers.is_empty();
     let has_variables = matches!(&spec.target, Target::Exec(exec) if !exec.env.is_empty());
-    let may_have_secrets = has_variables || spec.receivers().into_iter().flatten().any(may_hold_secret);
+    let may_have_secrets = has_variables
+        || spec.target.workflow().is_some()
+        || spec.receivers().into_iter().flatten().any(may_hold_secret);
     if may_have_secrets { view.spec(current.id, current.version).map_err(storage_error) } else { Ok(None) }
 }
 

@@ -18,6 +18,7 @@ fn create(name: &str, schedule: Schedule) -> Command {
         signing_secret: None,
         follow_redirects: false,
         reach_denied: false,
+        capture: false,
     };
     Command::PutTask(Box::new(PutTask {
         task: TaskName { namespace: "default".into(), name: name.into() },

@@ -98,7 +98,7 @@ impl Harness {
         let outcomes = effects.into_iter().filter_map(|effect| match effect {
             Effect::AttemptReady { run } => {
                 let (result, status) = (Outcome::Succeeded, Some(200));
-                Some(OutcomeItem { run: run.id, token: run.token, result, status, error: String::new() })
+                Some(OutcomeItem { run: run.id, token: run.token, result, status, error: String::new(), output: None })
             }
             _ => None,
         });

@@ -12,8 +12,10 @@ use crate::{legacy, schema};
 pub(crate) fn queue_of(run: &Run, level: Level) -> Option<&str> {
     match &run.work {
         _ if !matches!(run.state, RunState::Failed | RunState::TimedOut) => None,
+        // A step is run again by retrying its workflow run.
+        _ if run.owned_step().is_some() => None,
         Some(work) => Some(&work.route.queue),
-        None => (run.shards().is_none() && legacy::has_webhook_dead_letters(level)).then_some(HTTP_QUEUE),
+        None => (!run.is_parent() && legacy::has_webhook_dead_letters(level)).then_some(HTTP_QUEUE),
     }
 }
 

@@ -54,6 +54,8 @@ pub enum Effect {
     LimitRaised,
     /// The run was taken from its worker.
     WorkCancelled { worker: WorkerName, run: RunId, token: Token },
+    /// The workflow run has expressions for the leader to evaluate.
+    EvaluationNeeded { run: RunId },
 }
 
 #[cfg(madsim)]
@@ -79,6 +81,7 @@ impl Effect {
             Self::TrimDue { task } => Hint::TrimDue(*task),
             Self::NodeFenced { node, fence } => Hint::NodeFenced(*node, *fence),
             Self::ShardsMoved => Hint::ShardsMoved,
+            Self::EvaluationNeeded { .. } => Hint::EvaluationNeeded,
         }
     }
 }
@@ -92,6 +95,8 @@ pub struct RunChange {
     pub task: TaskId,
     pub state: RunState,
     pub attempt: u32,
+    /// The workflow run whose step started the run.
+    pub workflow_run: Option<RunId>,
 }
 
 /// A task's next occurrence as stored in the time index. It holds enough to fire most tasks without reading another

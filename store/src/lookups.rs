@@ -7,6 +7,9 @@ use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
 
+use crate::schema::GraphId;
+use campanile_model::DefinitionKey;
+
 /// Reads a run, whether live or finished.
 pub fn run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
     match schema::live_run(read, id)? {
@@ -62,4 +65,27 @@ pub fn original_payload(read: &dyn Read, run: &Run, spec: &TaskSpec, level: Leve
     };
     // The replay of a successor has a whole outcome as its payload, which may exceed the limit.
     Ok(payload.filter(|payload| payload.len() <= limits::PAYLOAD_BYTES))
+}
+
+/// Reads the definition that runs are executed by. That of a step has no payload: see [`own_payload`].
+pub fn run_spec(read: &dyn Read, key: DefinitionKey) -> StoreResult<Option<TaskSpec>> {
+    let Some((step, is_undo)) = key.step else { return schema::spec(read, key.task, key.version) };
+    Ok(schema::compiled_step(read, (key.task, key.version), step)?.action(is_undo).spec().cloned())
+}
+
+/// Returns the payload of a run, unless it is the one in the run's definition.
+pub fn own_payload(read: &dyn Read, run: &Run) -> StoreResult<Option<Json>> {
+    match run.owned_step() {
+        _ if run.own_payload => schema::run_blob(read, run.id, RunBlob::Payload),
+        Some(link) => workflow_payload(read, link.run, (run.task, run.version)),
+        None => Ok(None),
+    }
+}
+
+/// Returns the payload of a workflow run, without decoding the workflow.
+pub fn workflow_payload(read: &dyn Read, run: RunId, graph: GraphId) -> StoreResult<Option<Json>> {
+    match schema::run_blob(read, run, RunBlob::Payload)? {
+        Some(payload) => Ok(Some(payload)),
+        None => schema::graph_payload(read, graph),
+    }
 }

@@ -8,6 +8,7 @@ mod lists;
 #[cfg(madsim)]
 mod row_counts;
 mod scrub;
+mod workflows;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -175,6 +176,9 @@ impl View {
     /// Returns the task whose limits apply to a run, and the version that the run was fired under. Returns `None`
     /// unless the task has been updated since.
     pub fn updated_task_of(&self, run: &Run) -> StoreResult<Option<(TaskState, u32)>> {
+        if run.owned_step().is_some() {
+            return Ok(None);
+        }
         let (id, version) = lookups::definition_of(self.read(), run, self.level())?;
         Ok(self.task(id)?.filter(|task| task.version != version).map(|task| (task, version)))
     }
@@ -257,6 +261,7 @@ impl View {
                     run.retry_at == Some(row.key.wake_at)
                         || run.expires_at().is_some_and(|at| at <= row.key.wake_at)
                         || run.has_immediate_step()
+                        || self.workflow_wake_at(&run)? == Some(row.key.wake_at)
                         || self.is_rate_wakeup(&run, row.key.wake_at)?
                 }
                 None => false,

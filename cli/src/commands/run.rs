@@ -102,7 +102,11 @@ impl Run {
         let run = match self {
             Self::Why { id } => return output.print(&client.why(id).await?, describe_why),
             Self::Retry { id, payload } => {
-                let request = RetryRequest { payload: payload.as_deref().map(definition::parse_payload).transpose()? };
+                let request = RetryRequest {
+                    payload: payload.as_deref().map(definition::parse_payload).transpose()?,
+                    from: None,
+                    version: None,
+                };
                 let started = client.retry_run(id, &request, Some(&random_key())).await?;
                 return print_triggered(output, &started);
             }

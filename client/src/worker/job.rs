@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use campanile_model::api::{BeatRun, ClaimedRun, Held, RetryAsked};
+use campanile_model::api::{BeatRun, ClaimedRun, Held, RetryAsked, StepContext};
 use campanile_model::{Json, Millis, OccurrenceId, Part, Ratio, RunId, Timestamp, Token, json, limits, with_causes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -83,6 +83,11 @@ impl Job {
     /// Returns which part of its parent this run is, if it is a child run of a fan-out.
     pub fn part(&self) -> Option<Part> {
         self.run.part
+    }
+
+    /// Returns the workflow step that started the run, if any.
+    pub fn workflow(&self) -> Option<&StepContext> {
+        self.run.workflow.as_ref()
     }
 
     /// Deserializes the task's payload, which is `null` if the task has none. Deserialize to [`Json`] to get the

@@ -107,6 +107,7 @@ impl Queue {
                 payload: Some(Json::from_value(&payload.into())),
                 checkpoint: None,
                 expires_in: state.lease,
+                workflow: None,
             });
         });
         id

@@ -63,6 +63,9 @@ pub struct PutRole {
 #[non_exhaustive]
 pub struct RoleBody {
     pub rights: Vec<Right>,
+    /// Further permissions, as a role's `more_rights` shows them. They may also be listed in `rights`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more_rights: Vec<Right>,
     /// Whether a token created by a caller with this role must expire no later than the caller. Unchanged if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tokens_expire_with_maker: Option<bool>,
@@ -70,7 +73,7 @@ pub struct RoleBody {
 
 impl From<PutRole> for RoleBody {
     fn from(PutRole { rights }: PutRole) -> Self {
-        Self { rights, tokens_expire_with_maker: None }
+        Self { rights, more_rights: Vec::new(), tokens_expire_with_maker: None }
     }
 }
 
@@ -80,6 +83,9 @@ impl From<PutRole> for RoleBody {
 pub struct RoleView {
     pub name: String,
     pub rights: Vec<Right>,
+    /// The permissions that clients of level 15 do not know, and would refuse in `rights`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more_rights: Vec<Right>,
     /// The role exists in every cluster and cannot be changed.
     pub built_in: bool,
     /// A token created by a caller with this role must expire no later than the caller.
@@ -89,7 +95,8 @@ pub struct RoleView {
 
 impl RoleView {
     pub fn new(name: String, Role { rights, tokens_expire_with_maker }: Role) -> Self {
-        Self { built_in: built_in_role(&name).is_some(), name, rights, tokens_expire_with_maker }
+        let (rights, more_rights) = rights.into_iter().partition(|right| right.since() <= crate::Level::BASELINE);
+        Self { built_in: built_in_role(&name).is_some(), name, rights, more_rights, tokens_expire_with_maker }
     }
 }
 

@@ -73,6 +73,9 @@ pub struct RunEvent {
     /// Number of the current or last attempt; 0 before the first.
     pub attempt: u32,
     pub at: Timestamp,
+    /// If the run is that of a workflow's step: the workflow's run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow_run: Option<RunId>,
 }
 
 /// A page of events, in log order.

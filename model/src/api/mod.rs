@@ -16,6 +16,7 @@ mod queues;
 mod runs;
 mod tasks;
 mod work;
+mod workflows;
 
 pub use access::*;
 pub use cluster::*;
@@ -26,6 +27,7 @@ pub use queues::*;
 pub use runs::*;
 pub use tasks::*;
 pub use work::*;
+pub use workflows::*;
 
 /// One page of a list. The last page has no `next_page_token`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -50,6 +50,33 @@ primitive!(Rate, Type::String, None, "rate: a count per period", "1000/s");
 primitive!(RetryAsked, Type::String, None, "`auto`, `never`, or the delay before the next attempt", "5s");
 primitive!(Ratio, Type::Number, None, "factor with up to three decimal places", 0.2);
 
+/// Implements the schema of a type that is either one of some words, or a value of another kind.
+macro_rules! word_or {
+    ($ty:ty, $words:expr, $other:expr, $description:literal) => {
+        impl PartialSchema for $ty {
+            fn schema() -> RefOr<Schema> {
+                let word = ObjectBuilder::new().schema_type(Type::String).enum_values(Some($words));
+                OneOfBuilder::new().item(word).item($other).description(Some($description)).into()
+            }
+        }
+
+        impl ToSchema for $ty {}
+    };
+}
+
+word_or!(
+    crate::Join,
+    ["all", "strict", "always"],
+    ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(1)),
+    "when a step starts: a rule, or the number of its needs that must succeed"
+);
+word_or!(
+    super::workflows::RetryFrom,
+    ["failed"],
+    ObjectBuilder::new().schema_type(Type::String).to_array_builder().min_items(Some(1)),
+    "the steps that run again with their descendants: those that failed, or also the listed ones"
+);
+
 impl PartialSchema for Json {
     fn schema() -> RefOr<Schema> {
         ObjectBuilder::new()

@@ -82,6 +82,18 @@ pub struct RunView {
     /// If the run is a part of another run, which part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
+    /// For a workflow run: the states of its steps, without the `finally` steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steps: Option<crate::StepCounts>,
+    /// The workflow run is paused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+    /// For a workflow run that still has steps to stop, to undo or to run last: the state that it will end in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ending: Option<RunState>,
+    /// The workflow step that started the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<super::workflows::StepContext>,
 }
 
 fn is_zero(count: &u32) -> bool {
@@ -119,6 +131,10 @@ impl RunView {
         Self {
             parts,
             part: run.part(),
+            steps: None,
+            paused: false,
+            ending: None,
+            workflow: run.step().map(Into::into),
             priority: run.priority(),
             returns: run.returns(),
             replaced_by: run.replaced_by(),
@@ -231,6 +247,9 @@ pub struct Triggered {
     /// No run was started and the payload was discarded: `run` is an existing run with the same `dedup` key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deduplicated: bool,
+    /// For a workflow run that is retried `from` steps: how many steps keep their results.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<u32>,
 }
 
 /// A page of a task's ledger, oldest first.

@@ -132,6 +132,9 @@ pub struct ClaimedRun {
     /// If the run is a part of another run, which part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
+    /// The workflow step that started the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<super::workflows::StepContext>,
 }
 
 /// A leased run and its fencing token.
@@ -347,6 +350,12 @@ pub struct RetryRequest {
     /// Overrides the task's payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<Json>,
+    /// For a workflow run: keeps the results of the other steps. Without it, the whole workflow runs again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<super::workflows::RetryFrom>,
+    /// With `from`: the version of the workflow to use. Default: `same`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<super::workflows::RetryVersion>,
 }
 
 /// The body of `POST …/tasks/{name}/trigger`.
@@ -503,4 +512,8 @@ pub enum Why {
     NoWorkers,
     /// Other runs are ahead of this one, or a worker is about to claim it.
     InLine,
+    /// The workflow run is paused.
+    Paused,
+    /// A step of the workflow run waits for a signal.
+    AwaitingSignal,
 }

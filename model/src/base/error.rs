@@ -76,6 +76,10 @@ pub enum Code {
     // Dead letters and deduplication.
     NoDeadLetter,
     Deduplicated,
+    // Workflows.
+    NotAWorkflow,
+    StepNotFound,
+    SignalRefused,
 }
 
 impl Code {

@@ -198,3 +198,28 @@ pub const LOG_BYTES: usize = 256 << 10;
 pub const LOGS_BYTES: u64 = 256 << 20;
 /// Bytes of a checkpoint, and of an output, as compact JSON.
 pub const OUTPUT_BYTES: usize = 64 << 10;
+/// Bytes of a request's body that defines a workflow.
+pub const WORKFLOW_BYTES: usize = 4 << 20;
+/// Steps of a workflow, including its `finally` steps.
+pub const WORKFLOW_STEPS: usize = 10_000;
+/// Entries in the `needs` of all steps of a workflow.
+pub const WORKFLOW_NEEDS: usize = 100_000;
+/// Bytes of a step's name.
+pub const STEP_NAME_BYTES: usize = 128;
+/// Items of one `for_each`.
+pub const STEP_ITEMS: usize = 10_000;
+/// Longest `sleep` of a step, and longest `timeout` of a step that waits for a signal or a task.
+pub const STEP_WAIT_MAX: Millis = Millis::from_days(365);
+/// Levels of child workflows below a root run.
+pub const WORKFLOW_DEPTH: usize = 10;
+/// Steps and items of a root run and of all child workflows below it.
+pub const WORKFLOW_RUN_SIZE: u32 = 100_000;
+/// Bytes of one expression.
+pub const EXPRESSION_BYTES: usize = 4096;
+/// Levels of nesting in one expression.
+pub const EXPRESSION_DEPTH: usize = 32;
+/// Bytes of payloads and outputs that the expressions of one step read.
+pub const EXPRESSION_INPUT_BYTES: usize = 4 << 20;
+/// Cost of evaluating the expressions of one step or item: 1 each time that a value or an element of it is used, and 1
+/// for each 16 bytes of text.
+pub const EXPRESSION_COST: u64 = 2_000_000;

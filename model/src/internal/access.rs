@@ -63,6 +63,8 @@ pub enum Right {
     /// Create tasks whose webhooks may reach networks that are otherwise denied.
     #[serde(alias = "allow_denied_networks")]
     Reach,
+    /// Create tasks that store the responses of webhooks, which makes them readable.
+    Capture,
 }
 
 impl Right {
@@ -70,6 +72,11 @@ impl Right {
 
     pub fn as_str(self) -> &'static str {
         self.into()
+    }
+
+    /// Returns the lowest feature level at which a role may have the permission.
+    pub fn since(self) -> crate::Level {
+        if self == Self::Capture { crate::Level::V16 } else { crate::Level::BASELINE }
     }
 
     /// Returns whether the permission applies to the whole cluster. A grant for a single namespace never confers it.
@@ -234,6 +241,9 @@ impl Rights {
             other.rights.iter().all(|right| match right {
                 Right::Work if other.queues.is_empty() => may_work(None),
                 Right::Work => other.queues.iter().all(|queue| may_work(Some(queue))),
+                // A command can already fetch any URL and print the response. So a role of level 15 that could grant
+                // `admin` still can.
+                Right::Capture if self.may(Right::Exec, namespace) => true,
                 // A cluster-wide permission has no effect in a namespace grant.
                 right => (right.is_cluster_wide() && namespace.is_some()) || self.may(*right, namespace),
             })

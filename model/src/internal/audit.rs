@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 
 use super::access::Right;
 use super::codec::Versioned;
-use crate::{Code, Command, RunSource, Target};
+use crate::{Code, Command, RunSource, Target, WorkflowAction};
 
 /// The caller behind a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -88,6 +88,16 @@ impl Command {
             }
             Self::PrioritizeRun { namespace, run, .. } => ("prioritize_run", Run, namespace, run.to_string()),
             Self::RetryNow { namespace, run } => ("retry_run_now", Run, namespace, run.to_string()),
+            Self::Workflow(command) => {
+                let (namespace, run) = (&command.namespace, command.run);
+                match &command.action {
+                    WorkflowAction::Pause => ("pause_run", Run, namespace, run.to_string()),
+                    WorkflowAction::Resume => ("resume_run", Run, namespace, run.to_string()),
+                    WorkflowAction::ForceCancel => ("cancel_run", Run, namespace, run.to_string()),
+                    WorkflowAction::Signal { step, .. } => ("signal_step", Run, namespace, format!("{run}/{step}")),
+                    WorkflowAction::Retry(_) => ("retry_run", Run, namespace, run.to_string()),
+                }
+            }
             Self::PutQueue { namespace, queue, .. } => ("put_queue", Operate, namespace, queue.clone()),
             Self::DeleteQueue { namespace, queue } => ("delete_queue", Operate, namespace, queue.clone()),
             Self::ForgetDead { namespace, runs } => {
@@ -131,6 +141,7 @@ impl Command {
             | Self::UseTokens { .. }
             | Self::Audit { .. }
             | Self::TrimAudit { .. }
+            | Self::Evaluations { .. }
             | Self::SealTask { .. } => return None,
         };
         Some(AuditAction { did, right, namespace: Some(namespace), to })
@@ -139,8 +150,10 @@ impl Command {
     /// Returns the permissions that a `PutTask` needs in addition to `write`.
     pub fn extra_rights(&self) -> Vec<Right> {
         let Self::PutTask(put) = self else { return Vec::new() };
-        let is_exec = matches!(put.spec.target, Target::Exec(_));
-        let candidates = [(is_exec, Right::Exec), (put.spec.reaches_denied(), Right::Reach)];
+        let is_exec = put.spec.targets().any(|target| matches!(target, Target::Exec(_)));
+        let captures = put.spec.targets().any(|target| matches!(target, Target::Http(http) if http.capture));
+        let candidates =
+            [(is_exec, Right::Exec), (put.spec.reaches_denied(), Right::Reach), (captures, Right::Capture)];
         candidates.into_iter().filter_map(|(is_needed, right)| is_needed.then_some(right)).collect()
     }
 

@@ -15,3 +15,4 @@ pub(crate) mod secret;
 pub(crate) mod state;
 pub(crate) mod tokens;
 pub(crate) mod work;
+pub(crate) mod workflow;

@@ -7,7 +7,8 @@ use super::codec;
 use super::codec::{CodecError, Trailing, Versioned};
 use crate::{
     Admission, BlockedOn, FanOut, Inherited, Lease, Level, Millis, NodeId, OccurrenceId, OnEndState, Origin, Part,
-    Parts, QueueStage, QueuedRun, RunId, RunPolicyState, TaskId, Timestamp, Token, parse_node_worker,
+    Parts, QueueStage, QueuedRun, RunId, RunPolicyState, StepLink, StepPart, TaskId, Timestamp, Token,
+    parse_node_worker,
 };
 
 /// A run's row, in `live` while it can still change and in `runs` once it is finished.
@@ -47,6 +48,15 @@ pub struct Run {
     pub flow: Trailing<RunPolicyState>,
 }
 
+/// Identifies a version of a task, or a step in a version of a workflow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct DefinitionKey {
+    pub task: TaskId,
+    pub version: u32,
+    /// The step's number, and whether its undo is meant.
+    pub step: Option<(u32, bool)>,
+}
+
 /// The values of the fields from [`Run::work`] on for a version 1 row, which lacks them.
 const V1_DEFAULTS: (Option<Box<QueuedRun>>, Option<RunId>, bool) = (None, None, false);
 
@@ -66,7 +76,46 @@ impl Versioned for Run {
 
 impl Run {
     pub fn occurrence(&self) -> OccurrenceId {
-        OccurrenceId { task: self.task, scheduled_at: self.scheduled_at, origin: self.origin }
+        // The steps of a workflow run share their task and time. A run's position in the log is no task's id, so it
+        // makes the occurrence unique.
+        let task = if self.owned_step().is_some() { TaskId::at(self.id.place()) } else { self.task };
+        OccurrenceId { task, scheduled_at: self.scheduled_at, origin: self.origin }
+    }
+
+    /// Returns the workflow step that started the run.
+    pub fn step(&self) -> Option<&StepLink> {
+        self.inherited()?.step.as_ref()
+    }
+
+    /// Returns the step whose `target` the run goes to. See [`StepLink::is_owned`].
+    pub fn owned_step(&self) -> Option<&StepLink> {
+        self.step().filter(|link| link.is_owned)
+    }
+
+    /// Identifies the definition that the run is executed by.
+    pub fn definition_key(&self) -> DefinitionKey {
+        let step = self.owned_step().map(|link| (link.key.step, link.key.part == StepPart::Undo));
+        DefinitionKey { task: self.task, version: self.version, step }
+    }
+
+    pub fn is_workflow(&self) -> bool {
+        self.flow.as_ref().is_some_and(|flow| flow.flow.is_workflow)
+    }
+
+    /// Returns the error for a request that needs a workflow run, and got this run.
+    pub fn not_a_workflow(&self) -> crate::Rejection {
+        let hint = self.step().map_or_else(String::new, |link| format!("; it is a step of run {}", link.run));
+        crate::Rejection::new(crate::Code::NotAWorkflow, format!("run {} is not a workflow run{hint}", self.id))
+    }
+
+    /// Returns whether other runs do this run's work, so that it has no owner and is never delivered.
+    pub fn is_parent(&self) -> bool {
+        self.is_workflow() || self.shards().is_some()
+    }
+
+    /// Returns whether an output may be stored next to the run.
+    pub fn may_have_output(&self) -> bool {
+        self.work.is_some() || self.flow.as_ref().is_some_and(|flow| flow.flow.is_workflow || flow.flow.captures)
     }
 
     /// See [`Inherited`].

@@ -88,12 +88,14 @@ impl<Context> Decode<Context> for RunContext {
 
 bincode::impl_borrow_decode!(RunContext);
 
-/// The values that a part or a replay inherits from its original run. The target sees these instead of the run's own.
+/// The values that a part, a replay or a step inherits from its original run. The target sees these instead of the run's own.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Inherited {
     /// The name of the original run's task.
     pub task: String,
     pub scheduled_at: Timestamp,
+    /// The workflow step that started the run.
+    pub step: Option<crate::StepLink>,
 }
 
 /// The policies that `apply` needs to start and end a task's runs, copied from the definition. Keys are already
@@ -113,13 +115,18 @@ pub struct RunPolicy {
     pub trace: Option<String>,
     pub fan: Option<FanOut>,
     pub inherited: Option<Box<Inherited>>,
+    /// Whether the target is a workflow.
+    pub is_workflow: bool,
+    /// Whether the target is a webhook whose response is stored.
+    pub captures: bool,
 }
 
 impl Encode for RunPolicy {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, inherited } = self;
-        let base =
-            (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Extended(trace, inherited.as_ref()));
+        let Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, .. } = self;
+        let level_16 = (&self.inherited, self.is_workflow, self.captures);
+        let trace = Extended(trace, (level_16 != (&None, false, false)).then_some(level_16));
+        let base = (concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace);
         encode_extended(encoder, &base, fan.as_ref())
     }
 }
@@ -127,8 +134,22 @@ impl Encode for RunPolicy {
 impl<Context> Decode<Context> for RunPolicy {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let (base, fan) = decode_extended(decoder)?;
-        let (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Extended(trace, inherited)) = base;
-        Ok(Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, inherited })
+        let (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Extended(trace, level_16)) = base;
+        let (inherited, is_workflow, captures) = level_16.unwrap_or_default();
+        Ok(Self {
+            concurrency,
+            rate,
+            dedup,
+            start_by,
+            deadline,
+            priority,
+            is_followed,
+            trace,
+            fan,
+            inherited,
+            is_workflow,
+            captures,
+        })
     }
 }
 
@@ -148,6 +169,8 @@ impl RunPolicy {
             start_by: spec.start_by,
             is_followed,
             fan: FanOut::of(spec),
+            is_workflow: spec.target.workflow().is_some(),
+            captures: matches!(&spec.target, crate::Target::Http(http) if http.capture),
             ..Self::default()
         };
         flow.apply_context(&context);

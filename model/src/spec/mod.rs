@@ -1,9 +1,11 @@
 //! Task definitions, as users write them: schedules, targets and policies.
 
 pub(crate) mod flow;
+pub(crate) mod graph;
 pub(crate) mod parts;
 pub(crate) mod schedule;
 pub mod secrets;
 pub(crate) mod target;
 pub(crate) mod task;
 pub mod templates;
+pub(crate) mod workflow;

@@ -1,4 +1,4 @@
-//! Targets, which say where a task's runs go: a webhook, a queue, a command or a handler.
+//! Targets, which say where a task's runs go: a webhook, a queue, a command, a handler or a workflow.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::secrets;
-use crate::internal::codec::{Extended, decode_extended, encode_extended};
+use crate::internal::codec::{decode_extended, encode_extended, extended_layout};
 use crate::{Labels, Millis};
 
 /// Where a run goes.
@@ -23,6 +23,8 @@ pub enum Target {
     Exec(ExecTarget),
     /// A function of the service in which a node is embedded.
     Handler(HandlerTarget),
+    /// A graph of steps.
+    Workflow(Box<crate::Workflow>),
 }
 
 impl Target {
@@ -30,17 +32,31 @@ impl Target {
     /// not valid for user queues.
     pub fn queue(&self) -> Option<String> {
         match self {
-            Self::Http(_) => None,
+            Self::Http(_) | Self::Workflow(_) => None,
             Self::Queue(queue) => Some(queue.name.clone()),
             Self::Exec(_) => Some(EXEC_QUEUE.to_owned()),
             Self::Handler(handler) => Some(format!("{HANDLER_QUEUE}{}", handler.name)),
         }
     }
 
+    /// Returns whether a webhook's response or a command's standard output becomes the run's output.
+    pub fn captures(&self) -> bool {
+        match self {
+            Self::Http(http) => http.capture,
+            Self::Exec(exec) => exec.capture,
+            Self::Queue(_) | Self::Handler(_) | Self::Workflow(_) => false,
+        }
+    }
+
+    /// Returns the workflow, if the target is one.
+    pub fn workflow(&self) -> Option<&crate::Workflow> {
+        if let Self::Workflow(workflow) = self { Some(workflow) } else { None }
+    }
+
     /// Returns the labels that a worker or node needs to claim the runs.
     pub fn labels(&self) -> Option<&Labels> {
         match self {
-            Self::Http(_) => None,
+            Self::Http(_) | Self::Workflow(_) => None,
             Self::Queue(queue) => Some(&queue.labels),
             Self::Exec(exec) => Some(&exec.labels),
             Self::Handler(handler) => Some(&handler.labels),
@@ -50,7 +66,7 @@ impl Target {
     /// Like [`Target::labels`], but mutable.
     pub fn labels_mut(&mut self) -> Option<&mut Labels> {
         match self {
-            Self::Http(_) => None,
+            Self::Http(_) | Self::Workflow(_) => None,
             Self::Queue(queue) => Some(&mut queue.labels),
             Self::Exec(exec) => Some(&mut exec.labels),
             Self::Handler(handler) => Some(&mut handler.labels),
@@ -125,6 +141,10 @@ pub struct HttpTarget {
     /// such a task requires the `reach` permission. Redirects are not followed.
     #[serde(default, skip_serializing_if = "is_false", alias = "allow_denied_networks")]
     pub reach_denied: bool,
+    /// Stores the response body as the run's output: as JSON if it parses, and otherwise as a string. The error of a
+    /// failed attempt includes the start of the body. Writing such a task requires the `capture` permission.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub capture: bool,
 }
 
 impl HttpTarget {
@@ -137,29 +157,12 @@ impl HttpTarget {
             signing_secret: None,
             follow_redirects: false,
             reach_denied: false,
+            capture: false,
         }
     }
 }
 
-impl Encode for HttpTarget {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { url, method, headers, signing_secret, follow_redirects, reach_denied } = self;
-        let base = (url, method, headers, signing_secret);
-        let extra = Extended(*follow_redirects, reach_denied.then_some(*reach_denied));
-        encode_extended(encoder, &base, (*follow_redirects || *reach_denied).then_some(&extra))
-    }
-}
-
-impl<Context> Decode<Context> for HttpTarget {
-    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((url, method, headers, signing_secret), extra) = decode_extended(decoder)?;
-        let Extended(follow_redirects, reach_denied): Extended<bool, bool> = extra.unwrap_or_default();
-        let reach_denied = reach_denied.unwrap_or_default();
-        Ok(Self { url, method, headers, signing_secret, follow_redirects, reach_denied })
-    }
-}
-
-bincode::impl_borrow_decode!(HttpTarget);
+extended_layout! { HttpTarget, [url, method, headers, signing_secret], [follow_redirects], [reach_denied], [capture] }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -221,6 +224,10 @@ pub struct ExecTarget {
     /// Only nodes that have all of these labels run it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
+    /// Stores the standard output as the run's output: as JSON if it parses, and otherwise as a string without its last
+    /// line break.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub capture: bool,
 }
 
 /// Resource limits for a program.
@@ -262,27 +269,12 @@ impl ExecTarget {
             success: default_success(),
             retry: None,
             labels: Labels::new(),
+            capture: false,
         }
     }
 }
 
-impl Encode for ExecTarget {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { argv, shell, env, cwd, user, umask, limits, success, retry, labels } = self;
-        let base = (argv, shell, env, cwd, user, umask, limits, success, retry);
-        encode_extended(encoder, &base, (!labels.is_empty()).then_some(labels))
-    }
-}
-
-impl<Context> Decode<Context> for ExecTarget {
-    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((argv, shell, env, cwd, user, umask, limits, success, retry), labels) = decode_extended(decoder)?;
-        let labels = labels.unwrap_or_default();
-        Ok(Self { argv, shell, env, cwd, user, umask, limits, success, retry, labels })
-    }
-}
-
-bincode::impl_borrow_decode!(ExecTarget);
+extended_layout! { ExecTarget, [argv, shell, env, cwd, user, umask, limits, success, retry], [labels], [capture] }
 
 fn default_success() -> Vec<i32> {
     vec![0]

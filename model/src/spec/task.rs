@@ -1,5 +1,6 @@
 //! A task's definition: what the user wrote, with every default filled in, so that equal definitions are equal values.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::{Decode, Encode};
@@ -9,7 +10,7 @@ use super::secrets;
 use crate::internal::codec::{Versioned, encoded_len, extended_layout};
 use crate::{
     Broadcast, Concurrency, Dedup, HttpTarget, Json, Level, Millis, Part, RateLimit, Ratio, RunContext, Schedule,
-    Target, Timestamp,
+    Target, Timestamp, Workflow,
 };
 
 /// One version of a task: immutable once written, kept while a run refers to it.
@@ -178,12 +179,30 @@ impl TaskSpec {
 
     /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
-        Level::BASELINE
+        if self.target.workflow().is_some() || self.target.captures() { Level::V16 } else { Level::BASELINE }
+    }
+
+    /// Returns the task's target or, for a workflow, the targets of its steps and undos.
+    pub fn targets(&self) -> impl Iterator<Item = &Target> {
+        let workflow = self.target.workflow();
+        workflow.is_none().then_some(&self.target).into_iter().chain(workflow.into_iter().flat_map(Workflow::targets))
+    }
+
+    /// Like [`TaskSpec::targets`], but mutable, and with the path of each target's field.
+    pub fn targets_mut(&mut self) -> impl Iterator<Item = (Cow<'static, str>, &mut Target)> {
+        targets_mut(&mut self.target)
+    }
+
+    /// Returns all webhooks: those among [`TaskSpec::targets`], and the callback.
+    fn webhooks(&self) -> impl Iterator<Item = &HttpTarget> {
+        let targets =
+            self.targets().filter_map(|target| if let Target::Http(http) = target { Some(http) } else { None });
+        targets.chain(&self.callback)
     }
 
     /// Returns whether the target or the callback may reach denied networks.
     pub fn reaches_denied(&self) -> bool {
-        self.receivers().into_iter().flatten().any(|http| http.reach_denied)
+        self.webhooks().any(|http| http.reach_denied)
     }
 
     /// Returns the task's webhooks: its target, if that is one, and its callback.
@@ -202,35 +221,27 @@ impl TaskSpec {
     /// headers and a command's variables. The level decides which headers count.
     pub fn secrets_mut(&mut self, level: Level) -> Vec<(String, &mut String)> {
         let mut found = Vec::new();
-        let target = match &mut self.target {
-            Target::Http(http) => Some(http),
-            Target::Exec(exec) => {
-                let variables = exec.env.iter_mut().filter(|(name, _)| secrets::is_secret_variable(name));
-                found.extend(variables.map(|(name, text)| (format!("target.exec.env.{name}"), text)));
-                None
+        for (path, target) in targets_mut(&mut self.target) {
+            match target {
+                Target::Http(http) => found.extend(webhook_secrets(http, (&path, ".http"), level)),
+                Target::Exec(exec) => {
+                    let variables = exec.env.iter_mut().filter(|(name, _)| secrets::is_secret_variable(name));
+                    found.extend(variables.map(|(name, text)| (format!("{path}.exec.env.{name}"), text)));
+                }
+                Target::Queue(_) | Target::Handler(_) | Target::Workflow(_) => {}
             }
-            Target::Queue(_) | Target::Handler(_) => None,
-        };
-        for (prefix, http) in [("target.http", target), ("callback", self.callback.as_mut())] {
-            let Some(http) = http else { continue };
-            found.extend(http.signing_secret.as_mut().map(|text| (format!("{prefix}.signing_secret"), text)));
-            let headers = http.headers.iter_mut().filter(|(name, _)| secrets::is_secret_header(name, level));
-            found.extend(headers.map(|(name, text)| (format!("{prefix}.headers.{name}"), text)));
         }
+        found.extend(self.callback.iter_mut().flat_map(|http| webhook_secrets(http, ("callback", ""), level)));
         found
     }
 
     /// Returns the names of the namespace's secrets that the definition refers to.
     pub fn named_secrets(&self) -> BTreeSet<&str> {
-        let (http, variables) = match &self.target {
-            Target::Http(http) => (Some(http), None),
-            Target::Exec(exec) => (None, Some(exec.env.values())),
-            Target::Queue(_) | Target::Handler(_) => (None, None),
-        };
-        let receivers = [http, self.callback.as_ref()].into_iter().flatten();
-        let texts = receivers.flat_map(|http| http.headers.values().chain(&http.signing_secret));
+        let commands =
+            self.targets().filter_map(|target| if let Target::Exec(exec) = target { Some(exec) } else { None });
+        let texts = self.webhooks().flat_map(|http| http.headers.values().chain(&http.signing_secret));
         texts
-            .chain(variables.into_iter().flatten())
+            .chain(commands.flat_map(|exec| exec.env.values()))
             .flat_map(|text| secrets::parts(text))
             .filter_map(|(_, name)| name)
             .collect()
@@ -270,10 +281,26 @@ impl TaskSpec {
     }
 }
 
+fn targets_mut(target: &mut Target) -> impl Iterator<Item = (Cow<'static, str>, &mut Target)> {
+    let (own, steps) = match target {
+        Target::Workflow(workflow) => (None, workflow.targets_mut()),
+        other => (Some((Cow::Borrowed("target"), other)), Vec::new()),
+    };
+    own.into_iter().chain(steps.into_iter().map(|(path, target)| (Cow::Owned(path), target)))
+}
+
+/// Returns a webhook's signing secret and credential headers. The two parts of `path` make up the webhook's own path.
+fn webhook_secrets<'a>(http: &'a mut HttpTarget, path: (&str, &str), level: Level) -> Vec<(String, &'a mut String)> {
+    let (owner, field) = path;
+    let signing = http.signing_secret.as_mut().map(|text| (format!("{owner}{field}.signing_secret"), text));
+    let headers = http.headers.iter_mut().filter(|(name, _)| secrets::is_secret_header(name, level));
+    signing.into_iter().chain(headers.map(|(name, text)| (format!("{owner}{field}.headers.{name}"), text))).collect()
+}
+
 fn default_timeout(target: &Target) -> Millis {
     match target {
         Target::Http(_) => Millis::from_secs(30),
-        Target::Queue(_) | Target::Exec(_) | Target::Handler(_) => Millis::from_days(1),
+        Target::Queue(_) | Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) => Millis::from_days(1),
     }
 }
 

@@ -20,13 +20,18 @@ fn templates(spec: &TaskSpec) -> [(&'static str, Option<&String>); 4] {
     ]
 }
 
+/// Returns whether any key of the definition has a placeholder.
+pub fn has_placeholders(spec: &TaskSpec) -> bool {
+    templates(spec).iter().any(|(_, text)| text.is_some_and(|text| text.contains("{{")))
+}
+
 /// Renders the keys that contain placeholders. `payload` is the run's own payload, if it has one. The result is the
 /// same at every supported level.
 pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, _level: Level) -> Result<RunContext, Rejection> {
     let templates = templates(spec);
     let has_placeholder = |text: &&String| text.contains("{{");
     let mut rendered = [None, None, None, None];
-    if templates.iter().any(|(_, text)| text.as_ref().is_some_and(has_placeholder)) {
+    if has_placeholders(spec) {
         let values = values(spec, task, payload.or(spec.payload.as_ref()));
         for (slot, (field, text)) in rendered.iter_mut().zip(templates) {
             let Some(text) = text.filter(has_placeholder) else { continue };
@@ -85,7 +90,7 @@ pub fn check_templates(spec: &TaskSpec) -> Result<(), Rejection> {
             let target_root = match &spec.target {
                 Target::Http(_) => "host",
                 Target::Queue(_) => "queue",
-                Target::Exec(_) | Target::Handler(_) => "task",
+                Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) => "task",
             };
             if !["payload", "labels", "task", "namespace", target_root].contains(&root(path)) {
                 let known = "payload, labels, task, namespace, host (for a webhook) or queue (for a queue target)";
@@ -109,7 +114,7 @@ fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>) -> Value {
             (http.url.parse::<http::Uri>().ok().and_then(|uri| Some(uri.authority()?.to_string())), None)
         }
         Target::Queue(queue) => (None, Some(&queue.name)),
-        Target::Exec(_) | Target::Handler(_) => (None, None),
+        Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) => (None, None),
     };
     json!({
         "payload": payload,

@@ -54,6 +54,7 @@ pub fn put(name: &str) -> Command {
         signing_secret: None,
         follow_redirects: false,
         reach_denied: false,
+        capture: false,
     };
     Command::PutTask(Box::new(PutTask {
         task: task_name(name),

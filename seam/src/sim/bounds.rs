@@ -55,6 +55,10 @@ bounds! {
     DrainTimeout, "drain_timeout_ms", 1_000..=10_000, "how long a stopping node waits for its running attempts";
     CancelsPerEntry, "cancels_per_entry", 1..=4, "runs that one log entry cancels before their task is deleted";
     ChildRunsPerEntry, "child_runs_per_entry", 1..=2, "child runs that one log entry creates";
+    WorkflowWork, "workflow_work", 2..=12, "units of work that one log entry spends on workflow runs";
+    SuccessorsPerWork, "successors_per_work", 1..=2, "successors that one unit of work counts an ended step into";
+    ItemsEvaluatedAhead, "items_evaluated_ahead", 1..=2, "items whose payloads are evaluated before their turn";
+    EvaluationsPerEntry, "evaluations_per_entry", 1..=3, "results of expressions in one log entry";
     ListLatency, "list_latency_ms", 5..=20, "simulated duration of a list request, so that list requests overlap";
     ScanRows, "scan_rows", 2..=10, "rows scanned for one page of a list";
     CatchUpPerEntry, "catch_up_per_entry", 1..=8, "occurrences of one task decided in one log entry";

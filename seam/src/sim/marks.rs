@@ -81,6 +81,17 @@ named! {
         SuccessorTriggered, "run_followed", "the end of a run triggered a successor";
         ChildRunsCreatedInSteps, "parts_made_in_steps", "a run had more child runs than one log entry creates";
         ChildRunsJoined, "parts_joined", "enough child runs succeeded for their parent to succeed";
+        WorkflowSucceeded, "workflow_succeeded", "a workflow run succeeded";
+        WorkflowCancelled, "workflow_cancelled", "a workflow run stopped its steps after a cancel";
+        WorkflowFailedFast, "workflow_failed_fast", "a failure stopped the other steps of a workflow run";
+        WorkflowContinued, "workflow_continued", "a workflow run had more work than one log entry does";
+        WorkflowRemoved, "workflow_removed", "retention removed the steps of a workflow run";
+        ChildWorkflowStarted, "child_workflow_started", "a step triggered another workflow";
+        StepEvaluated, "step_evaluated", "the leader evaluated the expressions of a step";
+        StepItemStarted, "step_item_started", "an item of a for_each started";
+        StepSignalled, "step_signalled", "a step took its signal";
+        StepUndone, "step_undone", "the undo of a step started";
+        StepKept, "step_kept", "a retry kept the result of a step";
         AuditTrimmed, "audit_trimmed", "old audit rows were removed";
         AuditCrowded, "audit_crowded", "the audit was full, and the caller with the most rows lost its oldest";
         TokenRevoked, "token_revoked", "a token was revoked";

@@ -65,4 +65,5 @@ pub enum Hint {
     TrimDue(TaskId),
     NodeFenced(NodeId, Token),
     ShardsMoved,
+    EvaluationNeeded,
 }

@@ -97,6 +97,7 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         | Command::DeleteRole { .. }
         | Command::SetNetworks { .. }
         | Command::RetryNow { .. }
+        | Command::Workflow(_)
         | Command::ResumeSkipping(_)
         | node_commands!() => Ok(()),
     }

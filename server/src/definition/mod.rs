@@ -1,11 +1,13 @@
 //! Parses and validates task definitions. An error names the field, and the rule or limit that it breaks.
 
+mod ancestors;
 pub(crate) mod json_errors;
 pub(crate) mod plan_cache;
 mod policies;
 pub(crate) mod spec_cache;
 mod warnings;
 mod webhook;
+mod workflow;
 
 use campanile_model::api::{READ_ONLY_FIELDS, Warning};
 use campanile_model::json::{Fields, MAX_DEPTH, Text, check as check_json, object};
@@ -53,6 +55,12 @@ const MAX_DEFINITION_DEPTH: usize = MAX_DEPTH - 2;
 
 /// Parses and validates a definition. Does not check that it has a future occurrence.
 pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
+    if body.len() > limits::BODY_BYTES && !defines_workflow(body) {
+        return Err(Rejection::new(
+            Code::BodyTooLarge,
+            format!("the body is larger than {} bytes", limits::BODY_BYTES),
+        ));
+    }
     let Some(mut fields) = check_json(body, MAX_DEFINITION_DEPTH).map_err(invalid_json)?.fields() else {
         return Err(Rejection::new(Code::InvalidField, "a task definition must be a JSON object"));
     };
@@ -95,7 +103,7 @@ pub fn parse(fields: Fields<'_>) -> Result<TaskSpec, Rejection> {
         Some(_) => {
             return Err(invalid(
                 "target",
-                "a target must be exactly one of http, queue, exec and handler, not several",
+                "a target must be exactly one of http, queue, exec, handler and workflow, not several",
             ));
         }
     }
@@ -118,6 +126,12 @@ fn take_name(fields: &mut Fields<'_>) -> Result<Option<String>, Rejection> {
         Some(Ok(name)) => Ok(Some(name)),
         Some(Err(_)) => Err(invalid("name", "the name must be a string")),
     }
+}
+
+/// Returns whether a body has a workflow as its target, which allows it to be larger.
+fn defines_workflow(body: &[u8]) -> bool {
+    let target = std::str::from_utf8(body).ok().and_then(|body| Text::of(body).fields()?.get("target")?.fields());
+    target.is_some_and(|target| target.contains_key("workflow"))
 }
 
 fn invalid(field: impl Into<String>, message: impl Into<String>) -> Rejection {
@@ -194,6 +208,10 @@ fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
         Target::Handler(handler) => {
             check_queue_name("target.handler.name", &handler.name)?;
             check_labels("target.handler.labels", &handler.labels)?;
+            limits::WORK_TIMEOUT_MAX
+        }
+        Target::Workflow(workflow) => {
+            workflow::check_workflow(spec, workflow)?;
             limits::WORK_TIMEOUT_MAX
         }
     };

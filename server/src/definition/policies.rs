@@ -59,6 +59,9 @@ fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
             check_name(name).map_err(|rejection| rejection.with_field(field))?;
         }
     }
+    if spec.callback.as_ref().is_some_and(|callback| callback.capture) {
+        return Err(invalid("callback.capture", "the response to a callback cannot be captured"));
+    }
     spec.callback.as_ref().map_or(Ok(()), |callback| check_http("callback", callback))
 }
 

@@ -4,26 +4,26 @@ use campanile_model::{TaskId, TaskSpec, limits};
 use lru::LruCache;
 
 /// An LRU cache keyed by task and version.
-pub struct SpecCache<T> {
-    entries: LruCache<(TaskId, u32), (T, usize)>,
+pub struct SpecCache<T, K = (TaskId, u32)> {
+    entries: LruCache<K, (T, usize)>,
     bytes: usize,
 }
 
-impl<T> Default for SpecCache<T> {
+impl<T, K: std::hash::Hash + Eq> Default for SpecCache<T, K> {
     fn default() -> Self {
         // `put` enforces the bounds. An unbounded cache allocates only as it fills.
         Self { entries: LruCache::unbounded(), bytes: 0 }
     }
 }
 
-impl<T: Clone> SpecCache<T> {
-    pub fn get(&mut self, version: (TaskId, u32)) -> Option<T> {
+impl<T: Clone, K: std::hash::Hash + Eq> SpecCache<T, K> {
+    pub fn get(&mut self, version: K) -> Option<T> {
         self.entries.get(&version).map(|(value, _)| value.clone())
     }
 
     /// Caches a value derived from `spec`, and evicts the least recently used entries beyond `max_entries` or the byte
     /// limit. Returns whether any entry was evicted.
-    pub fn put(&mut self, version: (TaskId, u32), value: T, spec: &TaskSpec, max_entries: usize) -> bool {
+    pub fn put(&mut self, version: K, value: T, spec: &TaskSpec, max_entries: usize) -> bool {
         let bytes = spec.bytes();
         self.bytes += bytes;
         if let Some((_, replaced_bytes)) = self.entries.put(version, (value, bytes)) {

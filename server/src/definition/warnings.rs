@@ -17,7 +17,21 @@ pub(super) fn warnings(spec: &TaskSpec) -> Vec<Warning> {
         };
         campanile_timer::cron_warnings(expression).into_iter().map(warning).collect()
     };
-    spec.schedules.iter().enumerate().flat_map(of_schedule).collect()
+    spec.schedules.iter().enumerate().flat_map(of_schedule).chain(unused_by_workflow(spec)).collect()
+}
+
+/// Warns about policies of attempts that a workflow's task sets, although only its steps make attempts.
+fn unused_by_workflow(spec: &TaskSpec) -> Vec<Warning> {
+    if spec.target.workflow().is_none() {
+        return Vec::new();
+    }
+    let plain = TaskSpec::new(Vec::new(), campanile_model::Target::Workflow(Box::default()));
+    let fields = [("retry", spec.retry != plain.retry), ("timeout", spec.timeout != plain.timeout)];
+    let warning = |(field, _): (&str, bool)| {
+        let message = format!("a workflow run has one attempt and no timeout; set `defaults.{field}` for its steps");
+        Warning::new("unused_by_workflow", message).with_field(field)
+    };
+    fields.into_iter().filter(|(_, is_set)| *is_set).map(warning).collect()
 }
 
 /// Warns where `CRON_TZ=` overrides a `time_zone`. Needs the schedules as `written`, because only the raw JSON

@@ -43,9 +43,15 @@ pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection>
 
 /// Normalizes a definition's URLs, so that per-host limits and rules apply to every spelling of a host.
 pub fn unify_urls(spec: &mut TaskSpec) {
-    for http in spec.receivers_mut().into_iter().flatten() {
+    let unify = |http: &mut HttpTarget| {
         if let Some(url) = normalize_url(&http.url) {
             http.url = url;
+        }
+    };
+    spec.callback.iter_mut().for_each(unify);
+    for (_, target) in spec.targets_mut() {
+        if let campanile_model::Target::Http(http) = target {
+            unify(http);
         }
     }
 }

@@ -19,6 +19,7 @@ fn attempt(number: u64) -> Attempt {
         signing_secret: None,
         follow_redirects: false,
         reach_denied: false,
+        capture: false,
     };
     Attempt {
         ends_by: None,

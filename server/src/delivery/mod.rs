@@ -405,7 +405,7 @@ impl Dispatcher {
             let error = format!("it not sent before the run's {field} had passed");
             self.metrics.count_attempt(&result);
             self.reported.insert(run, token);
-            permit.send(OutcomeItem { run, token, result, status: None, error });
+            permit.send(OutcomeItem { run, token, result, status: None, error, output: None });
         }
     }
 
@@ -488,7 +488,7 @@ impl Dispatcher {
                     // outcome.
                     std::panic::AssertUnwindSafe(targets.deliver(&attempt)).catch_unwind().await.unwrap_or_else(|_| {
                         let error = "internal error during delivery; see the node's log".to_owned();
-                        SendResult { kind: ResultKind::Failed { wait: None }, status: None, error }
+                        SendResult::without_response(ResultKind::Failed { wait: None }, error)
                     })
                 } => ended,
             };

@@ -16,6 +16,8 @@ use crate::telemetry::metrics::Metrics;
 const MAX_QUEUED: usize = 8192;
 /// Maximum outcomes in one command.
 const MAX_BATCH: usize = 1000;
+/// A batch ends with the item whose error or output reaches this total.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Commits in flight.
 const IN_FLIGHT: usize = 2;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -58,12 +60,12 @@ async fn run(mut inbox: mpsc::Receiver<OutcomeItem>, replica: Replica, clock: Cl
     while let Some(first) = inbox.recv().await {
         // More outcomes accumulate while this waits for a permit.
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
-        let mut items = vec![first];
-        while items.len() < knob!(OutcomeItems, MAX_BATCH) {
-            match inbox.try_recv() {
-                Ok(item) => items.push(item),
-                Err(_) => break,
-            }
+        let size = |item: &OutcomeItem| item.error.len() + item.output.as_ref().map_or(0, |output| output.len());
+        let (mut bytes, mut items) = (size(&first), vec![first]);
+        while items.len() < knob!(OutcomeItems, MAX_BATCH) && bytes < MAX_BATCH_BYTES {
+            let Ok(item) = inbox.try_recv() else { break };
+            bytes += size(&item);
+            items.push(item);
         }
         probe_fill!("outcome lines", items.len(), knob!(OutcomeItems, MAX_BATCH));
         let (replica, clock, metrics) = (replica.clone(), clock.clone(), metrics.clone());
@@ -109,7 +111,7 @@ mod tests {
     async fn report_new_run(node: &OneNode, reports: &mpsc::Sender<OutcomeItem>) -> RunId {
         let run = node.trigger("a").await;
         let (token, result) = (node.run(run).token, Outcome::Succeeded);
-        reports.try_send(OutcomeItem { run, token, result, status: None, error: String::new() }).unwrap();
+        reports.try_send(OutcomeItem { run, token, result, status: None, error: String::new(), output: None }).unwrap();
         run
     }
 
@@ -138,7 +140,7 @@ mod tests {
         node.put("a", webhook(Vec::new())).await;
         let run = node.trigger("a").await;
         let (token, result) = (node.run(run).token, Outcome::Succeeded);
-        let item = OutcomeItem { run, token, result, status: None, error: String::new() };
+        let item = OutcomeItem { run, token, result, status: None, error: String::new(), output: None };
         let metrics = Metrics::default();
         commit(vec![item; 3], &node.replica, &node.clock, &metrics).await;
         assert_eq!(metrics.outcomes_refused.get(), 2, "a run ends once");

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use campanile_model::{Run, RunId, RunState, TaskSpec, Token};
 use campanile_seam::{probe_fill, sometimes};
-use campanile_store::{RunBlob, StoreError};
+use campanile_store::StoreError;
 
 use super::host_queues::{Destination, QueuedAttempt};
 use super::{Attempt, Dispatcher};
@@ -132,8 +132,8 @@ impl Dispatcher {
                 tracing::error!(run = %run.id, task = %run.task, version = run.version, "the run's task version is missing");
                 continue;
             };
-            if run.own_payload {
-                let payload = self.replica.store().view().run_blob(run.id, RunBlob::Payload)?;
+            if run.own_payload || run.owned_step().is_some() {
+                let payload = self.replica.store().view().own_payload(&run)?;
                 spec = Arc::new(TaskSpec { payload, ..TaskSpec::clone(&spec) });
             }
             let namespace = destination.namespace.clone();

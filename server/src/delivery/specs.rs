@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use campanile_model::{Run, TaskId, TaskSpec, TaskState};
+use campanile_model::{DefinitionKey, Run, TaskId, TaskSpec, TaskState};
 use campanile_raft::Replica;
 use campanile_seam::{knob, probe_fill};
 use campanile_store::StoreError;
@@ -15,7 +15,7 @@ use crate::definition::spec_cache::SpecCache;
 /// Cached definitions, by task and version.
 #[derive(Default)]
 pub(super) struct DefinitionCache {
-    entries: SpecCache<CachedSpec>,
+    entries: SpecCache<CachedSpec, DefinitionKey>,
     /// The vault's key generation when the entries were read. Their secrets may have been re-encrypted since.
     key_generation: u64,
 }
@@ -41,7 +41,7 @@ impl DefinitionCache {
         targets: &Targets,
         runs: &[Run],
     ) -> Result<Vec<Option<CachedSpec>>, StoreError> {
-        let key = |run: &Run| (run.task, run.version);
+        let key = Run::definition_key;
         let cached: Vec<Option<CachedSpec>> = runs.iter().map(|run| self.entries.get(key(run))).collect();
         let missing: BTreeSet<_> =
             runs.iter().zip(&cached).filter(|(_, cached)| cached.is_none()).map(|(run, _)| key(run)).collect();
@@ -49,8 +49,8 @@ impl DefinitionCache {
         let mut read = BTreeMap::new();
         if !missing.is_empty() {
             let view = replica.store().view();
-            let tasks: Vec<TaskId> = missing.iter().map(|(task, _)| *task).collect();
-            let rows = view.specs(&missing)?.into_iter().zip(view.tasks(&tasks)?);
+            let tasks: Vec<TaskId> = missing.iter().map(|key| key.task).collect();
+            let rows = view.run_specs(&missing)?.into_iter().zip(view.tasks(&tasks)?);
             for (version, (spec, state)) in missing.iter().zip(rows) {
                 if let Some(spec) = spec {
                     read.insert(*version, self.insert(*version, spec, state, targets));
@@ -63,13 +63,13 @@ impl DefinitionCache {
 
     fn insert(
         &mut self,
-        key: (TaskId, u32),
+        key: DefinitionKey,
         spec: TaskSpec,
         state: Option<TaskState>,
         targets: &Targets,
     ) -> CachedSpec {
         let namespace = state.as_ref().map(|state| state.namespace.clone()).unwrap_or_default();
-        let name = state.map_or_else(|| key.0.to_string(), |state| state.display_name());
+        let name = state.map_or_else(|| key.task.to_string(), |state| state.display_name());
         let destination = Destination { namespace: namespace.into(), host: targets.host(&spec.target).into() };
         let entry: CachedSpec = (Arc::new(spec), destination, name.into());
         // A one-shot task is sent once, so caching it would only evict others.
@@ -97,11 +97,12 @@ mod tests {
         let secrets = Secrets::new(Vault::default(), node.replica.clone());
         let targets = Targets::new(node.replica.clone(), node.clock.clone(), None, outbound, secrets, usize::MAX);
         let mut specs = DefinitionCache::default();
+        let key = |task| DefinitionKey { task: TaskId(task), version: 1, step: None };
         for task in 0..=DefinitionCache::MAX as u64 {
             let spec = webhook(vec![Schedule::Every(Millis::from_secs(60))]);
-            specs.insert((TaskId(task), 1), spec, None, &targets);
+            specs.insert(key(task), spec, None, &targets);
         }
-        let cached = (0..=DefinitionCache::MAX as u64).filter(|task| specs.entries.get((TaskId(*task), 1)).is_some());
+        let cached = (0..=DefinitionCache::MAX as u64).filter(|task| specs.entries.get(key(*task)).is_some());
         assert!(cached.eq(1..=DefinitionCache::MAX as u64), "the oldest is evicted");
         node.stop().await;
     }

@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Instant;
 
@@ -18,6 +19,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::handlers::{HandlerContext, HandlerError, Handlers};
 use super::unrunnable::Unrunnable;
+use crate::capture::Captured;
 use crate::output::Logs;
 use crate::service::LocalRun;
 
@@ -103,11 +105,19 @@ impl Backends {
         }
         self.unrunnable.reset();
         let log = self.logs.begin(claimed.run.id, claimed.run.attempt);
-        log.redact(secrets);
+        log.redact(secrets.clone());
+        let captured = exec.capture.then(Arc::<Mutex<Captured>>::default);
         let sink = log.clone();
         let program = program(claimed, exec);
         let AttemptDeadline { lease_end, stop_by, .. } = *deadline.borrow_and_update();
-        let mut running = commands.start(program, lease_end, Box::new(move |stream, bytes| sink.add(stream, bytes)));
+        let capturing = captured.clone();
+        let on_output = move |stream, bytes: &[u8]| {
+            if let Some(captured) = capturing.as_ref().filter(|_| stream == Stream::Output) {
+                captured.lock().unwrap_or_else(PoisonError::into_inner).add(bytes);
+            }
+            sink.add(stream, bytes);
+        };
+        let mut running = commands.start(program, lease_end, Box::new(on_output));
         if let Some(by) = stop_by {
             running.stop(by);
         }
@@ -134,7 +144,13 @@ impl Backends {
         }
         self.logs.end(claimed.run.id, &log).await;
         let deadline = *deadline.borrow();
-        completion_of(end, exec, claimed.spec.timeout, deadline)
+        match (completion_of(end, exec, claimed.spec.timeout, deadline)?, captured) {
+            (Completion::Succeeded { .. }, Some(captured)) => {
+                let output = captured.lock().unwrap_or_else(PoisonError::into_inner).output(secrets, true);
+                Some(output.map_or_else(|error| failed(error, RetryAsked::Never), succeeded))
+            }
+            (completion, _) => Some(completion),
+        }
     }
 
     /// Calls a handler. Returns `None` if the lease was lost, so that there is nothing to report.
@@ -155,6 +171,7 @@ impl Backends {
             occurrence: run.occurrence(),
             scheduled_at: run.scheduled_for(),
             part: run.part(),
+            workflow: run.step().map(Into::into),
             cancel_rx,
         };
         let (name, payload) = (target.name.clone(), claimed.payload.clone());
@@ -300,6 +317,8 @@ fn program(claimed: &LocalRun, exec: &ExecTarget) -> Program {
         variables.insert("CAMPANILE_PART_TOTAL".to_owned(), part.total.to_string());
     }
     // A JSON string is passed as plain text, and any other value as JSON.
+    let step = run.step().into_iter().flat_map(campanile_model::StepLink::fields);
+    variables.extend(step.map(|(name, value)| (name.to_ascii_uppercase().replace('-', "_"), value)));
     let text = |json: &Json| serde_json::from_str(json.as_str()).unwrap_or_else(|_| json.as_str().to_owned());
     let input = claimed.payload.as_ref().map(text).unwrap_or_default().into_bytes();
     Program { exec: exec.clone(), input, run_env: variables, timeout: claimed.spec.timeout, grace: limits::STOP_WITHIN }

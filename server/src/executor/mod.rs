@@ -549,7 +549,7 @@ impl Executor {
                         Err(error) => Some(Completion::Failed { error, retry: RetryAsked::Auto, prepared: None }),
                     },
                     Target::Handler(handler) => backends.call_handler(&claimed, handler, deadline_rx).await,
-                    Target::Http(_) | Target::Queue(_) => None,
+                    Target::Http(_) | Target::Queue(_) | Target::Workflow(_) => None,
                 }
             };
             let completion = catch_panic(work).await;

@@ -139,6 +139,7 @@ impl Node {
             metrics.clone(),
         );
         start(&consensus, supervisor, "scheduler", scheduler);
+        start(&consensus, supervisor, "evaluator", crate::workflows::run(replica.clone(), clock.clone()));
         let gauges = gauges::watch(
             node,
             replica.clone(),

@@ -14,6 +14,15 @@ pub struct SendResult {
     pub status: Option<i32>,
     /// The reason for the failure. Empty on success.
     pub error: String,
+    /// The response body of a webhook with `capture`.
+    pub output: Option<campanile_model::Json>,
+}
+
+impl SendResult {
+    /// Creates the result of an attempt that has no status and no output.
+    pub fn without_response(kind: ResultKind, error: String) -> Self {
+        Self { kind, status: None, error, output: None }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +46,7 @@ pub enum ResultKind {
 /// Builds the outcome to report for an attempt that ended at `now`. `random` places the next attempt within the
 /// backoff's jitter.
 pub fn report(run: &Run, spec: &TaskSpec, result: SendResult, now: Timestamp, random: u64) -> OutcomeItem {
-    let SendResult { kind, status, mut error } = result;
+    let SendResult { kind, status, mut error, output } = result;
     let result = match kind {
         ResultKind::Succeeded => Outcome::Succeeded,
         ResultKind::Gone => Outcome::Gone,
@@ -61,7 +70,7 @@ pub fn report(run: &Run, spec: &TaskSpec, result: SendResult, now: Timestamp, ra
         }
     };
     let error = text::shorten(error, limits::ERROR_BYTES);
-    OutcomeItem { run: run.id, token: run.token, result, status, error }
+    OutcomeItem { run: run.id, token: run.token, result, status, error, output }
 }
 
 /// Decides the action for a run whose attempt's owner was lost.
@@ -173,6 +182,7 @@ mod tests {
             signing_secret: None,
             follow_redirects: false,
             reach_denied: false,
+            capture: false,
         };
         TaskSpec {
             retry: Retry { max_attempts: 2, jitter: Ratio(0), ..Retry::default() },
@@ -186,7 +196,7 @@ mod tests {
     }
 
     fn result(attempt: u32, spec: &TaskSpec, kind: ResultKind, at_ms: i64) -> Outcome {
-        let result = SendResult { kind, status: None, error: "why".into() };
+        let result = SendResult { kind, status: None, error: "why".into(), output: None };
         report(&run(attempt), spec, result, Timestamp::from_millis(at_ms), 7).result
     }
 
@@ -266,7 +276,7 @@ mod tests {
     #[test]
     fn error_says_when_the_deadline_prevents_a_retry() {
         let outcome = |kind, attempt, spec: &TaskSpec| {
-            let result = SendResult { kind, status: Some(503), error: "busy".into() };
+            let result = SendResult { kind, status: Some(503), error: "busy".into(), output: None };
             report(&run(attempt), spec, result, Timestamp::from_millis(501), 7)
         };
         let line = |result, error: &str| OutcomeItem {
@@ -275,6 +285,7 @@ mod tests {
             result,
             status: Some(503),
             error: error.into(),
+            output: None,
         };
         let failed = ResultKind::Failed { wait: None };
         let again = Outcome::Retry { after: Millis(1000), timed_out: false };

@@ -155,6 +155,7 @@ mod tests {
             signing_secret: None,
             follow_redirects: false,
             reach_denied: false,
+            capture: false,
         });
         let mut spec = TaskSpec::new(vec![Schedule::Every(period.parse().unwrap())], target);
         spec.catch_up = catch_up;

@@ -247,15 +247,23 @@ pub(crate) fn decide_retry(
     run: RunId,
     token: Token,
     now: Timestamp,
-) -> Result<Option<AttemptItem>, StoreError> {
+) -> Result<impl DoubleEndedIterator<Item = AttemptItem> + use<>, StoreError> {
     // Leases have no run timer. A leased run gets here only when an earlier decision is redone.
     let expired_at = now.max(wake_at);
     let is_due = |row: &Run| {
         let is_late = row.expires_at().is_some_and(|at| at <= expired_at);
         row.retry_at.is_some() || row.waits_for_rate() || row.lease().is_some() || is_late || row.has_immediate_step()
     };
-    let row = view.run(run)?.filter(|row| row.token == token && is_due(row));
-    row.map_or(Ok(None), |row| next_action(context, view, &row, now, expired_at))
+    let mut items = [None, None];
+    if let Some(row) = view.run(run)?.filter(|row| row.token == token) {
+        // The steps of a workflow run share the timer with its other purposes.
+        let has_steps_due = view.workflow_wake_at(&row)?.is_some_and(|at| at <= expired_at);
+        items[0] = has_steps_due.then_some(AttemptItem { run, expected: token, action: AttemptAction::Steps });
+        if is_due(&row) {
+            items[1] = next_action(context, view, &row, now, expired_at)?;
+        }
+    }
+    Ok(items.into_iter().flatten())
 }
 
 /// Decides the runs whose leases end with this timer, skipping leases that were renewed since. Returns `None` while a
@@ -306,7 +314,7 @@ fn next_action(
     if row.is_on_end_due() {
         return Ok(line(AttemptAction::Follow));
     }
-    let Some(spec) = view.spec(row.task, row.version)? else {
+    let Some(spec) = view.run_spec(row)? else {
         tracing::error!(run = %row.id, task = %row.task, "the run's task version no longer exists; ending the run");
         return Ok(line(if lease.is_some() { AttemptAction::GiveUp } else { AttemptAction::Expire }));
     };

@@ -401,7 +401,7 @@ mod tests {
         let lines = started.into_iter().map(|reply| {
             let Reply::Run(started) = reply else { panic!("{reply:?}") };
             let (run, token) = (started.run, node.run(started.run).token);
-            OutcomeItem { run, token, result: Outcome::Succeeded, status: None, error: String::new() }
+            OutcomeItem { run, token, result: Outcome::Succeeded, status: None, error: String::new(), output: None }
         });
         node.write(Command::Outcomes { lines: lines.collect() }).await;
         node.clock.shift(3_600_000);

@@ -353,6 +353,7 @@ impl LeaderTerm {
                 | Effect::RunChanged(_)
                 | Effect::QueueReady { .. }
                 | Effect::WorkerModeChanged { .. }
+                | Effect::EvaluationNeeded { .. }
                 | Effect::WorkCancelled { .. } => {}
             }
         }

@@ -164,15 +164,15 @@ fn scan_page(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<P
         let line = |action| AttemptItem { run: run.id, expected: run.token, action };
         // While a cluster forms, an attempt can start before the shards have owners. The parent of a fan-out never has
         // an owner.
-        let unowned = run.owner == NodeId(0) && run.work.is_none() && run.shards().is_none();
+        let unowned = run.owner == NodeId(0) && run.work.is_none() && !run.is_parent();
         let fenced = unowned || fences.get(&run.owner).is_some_and(|fence| run.token < *fence);
         let queue = run.work.as_ref().filter(|_| run.is_in_queue()).map(|work| work.route.queue_name());
         if run.state == RunState::Running && fenced {
             let policy = if unowned { after_unowned } else { after_loss };
-            let spec = view.spec(run.task, run.version)?;
+            let spec = view.run_spec(run)?;
             scan.lost.push(line(spec.map_or(AttemptAction::GiveUp, |spec| policy(run, &spec, now))));
         } else if queue.is_some_and(|queue| targets_lost_node(&queue, &nodes)) {
-            let spec = view.spec(run.task, run.version)?;
+            let spec = view.run_spec(run)?;
             let action = spec.map(|spec| after_pinned_node_lost(run, &spec, now, seam::rng().next_u64()));
             scan.lost.extend(action.map(line));
         } else if is_unblocked(view, run)? {

@@ -266,7 +266,11 @@ async fn clock_jump_does_not_shorten_a_workers_lease() {
     let timer = (now, long, leased.token);
     let line = super::decide::decide_retry(&term.context, &node.replica.store().view(), timer.0, timer.1, timer.2, now)
         .unwrap();
-    assert_eq!(line.map(|line| line.action), Some(AttemptAction::Extend), "the decision predates the clock jump");
+    assert_eq!(
+        line.map(|line| line.action).collect::<Vec<_>>(),
+        [AttemptAction::Extend],
+        "the decision predates the clock jump"
+    );
     node.stop().await;
 }
 

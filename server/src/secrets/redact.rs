@@ -31,8 +31,8 @@ pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Re
         return Ok(());
     }
     let reject = |field, why| Err(Rejection::new(Code::InvalidField, why).with_field(field));
-    let old_destinations = current.map(destinations).unwrap_or_default();
     let mut current = current.cloned();
+    let old_destinations = current.as_mut().map(destinations).unwrap_or_default();
     let stored: BTreeMap<_, _> = current.iter_mut().flat_map(|current| current.secrets_mut(Level::NEWEST)).collect();
     let mut restored = Vec::new();
     for (field, text) in spec.secrets_mut(Level::NEWEST).into_iter().filter(|(_, text)| *text == REDACTED) {
@@ -47,8 +47,8 @@ pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Re
     // Compare after restoring, because a command's variables are part of its destination.
     let new_destinations = destinations(spec);
     let is_redirected = |field: &String| {
-        let index = usize::from(field.starts_with("callback."));
-        new_destinations[index] != old_destinations[index]
+        let mut owners = field.match_indices('.').map(|(end, _)| &field[..end]);
+        owners.any(|owner| new_destinations.get(owner) != old_destinations.get(owner))
     };
     match restored.into_iter().find(is_redirected) {
         Some(field) => {
@@ -59,19 +59,19 @@ pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Re
     }
 }
 
-/// Returns where a definition's secrets go: those of its target, and those of its callback.
-fn destinations(spec: &TaskSpec) -> [Option<String>; 2] {
-    let [target, callback] = spec.receivers().map(|http| http.and_then(|http| origin(&http.url)));
-    let command = match &spec.target {
-        // Arguments and variables can make a program leak a secret, and another user, directory or node may have a
-        // different program. Resource limits and exit codes have no such effect.
+/// Returns where a definition's secrets go, by the path of each target and of the callback.
+fn destinations(spec: &mut TaskSpec) -> BTreeMap<String, Option<String>> {
+    let callback = spec.callback.as_ref().map(|http| ("callback".to_owned(), origin(&http.url)));
+    let destination = |target: &Target| match target {
+        Target::Http(http) => origin(&http.url),
         Target::Exec(exec) => {
-            let ExecTarget { argv, shell, env, cwd, user, umask, labels, limits: _, success: _, retry: _ } = exec;
+            let ExecTarget { argv, shell, env, cwd, user, umask, labels, limits: _, success: _, retry: _, capture: _ } =
+                exec;
             Some(format!("{:?}", (argv, shell, env, cwd, user, umask, labels)))
         }
         _ => None,
     };
-    [target.or(command), callback]
+    spec.targets_mut().map(|(path, target)| (path.into_owned(), destination(target))).chain(callback).collect()
 }
 
 /// Returns a URL's normalized scheme, host and port. Earlier builds stored URLs without normalizing them.

@@ -4,6 +4,7 @@
 //! The change is already committed, so nothing here may fail the request. Advice that cannot be read in time is
 //! omitted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use campanile_model::api::Warning;
@@ -35,18 +36,34 @@ impl Service {
     pub async fn advise(&self, namespace: &str, reply: &TaskReply, spec: Option<&TaskSpec>) -> Advice {
         let successors = spec.into_iter().flat_map(TaskSpec::successors);
         let successors: Vec<_> = successors.map(|(field, name)| (field, name.clone())).collect();
+        let workflow = spec.and_then(|spec| spec.target.workflow());
+        let steps = || workflow.into_iter().flat_map(|workflow| workflow.all_steps()).map(|(_, step)| step);
+        let calls: BTreeSet<String> = steps().filter_map(|step| step.task.clone()).collect();
         let (id, change) = (reply.id, reply.change);
         let mut advice = Advice::default();
-        if matches!(change, TaskChange::Updated | TaskChange::Paused | TaskChange::Deleted) || !successors.is_empty() {
+        if matches!(change, TaskChange::Updated | TaskChange::Paused | TaskChange::Deleted)
+            || !successors.is_empty()
+            || !calls.is_empty()
+        {
             let reading = async {
                 self.barrier(Consistency::Linearizable).await?;
                 let read = move |view: &View| match view.task(id)? {
-                    Some(task) => consequences(view, &task, change, &successors),
+                    Some(task) => {
+                        let mut advice = consequences(view, &task, change, &successors)?;
+                        advice.warnings.extend(unknown_tasks(view, &task.namespace, calls)?);
+                        Ok(advice)
+                    }
                     None => Ok(Advice::default()),
                 };
                 self.read(namespace, read).await
             };
             advice = seam::timeout(ADVICE_TIMEOUT, reading).await.and_then(Result::ok).unwrap_or_default();
+        }
+        if !self.auth.is_enabled()
+            && steps().any(|step| step.signal.as_ref().is_some_and(|signal| signal.not_by_starter))
+        {
+            let message = "authentication is off, so callers have no names and `not_by_starter` has no effect";
+            advice.warnings.push(Warning::new("no_authentication", message));
         }
         if reply.cancelled > 0 {
             let message = format!("this cancelled {}", pluralize(reply.cancelled as usize, "buffered run"));
@@ -121,4 +138,18 @@ fn still_triggered(view: &View, paused: &TaskState) -> ServiceResult<Option<Warn
 
 fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Warns about the first few tasks that a workflow's steps trigger and that do not exist.
+fn unknown_tasks(view: &View, namespace: &str, names: BTreeSet<String>) -> ServiceResult<Vec<Warning>> {
+    let mut warnings = Vec::new();
+    for name in names {
+        let task = TaskName { namespace: namespace.to_owned(), name };
+        if warnings.len() < MAX_LISTED && view.find_task(&task)?.is_none() {
+            let message =
+                format!("task {:?} does not exist; a step that triggers it fails until it is created", task.name);
+            warnings.push(Warning::new("unknown_task", message).with_field("target.workflow"));
+        }
+    }
+    Ok(warnings)
 }

@@ -172,7 +172,7 @@ impl Service {
         self.authorize(&op::PUT_ROLE, by, None).await?;
         check_access_name("name", &name)?;
         check_not_built_in(&name)?;
-        let mut rights = put.rights;
+        let mut rights = [put.rights, put.more_rights].concat();
         rights.sort_unstable();
         rights.dedup();
         // The caller needs each permission without restriction: `work`, for example, on all queues.

@@ -104,8 +104,8 @@ impl Service {
             .map(|state| (state.id, state.display_name()))
             .collect();
         let event = |(id, change): (EventId, RunChange)| {
-            let RunChange { run, state, attempt, at, .. } = change;
-            Some(RunEvent { id, run, task: names.get(&change.task)?.clone(), state, attempt, at })
+            let RunChange { run, state, attempt, at, workflow_run, .. } = change;
+            Some(RunEvent { id, run, task: names.get(&change.task)?.clone(), state, attempt, at, workflow_run })
         };
         Ok(found.into_iter().filter_map(event).collect())
     }

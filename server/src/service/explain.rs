@@ -47,7 +47,7 @@ if let returns @ 1.. = row.returns() {
 let times = if returns == 1 { "once".to_owned() } else { format!("{returns} times") };
 let _ = write!(detail, "; it was returned to its queue {times}, because the worker that claimed it sent no first heartbeat within {}", limits::CONFIRM_WITHIN);
 }
-            let is_webhook = row.state == RunState::Running && row.work.is_none() && row.shards().is_none();
+            let is_webhook = row.state == RunState::Running && row.work.is_none() && !row.is_parent();
             Ok((WhyView { state: row.state, why, detail, until }, is_webhook.then_some(row.owner)))
         });
         let (mut why, delivering_node) = reason.await?;
@@ -99,6 +99,9 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
 
     fn reason(view: &View, run: &Run, now: Timestamp) -> ServiceResult<(Why, String, Option<Timestamp>)> {
         Ok(match run.state {
+            RunState::Running if run.is_workflow() => {
+                super::explain_workflow::explain_workflow(view, run, |step| Self::reason(view, step, now))?
+            }
             RunState::Running => match run.lease() {
                 Some(lease) => (Why::Running, format!("worker {:?} is running it", lease.worker), Some(lease.until)),
                 None => match run.shards().zip(run.parts()) {
@@ -216,7 +219,7 @@ fn last_error(run: &Run) -> String {
 fn skipped_successors(view: &View, run: &Run) -> ServiceResult<String> {
     let followed = run.flow.as_deref().map(|flow| &flow.followed);
     let (Some(OnEndState::Done { runs, callback }), Some(task), Some(spec)) =
-        (followed, view.task(run.task)?, view.spec(run.task, run.version)?)
+        (followed, view.task(run.task)?, view.run_spec(run)?)
     else {
         return Ok(String::new());
     };

@@ -9,7 +9,6 @@ use std::time::Duration;
 use campanile_model::{
     Claim, Code, Command, Complete, CompleteItem, CompleteReply, Json, Millis, Reply, Run, TaskSpec, WorkerName,
 };
-use campanile_store::RunBlob;
 
 use super::claims::with_private_queues;
 use super::{Principal, Service, ServiceError, ServiceResult};
@@ -49,16 +48,16 @@ impl Service {
         for claimed in reply.runs {
             let Some(run) = view.run(claimed.run)?.filter(|run| run.token == claimed.token) else { continue };
             let Some(lease_duration) = run.lease().map(|lease| lease.duration()) else { continue };
-            let cached = match specs.entry((run.task, run.version)) {
+            let cached = match specs.entry(run.definition_key()) {
                 Entry::Occupied(cached) => cached.into_mut(),
                 Entry::Vacant(vacant) => {
-                    let Some(spec) = view.spec(run.task, run.version)? else { continue };
+                    let Some(spec) = view.run_spec(&run)? else { continue };
                     let task = view.task(run.task)?.map_or_else(|| run.task.to_string(), |task| task.display_name());
                     vacant.insert((Arc::new(spec), task))
                 }
             };
             let (spec, task) = cached.clone();
-            let payload = if run.own_payload { view.run_blob(run.id, RunBlob::Payload)? } else { spec.payload.clone() };
+            let payload = view.own_payload(&run)?.or_else(|| spec.payload.clone());
             let task = run.task_name(&task).to_owned();
             runs.push(LocalRun { run, spec, task, payload, lease_duration });
         }

@@ -33,6 +33,9 @@ impl Service {
         self.barrier(Consistency::Linearizable).await?;
         let (row, _) = find_run(&self.view(), namespace, run)?;
         let not_found = |why: &str| ServiceError::new(Code::LogNotFound, format!("run {run}: {why}"));
+        if row.is_workflow() {
+            return Err(not_found("each of its steps has its own output"));
+        }
         if row.shards().is_some() {
             return Err(not_found("each of its parts has its own output"));
         }

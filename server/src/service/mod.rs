@@ -13,6 +13,7 @@ mod dead_letters;
 mod definitions;
 mod events;
 mod explain;
+mod explain_workflow;
 mod leases;
 mod local_worker;
 mod logs;
@@ -26,8 +27,10 @@ mod runs;
 mod scan_limiter;
 mod secrets;
 mod selectors;
+mod steps;
 mod tasks;
 mod workers;
+mod workflows;
 mod write;
 
 use std::sync::atomic::AtomicBool;
@@ -63,6 +66,7 @@ use rate_limit::RateLimiter;
 pub use read::Consistency;
 pub use runs::run_view;
 use scan_limiter::ScanLimiter;
+pub use steps::StepQuery;
 pub(crate) use workers::{check_count, deregistration_commands};
 
 /// The entry point for all operations. Clones share state.

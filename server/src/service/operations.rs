@@ -75,11 +75,13 @@ operations! {
     DELETE_NAMESPACE = new("delete_namespace", "DELETE", "/v1/namespaces/{ns}", Permission(Namespaces))
         .class(Control);
     LIST_TASKS = new("list_tasks", "GET", "/v1/namespaces/{ns}/tasks", Permission(Read));
-    CREATE_TASK = new("create_task", "POST", "/v1/namespaces/{ns}/tasks", Permission(Write));
+    CREATE_TASK = new("create_task", "POST", "/v1/namespaces/{ns}/tasks", Permission(Write))
+        .body_bytes(limits::WORKFLOW_BYTES);
     CREATE_BATCH = new("create_batch", "POST", "/v1/namespaces/{ns}/tasks:batch", Permission(Write))
         .body_bytes(limits::BATCH_BODY_BYTES);
     GET_TASK = new("get_task", "GET", "/v1/namespaces/{ns}/tasks/{name}", Permission(Read));
-    PUT_TASK = new("put_task", "PUT", "/v1/namespaces/{ns}/tasks/{name}", Permission(Write));
+    PUT_TASK = new("put_task", "PUT", "/v1/namespaces/{ns}/tasks/{name}", Permission(Write))
+        .body_bytes(limits::WORKFLOW_BYTES);
     DELETE_TASK = new("delete_task", "DELETE", "/v1/namespaces/{ns}/tasks/{name}", Permission(Write))
         .class(Control);
     PAUSE_TASK = new("pause_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/pause", Permission(Write))
@@ -99,6 +101,11 @@ operations! {
     PRIORITIZE_RUN = new("prioritize_run", "POST", "/v1/namespaces/{ns}/runs/{id}/priority", Permission(Run));
     RETRY_RUN = new("retry_run", "POST", "/v1/namespaces/{ns}/runs/{id}/retry", Permission(Run));
     RETRY_RUN_NOW = new("retry_run_now", "POST", "/v1/namespaces/{ns}/runs/{id}/retry-now", Permission(Run));
+    LIST_STEPS = new("list_steps", "GET", "/v1/namespaces/{ns}/runs/{id}/steps", Permission(Read));
+    SIGNAL_STEP = new("signal_step", "POST", "/v1/namespaces/{ns}/runs/{id}/steps/{step}/signal", Permission(Run));
+    PAUSE_RUN = new("pause_run", "POST", "/v1/namespaces/{ns}/runs/{id}/pause", Permission(Run)).class(Control);
+    RESUME_RUN = new("resume_run", "POST", "/v1/namespaces/{ns}/runs/{id}/resume", Permission(Run));
+
     CLAIM = new("claim", "POST", "/v1/namespaces/{ns}/claims", Permission(Work));
     BEAT = new("beat", "POST", "/v1/namespaces/{ns}/beats", Permission(Work))
         .class(WorkerReport).alias("/v1/namespaces/{ns}/heartbeats");

@@ -28,8 +28,8 @@ impl Service {
             let task = find_task(view, &task)?;
             let page = view.runs_of(task.id, &query)?;
             let name = task.display_name();
-            let items = page.items.into_iter().map(|run| RunView::new(run, Some(name.clone())));
-            Ok((items.collect(), page.next))
+            let items = page.items.into_iter().map(|run| summary(view, run, name.clone()));
+            Ok((items.collect::<ServiceResult<_>>()?, page.next))
         });
         page.await
     }
@@ -83,6 +83,11 @@ impl Service {
             Command::StopRun { namespace: owned_namespace, run, within: grace }
         };
         self.write(by, command).await?;
+        self.cancelled_run(by, namespace, run).await
+    }
+
+    /// Reads a run whose cancel was accepted.
+    pub(super) async fn cancelled_run(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
         // The cancellation is committed, so a failed read must not look like a rejection.
         let outcome_unknown =
             |_| ServiceError::new(Code::OutcomeUnknown, "the cancellation was accepted, but the run cannot be read");
@@ -121,7 +126,7 @@ impl Service {
     }
 
     /// Reads a run after a change. Omits its payload, output and attempts if the caller may not read the namespace.
-    async fn changed_run(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
+    pub(super) async fn changed_run(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
         self.barrier(Consistency::Linearizable).await?;
         let view = run_view(&self.view(), namespace, run)?;
         if by.may_read(namespace) {
@@ -149,10 +154,10 @@ impl Service {
 pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunView> {
     let (run, task) = find_run(view, namespace, id)?;
     // Include the task's payload, so that the caller can see it before retrying with a different one.
-    let payload = if run.own_payload {
-        view.run_blob(id, RunBlob::Payload)?
-    } else {
-        view.spec(run.task, run.version)?.and_then(|spec| spec.payload)
+    let payload = match (view.own_payload(&run)?, if run.is_workflow() { view.workflow_run(id)? } else { None }) {
+        (Some(payload), _) => Some(payload),
+        (None, Some(workflow)) => view.workflow_payload(&workflow)?,
+        (None, None) => view.run_spec(&run)?.and_then(|spec| spec.payload),
     };
     Ok(RunView { payload, ..with_output(view, run, task)? })
 }
@@ -172,8 +177,17 @@ pub fn find_run(view: &View, namespace: &str, id: RunId) -> ServiceResult<(Run, 
 
 fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
     // Only runs from a queue have an output.
-    let output = if run.work.is_some() { view.run_blob(run.id, RunBlob::Output)? } else { None };
-    Ok(RunView { output, ..RunView::new(run, Some(task)) })
+    let output = if run.may_have_output() { view.run_blob(run.id, RunBlob::Output)? } else { None };
+    Ok(RunView { output, ..summary(view, run, task)? })
+}
+
+/// Builds a run's view without its payload and output.
+fn summary(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
+    let workflow = if run.is_workflow() { view.workflow_run(run.id)? } else { None };
+    let summary = RunView::new(run, Some(task));
+    let Some(workflow) = workflow else { return Ok(summary) };
+    let ending = workflow.outcome.filter(|_| !summary.state.is_finished());
+    Ok(RunView { steps: Some(workflow.step_counts()), paused: workflow.paused, ending, ..summary })
 }
 
 /// Reads a page of child runs. The page ends early if their outputs reach the size limit.

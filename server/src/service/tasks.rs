@@ -222,7 +222,7 @@ pub(super) fn triggered(reply: Reply, operation: &str) -> ServiceResult<Triggere
     let deduplicated = matches!(reply, Reply::Deduplicated(_));
     match reply {
         Reply::Run(run_reply) | Reply::Deduplicated(run_reply) => {
-            Ok(Triggered { run: run_reply.run, occurrence_id: run_reply.occurrence, deduplicated })
+            Ok(Triggered { run: run_reply.run, occurrence_id: run_reply.occurrence, deduplicated, kept: None })
         }
         other => Err(unexpected_reply(&other, operation)),
     }

@@ -87,6 +87,7 @@ impl Service {
 fn adds_data(command: &Command) -> bool {
     match command {
         Command::PutSecret { instead_of, .. } => instead_of.is_none(),
+        Command::Workflow(command) => matches!(command.action, campanile_model::WorkflowAction::Retry(_)),
         Command::PutTask(_)
         | Command::ResumeTask(_)
         | Command::TriggerTask(_)

@@ -61,6 +61,7 @@ fn is_plausible(why: Why, settings: &QueueSettings) -> bool {
     match why {
         // The run has left the queue in the meantime.
         Why::Finished | Why::Running | Why::Retrying => true,
+        Why::Paused | Why::AwaitingSignal => false,
         Why::QueuePaused => settings.paused,
         Why::ConcurrencyReached => !settings.paused && settings.concurrency.is_some(),
         Why::RateReached => !settings.paused && settings.rate.is_some(),

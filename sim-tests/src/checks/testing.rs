@@ -194,6 +194,10 @@ pub fn view(row: &RunRow) -> RunView {
         parts: None,
         part: None,
         cancelled_by: None,
+        ending: None,
+        paused: false,
+        steps: None,
+        workflow: None,
     }
 }
 
@@ -534,7 +538,7 @@ impl Script {
         self.returned(
             op,
             Outcome::Triggered {
-                triggered: Triggered { run: row.run, occurrence_id: row.occurrence, deduplicated: false },
+                triggered: Triggered { run: row.run, occurrence_id: row.occurrence, deduplicated: false, kept: None },
             },
         )
     }

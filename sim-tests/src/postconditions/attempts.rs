@@ -25,8 +25,9 @@ pub(super) fn check(step: &Step) {
             let is_counted = if *done > 0 { has_changed } else { !has_changed || lines.iter().any(is_in_wait_queue) };
             step.require_all([("the reply counts items if and only if some took effect", is_counted)]);
             // Child runs are cancelled with their parent, and a successor may replace another run.
-            let may_cancel_others =
-                lines.iter().any(|item| matches!(item.action, AttemptAction::Parts | AttemptAction::Follow));
+            let may_cancel_others = lines
+                .iter()
+                .any(|item| matches!(item.action, AttemptAction::Steps | AttemptAction::Parts | AttemptAction::Follow));
             for (_, item, before) in step.unique_items(lines, |item| item.run) {
                 let Some((before, run)) = before.zip(step.run(item.run)) else { continue };
                 if !(may_cancel_others && run.state == RunState::Cancelled) {
@@ -154,7 +155,11 @@ fn check_expired_lease(step: &Step, action: AttemptAction, before: &Run, lease: 
         AttemptAction::Repeat => ("the run waits for its next attempt", is_unknown && run.state == RunState::Pending),
         AttemptAction::GiveUp => ("the run has failed", is_unknown && run.state == RunState::Failed),
         AttemptAction::Cancel => ("the run is cancelled", run.state == RunState::Cancelled),
-        AttemptAction::Retry | AttemptAction::Expire | AttemptAction::Follow | AttemptAction::Parts => return,
+        AttemptAction::Retry
+        | AttemptAction::Expire
+        | AttemptAction::Follow
+        | AttemptAction::Steps
+        | AttemptAction::Parts => return,
     };
     step.require_of_run(run, [condition]);
 }

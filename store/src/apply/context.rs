@@ -16,6 +16,8 @@ use crate::error::StoreError;
 use crate::overlay::{Layered, Overlay};
 use crate::{legacy, schema};
 
+use super::notice::Notices;
+
 /// Why a handler stops early.
 pub(super) enum ApplyError {
     /// The command is rejected, and nothing was written for it.
@@ -58,6 +60,9 @@ pub(super) struct Apply<'a> {
     pub is_external: bool,
     /// Whether the command repeated an earlier request, and only got the stored reply.
     pub is_repeated: bool,
+    /// The name of the authenticated caller, for the commands that start or signal runs.
+    pub caller: Option<String>,
+    pub notices: Notices,
 }
 
 impl<'a> Apply<'a> {
@@ -83,6 +88,8 @@ impl<'a> Apply<'a> {
             admitted_in_entry: 0,
             is_external: false,
             is_repeated: false,
+            caller: None,
+            notices: Notices::new(),
         }
     }
 
@@ -110,6 +117,11 @@ impl<'a> Apply<'a> {
         position
     }
 
+    /// Returns how many log positions the entry has allocated so far.
+    pub fn positions_allocated(&self) -> u32 {
+        self.next_position
+    }
+
     pub fn emit(&mut self, effect: Effect) {
         probe_row!(Detail, campanile_seam::sim::Detail::Hint(effect.hint()));
         self.effects.push(effect);
@@ -118,7 +130,16 @@ impl<'a> Apply<'a> {
     /// Emits the run's current state for event subscribers.
     pub fn emit_run_changed(&mut self, run: &Run) {
         let Run { id, task, state, attempt, .. } = *run;
-        self.emit(Effect::RunChanged(RunChange { index: self.index, at: self.time, run: id, task, state, attempt }));
+        let workflow_run = run.step().map(|link| link.run);
+        self.emit(Effect::RunChanged(RunChange {
+            index: self.index,
+            at: self.time,
+            run: id,
+            task,
+            state,
+            attempt,
+            workflow_run,
+        }));
     }
 
     pub fn save_task(&mut self, task: &TaskState) {

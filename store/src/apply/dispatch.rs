@@ -48,6 +48,8 @@ impl<'a> Apply<'a> {
             Command::StopRun { namespace, run, within } => self.handle_stop_run(namespace, *run, *within),
             Command::PrioritizeRun { namespace, run, priority } => self.prioritize_run(namespace, *run, *priority),
             Command::RetryNow { namespace, run } => self.retry_now(namespace, *run),
+            Command::Workflow(command) => self.handle_workflow_command(command),
+            Command::Evaluations { items } => self.handle_evaluations(items),
             Command::By(request) => return self.apply_authenticated(request),
             Command::CreateToken { name, token } => self.create_token(name, token),
             Command::ReplaceFileToken { name, retired, current } => self.replace_file_token(name, **retired, **current),

@@ -6,7 +6,8 @@
 //!
 //! 1. runs every command against the state that the previous commands left, and replies to each;
 //! 2. allocates ids and tokens from the entry's index and a position counter that all its commands share;
-//! 3. collects effects for the components that drive timers and deliveries.
+//! 3. advances the workflow runs that the commands have affected;
+//! 4. collects effects for the components that drive timers and deliveries.
 //!
 //! Each family of commands has a module. A handler checks first and writes afterwards, so a rejected command changes
 //! nothing.
@@ -15,6 +16,7 @@ mod cluster;
 mod context;
 mod dispatch;
 mod limits;
+mod notice;
 mod retention;
 mod runs;
 mod tasks;
@@ -24,6 +26,7 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod work;
+mod workflows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -159,6 +162,11 @@ impl Applier {
             reply
         };
         let replies = entry.commands.iter().map(apply_command).collect::<StoreResult<Vec<_>>>()?;
+        if !apply.notices.is_empty() {
+            apply.advance_workflows()?;
+            #[cfg(madsim)]
+            report_command_applied(&apply);
+        }
         check_level(apply.level())?;
         Ok(replies)
     }

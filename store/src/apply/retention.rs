@@ -31,7 +31,7 @@ impl Apply<'_> {
     /// Compacts a task's ledger, and replies with the number of entries removed.
     pub fn trim_ledger(&mut self, id: TaskId, before: Timestamp, max_entries: u32) -> ApplyResult {
         let Some(mut task) = schema::task(&self.read(), id)? else { return Ok(Reply::Lines { done: 0 }) };
-        let done = self.compact_ledger(&mut task, before, max_entries)?;
+        let done = self.compact_ledger(&mut task, Some(before), max_entries)?;
         if done > 0 {
             sometimes!(LedgerTrimmed);
             self.save_task(&task);
@@ -41,8 +41,15 @@ impl Apply<'_> {
 
     /// Removes the oldest ledger entries that lie wholly before `before`, with their runs, and adds them to the task's
     /// compacted counts. Skips the entries of live runs, because one run may be retried for weeks. Also skips runs
-    /// whose follow-up is pending, and up to [`limits::DEAD_KEPT`] dead letters that their queue retains.
-    fn compact_ledger(&mut self, task: &mut TaskState, before: Timestamp, max_entries: u32) -> ApplyResult<u32> {
+    /// whose follow-up is pending, and up to [`limits::DEAD_KEPT`] dead letters that their queue retains. A
+    /// workflow run is skipped until its steps are removed. Without `before`, the task expires and every entry goes.
+    fn compact_ledger(
+        &mut self,
+        task: &mut TaskState,
+        before: Option<Timestamp>,
+        max_entries: u32,
+    ) -> ApplyResult<u32> {
+        let (task_expires, before) = (before.is_none(), before.unwrap_or(Timestamp::from_millis(i64::MAX)));
         let mut scan_limit = max_entries as usize + task.live.len();
         if task.lines as usize > scan_limit && self.has_dead_letter_retention(&task.namespace) {
             scan_limit += limits::DEAD_KEPT as usize;
@@ -58,7 +65,7 @@ impl Apply<'_> {
                 LedgerRow::Fired { run } if schema::is_live(&self.read(), run)? => continue,
                 LedgerRow::Fired { run } => {
                     let run = schema::required_finished_run(&self.read(), run)?;
-                    if run.is_on_end_due() {
+                    if run.is_on_end_due() || self.has_steps_to_remove(&run, task_expires)? {
                         continue;
                     }
                     let (entry_key, run) = if self.is_retained_dead_letter(&run, task)? {
@@ -107,7 +114,7 @@ impl Apply<'_> {
             }
             None => return Ok(Reply::Done),
         }
-        let compacted = self.compact_ledger(&mut task, Timestamp::from_millis(i64::MAX), max_entries)?;
+        let compacted = self.compact_ledger(&mut task, None, max_entries)?;
         if task.lines > 0 && compacted == max_entries {
             sometimes!(TaskRemovedInSteps);
             self.save_task(&task);
@@ -116,7 +123,11 @@ impl Apply<'_> {
         let one_shot_run = task.one_shot_run.map(|(_, run)| run);
         let one_shot_stays = match one_shot_run {
             Some(run) => match schema::finished_run(&self.read(), run)? {
-                Some(run) => run.is_on_end_due() || self.is_retained_dead_letter(&run, &task)?,
+                Some(run) => {
+                    run.is_on_end_due()
+                        || self.is_retained_dead_letter(&run, &task)?
+                        || self.has_steps_to_remove(&run, true)?
+                }
                 None => true,
             },
             None => false,
@@ -133,12 +144,12 @@ impl Apply<'_> {
             let run = schema::required_finished_run(&self.read(), run)?;
             self.remove_run(&run, &task.namespace);
         }
-        self.remove_task(&task);
+        self.remove_task(&task)?;
         Ok(Reply::Done)
     }
 
     /// Removes a finished run and the rows that belong to it.
-    fn remove_run(&mut self, run: &Run, namespace: &str) {
+    pub fn remove_run(&mut self, run: &Run, namespace: &str) {
         schema::delete_finished_run(self.overlay, run.id);
         if self.remove_dead_letter(run, namespace) {
             schema::delete_run_blob(self.overlay, run.id, RunBlob::Replay);
@@ -146,7 +157,7 @@ impl Apply<'_> {
         if run.own_payload {
             schema::delete_run_blob(self.overlay, run.id, RunBlob::Payload);
         }
-        if run.work.is_some() {
+        if run.may_have_output() {
             schema::delete_run_blob(self.overlay, run.id, RunBlob::Output);
         }
         if run.parts().is_some() {
@@ -154,9 +165,9 @@ impl Apply<'_> {
         }
     }
 
-    fn remove_task(&mut self, task: &TaskState) {
+    fn remove_task(&mut self, task: &TaskState) -> ApplyResult<()> {
         // Superseded versions were deleted with their last ledger entry.
-        schema::delete_spec(self.overlay, task.id, task.version);
+        self.delete_current_version(task)?;
         sometimes!(DeletedTaskRemoved, task.status == TaskStatus::Deleted);
         sometimes!(FinishedTaskRemoved, task.status == TaskStatus::Finished);
         if task.status != TaskStatus::Deleted {
@@ -164,6 +175,7 @@ impl Apply<'_> {
             schema::delete_task_name(self.overlay, task);
         }
         schema::delete_task(self.overlay, task.id);
+        Ok(())
     }
 
     /// Deletes expired idempotency and dedup keys, and replies with their number. Keys that are still valid stay.

@@ -11,6 +11,7 @@
 
 mod access;
 mod audit;
+mod graphs;
 mod idempotency;
 mod keys;
 mod ledger;
@@ -22,6 +23,7 @@ mod queues;
 mod rows;
 mod runs;
 mod specs;
+mod steps;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ mod workers;
 
 pub(crate) use access::*;
 pub use audit::*;
+pub use graphs::*;
 pub use idempotency::*;
 pub use keys::*;
 pub use ledger::*;
@@ -43,6 +46,7 @@ pub use queues::*;
 pub(crate) use rows::*;
 pub use runs::*;
 pub use specs::*;
+pub use steps::*;
 pub use tasks::*;
 pub use timers::*;
 pub use token_replacements::*;
@@ -52,7 +56,7 @@ pub use workers::*;
 use crate::engine::Family;
 
 /// Every family of the state database, in the order in which the digest reads them.
-pub const FAMILIES: [Family; 14] = [
+pub const FAMILIES: [Family; 17] = [
     META,
     NAMES,
     TASKS,
@@ -67,4 +71,7 @@ pub const FAMILIES: [Family; 14] = [
     NODES,
     NAMESPACES,
     TOKEN_REPLACEMENTS,
+    GRAPHS,
+    STEPS,
+    EVALUATIONS,
 ];

@@ -43,6 +43,24 @@ pub(super) fn put<T: Versioned>(overlay: &mut Overlay, family: Family, key: Vec<
     overlay.put(family, key, codec::encode(row, overlay.level));
 }
 
+/// A JSON value that has a row of its own, such as a run's checkpoint or a step's output.
+#[derive(Debug, bincode::Encode, bincode::Decode)]
+pub(crate) struct RunBlobRow {
+    json: campanile_model::Json,
+}
+
+impl Versioned for RunBlobRow {
+    const NAME: &'static str = "what a run left";
+}
+
+pub(super) fn get_json(read: &dyn Read, family: Family, key: &[u8]) -> StoreResult<Option<campanile_model::Json>> {
+    Ok(get(read, family, key)?.map(|RunBlobRow { json }| json))
+}
+
+pub(super) fn put_json(overlay: &mut Overlay, family: Family, key: Vec<u8>, json: &campanile_model::Json) {
+    put(overlay, family, key, &RunBlobRow { json: json.clone() });
+}
+
 /// Returns the corruption error for a key that does not match its family's format.
 pub(crate) fn bad_key(family: Family, key: &[u8]) -> StoreError {
     StoreError::Corrupt(format!("malformed key {key:02x?} in family {}", family.name))

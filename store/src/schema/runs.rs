@@ -5,14 +5,12 @@
 //! | `live`, `runs`: `RunId` | `Run` |
 //! | `runs`: `RunId`, kind | see [`RunBlob`] |
 
-use bincode::{Decode, Encode};
-use campanile_model::codec::Versioned;
 use campanile_model::{Json, Run, RunId};
 use campanile_seam::probe_row;
 #[cfg(madsim)]
 use campanile_seam::sim::Detail;
 
-use super::rows::{get, get_many, overlaid, put};
+use super::rows::{get, get_json, get_many, overlaid, put, put_json};
 use crate::engine::{Family, Read};
 use crate::error::{StoreError, StoreResult};
 use crate::overlay::Overlay;
@@ -46,16 +44,6 @@ pub fn run_blob_key(id: RunId, kind: RunBlob) -> Vec<u8> {
     let mut key = run_key(id).to_vec();
     key.push(kind as u8);
     key
-}
-
-/// A JSON value stored next to a run, such as a checkpoint or an output.
-#[derive(Debug, Encode, Decode)]
-pub(crate) struct RunBlobRow {
-    json: Json,
-}
-
-impl Versioned for RunBlobRow {
-    const NAME: &'static str = "what a run left";
 }
 
 pub(crate) fn live_run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
@@ -92,8 +80,7 @@ pub(crate) fn required_finished_run(read: &dyn Read, id: RunId) -> StoreResult<R
 }
 
 pub(crate) fn run_blob(read: &dyn Read, run: RunId, kind: RunBlob) -> StoreResult<Option<Json>> {
-    let row: Option<RunBlobRow> = get(read, RUNS, &run_blob_key(run, kind))?;
-    Ok(row.map(|row| row.json))
+    get_json(read, RUNS, &run_blob_key(run, kind))
 }
 
 pub(crate) fn put_live_run(overlay: &mut Overlay, run: &Run) {
@@ -119,7 +106,7 @@ pub(crate) fn delete_finished_run(overlay: &mut Overlay, id: RunId) {
 }
 
 pub(crate) fn put_run_blob(overlay: &mut Overlay, run: RunId, kind: RunBlob, json: &Json) {
-    put(overlay, RUNS, run_blob_key(run, kind), &RunBlobRow { json: json.clone() });
+    put_json(overlay, RUNS, run_blob_key(run, kind), json);
 }
 
 pub(crate) fn delete_run_blob(overlay: &mut Overlay, run: RunId, kind: RunBlob) {

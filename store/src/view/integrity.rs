@@ -5,6 +5,7 @@
 //! Reads every row. Compiled only for tests and the simulator.
 
 mod work;
+mod workflows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -88,6 +89,7 @@ impl View {
         self.check_queues(&rows, &mut violations)?;
         self.check_wait_queues(&rows, &mut violations)?;
         self.check_audit(&mut violations)?;
+        self.check_workflows(&rows, &mut violations)?;
         let counts = self.counts()?;
         let visible = rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted).count() as u64;
         violations.require(counts.tasks == visible, || {
@@ -178,7 +180,7 @@ impl View {
     /// Checks the task's list of live runs: see [`TaskState::live`].
     fn check_live(&self, task: &TaskState, rows: &Rows, violations: &mut Violations) {
         let id = task.id;
-        let live: Vec<&Run> = rows.live.values().filter(|run| run.task == id).collect();
+        let live: Vec<&Run> = rows.live.values().filter(|run| run.task == id && run.owned_step().is_none()).collect();
         let waiting = live.iter().filter(|run| run.is_buffered()).count();
         violations.require(waiting == 0 || waiting < live.len(), || {
             format!("task {id}: {waiting} runs are buffered, but no other run is live")
@@ -203,7 +205,10 @@ impl View {
             .require(listed, || format!("task {id} lists {:?} as live, but its live runs are {ids:?}", task.live));
         // Runs that are cancelled in favour of a newer run do not update their task.
         let ended = rows.finished.values().filter(|run| run.task == id && run.state != RunState::Cancelled);
-        let last = ended.filter(|run| run.version == task.version).filter_map(|run| run.finished_at).max();
+        let last = ended
+            .filter(|run| run.version == task.version && run.owned_step().is_none())
+            .filter_map(|run| run.finished_at)
+            .max();
         violations.require(last.is_none_or(|last| task.last_ended >= last) && task.last_ended <= self.time(), || {
             format!("task {id}: its last run ended at {last:?}, but the task records {}", task.last_ended)
         });
@@ -261,7 +266,7 @@ impl View {
         });
         let task = rows.tasks.get(&run.task);
         let in_task_row = task.is_some_and(|task| task.one_shot_run == Some((run.scheduled_at, id)));
-        violations.require(in_ledger != in_task_row, || {
+        violations.require(in_ledger != in_task_row || run.owned_step().is_some(), || {
             format!("run {id} must have exactly one ledger entry, but has none or two")
         });
     }

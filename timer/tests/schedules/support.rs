@@ -21,6 +21,7 @@ pub fn spec(schedules: Vec<Schedule>) -> TaskSpec {
         signing_secret: None,
         follow_redirects: false,
         reach_denied: false,
+        capture: false,
     };
     TaskSpec::new(schedules, Target::Http(target))
 }

@@ -115,6 +115,7 @@ impl TargetFlags {
                 set_optional(&mut exec.cwd, self.cwd);
                 set_optional(&mut exec.user, self.user);
             }
+            Target::Workflow(_) => {}
             Target::Handler(handler) => set(&mut handler.name, self.handler),
         }
         Ok(())
@@ -144,6 +145,7 @@ impl TargetFlags {
             Target::Queue(_) => QUEUE,
             Target::Exec(_) => COMMAND,
             Target::Handler(_) => "a handler",
+            Target::Workflow(_) => "a workflow",
         };
         match flags.into_iter().find(|(_, is_set, flag_kind)| *is_set && *flag_kind != actual_kind) {
             Some((flag, _, flag_kind)) => {
@@ -203,6 +205,6 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
             None if field == "cwd" => exec.cwd.take().is_some(),
             None => field == "user" && exec.user.take().is_some(),
         },
-        Target::Handler(_) => false,
+        Target::Handler(_) | Target::Workflow(_) => false,
     }
 }

@@ -37,7 +37,7 @@ pub fn task(task: &TaskView) -> String {
     let (headers, is_signed, fair_key) = match &spec.target {
         Target::Http(http) => (pairs(&http.headers, ": "), http.signing_secret.is_some(), None),
         Target::Queue(queue) => (String::new(), false, queue.fair_key.clone()),
-        Target::Exec(_) | Target::Handler(_) => (String::new(), false, None),
+        Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) => (String::new(), false, None),
     };
     let worker_labels = spec.target.labels().map(|labels| pairs(labels, "=")).unwrap_or_default();
     let exec = if let Target::Exec(exec) = &spec.target { Some(exec) } else { None };
@@ -131,6 +131,7 @@ pub fn target(spec: &TaskSpec) -> String {
         Target::Queue(queue) => format!("queue {}", queue.name),
         Target::Exec(exec) => format!("{} {}", if exec.shell { "shell" } else { "exec" }, exec.argv.join(" ")),
         Target::Handler(handler) => format!("handler {}", handler.name),
+        Target::Workflow(workflow) => format!("workflow of {} steps", workflow.steps.len()),
     }
 }
 

@@ -42,6 +42,12 @@ impl Json {
         Self::from_str(&text).or_else(|_| Ok(Self::from_value(&serde_json::to_value(value)?)))
     }
 
+    /// Builds an array without parsing its items. A missing item becomes `null`.
+    pub fn list<'a>(items: impl IntoIterator<Item = Option<&'a Self>>) -> Self {
+        let items: Vec<&str> = items.into_iter().map(|item| item.map_or("null", Self::as_str)).collect();
+        Self(format!("[{}]", items.join(",")))
+    }
+
     /// Builds a JSON array of strings.
     pub fn from_names(names: &[String]) -> Self {
         Self::from_value(&names.into())

@@ -38,6 +38,14 @@ impl<'a> Text<'a> {
         if self.0.starts_with('{') { serde_json::from_str(self.0).ok() } else { None }
     }
 
+    /// Returns an object's fields in the order in which they are written, or `None` for any other value.
+    pub fn entries(self) -> Option<Vec<(String, Self)>> {
+        let mut entries: Vec<_> = self.fields()?.into_iter().collect();
+        // Each value is a slice of this text.
+        entries.sort_by_key(|(_, value)| value.0.as_ptr());
+        Some(entries)
+    }
+
     /// Returns the items, if the value is an array.
     pub fn items(self) -> Option<Vec<Self>> {
         if self.0.starts_with('[') { serde_json::from_str(self.0).ok() } else { None }
@@ -135,13 +143,21 @@ impl<'de> Deserializer<'de> for Text<'de> {
         }
     }
 
+    /// Visits the fields in the order in which they are written.
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.entries() {
+            Some(entries) => MapDeserializer::<_, Error>::new(entries.into_iter()).deserialize_any(visitor),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_unit()
     }
 
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct seq tuple
-        tuple_struct map identifier
+        tuple_struct identifier
     }
 }
 

@@ -30,7 +30,7 @@ pub enum Decision {
 
 /// The outcome of an attempt. Rejected unless the attempt is the run's current one, is still running, and has this
 /// token.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutcomeItem {
     pub run: RunId,
     pub token: Token,
@@ -39,7 +39,11 @@ pub struct OutcomeItem {
     pub status: Option<i32>,
     /// At most [`crate::base::limits::ERROR_BYTES`].
     pub error: String,
+    /// The response body of a webhook with `capture`.
+    pub output: Option<crate::Json>,
 }
+
+crate::internal::codec::extended_layout! { OutcomeItem, [run, token, result, status, error], [output] }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
@@ -88,6 +92,8 @@ pub enum AttemptAction {
     Follow,
     /// The run's parts must be created, notified of its cancellation, or withdrawn because the run has ended.
     Parts,
+    /// The workflow run has a timer that is due, or work that did not fit into an earlier entry.
+    Steps,
 }
 
 impl AttemptAction {

@@ -12,6 +12,7 @@ mod items;
 mod reply;
 mod task;
 mod work;
+mod workflow;
 
 use bincode::{Decode, Encode};
 
@@ -25,6 +26,7 @@ pub use items::*;
 pub use reply::*;
 pub use task::*;
 pub use work::*;
+pub use workflow::*;
 
 /// A log entry: commands that share one log index, one timestamp and one fsync.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -255,6 +257,12 @@ pub enum Command {
         retired: Box<crate::SecretHash>,
         current: Box<crate::SecretHash>,
     },
+    /// A client's command on a workflow run.
+    Workflow(Box<WorkflowCommand>),
+    /// Records the results of workflows' expressions.
+    Evaluations {
+        items: Vec<(RunId, crate::Evaluation)>,
+    },
 }
 
 impl Command {
@@ -275,7 +283,9 @@ impl Command {
         match self {
             Self::RaiseLevel { .. } => Level::FIRST,
             Self::ResumeSkipping(_) | Self::ReplaceFileToken { .. } => Level::V16,
+            Self::Workflow(_) | Self::Evaluations { .. } => Level::V16,
             Self::PutRole { role, .. } if role.tokens_expire_with_maker => Level::V16,
+            Self::PutRole { role, .. } if role.rights.iter().any(|right| right.since() == Level::V16) => Level::V16,
             Self::PutSecret { secret, .. } if !secret.hosts.is_empty() => Level::V16,
             Self::CreateToken { token, .. } if !token.makers.is_empty() => Level::V16,
             Self::PutTask(put) => put.spec.since(),
@@ -349,6 +359,11 @@ impl Command {
             Self::Beat(beat) => 2 + beat.lines.len(),
             Self::Complete(complete) => 2 + 2 * complete.lines.len(),
             Self::ForgetDead { runs, .. } => 2 + runs.len(),
+            Self::Evaluations { items } => items.iter().map(|(_, evaluation)| evaluation.size().0).sum(),
+            // The rows of each step, and an audit row for each secret.
+            Self::PutTask(put) if let crate::Target::Workflow(workflow) = &put.spec.target => {
+                2 + 3 * workflow.all_steps().count() + put.spec.named_secrets().len()
+            }
             Self::HearWorkers { workers } => 2 + workers.len(),
             Self::ForgetWorkers { workers } => 2 + workers.len(),
             // One more for the audit row.
@@ -388,6 +403,7 @@ impl Command {
             | Self::SealTask { .. }
             | Self::RetryNow { .. }
             | Self::ResumeSkipping(_)
+            | Self::Workflow(_)
             | Self::ReplaceFileToken { .. } => 2,
         }
     }

@@ -117,7 +117,7 @@ impl QueueBinding {
             // A node asks a timed-out command or handler to stop, and then allows it time to do so.
             timeout: match spec.target {
                 Target::Exec(_) | Target::Handler(_) => Millis(spec.timeout.0 + limits::STOP_WITHIN.0),
-                Target::Http(_) | Target::Queue(_) => spec.timeout,
+                Target::Http(_) | Target::Queue(_) | Target::Workflow(_) => spec.timeout,
             },
             deadline: spec.deadline,
             labels: spec.target.labels().cloned().unwrap_or_default(),

@@ -32,6 +32,7 @@ use sha2::Sha256;
 
 pub use super::redirect::SIGNATURE;
 use super::{Attempt, Deliver, redirect};
+use crate::capture::Captured;
 use crate::egress::config::{Egress, Proxies};
 use crate::egress::connect::{Connector, RawStatus, ReuseState, root_cause};
 use crate::egress::network_policy::{Denied, NetworkPolicy};
@@ -101,7 +102,27 @@ impl Clients {
 }
 
 /// A response's status and headers, or the failure that prevented one.
-type ResponseHead = Result<(StatusCode, HeaderMap), SendResult>;
+type ResponseHead = Result<(StatusCode, HeaderMap, ResponseBody), SendResult>;
+
+/// The body of a response. It is kept only for a target with `capture`.
+#[derive(Default)]
+struct ResponseBody {
+    captured: Captured,
+    /// Whether it ended, or reached the limit on outputs, before the connection broke or the time was up.
+    is_complete: bool,
+}
+
+impl ResponseBody {
+    async fn read(&mut self, mut body: hyper::body::Incoming) {
+        while let Some(frame) = body.frame().await {
+            let Ok(frame) = frame else { return };
+            if frame.data_ref().is_some_and(|bytes| !self.captured.add(bytes)) {
+                break;
+            }
+        }
+        self.is_complete = true;
+    }
+}
 
 impl Deliver for Http {
     fn host(&self, target: &Target) -> String {
@@ -170,21 +191,33 @@ impl Http {
             let remaining = timeout.saturating_sub(self.clock.instant().saturating_duration_since(started_at));
             let follows = target.follow_redirects && followed < MAX_REDIRECTS;
             let sent = if follows { request.clone() } else { std::mem::take(&mut request) };
-            let (status, headers) = match self.exchange(client, sent, remaining).await {
+            let (status, headers, body) = match self.exchange(client, sent, remaining, target.capture).await {
                 Some(Ok(head)) => head,
                 Some(Err(ended)) => return ended,
                 None => {
                     let is_late = timeout < attempt.spec.timeout.to_std();
                     let until = if is_late { ", cut short by the run's deadline" } else { "" };
                     let error = format!("no answer within {}{until}", Millis::from(timeout));
-                    return SendResult { kind: ResultKind::TimedOut, status: None, error };
+                    return SendResult::without_response(ResultKind::TimedOut, error);
                 }
             };
             let redirect_to = if follows { redirect::next(request.uri(), status, &headers) } else { None };
             match redirect_to {
-                None => return self.classify(status, &headers),
+                None => {
+                    let result = self.classify(status, &headers, attempt.run.owned_step().is_some());
+                    return if target.capture {
+                        self.capture(result, &body, &attempt.namespace, target)
+                    } else {
+                        result
+                    };
+                }
                 Some(Err(error)) => {
-                    return SendResult { kind: ResultKind::Permanent, status: Some(status.as_u16().into()), error };
+                    return SendResult {
+                        kind: ResultKind::Permanent,
+                        status: Some(status.as_u16().into()),
+                        error,
+                        output: None,
+                    };
                 }
                 Some(Ok(to)) => {
                     redirect::retarget(&mut request, to, target);
@@ -200,6 +233,7 @@ impl Http {
         client: &Client<Connector, Full<Bytes>>,
         mut request: Request<Full<Bytes>>,
         timeout: Duration,
+        captures: bool,
     ) -> Option<ResponseHead> {
         let started_at = self.clock.instant();
         let connection = capture_connection(&mut request);
@@ -207,7 +241,7 @@ impl Http {
             Ok(response) => response,
             Err(error) => {
                 if let Some(status) = salvage_status(&error, &connection) {
-                    return Some(Ok((status, HeaderMap::new())));
+                    return Some(Ok((status, HeaderMap::new(), ResponseBody::default())));
                 }
                 let (how, why) = if is_denied(&error) {
                     // A retry would be denied as well.
@@ -220,15 +254,42 @@ impl Http {
                 } else {
                     (ResultKind::Failed { wait: None }, "")
                 };
-                return Some(Err(SendResult { kind: how, status: None, error: describe(&error) + why }));
+                return Some(Err(SendResult::without_response(how, describe(&error) + why)));
             }
         };
         let (head, body) = response.into_parts();
         // The status decides the outcome, even if the body fails or is slow.
         let remaining = timeout.saturating_sub(self.clock.instant().saturating_duration_since(started_at));
-        let remaining = remaining.min(BODY_TIMEOUT);
-        drop(seam::timeout(remaining, Limited::new(body, MAX_BODY_BYTES).collect()).await);
-        Some(Ok((head.status, head.headers)))
+        let mut kept = ResponseBody::default();
+        if captures {
+            let remaining = if head.status.is_success() { remaining } else { remaining.min(BODY_TIMEOUT) };
+            seam::timeout(remaining, kept.read(body)).await;
+        } else {
+            drop(seam::timeout(remaining.min(BODY_TIMEOUT), Limited::new(body, MAX_BODY_BYTES).collect()).await);
+        }
+        Some(Ok((head.status, head.headers, kept)))
+    }
+
+    /// Adds the body of a response to its result: as the output of a success, or to the error of a failure.
+    fn capture(&self, result: SendResult, body: &ResponseBody, namespace: &str, target: &HttpTarget) -> SendResult {
+        let is_secret = |name: &str| campanile_model::secrets::is_secret_header(name, campanile_model::Level::NEWEST);
+        let secrets = self.secrets.values_to_redact(namespace, &target.headers, is_secret);
+        if result.kind != ResultKind::Succeeded {
+            let excerpt = body.captured.excerpt(secrets);
+            return if excerpt.is_empty() {
+                result
+            } else {
+                SendResult { error: format!("{}: {excerpt}", result.error), ..result }
+            };
+        }
+        if !body.is_complete {
+            let error = "the response's body did not arrive whole, so it cannot be captured".to_owned();
+            return SendResult { kind: ResultKind::Failed { wait: None }, error, ..result };
+        }
+        match body.captured.output(secrets, false) {
+            Ok(output) => SendResult { output, ..result },
+            Err(error) => SendResult { kind: ResultKind::Permanent, error, ..result },
+        }
     }
 
     fn request(
@@ -237,11 +298,11 @@ impl Http {
         target: &HttpTarget,
     ) -> Result<(Option<Clients>, Request<Full<Bytes>>), SendResult> {
         // Retryable: a missing secret or encryption key may still be added.
-        let retryable = |error| SendResult { kind: ResultKind::Failed { wait: None }, status: None, error };
+        let retryable = |error| SendResult::without_response(ResultKind::Failed { wait: None }, error);
         let task_headers = self.secrets.fill_in_headers(&attempt.namespace, target).map_err(retryable)?;
         let signing = self.secrets.signing_secrets(&attempt.namespace, target, self.clock.now()).map_err(retryable)?;
         let clients = self.clients_for(&attempt.namespace, target.reach_denied).map_err(retryable)?;
-        let permanent = |error| SendResult { kind: ResultKind::Permanent, status: None, error };
+        let permanent = |error| SendResult::without_response(ResultKind::Permanent, error);
         Ok((clients, self.build_request(attempt, target, &task_headers, signing).map_err(permanent)?))
     }
 
@@ -303,13 +364,17 @@ impl Http {
             set(headers, "campanile-part-index", &part.index.to_string());
             set(headers, "campanile-part-total", &part.total.to_string());
         }
+        run.step()
+            .into_iter()
+            .flat_map(campanile_model::StepLink::fields)
+            .for_each(|(name, value)| set(headers, name, &value));
         Ok(request)
     }
 
-    fn classify(&self, status: StatusCode, headers: &HeaderMap) -> SendResult {
+    fn classify(&self, status: StatusCode, headers: &HeaderMap, is_step: bool) -> SendResult {
         let (how, error) = if status.is_success() {
             (ResultKind::Succeeded, String::new())
-        } else if status == StatusCode::GONE {
+        } else if status == StatusCode::GONE && !is_step {
             (ResultKind::Gone, "receiver is gone (410): the task is paused".into())
         } else if is_retryable(status) {
             let honours_retry_after = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
@@ -319,7 +384,7 @@ impl Http {
         } else {
             (ResultKind::Permanent, describe_status(status))
         };
-        SendResult { kind: how, status: Some(status.as_u16().into()), error }
+        SendResult { kind: how, status: Some(status.as_u16().into()), error, output: None }
     }
 }
 

@@ -96,7 +96,10 @@ async fn status_determines_the_outcome() {
         ("302 Found", ResultKind::Permanent, "receiver answered 302 Found"),
     ] {
         let (ended, _) = receiver.deliver(&attempt, &[&format!("{response}\r\nlocation: /\r\nretry-after: 7")]).await;
-        assert_eq!(ended, SendResult { kind: how, status: response[..3].parse().ok(), error: error.into() });
+        assert_eq!(
+            ended,
+            SendResult { kind: how, status: response[..3].parse().ok(), error: error.into(), output: None }
+        );
     }
     receiver.node.stop().await;
 }
@@ -151,7 +154,8 @@ async fn malformed_response_headers_are_tolerated() {
 async fn unresponsive_receiver_times_out() {
     let receiver = MockReceiver::start().await;
     let attempt = receiver.attempt(Millis(50), false).await;
-    let timed_out = |error: &str| SendResult { kind: ResultKind::TimedOut, status: None, error: error.into() };
+    let timed_out =
+        |error: &str| SendResult { kind: ResultKind::TimedOut, status: None, error: error.into(), output: None };
     assert_eq!(receiver.targets.deliver(&attempt).await, timed_out("no answer within 50ms"));
     let late = Attempt { ends_by: Some(receiver.node.clock.instant()), ..attempt };
     let too_late = timed_out("no answer within 0s, cut short by the run's deadline");
@@ -231,7 +235,12 @@ async fn redirects_are_followed_up_to_the_limit() {
     assert_eq!(request_lines, ["/hook", "/1", "/2", "/3"].map(|path| format!("POST {path} HTTP/1.1")));
     assert_eq!(
         ended,
-        SendResult { kind: ResultKind::Permanent, status: Some(302), error: "receiver answered 302 Found".into() }
+        SendResult {
+            kind: ResultKind::Permanent,
+            status: Some(302),
+            error: "receiver answered 302 Found".into(),
+            output: None
+        }
     );
     receiver.node.stop().await;
 }

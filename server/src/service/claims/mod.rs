@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use campanile_model::api::{ClaimRequest, Claimed, ClaimedRun, Held, RefusedQueue};
 use campanile_model::{
-    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, Json, Labels, Millis, Rejection,
-    Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits, private_queue,
+    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey, Json, Labels,
+    Millis, Rejection, Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits, private_queue,
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
@@ -38,7 +38,7 @@ const PROBATION_DELAY: Duration = Duration::from_millis(200);
 const READ_BATCH: usize = 32;
 
 /// The name and payload of each task version.
-type Definitions = BTreeMap<(TaskId, u32), (String, Option<Json>)>;
+type Definitions = BTreeMap<DefinitionKey, (String, Option<Json>)>;
 
 impl Service {
     /// Claims runs for a worker, waiting up to `request.wait` for some to become available.
@@ -328,7 +328,7 @@ impl Service {
                     surplus.push(CompleteItem { run: run.id, token: run.token, result: Completion::Released });
                     continue;
                 }
-                let definition = &definitions[&(run.task, run.version)];
+                let definition = &definitions[&run.definition_key()];
                 // The queue's settings may make the lease shorter than the default deadline.
                 beat_within = run.lease().map_or(beat_within, |lease| beat_within.min(lease.period));
                 let run = claimed_run(&view, run, definition, self.clock.now(), waited)?;
@@ -390,15 +390,15 @@ fn response(runs: Vec<ClaimedRun>, handle: &WaitHandle) -> Claimed {
 
 /// Adds the definitions of these runs to `definitions`, unless they are already there.
 fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) -> ServiceResult<()> {
-    let versions = runs.iter().map(|run| (run.task, run.version)).filter(|version| !definitions.contains_key(version));
-    let versions: Vec<(TaskId, u32)> = versions.collect::<BTreeSet<_>>().into_iter().collect();
-    let tasks: Vec<TaskId> = versions.iter().map(|(task, _)| *task).collect();
-    let found = view.specs(&versions)?.into_iter().zip(view.tasks(&tasks)?);
-    for ((task, version), (spec, state)) in versions.into_iter().zip(found) {
+    let keys = runs.iter().map(Run::definition_key).filter(|key| !definitions.contains_key(key));
+    let keys: Vec<DefinitionKey> = keys.collect::<BTreeSet<_>>().into_iter().collect();
+    let tasks: Vec<TaskId> = keys.iter().map(|key| key.task).collect();
+    let found = view.run_specs(&keys)?.into_iter().zip(view.tasks(&tasks)?);
+    for (key @ DefinitionKey { task, version, .. }, (spec, state)) in keys.into_iter().zip(found) {
         let missing =
             || ServiceError::new(Code::Internal, format!("version {version} of task {task} has no definition"));
         let name = state.map_or_else(|| task.to_string(), |state| state.display_name());
-        definitions.insert((task, version), (name, spec.ok_or_else(missing)?.payload));
+        definitions.insert(key, (name, spec.ok_or_else(missing)?.payload));
     }
     Ok(())
 }
@@ -417,10 +417,7 @@ fn claimed_run(
         lease.period.min(lease.times_out.since(since))
     });
     let expires_in = Millis(remaining.0 + waited.0);
-    let (task, mut payload) = definition.clone();
-    if run.own_payload {
-        payload = view.run_blob(run.id, RunBlob::Payload)?;
-    }
+    let (task, payload) = (definition.0.clone(), view.own_payload(&run)?.or_else(|| definition.1.clone()));
     let work = run.work.as_ref();
     let checkpoint = match work {
         Some(work) if work.checkpoint => view.run_blob(run.id, RunBlob::Checkpoint)?,
@@ -440,6 +437,7 @@ fn claimed_run(
         traceparent: run.trace().map(|(parent, _)| parent.to_owned()),
         tracestate: run.trace().and_then(|(_, state)| state).map(str::to_owned),
         part: run.part(),
+        workflow: run.step().map(Into::into),
     })
 }
 

@@ -114,10 +114,9 @@ impl BodyBudget {
     }
 
     /// Reserves budget for a caller's body, or returns `None` if the body is too small to count. A body of unknown size
-    /// counts as the maximum size. One caller may hold at most three quarters of the budget.
+    /// counts as [`limits::BODY_BYTES`]. One caller may hold at most three quarters of the budget.
     pub fn admit(&self, caller: &str, body: &Body) -> Result<Option<BodyPermit>, ServiceError> {
-        let max_bytes = limits::BODY_BYTES as u64;
-        let bytes = body.size_hint().upper().unwrap_or(max_bytes).min(max_bytes);
+        let bytes = body.size_hint().upper().unwrap_or(limits::BODY_BYTES as u64).min(limits::WORKFLOW_BYTES as u64);
         if bytes <= SMALL_BODY_BYTES {
             return Ok(None);
         }

@@ -70,6 +70,9 @@ pages! {
     NamespaceNotEmpty => "namespace_not_empty",
     NamespaceClosing => "namespace_closing",
     LevelTooLow => "level_too_low",
+    NotAWorkflow => "not_a_workflow",
+    StepNotFound => "step_not_found",
+    SignalRefused => "signal_refused",
 }
 
 #[cfg(test)]

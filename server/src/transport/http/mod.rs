@@ -24,6 +24,7 @@ mod runs;
 mod secrets;
 mod tasks;
 mod work;
+mod workflows;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -59,6 +59,7 @@ pub fn status(code: Code) -> StatusCode {
         | Code::TokenNotFound
         | Code::RoleNotFound
         | Code::SecretNotFound
+        | Code::StepNotFound
         | Code::LogNotFound => StatusCode::NOT_FOUND,
         Code::EventsGone => StatusCode::GONE,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -79,6 +80,8 @@ pub fn status(code: Code) -> StatusCode {
         | Code::RoleInUse
         | Code::SecretsUnavailable
         | Code::RunLive
+        | Code::NotAWorkflow
+        | Code::SignalRefused
         | Code::NoDeadLetter
         | Code::Deduplicated => StatusCode::CONFLICT,
         Code::VersionMismatch => StatusCode::PRECONDITION_FAILED,
@@ -140,6 +143,9 @@ fn title(code: Code) -> &'static str {
         Code::QueueNotEmpty => "The queue is not empty",
         Code::LeaseLost => "The worker does not hold the run",
         Code::RunLive => "The run has not finished",
+        Code::NotAWorkflow => "The run is not a workflow run",
+        Code::StepNotFound => "No such step",
+        Code::SignalRefused => "The step does not take this signal",
         Code::NoDeadLetter => "The run is not a dead letter",
         Code::Deduplicated => "Another run holds the dedup key",
         Code::WorkerNotFound => "The worker does not exist",

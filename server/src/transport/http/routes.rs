@@ -6,7 +6,7 @@ use axum::handler::Handler;
 use axum::routing::{MethodFilter, on};
 use http::Method;
 
-use super::{Api, access, batch, cluster, events, health, logs, namespaces, runs, secrets, tasks, work};
+use super::{Api, access, batch, cluster, events, health, logs, namespaces, runs, secrets, tasks, work, workflows};
 use crate::service::operations::{self as op, Operation};
 
 macro_rules! handlers {
@@ -56,6 +56,10 @@ handlers! {
         PRIORITIZE_RUN => runs::prioritize,
         RETRY_RUN => work::retry,
         RETRY_RUN_NOW => runs::retry_now,
+        LIST_STEPS => workflows::steps,
+        SIGNAL_STEP => workflows::signal,
+        PAUSE_RUN => workflows::pause,
+        RESUME_RUN => workflows::resume,
         CLAIM => work::claim,
         BEAT => work::beat,
         COMPLETE => work::complete,

@@ -57,8 +57,12 @@ pub struct RunPath {
 
 impl RunPath {
     pub fn run(&self) -> ServiceResult<RunId> {
-        self.id.parse().map_err(|_| ServiceError::new(Code::RunNotFound, format!("{:?} is not a run id", self.id)))
+        parse_run(&self.id)
     }
+}
+
+pub fn parse_run(id: &str) -> ServiceResult<RunId> {
+    id.parse().map_err(|_| ServiceError::new(Code::RunNotFound, format!("{id:?} is not a run id")))
 }
 
 /// Reads a run.
@@ -107,12 +111,15 @@ pub async fn parts(
 pub struct CancelParams {
     #[serde(default)]
     grace: Millis,
+    #[serde(default)]
+    force: bool,
 }
 
 /// Cancels a run. An attempt that was already sent cannot be recalled, but its result is rejected.
 #[utoipa::path(post, path = op::CANCEL_RUN.route, operation_id = op::CANCEL_RUN.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("grace" = Option<String>, Query, description = "How long the worker that holds the run has to stop it; none by default")),
+        ("grace" = Option<String>, Query, description = "How long the worker that holds the run has to stop it; none by default"),
+        ("force" = Option<bool>, Query, description = "Ends a workflow run at once, without its undos and `finally` steps")),
     responses((status = 200, body = RunView),
         (status = 409, description = "The run has finished", body = campanile_model::api::Problem)))]
 pub async fn cancel(
@@ -122,7 +129,15 @@ pub async fn cancel(
     Params(params): Params<CancelParams>,
     _: NoBody,
 ) -> ServiceResult<Json<RunView>> {
-    api.service.cancel_run(&caller, &path.ns, path.run()?, params.grace).await.map(Json)
+    match params {
+        CancelParams { force: false, grace } => {
+            api.service.cancel_run(&caller, &path.ns, path.run()?, grace).await.map(Json)
+        }
+        CancelParams { grace: Millis(0), .. } => {
+            api.service.force_cancel_run(&caller, &path.ns, path.run()?).await.map(Json)
+        }
+        _ => Err(ServiceError::field(Code::InvalidField, "grace", "give either force or grace, not both")),
+    }
 }
 
 /// Sets the priority of a waiting run.

@@ -37,7 +37,7 @@ pub async fn put(
 ) -> ServiceResult<Response> {
     let task = path.task();
     let mode = put_mode(&headers, if_version(&api, &task, &headers).await?)?;
-    let definition = definition::read(&body(request, limits::BODY_BYTES).await?, api.service.clock.now())?;
+    let definition = read_definition(&api, body(request, op::PUT_TASK.body_bytes).await?).await?;
     write_task(&api, &caller, PutRequest { task, definition, mode, idempotency: None, trace: trace(&api, &headers) })
         .await
 }
@@ -58,13 +58,24 @@ pub async fn post(
     request: Body,
 ) -> ServiceResult<Response> {
     reject_conditions(&headers, &["If-Match"])?;
-    let bytes = body(request, limits::BODY_BYTES).await?;
+    let bytes = body(request, op::CREATE_TASK.body_bytes).await?;
     let idempotency = idempotency(&headers, &[b"create", ns.as_bytes(), &bytes])?;
-    let definition = definition::read(&bytes, api.service.clock.now())?;
+    let definition = read_definition(&api, bytes).await?;
     definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
     let task = TaskName { namespace: ns, name: definition.name.clone().unwrap_or_default() };
     let (mode, trace) = (PutMode::Create, trace(&api, &headers));
     write_task(&api, &caller, PutRequest { task, definition, mode, idempotency, trace }).await
+}
+
+/// Parses a definition. A large one, such as a workflow of many steps, is parsed off the threads that serve requests.
+async fn read_definition(api: &Api, bytes: bytes::Bytes) -> ServiceResult<definition::Definition> {
+    const LARGE_BYTES: usize = 64 << 10;
+    let now = api.service.clock.now();
+    if bytes.len() < LARGE_BYTES {
+        return Ok(definition::read(&bytes, now)?);
+    }
+    let parsed = campanile_seam::run_blocking(move || definition::read(&bytes, now)).await;
+    Ok(parsed.map_err(|error| ServiceError::new(Code::Internal, error.to_string()))??)
 }
 
 /// Returns the version that a write is conditional on. If `If-Match` lists several, picks the task's current version

@@ -9,7 +9,7 @@ use campanile_model::api::{
     DeadAnswer, DeadRequest, Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunView, Triggered,
     WhyView, WorkerView,
 };
-use campanile_model::{Code, QueueSettings, RetryRun, RunId, WorkerName, WorkerOrder, limits};
+use campanile_model::{Code, QueueSettings, RunId, WorkerName, WorkerOrder, limits};
 use campanile_store::WorkerQuery;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
@@ -289,9 +289,8 @@ pub async fn retry(
     let idempotency = idempotency(&headers, &[b"retry", run.to_string().as_bytes(), &bytes])?;
     // Without a body, the payload stays the same.
     let text = if bytes.is_empty() { b"{}" } else { &bytes[..] };
-    let RetryRequest { payload } = read_json(text, &[])?;
-    let retry = RetryRun { namespace: path.ns, run, payload, idempotency };
-    Ok((StatusCode::ACCEPTED, Json(api.service.retry_run(&caller, retry).await?)))
+    let request: RetryRequest = read_json(text, &[])?;
+    Ok((StatusCode::ACCEPTED, Json(api.service.retry(&caller, path.ns, run, request, idempotency).await?)))
 }
 
 /// Lists the workers that have made a claim, by name.

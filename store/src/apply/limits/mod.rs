@@ -137,6 +137,10 @@ impl Apply<'_> {
         key: fn(TaskSpec) -> Option<String>,
     ) -> StoreResult<Option<T>> {
         let original = run.flow.as_deref().and_then(|flow| limit(&flow.flow));
+        // A workflow run keeps its version, and so do its steps.
+        if run.owned_step().is_some() {
+            return Ok(original);
+        }
         let read = self.read();
         let (id, version) = lookups::definition_of(&read, run, self.level())?;
         let task = schema::task(&read, id)?.filter(|task| task.version != version);

@@ -29,6 +29,9 @@ impl Apply<'_> {
         if item.action == AttemptAction::Parts {
             return self.advance_fan_out(item);
         }
+        if item.action == AttemptAction::Steps {
+            return Ok(self.wake_workflow(item)?);
+        }
         let Some(mut run) = schema::live_run(&self.read(), item.run)? else { return Ok(false) };
         if run.token != item.expected {
             return Ok(false);
@@ -44,8 +47,8 @@ impl Apply<'_> {
             self.arm_leases([(until, vec![run.id])].into());
             return Ok(false);
         }
-        // A fan-out parent has no owner, so it cannot be lost with a node.
-        let holder_is_gone = leased_until.is_some() || (self.is_fenced(run.owner, run.token) && run.shards().is_none());
+        // A parent has no owner, so it cannot be lost with a node.
+        let holder_is_gone = leased_until.is_some() || (self.is_fenced(run.owner, run.token) && !run.is_parent());
         let lost = run.state == RunState::Running && holder_is_gone;
         // The first heartbeat may have arrived since the decision.
         let has_started = run.lease().is_some_and(|lease| lease.confirmed);
@@ -134,7 +137,7 @@ impl Apply<'_> {
             );
         }
         let reply = Reply::Run(RunReply { run: id, occurrence: run.occurrence() });
-        let spec = schema::spec(&self.read(), run.task, run.version)?;
+        let spec = crate::lookups::run_spec(&self.read(), run.definition_key())?;
         // A run past its deadline is given up when its timer expires.
         let within_deadline =
             |spec: TaskSpec| spec.deadline.is_none_or(|deadline| self.time.since(run.fired_at) <= deadline);

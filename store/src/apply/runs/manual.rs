@@ -7,7 +7,9 @@ use campanile_model::{
 
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::apply::runs::{OverlapDecision, RunInput};
+use crate::lookups;
 use crate::schema::{self, RunBlob};
+use campanile_model::StepLink;
 
 impl Apply<'_> {
     /// Starts a manual run, even if the task is paused or finished.
@@ -92,21 +94,7 @@ impl Apply<'_> {
     /// Starts a new run to retry the finished run `id`. Without a new payload it reuses that run's payload, and
     /// resolves its keys from the current definition. With `is_replay`, the run must still be a dead letter.
     fn start_retry_run(&mut self, namespace: &str, id: RunId, mut input: RunInput, is_replay: bool) -> ApplyResult {
-        let live = schema::live_run(&self.read(), id)?;
-        let is_live = live.is_some();
-        let run = match live {
-            Some(run) => Some(run),
-            None => schema::finished_run(&self.read(), id)?,
-        };
-        let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
-        let is_visible = |task: &TaskState| task.namespace == namespace && task.status != TaskStatus::Deleted;
-        let (Some(run), Some(task)) = (run, task.filter(is_visible)) else {
-            return reject(Code::RunNotFound, format!("there is no run {id}, or its task was deleted"));
-        };
-        // Checked after the namespace, so that other namespaces do not learn that the run exists.
-        if is_live {
-            return reject(Code::RunLive, format!("run {id} has not finished"));
-        }
+        let (run, task) = self.retryable_run(namespace, id)?;
         if is_replay && !self.is_dead_letter(&run, namespace)? {
             return reject(
                 Code::NoDeadLetter,
@@ -136,6 +124,25 @@ impl Apply<'_> {
         Ok(reply)
     }
 
+    /// Returns a finished run and its task, or rejects a retry of the run.
+    pub fn retryable_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
+        let run = lookups::run(&self.read(), id)?;
+        let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
+        let is_visible = |task: &TaskState| task.namespace == namespace && task.status != TaskStatus::Deleted;
+        let (Some(run), Some(task)) = (run, task.filter(is_visible)) else {
+            return reject(Code::RunNotFound, format!("there is no run {id}, or its task was deleted"));
+        };
+        // Checked after the namespace, so that other namespaces do not learn that the run exists.
+        if let Some(StepLink { run: workflow, step, .. }) = run.owned_step() {
+            let message = format!("run {id} is step {step:?} of run {workflow}; retry that run from the step instead");
+            return reject(Code::InvalidField, message);
+        }
+        if !run.state.is_finished() {
+            return reject(Code::RunLive, format!("run {id} has not finished"));
+        }
+        Ok((run, task))
+    }
+
     /// Resolves the key templates of the task's definition for a run with this payload.
     pub fn resolve_run_keys(&self, task: &TaskState, payload: Option<&Json>) -> ApplyResult<RunContext> {
         let spec = schema::required_spec(&self.read(), task.id, task.version)?;
@@ -145,7 +152,12 @@ impl Apply<'_> {
 
     /// Cancels a run, giving the worker that holds it, or the workers of its child runs, a grace period to stop.
     pub fn handle_stop_run(&mut self, namespace: &str, id: RunId, grace: Millis) -> ApplyResult {
-        let (mut run, _) = self.unfinished_run(namespace, id)?;
+        let (mut run, _) = self.existing_run(namespace, id)?;
+        let is_cancelled_workflow = run.is_workflow() && run.state == RunState::Cancelled;
+        if is_cancelled_workflow || self.cancel_workflow(&run, Some(self.time.saturating_add(grace))) {
+            return Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }));
+        }
+        check_unfinished(&run)?;
         let already_requested = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
         if already_requested && grace > Millis(0) && self.level() >= Level::V16 {
             // A repeated request keeps the first request's grace period.
@@ -155,7 +167,7 @@ impl Apply<'_> {
         if has_grace && run.lease().is_some() {
             self.end_lease_by(&mut run, deadline);
         } else if !(has_grace && self.cancel_parts_by(&mut run, deadline)) {
-            return self.cancel_run(namespace, id);
+            return self.force_cancel_run(namespace, id);
         }
         Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }))
     }
@@ -188,29 +200,38 @@ impl Apply<'_> {
         Ok(())
     }
 
+    /// Cancels a run. A workflow run stops its steps first.
     pub fn cancel_run(&mut self, namespace: &str, id: RunId) -> ApplyResult {
-        let (run, task) = self.unfinished_run(namespace, id)?;
+        self.handle_stop_run(namespace, id, Millis(0))
+    }
+
+    /// Ends a run as cancelled now. Cancelling a workflow run again is no error.
+    pub fn force_cancel_run(&mut self, namespace: &str, id: RunId) -> ApplyResult {
+        let (run, task) = self.existing_run(namespace, id)?;
         let occurrence = run.occurrence();
-        let run = self.end_run_as_cancelled(run, namespace)?;
-        self.on_run_ended(task, &run, false)?;
+        if !(run.is_workflow() && run.state == RunState::Cancelled) {
+            check_unfinished(&run)?;
+            let run = self.end_run_as_cancelled(run, namespace)?;
+            self.on_run_ended(task, &run, false)?;
+        }
         Ok(Reply::Run(RunReply { run: id, occurrence }))
     }
 
-    /// Returns a live run and its task. Rejects the command if the run is unknown in this namespace or has finished.
-    pub fn unfinished_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
+    /// Returns a run and its task. Rejects the command if the run is unknown in this namespace.
+    pub fn existing_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
         self.check_namespace(namespace)?;
-        let live = schema::live_run(&self.read(), id)?;
-        let run = match live {
-            Some(run) => Some(run),
-            None => schema::finished_run(&self.read(), id)?,
-        };
+        let run = lookups::run(&self.read(), id)?;
         let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
-        let (Some(run), Some(task)) = (run, task.filter(|task| self.task_is_in_namespace(task, namespace))) else {
-            return reject(Code::RunNotFound, format!("there is no run {id}"));
-        };
-        if run.state.is_finished() {
-            return reject(Code::RunFinished, format!("run {id} has already finished ({})", run.state.as_str()));
+        match run.zip(task.filter(|task| self.task_is_in_namespace(task, namespace))) {
+            Some(found) => Ok(found),
+            None => reject(Code::RunNotFound, format!("there is no run {id}")),
         }
+    }
+
+    /// Like [`Self::existing_run`], but also rejects the command if the run has finished.
+    pub fn unfinished_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
+        let (run, task) = self.existing_run(namespace, id)?;
+        check_unfinished(&run)?;
         Ok((run, task))
     }
 
@@ -219,6 +240,13 @@ impl Apply<'_> {
         let cached = self.cached.namespaces.get(namespace);
         task.namespace == namespace && cached.is_none_or(|cached| cached.row.owns(task))
     }
+}
+
+fn check_unfinished(run: &Run) -> ApplyResult<()> {
+    if run.state.is_finished() {
+        return reject(Code::RunFinished, format!("run {} has already finished ({})", run.id, run.state.as_str()));
+    }
+    Ok(())
 }
 
 /// Returns the quota that one more run of the task uses. Each child of a fan-out takes one task and one run.

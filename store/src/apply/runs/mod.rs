@@ -11,11 +11,13 @@ mod on_end;
 mod outcomes;
 pub(crate) mod parts;
 
+use super::notice::{Notice, WorkflowStart};
 use campanile_model::codec::Trailing;
 use campanile_model::{
     AttemptRecord, AttemptResult, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, NodeId, OnEndState, OnFinish,
-    Origin, Overlap, Parts, QueueStage, QueuedRun, Reason, Run, RunContext, RunId, RunPolicy, RunPolicyState, RunReply,
-    RunState, TaskState, TaskStatus, Timestamp, Token, WorkerName, limits,
+    Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Run, RunContext, RunId, RunPolicy,
+    RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskState, TaskStatus, Timestamp, Token, WorkerName,
+    limits,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -44,12 +46,27 @@ pub(super) struct RunInput {
     pub retry_of: Option<RunId>,
     /// The run whose end triggered this one.
     pub caused_by: Option<RunId>,
+    /// For a workflow: the version to run and its policy, instead of the task's current ones.
+    pub version: Option<(u32, Box<RunPolicy>)>,
+    pub workflow: WorkflowStart,
+}
+
+/// What distinguishes one new run from another. See [`Apply::new_run`].
+pub(super) struct NewRun<'p> {
+    pub task: TaskId,
+    pub version: u32,
+    pub scheduled_at: Timestamp,
+    pub due_at: Timestamp,
+    pub origin: Origin,
+    pub route: Option<QueueBinding>,
+    pub payload: Option<&'p Json>,
+    pub flow: Option<RunPolicyState>,
 }
 
 impl RunInput {
     /// Returns the task's run policy with this run's resolved keys, or `None` if that is the default policy.
     pub fn policy_for(&self, task: &TaskState) -> Option<RunPolicy> {
-        let mut flow = task.flow.as_deref().cloned();
+        let mut flow = self.version.as_ref().map(|(_, policy)| &**policy).or(task.flow.as_deref()).cloned();
         if let Some(carried) = &self.carried {
             flow.get_or_insert_default().apply_context(carried);
         }
@@ -84,9 +101,15 @@ impl Apply<'_> {
             }
             Overlap::BufferAll => OverlapDecision::Buffer,
             Overlap::CancelOther => {
+                // A workflow run stays live for its undos and `finally` steps, unless too many already do.
+                let has_room = task.live.len() < knob!(TrackedRuns, limits::TRACKED_RUNS);
                 for id in std::mem::take(&mut task.live) {
                     let run = schema::required_live_run(&self.read(), id)?;
-                    self.end_run_as_cancelled(run, &task.namespace)?;
+                    if has_room && self.cancel_workflow(&run, None) {
+                        task.live.push(id);
+                    } else {
+                        self.end_run_as_cancelled(run, &task.namespace)?;
+                    }
                 }
                 OverlapDecision::StartNow
             }
@@ -118,8 +141,8 @@ impl Apply<'_> {
         is_buffered: bool,
         input: &RunInput,
     ) -> StoreResult<RunReply> {
-        let position = self.next_log_position();
         let flow = input.policy_for(task).unwrap_or_default();
+        let is_workflow = flow.is_workflow;
         let dedup = flow.dedup.clone();
         let is_parent = matches!(flow.fan, Some(FanOut::Whole { .. } | FanOut::Each(_)));
         let fair = input.carried.as_ref().and_then(|carried| carried.fair.clone());
@@ -127,20 +150,53 @@ impl Apply<'_> {
         let flow = has_flow.then(|| {
             let (namespace, caused_by) = (task.namespace.clone(), input.caused_by);
             let parts = is_parent.then(|| Box::new(Parts { fair: fair.clone(), ..Parts::default() }));
-            Box::new(RunPolicyState { flow, namespace, caused_by, parts: Trailing(parts), ..RunPolicyState::default() })
+            RunPolicyState { flow, namespace, caused_by, parts: Trailing(parts), ..RunPolicyState::default() }
         });
         // A parent is never queued. Its parts are, so workers must be able to find the queue.
-        let mut route = task.route.clone().filter(|_| !is_parent);
+        let mut route = task.route.clone().filter(|_| !is_parent && !is_workflow);
         if let Some(route) = task.route.as_ref().filter(|_| is_parent) {
             self.ensure_queue(route);
         }
         if let (Some(route), Some(fair)) = (&mut route, &fair) {
             route.share = FairnessBucket::of(fair);
         }
-        let run = Run {
-            id: RunId::at(position),
-            task: task.id,
-            version: task.version,
+        let version = input.version.as_ref().map_or(task.version, |(version, _)| *version);
+        let payload = input.payload.as_ref();
+        let run = self.new_run(NewRun { task: task.id, version, scheduled_at, due_at, origin, route, payload, flow });
+        let run = Run { retry_of: input.retry_of, ..run };
+        if is_workflow {
+            self.create_workflow_run(&run, task, &input.workflow)?;
+        }
+        let started = RunReply { run: run.id, occurrence: run.occurrence() };
+        self.take_dedup_key(&task.namespace, dedup.as_ref(), &started, due_at)?;
+        self.update_counts(&task.namespace, |counts| counts.live_runs += 1);
+        sometimes!(RunNotListed, task.tracks_runs() && !can_track_run(task));
+        if task.tracks_runs() && can_track_run(task) {
+            task.live.push(run.id);
+        }
+        self.record_fired(task, &run);
+        self.retain_version(task, version)?;
+        if is_buffered {
+            self.arm_deadline(&run);
+            self.emit_run_changed(&run);
+            schema::put_live_run(self.overlay, &run);
+        } else {
+            self.start_attempt(run, Token::at(started.run.place()))?;
+        }
+        Ok(started)
+    }
+
+    /// Allocates the id of a run and stores its payload. The caller writes the run, which is pending.
+    pub fn new_run(&mut self, new: NewRun<'_>) -> Run {
+        let NewRun { task, version, scheduled_at, due_at, origin, route, payload, flow } = new;
+        let id = RunId::at(self.next_log_position());
+        if let Some(payload) = payload {
+            schema::put_run_blob(self.overlay, id, RunBlob::Payload, payload);
+        }
+        Run {
+            id,
+            task,
+            version,
             scheduled_at,
             origin,
             due_at,
@@ -154,34 +210,15 @@ impl Apply<'_> {
             finished_at: None,
             attempts: Vec::new(),
             work: route.map(|route| Box::new(QueuedRun::new(route))),
-            retry_of: input.retry_of,
-            own_payload: input.payload.is_some(),
-            flow: Trailing(flow),
-        };
-        if let Some(payload) = &input.payload {
-            schema::put_run_blob(self.overlay, run.id, RunBlob::Payload, payload);
+            retry_of: None,
+            own_payload: payload.is_some(),
+            flow: Trailing(flow.map(Box::new)),
         }
-        let started = RunReply { run: run.id, occurrence: run.occurrence() };
-        self.take_dedup_key(&task.namespace, dedup.as_ref(), &started, due_at)?;
-        self.update_counts(&task.namespace, |counts| counts.live_runs += 1);
-        sometimes!(RunNotListed, task.tracks_runs() && !can_track_run(task));
-        if task.tracks_runs() && can_track_run(task) {
-            task.live.push(run.id);
-        }
-        self.record_fired(task, &run);
-        if is_buffered {
-            self.arm_deadline(&run);
-            self.emit_run_changed(&run);
-            schema::put_live_run(self.overlay, &run);
-        } else {
-            self.start_attempt(run, Token::at(position))?;
-        }
-        Ok(started)
     }
 
     /// Starts the run's next attempt, unless a limit blocks it. The owner of the task's shard delivers the attempt
     /// under `token`. A run for workers is enqueued instead, and gets its token when it is claimed. A parent run starts
-    /// its fan-out.
+    /// its fan-out, and a workflow run its steps.
     pub fn start_attempt(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
         if run.shards().is_some() {
             return self.start_fan_out(run, token);
@@ -197,7 +234,7 @@ impl Apply<'_> {
             return Ok(());
         }
         assert!(token > run.token, "the token of run {} must increase: it has {} and got {token}", run.id, run.token);
-        let shard = self.shard_owner(run.task);
+        let shard = if run.is_workflow() { ShardOwner::default() } else { self.shard_owner(run.task) };
         run.state = RunState::Running;
         run.attempt += 1;
         run.token = token;
@@ -206,7 +243,11 @@ impl Apply<'_> {
         run.retry_at = None;
         schema::put_live_run(self.overlay, &run);
         self.emit_run_changed(&run);
-        self.emit(Effect::AttemptReady { run: Box::new(run) });
+        if run.is_workflow() {
+            self.notify(run.id, Notice::Started(token));
+        } else {
+            self.emit(Effect::AttemptReady { run: Box::new(run) });
+        }
         Ok(())
     }
 
@@ -261,7 +302,19 @@ impl Apply<'_> {
         self.emit_run_changed(&run);
         self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });
         self.arm_follow_up(&run);
+        self.notify_run_ended(&run)?;
         Ok(run)
+    }
+
+    /// Tells a running workflow run to stop its steps. It ends after its undos and `finally` steps. Returns false and
+    /// does nothing for any other run, and in a namespace that is being deleted.
+    pub fn cancel_workflow(&mut self, run: &Run, stop_by: Option<Timestamp>) -> bool {
+        let flow = run.flow.as_ref().filter(|_| run.is_workflow() && run.state == RunState::Running);
+        let is_notified = flow.is_some_and(|flow| self.check_namespace_open(&flow.namespace).is_ok());
+        if is_notified {
+            self.notify(run.id, Notice::Cancel { stop_by });
+        }
+        is_notified
     }
 
     /// Ends a run as cancelled, and notifies the worker that holds its lease. The caller must then update the task.
@@ -294,6 +347,10 @@ impl Apply<'_> {
     /// Updates a task after one of its runs ended: counts the result, and starts the next buffered run. `gone` means
     /// that the receiver answered 410, which pauses the task.
     pub fn on_run_ended(&mut self, mut task: TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
+        // A step's result concerns its workflow run, not the task.
+        if run.owned_step().is_some() {
+            return Ok(());
+        }
         if run.state == RunState::Missed {
             sometimes!(RunMissed);
             task.tally.add(Reason::NotStarted, 1);

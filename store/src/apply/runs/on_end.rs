@@ -44,9 +44,14 @@ impl Apply<'_> {
         let run = schema::finished_run(&self.read(), item.run)?;
         let is_pending = |run: &Run| run.token == item.expected && run.is_on_end_due();
         let Some(mut run) = run.filter(is_pending) else { return Ok(false) };
+        if self.notify_waiters(&run)? {
+            self.arm_follow_up(&run);
+            return Ok(true);
+        }
         let task = schema::required_task(&self.read(), run.task)?;
         let spec = schema::required_spec(&self.read(), run.task, run.version)?;
-        let output = if run.work.is_some() { schema::run_blob(&self.read(), run.id, RunBlob::Output)? } else { None };
+        let output =
+            if run.may_have_output() { schema::run_blob(&self.read(), run.id, RunBlob::Output)? } else { None };
         let ended = legacy::ended_run(self.level(), &run, EndedRun::new(&run, task.display_name(), output));
         let outcome = ended.to_json(self.level());
         let next = match run.state {

@@ -39,6 +39,9 @@ impl Apply<'_> {
         if run.state != RunState::Running || stale || (fenced && !planted!(ForgetTheFence)) {
             return Ok(false);
         }
+        if let Some(output) = item.output.as_ref().filter(|_| run.may_have_output()) {
+            schema::put_run_blob(self.overlay, run.id, schema::RunBlob::Output, output);
+        }
         self.finish_attempt(run, task, item.result, item.status, item.error.clone())?;
         Ok(true)
     }
@@ -133,6 +136,7 @@ mod tests {
             result: Outcome::Failed,
             status: None,
             error: String::new(),
+            output: None,
         });
         let accepted = vec![true, false, true];
         assert_eq!(m.run(Command::Outcomes { lines: lines.to_vec() }), Reply::Outcomes { accepted });
@@ -216,7 +220,7 @@ mod tests {
             let run = m.trigger("a");
             let token = m.get_run(run).token;
             m.now = at(3);
-            let item = OutcomeItem { run, token, result: outcome, status: Some(503), error: "no".into() };
+            let item = OutcomeItem { run, token, result: outcome, status: Some(503), error: "no".into(), output: None };
             m.run(Command::Outcomes { lines: vec![item] });
             let (ended_at, status, error) = (at(3), Some(503), "no".to_owned());
             let record = AttemptRecord { number: 1, token, node: NodeId(1), ended_at, result, status, error };
@@ -247,7 +251,7 @@ mod tests {
         let (status, error) = (None, String::new());
         let lines = runs.map(|run| {
             let token = m.get_run(run).token;
-            OutcomeItem { run, token, result: Outcome::Failed, status, error: error.clone() }
+            OutcomeItem { run, token, result: Outcome::Failed, status, error: error.clone(), output: None }
         });
         let accepted = vec![false, true, true, true];
         assert_eq!(m.run(Command::Outcomes { lines: lines.to_vec() }), Reply::Outcomes { accepted });

@@ -147,7 +147,8 @@ impl Apply<'_> {
     /// Returns the task name and scheduled time that a run's parts and replays inherit. `None` below level 16.
     pub fn inheritance(&self, run: &Run, task: &TaskState) -> Option<Box<Inherited>> {
         let name = run.task_name(&task.display_name()).to_owned();
-        (self.level() >= Level::V16).then(|| Box::new(Inherited { task: name, scheduled_at: run.scheduled_for() }))
+        (self.level() >= Level::V16)
+            .then(|| Box::new(Inherited { task: name, scheduled_at: run.scheduled_for(), step: None }))
     }
 
     /// Pauses the parent's task after the receiver of a part answered 410, as a 410 to an ordinary run would.

@@ -365,7 +365,7 @@ fn part_inherits_only_the_per_run_settings() {
     m.create("a", parent_spec, None);
     let parent = m.trigger("a");
     assert_eq!(drive(&mut m, parent, AttemptAction::Parts), 1);
-    let inherited = Some(Box::new(campanile_model::Inherited { task: "a".into(), scheduled_at: m.now }));
+    let inherited = Some(Box::new(campanile_model::Inherited { task: "a".into(), scheduled_at: m.now, step: None }));
     let carried =
         RunContext { concurrency: Some("k".into()), rate: Some("r".into()), inherited, ..RunContext::default() };
     let expected = TaskSpec {

@@ -14,7 +14,6 @@ impl Apply<'_> {
     /// Records that an occurrence fired as this run. A one-shot keeps the ledger entry in its task row.
     pub fn record_fired(&mut self, task: &mut TaskState, run: &Run) {
         task.tally.fired += 1;
-        task.version_lines += 1;
         if run.origin != Origin::Schedule {
             task.tally.triggered += 1;
         } else if task.one_shot {

@@ -47,6 +47,7 @@ impl Apply<'_> {
             self.check_payload(namespace, put.spec.payload.as_ref())?;
         }
         self.check_no_successor_cycle(put, current.as_ref().map(|task| task.id))?;
+        let workflow = self.check_workflow(put, current.as_ref().map(|task| task.id))?;
         let old_policy = current.as_ref().and_then(|task| task.flow.as_deref().cloned()).unwrap_or_default();
         let (task, change, cancelled) = match current {
             Some(task) if prepared.unchanged => (task, TaskChange::Unchanged, 0),
@@ -62,6 +63,9 @@ impl Apply<'_> {
         };
         if let Some(route) = task.route.as_ref().filter(|_| change != TaskChange::Unchanged) {
             self.ensure_queue(route);
+        }
+        if let Some(workflow) = workflow.filter(|_| change != TaskChange::Unchanged) {
+            self.put_workflow(&task, &put.spec, &workflow);
         }
         if change == TaskChange::Updated {
             self.on_concurrency_changed(&task, old_policy.concurrency)?;
@@ -135,7 +139,7 @@ impl Apply<'_> {
         }
         let cancelled = self.cancel_buffered_runs(task)?;
         self.move_one_shot_to_ledger(task);
-        self.supersede_version(task);
+        self.supersede_version(task)?;
         if put.spec.tracks_runs() && !task.tracks_runs() {
             // Track the runs that are already live, whichever version fired them.
             task.live = self.find_live_runs(task, knob!(TrackedRuns, limits::TRACKED_RUNS))?;

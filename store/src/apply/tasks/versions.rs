@@ -13,11 +13,31 @@ use crate::schema;
 impl Apply<'_> {
     /// Retires the current version before an update: deletes it if no ledger entry refers to it, and otherwise stores
     /// its count.
-    pub fn supersede_version(&mut self, task: &mut TaskState) {
+    pub fn supersede_version(&mut self, task: &mut TaskState) -> StoreResult<()> {
         match std::mem::take(&mut task.version_lines) {
-            0 => schema::delete_spec(self.overlay, task.id, task.version),
+            0 => self.delete_current_version(task)?,
             entries => schema::put_version_refs(self.overlay, task.id, task.version, entries),
         }
+        Ok(())
+    }
+
+    pub fn delete_current_version(&mut self, task: &TaskState) -> StoreResult<()> {
+        schema::delete_spec(self.overlay, task.id, task.version);
+        if task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
+            schema::delete_graph(self.base, self.overlay, (task.id, task.version))?;
+        }
+        Ok(())
+    }
+
+    /// Adds one ledger entry's reference to a version that still exists.
+    pub fn retain_version(&mut self, task: &mut TaskState, version: u32) -> StoreResult<()> {
+        if version == task.version {
+            task.version_lines += 1;
+        } else {
+            let entries = schema::required_version_refs(&self.read(), task.id, version)?;
+            schema::put_version_refs(self.overlay, task.id, version, entries + 1);
+        }
+        Ok(())
     }
 
     /// Releases one ledger entry's reference to a version. Deletes a superseded version with its last reference.
@@ -27,7 +47,10 @@ impl Apply<'_> {
             return Ok(());
         }
         match schema::required_version_refs(&self.read(), task.id, version)? - 1 {
-            0 => schema::delete_version(self.overlay, task.id, version),
+            0 => {
+                schema::delete_version(self.overlay, task.id, version);
+                schema::delete_graph(self.base, self.overlay, (task.id, version))?;
+            }
             entries => schema::put_version_refs(self.overlay, task.id, version, entries),
         }
         Ok(())

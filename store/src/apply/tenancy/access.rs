@@ -39,8 +39,13 @@ impl Apply<'_> {
     /// Applies a command on behalf of its actor, and audits it.
     pub fn apply_authenticated(&mut self, request: &Authenticated) -> StoreResult<Reply> {
         (self.is_external, self.is_repeated) = (request.by.name != CLUSTER, false);
+        let needs_caller = matches!(
+            request.command,
+            Command::TriggerTask(_) | Command::StartRun(_) | Command::RetryRun(_) | Command::Workflow(_)
+        );
+        self.caller = (needs_caller && self.is_external).then(|| request.by.name.clone());
         let reply = self.command(&request.command);
-        self.is_external = false;
+        (self.is_external, self.caller) = (false, None);
         let reply = reply?;
         let rejection_code = if let Reply::Rejected(rejection) = &reply { Some(rejection.code) } else { None };
         let Some(action) = request.command.audit_action() else { return Ok(reply) };
@@ -331,6 +336,7 @@ impl Apply<'_> {
             }
         }
         if done > 0 {
+            self.recompile_workflow((task, version), &spec)?;
             schema::put_spec(self.overlay, task, version, &spec);
         }
         Ok(Reply::Lines { done })

@@ -344,7 +344,7 @@ impl Apply<'_> {
         if !self.has_worker_started(run) {
             return Ok(false);
         }
-        let spec = schema::spec(&self.read(), run.task, run.version)?;
+        let spec = crate::lookups::run_spec(&self.read(), run.definition_key())?;
         Ok(spec.is_some_and(|spec| spec.delivery == Delivery::AtMostOnce))
     }
 

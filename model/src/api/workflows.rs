@@ -1,0 +1,173 @@
+//! API types for workflow runs: their steps, signals and retries.
+
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::{Json, RunId, StepCounts, StepLink, StepPart, StepState, Timestamp};
+
+/// The workflow step that a run belongs to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct StepContext {
+    /// The name of the workflow's task.
+    pub task: String,
+    /// The workflow's run.
+    pub run: RunId,
+    /// The step's name.
+    pub step: String,
+    /// For a step with `for_each`: the item's index, from 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub item: Option<u32>,
+    /// The run is the step's undo.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undo: bool,
+}
+
+impl From<&StepLink> for StepContext {
+    fn from(link: &StepLink) -> Self {
+        Self {
+            task: link.workflow.clone(),
+            run: link.run,
+            step: link.step.clone(),
+            item: link.key.item_index(),
+            undo: link.key.part == StepPart::Undo,
+        }
+    }
+}
+
+/// A step of a workflow run, one of its items, or its undo.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct StepView {
+    /// The step's name.
+    pub step: String,
+    /// The item's index, in a list of items.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub item: Option<u32>,
+    pub state: StepState,
+    /// What the step waits for, or why it did not succeed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
+    /// The run that the step started or waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<RunId>,
+    /// For a step with `for_each`, the list of its items' outputs. That list is omitted if it exceeds 4 MiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Json>,
+    /// The states of the step's items, once its `for_each` is evaluated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub items: Option<StepCounts>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_at: Option<Timestamp>,
+    /// When the step's sleep ends, or its wait times out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
+    /// The step waits for a signal now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_signal: bool,
+    /// The caller that sent the step's signal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signalled_by: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
+    /// The step is one of the workflow's `finally` steps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub finally: bool,
+    /// The result was copied from the run that this run retries.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept: bool,
+    /// The step's undo, once its turn has come.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(no_recursion))]
+    pub undo: Option<Box<StepView>>,
+}
+
+impl StepView {
+    /// Creates the view of a step about which nothing else is known.
+    pub fn new(step: impl Into<String>, state: StepState) -> Self {
+        Self {
+            step: step.into(),
+            item: None,
+            state,
+            why: None,
+            run: None,
+            output: None,
+            items: None,
+            needs: Vec::new(),
+            started_at: None,
+            finished_at: None,
+            until: None,
+            awaits_signal: false,
+            signalled_by: None,
+            optional: false,
+            finally: false,
+            kept: false,
+            undo: None,
+        }
+    }
+}
+
+/// The body of `POST …/runs/{id}/steps/{step}/signal`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct SignalRequest {
+    /// The step's output.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub output: Option<Json>,
+}
+
+impl SignalRequest {
+    pub fn new(output: Option<Json>) -> Self {
+        Self { output }
+    }
+}
+
+/// The steps from which a workflow run is retried. They run again with their descendants, and so does every step that
+/// did not succeed or was undone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RetryFrom {
+    Failed,
+    Steps(Vec<String>),
+}
+
+impl Serialize for RetryFrom {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Failed => serializer.serialize_str("failed"),
+            Self::Steps(steps) => steps.serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for RetryFrom {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = serde_json::Value::deserialize(deserializer)?;
+        if value == "failed" {
+            return Ok(Self::Failed);
+        }
+        let steps = serde_json::from_value(value).ok().filter(|steps: &Vec<String>| !steps.is_empty());
+        steps.map(Self::Steps).ok_or_else(|| Error::custom(r#"expected "failed", or a list of one or more steps"#))
+    }
+}
+
+/// The version of a workflow that a retry uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RetryVersion {
+    /// The version of the run that is retried.
+    #[default]
+    Same,
+    /// The task's current version. Steps are matched by name.
+    Latest,
+}

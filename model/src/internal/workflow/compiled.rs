@@ -1,0 +1,200 @@
+//! A version of a workflow, split into rows so that no step has to decode the whole definition.
+
+use std::collections::BTreeSet;
+
+use bincode::{Decode, Encode};
+
+use super::step_set::ReadySteps;
+use crate::internal::codec::Versioned;
+use crate::{ForEach, Graph, Join, Json, Millis, Rejection, Signal, Step, TaskSpec, Workflow};
+
+/// The settings of a workflow, and where its runs begin. Steps are numbered as in [`Graph`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct GraphHeader {
+    /// The number of `steps`. The `finally` steps have the numbers from this one up to `all_steps`.
+    pub steps: u32,
+    pub all_steps: u32,
+    pub parallel: Option<u32>,
+    pub fail_fast: bool,
+    pub has_output: bool,
+    /// The steps without needs.
+    pub roots: ReadySteps,
+    pub finally_roots: ReadySteps,
+    /// The start of the list that [`CompiledStep::next_undo`] continues.
+    pub first_undo: Option<u32>,
+}
+
+impl Versioned for GraphHeader {
+    const NAME: &'static str = "workflow header";
+}
+
+/// A step without its edges, with the workflow's defaults filled in.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CompiledStep {
+    pub name: String,
+    pub priority: i8,
+    pub optional: bool,
+    pub condition: Option<String>,
+    pub for_each: Option<ForEach>,
+    pub action: Action,
+    pub undo: Option<Action>,
+    /// The next step that has an undo, in reverse graph order.
+    pub next_undo: Option<u32>,
+}
+
+impl CompiledStep {
+    /// Returns the step's undo if `is_undo`, and otherwise its action.
+    pub fn action(&self, is_undo: bool) -> &Action {
+        self.undo.as_ref().filter(|_| is_undo).unwrap_or(&self.action)
+    }
+
+    /// Returns the signal that the step waits for, if any.
+    pub fn signal(&self) -> Option<&Signal> {
+        if let ActionKind::Signal(signal) = &self.action.kind { Some(signal) } else { None }
+    }
+}
+
+impl Versioned for CompiledStep {
+    const NAME: &'static str = "workflow step";
+}
+
+/// What a step, each of its items, or its undo does.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Action {
+    pub kind: ActionKind,
+    pub with: Option<Json>,
+    /// The longest wait for a task's run or for a signal.
+    pub timeout: Option<Millis>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ActionKind {
+    /// Starts a run with this definition.
+    Target(Box<TaskSpec>),
+    Task(String),
+    Sleep(Millis),
+    Signal(Signal),
+}
+
+impl Action {
+    /// Compiles a step of `workflow`, which is the target of `task`.
+    pub fn of(step: &Step, workflow: &Workflow, task: &TaskSpec) -> Self {
+        let kind = match (&step.target, &step.task, &step.signal) {
+            (Some(target), _, _) => {
+                let (defaults, plain) = (&workflow.defaults, TaskSpec::new(Vec::new(), target.clone()));
+                ActionKind::Target(Box::new(TaskSpec {
+                    priority: step.priority.or(defaults.priority).unwrap_or(task.priority),
+                    retry: step.retry.or(defaults.retry).unwrap_or_default(),
+                    timeout: step.timeout.or(defaults.timeout).unwrap_or(plain.timeout),
+                    concurrency: step.concurrency.as_ref().or(defaults.concurrency.as_ref()).cloned(),
+                    rate_limit: step.rate_limit.as_ref().or(defaults.rate_limit.as_ref()).cloned(),
+                    delivery: task.delivery,
+                    labels: task.labels.clone(),
+                    ..plain
+                }))
+            }
+            (None, Some(name), _) => ActionKind::Task(name.clone()),
+            (None, None, Some(signal)) => ActionKind::Signal(signal.clone()),
+            (None, None, None) => ActionKind::Sleep(step.sleep.unwrap_or_default()),
+        };
+        let mut action = Self { kind, with: step.with.clone(), timeout: step.timeout };
+        // The labels are needed only by key templates.
+        if let ActionKind::Target(spec) = &mut action.kind
+            && !crate::templates::has_placeholders(spec)
+        {
+            spec.labels.clear();
+        }
+        action
+    }
+
+    /// Returns the definition of the action's run, if the action has a target.
+    pub fn spec(&self) -> Option<&TaskSpec> {
+        if let ActionKind::Target(spec) = &self.kind { Some(spec) } else { None }
+    }
+}
+
+/// The edges of one step.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Edges {
+    pub needs: Vec<String>,
+    pub successors: Vec<Successor>,
+}
+
+impl Versioned for Edges {
+    const NAME: &'static str = "workflow edges";
+}
+
+/// A step that needs another, with everything that decides its join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Successor {
+    pub step: u32,
+    /// How many steps it needs.
+    pub needs: u32,
+    pub join: Join,
+    pub priority: i8,
+}
+
+/// All rows of one version of a workflow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CompiledWorkflow {
+    pub header: GraphHeader,
+    pub steps: Vec<(CompiledStep, Edges)>,
+    /// The tasks that steps trigger.
+    pub calls: BTreeSet<String>,
+}
+
+impl CompiledWorkflow {
+    /// Compiles `workflow`, which is the target of `task`. Fails only if the steps do not form a graph.
+    pub fn of(workflow: &Workflow, task: &TaskSpec) -> Result<Self, Rejection> {
+        let graph = Graph::of(workflow)?;
+        let definitions: Vec<&(String, Step)> = workflow.all_steps().collect();
+        let mut steps: Vec<_> = definitions.iter().map(|(name, step)| compile(name, step, workflow, task)).collect();
+        let mut header = GraphHeader {
+            steps: workflow.steps.len() as u32,
+            all_steps: steps.len() as u32,
+            parallel: workflow.parallel,
+            fail_fast: workflow.fail_fast,
+            has_output: workflow.output.is_some(),
+            roots: ReadySteps::default(),
+            finally_roots: ReadySteps::default(),
+            first_undo: None,
+        };
+        for number in graph.order {
+            let (step, needs) = (number as u32, &graph.needs[number]);
+            let (join, priority) = (definitions[number].1.join, steps[number].0.priority);
+            for need in needs {
+                steps[*need].1.successors.push(Successor { step, needs: needs.len() as u32, join, priority });
+            }
+            if needs.is_empty() {
+                let roots = if step < header.steps { &mut header.roots } else { &mut header.finally_roots };
+                roots.insert(step, priority);
+            }
+            if steps[number].0.undo.is_some() {
+                steps[number].0.next_undo = header.first_undo.replace(step);
+            }
+        }
+        let undos = definitions.iter().filter_map(|(_, step)| step.undo.as_ref()?.task.clone());
+        let calls = definitions.iter().filter_map(|(_, step)| step.task.clone()).chain(undos).collect();
+        Ok(Self { header, steps, calls })
+    }
+
+    /// Returns the definitions of the runs that steps and undos start.
+    pub fn specs(&self) -> impl Iterator<Item = &TaskSpec> {
+        self.steps.iter().flat_map(|(step, _)| std::iter::once(&step.action).chain(&step.undo)).filter_map(Action::spec)
+    }
+}
+
+fn compile(name: &str, step: &Step, workflow: &Workflow, task: &TaskSpec) -> (CompiledStep, Edges) {
+    let action = Action::of(step, workflow, task);
+    let compiled = CompiledStep {
+        name: name.to_owned(),
+        priority: action.spec().map_or(step.priority.unwrap_or(task.priority), |spec| spec.priority),
+        optional: step.optional,
+        condition: step.condition.clone(),
+        for_each: step.for_each.clone(),
+        action,
+        undo: step.undo_step().map(|undo| Action::of(&undo, workflow, task)),
+        next_undo: None,
+    };
+    (compiled, Edges { needs: step.needs.clone(), successors: Vec::new() })
+}

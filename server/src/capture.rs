@@ -1,0 +1,93 @@
+//! Turns a webhook's response body or a command's standard output into a run's output.
+
+use campanile_model::{Json, limits};
+use campanile_runner::Stream;
+
+use crate::output::Redactor;
+
+/// Bytes of an error response that the attempt's error quotes.
+const EXCERPT_BYTES: usize = 1024;
+
+/// The start of a body or of standard output.
+#[derive(Debug, Default)]
+pub struct Captured {
+    bytes: Vec<u8>,
+    is_cut: bool,
+}
+
+impl Captured {
+    /// Appends bytes, up to the limit on outputs. Returns whether they all fitted.
+    pub fn add(&mut self, bytes: &[u8]) -> bool {
+        // Leaves room for a final line break, which is not stored.
+        let room = limits::OUTPUT_BYTES + "\r\n".len() - self.bytes.len();
+        self.bytes.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        self.is_cut |= bytes.len() > room;
+        !self.is_cut
+    }
+
+    /// Returns the text with `secrets` masked. Bytes that are not UTF-8 become replacement characters.
+    fn text(&self, secrets: Vec<String>) -> String {
+        let redacted = Redactor::new(secrets).redact(Stream::Output, &self.bytes, !self.is_cut);
+        let text = String::from_utf8_lossy(&redacted);
+        text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned()
+    }
+
+    /// Returns the output: JSON if the text parses, nothing if it is empty, and otherwise a string. `trims_line` drops
+    /// a final line break. The error is for an output over the limit.
+    pub fn output(&self, secrets: Vec<String>, trims_line: bool) -> Result<Option<Json>, String> {
+        let text = self.text(secrets);
+        let line = text.strip_suffix('\n').filter(|_| trims_line).map(|line| line.strip_suffix('\r').unwrap_or(line));
+        let text = line.unwrap_or(&text);
+        let output = (!text.is_empty()).then(|| text.parse().unwrap_or_else(|_| Json::from_value(&text.into())));
+        if self.is_cut || output.as_ref().is_some_and(|output| output.len() > limits::OUTPUT_BYTES) {
+            return Err(format!("the captured output is too large: the limit is {} bytes", limits::OUTPUT_BYTES));
+        }
+        Ok(output)
+    }
+
+    /// Returns the start of the text, as one line.
+    pub fn excerpt(&self, secrets: Vec<String>) -> String {
+        let text = self.text(secrets);
+        text[..text.floor_char_boundary(EXCERPT_BYTES)].replace(char::is_control, " ").trim().to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn captured(bytes: &[u8]) -> Captured {
+        let mut captured = Captured::default();
+        bytes.chunks(5).for_each(|chunk| drop(captured.add(chunk)));
+        captured
+    }
+
+    #[test]
+    fn output_is_json_if_it_parses() {
+        let output = |bytes: &[u8]| {
+            captured(bytes).output(vec!["hunter2-secret".into()], true).unwrap().map(|json| json.as_str().to_owned())
+        };
+        assert_eq!(
+            output(b"\xef\xbb\xbf{ \"id\": 12345678901234567890123 }\n").unwrap(),
+            r#"{"id":12345678901234567890123}"#
+        );
+        assert_eq!(output(b"two\nlines\r\n").unwrap(), r#""two\nlines""#);
+        assert_eq!(output(b"\xff").unwrap(), "\"\u{fffd}\"");
+        assert_eq!(output(b"\n"), None);
+        assert!(!output(b"it is hunter2-secret").unwrap().contains("hunter2"));
+    }
+
+    #[test]
+    fn output_over_the_limit_is_an_error() {
+        let digits = |count| captured(&vec![b'x'; count]).output(Vec::new(), false);
+        assert!(digits(limits::OUTPUT_BYTES - 2).is_ok());
+        assert!(digits(limits::OUTPUT_BYTES - 1).unwrap_err().contains("too large"));
+        assert!(digits(10 * limits::OUTPUT_BYTES).is_err());
+    }
+
+    #[test]
+    fn excerpt_is_one_short_line() {
+        assert_eq!(captured(b"no\x1b[31m\nstock\n").excerpt(Vec::new()), "no [31m stock");
+        assert_eq!(captured("é".repeat(5000).as_bytes()).excerpt(Vec::new()).len(), EXCERPT_BYTES);
+    }
+}

@@ -1,0 +1,16 @@
+//! The CEL expressions of workflows: parsing, the checks that bound them, and evaluation.
+//!
+//! Expressions come from users and run on the leader, so each has a limit on its length, its depth, its input, its cost
+//! and its result. They have no access to a clock or to anything but their variables.
+
+mod metering;
+mod parse;
+mod scope;
+mod template;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub use parse::Variable;
+pub use scope::{Engine, Scope};
+pub use template::Template;

@@ -1,0 +1,91 @@
+use campanile_model::limits;
+use serde_json::json;
+
+use super::*;
+
+fn evaluate(template: &serde_json::Value, payload: &str) -> Result<String, String> {
+    let template = Template::parse(&template.to_string().parse().unwrap()).map_err(|error| error.message)?;
+    let steps = [("a.b".to_owned(), r#"{"state":"skipped","output":null,"error":null}"#.parse().unwrap())];
+    let mut scope = Scope::new(&Engine::default(), steps.into());
+    scope.set(Variable::Payload, payload.parse().unwrap());
+    scope.evaluate(&template).map(|json| json.as_str().to_owned())
+}
+
+fn error(expression: &str, payload: &str) -> String {
+    evaluate(&json!(expression), payload).expect_err(expression)
+}
+
+#[test]
+fn plain_path_passes_its_json_on_unchanged() {
+    let payload = r#"{"ids":[{"z":123456789012345678901234567890,"a":1.10}]}"#;
+    let result = evaluate(&json!({"id": "payload.ids[0]", "n": 5, "list": ["payload['ids'][0].a", null]}), payload);
+    assert_eq!(result.unwrap(), r#"{"id":{"z":123456789012345678901234567890,"a":1.10},"n":5,"list":[1.10,null]}"#);
+}
+
+#[test]
+fn operators_macros_and_functions_work() {
+    let payload = r#"{"total":1000.5,"n":3,"m":{"z":1,"a":2,"k":3},"xs":[1,2,3],"s":"hello"}"#;
+    let cases = [
+        ("payload.total > 1000 && payload.n == 3", "true"),
+        ("payload.n * 2 + 1", "7"),
+        ("payload.xs.filter(x, x > 1).map(item, item * 10)", "[20,30]"),
+        ("payload.m.map(key, key)", r#"["a","k","z"]"#),
+        ("{'z': payload.m[payload.m.map(k, k)[0]], 'a': []}", r#"{"a":[],"z":2}"#),
+        ("has(payload.missing) ? payload.missing : 'none'", r#""none""#),
+        ("payload.xs.all(x, x > 0) && payload.xs.exists_one(x, x == 2) && 2 in payload.xs", "true"),
+        ("payload.s.startsWith('he') && size(payload.s) == 5 && type(payload.s) == string", "true"),
+        ("'n=' + string(payload.n)", r#""n=3""#),
+        ("steps['a.b'].state == 'skipped' && steps['a.b'].output == null", "true"),
+    ];
+    for (expression, expected) in cases {
+        assert_eq!(evaluate(&json!(expression), payload).as_deref(), Ok(expected), "{expression}");
+    }
+}
+
+#[test]
+fn errors_name_the_expression_and_the_cause() {
+    let cases = [
+        ("steps['a.b'].output.id", "cannot read the field \"id\" of null"),
+        ("payload.x", "there is no field \"x\""),
+        ("payload.x + 1", "there is no field \"x\""),
+        ("1 / 0", "by zero"),
+        ("1.0 / 0.0", "which JSON lacks"),
+        ("hello", "text needs quotes of its own"),
+        ("hello world", "text needs quotes of its own"),
+        ("steps.my-step.output", "steps['a-b']"),
+        ("steps.a.b.output", "steps['a.b']"),
+        ("size(steps)", "must be followed by a step's name"),
+        ("run.attempt", "run has no field \"attempt\""),
+        ("payload.s.matches('a')", "there is no function matches"),
+        ("[1].map(x, [2].map(y, y))", "a loop inside a loop"),
+    ];
+    for (expression, cause) in cases {
+        let error = error(expression, "{}");
+        assert!(error.contains(expression) && error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn length_and_depth_are_bounded() {
+    assert!(error(&"1 + ".repeat(2000), "{}").contains("too long"));
+    let nested = |open: &str, close: &str| format!("{}1{}", open.repeat(500), close.repeat(500));
+    for expression in
+        [nested("(", ")"), nested("[", "]"), nested("size(", ")"), nested("1+", ""), nested("true?1:", "")]
+    {
+        assert!(error(&expression, "{}").contains("nested too deeply"), "{expression}");
+    }
+    assert!(error(&format!("payload{}", ".a".repeat(2000)), "{}").contains("nested too deeply"));
+}
+
+#[test]
+fn cost_and_result_are_bounded() {
+    let payload = json!({"xs": (0..20_000).collect::<Vec<_>>(), "s": "x".repeat(100_000)}).to_string();
+    let doubling = format!("[payload.s]{}", ".map(s, s + s + s + s)".repeat(20));
+    for expression in ["payload.xs.map(x, payload.s)", "payload.xs.exists(x, -x - 1 in payload.xs || false)", &doubling]
+    {
+        assert!(error(expression, &payload).contains("too costly"), "{expression}");
+    }
+    assert_eq!(evaluate(&json!("size(payload.xs.filter(x, payload.xs[x] % 2 == 0))"), &payload).unwrap(), "10000");
+    let too_large = evaluate(&json!(["payload.s", "payload.s", "payload.s"]), &payload).unwrap_err();
+    assert!(too_large.contains(&limits::PAYLOAD_BYTES.to_string()), "{too_large}");
+}

@@ -1,0 +1,129 @@
+//! Operations on workflow runs: list their steps, signal a step, pause, resume, cancel by force, and retry from steps.
+
+use std::time::Duration;
+
+use campanile_model::api::{RetryFrom, RetryRequest, RetryVersion, RunView, StepView, Triggered};
+use campanile_model::{
+    Code, Command, Idempotency, Json, Phase, RetryRun, RetrySteps, RunId, StepKey, WorkflowAction, WorkflowCommand,
+    limits,
+};
+
+use super::admission::check_page_size;
+use super::runs::find_run;
+use super::steps::{StepQuery, StepReader};
+use super::tasks::{Listed, check_payload, triggered};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
+
+/// How long the response to a retry waits until the results that it keeps are counted.
+const KEEPING_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn command(namespace: &str, run: RunId, action: WorkflowAction) -> Command {
+    Command::Workflow(Box::new(WorkflowCommand { namespace: namespace.to_owned(), run, action }))
+}
+
+impl Service {
+    /// Lists the steps of a workflow run in the order of their definition, or the items of one step.
+    pub async fn list_steps(
+        &self,
+        by: &Principal,
+        namespace: String,
+        run: RunId,
+        query: StepQuery,
+        consistency: Consistency,
+    ) -> ServiceResult<Listed<StepView>> {
+        self.authorize(&op::LIST_STEPS, by, Some(&namespace)).await?;
+        check_page_size(query.max)?;
+        self.barrier(consistency).await?;
+        let read =
+            move |view: &_, namespace: &str| StepReader::new(view, &find_run(view, namespace, run)?.0)?.page(&query);
+        self.read(&namespace.clone(), move |view| read(view, &namespace)).await
+    }
+
+    /// Sends a signal to a step, and returns the step.
+    pub async fn signal_step(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        step: String,
+        output: Option<Json>,
+    ) -> ServiceResult<StepView> {
+        self.authorize(&op::SIGNAL_STEP, by, Some(namespace)).await?;
+        if let Some(length) = output.as_ref().map(Json::len).filter(|length| *length > limits::OUTPUT_BYTES) {
+            let message = format!("the output has {length} bytes, the limit is {}", limits::OUTPUT_BYTES);
+            return Err(ServiceError::field(Code::LimitExceeded, "output", message));
+        }
+        self.write(by, command(namespace, run, WorkflowAction::Signal { step: step.clone(), output })).await?;
+        // The same signal can be sent again, so an error from here on is safe to retry.
+        self.barrier(Consistency::Linearizable).await?;
+        let view = self.view();
+        let steps = StepReader::new(&view, &find_run(&view, namespace, run)?.0)?;
+        let signalled = steps.view(StepKey::whole(steps.number(&step)?))?;
+        Ok(if by.may_read(namespace) { signalled } else { StepView::new(step, signalled.state) })
+    }
+
+    /// Pauses or resumes a workflow run.
+    pub async fn set_run_paused(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        paused: bool,
+    ) -> ServiceResult<RunView> {
+        let (operation, action) =
+            if paused { (&op::PAUSE_RUN, WorkflowAction::Pause) } else { (&op::RESUME_RUN, WorkflowAction::Resume) };
+        self.authorize(operation, by, Some(namespace)).await?;
+        self.write(by, command(namespace, run, action)).await?;
+        self.changed_run(by, namespace, run).await
+    }
+
+    /// Ends a run at once. A workflow run skips its undos and `finally` steps, or stops them.
+    pub async fn force_cancel_run(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
+        self.authorize(&op::CANCEL_RUN, by, Some(namespace)).await?;
+        self.write(by, command(namespace, run, WorkflowAction::ForceCancel)).await?;
+        self.cancelled_run(by, namespace, run).await
+    }
+
+    /// Retries a finished run: as a whole or, for a workflow run with `from`, keeping the results of the other steps.
+    pub async fn retry(
+        &self,
+        by: &Principal,
+        namespace: String,
+        run: RunId,
+        request: RetryRequest,
+        idempotency: Option<Idempotency>,
+    ) -> ServiceResult<Triggered> {
+        let RetryRequest { payload, from, version } = request;
+        let from = match from {
+            None if version == Some(RetryVersion::Same) => {
+                let message = "version `same` needs `from`; without it, a retry runs the current version";
+                return Err(ServiceError::field(Code::InvalidField, "version", message));
+            }
+            None => return self.retry_run(by, RetryRun { namespace, run, payload, idempotency }).await,
+            Some(RetryFrom::Steps(steps)) => steps,
+            Some(_) => Vec::new(),
+        };
+        self.authorize(&op::RETRY_RUN, by, Some(&namespace)).await?;
+        check_payload(payload.as_ref())?;
+        super::workers::check_count("from", from.len(), limits::WORKFLOW_STEPS)?;
+        let retry = RetrySteps { from, latest: version == Some(RetryVersion::Latest), payload, idempotency };
+        let started =
+            triggered(self.write(by, command(&namespace, run, WorkflowAction::Retry(retry))).await?, "a retry")?;
+        let kept = campanile_seam::timeout(KEEPING_TIMEOUT, self.kept_steps(started.run)).await;
+        Ok(Triggered { kept: kept.flatten().filter(|_| !started.deduplicated), ..started })
+    }
+
+    /// Waits until a retry has copied the results that it keeps, which takes several log entries for a large workflow,
+    /// and returns their number.
+    async fn kept_steps(&self, run: RunId) -> Option<u32> {
+        self.barrier(Consistency::Linearizable).await.ok()?;
+        loop {
+            let view = self.view();
+            let workflow = view.workflow_run(run).ok()??;
+            if workflow.phase != Phase::Keeping {
+                return Some(workflow.kept);
+            }
+            self.replica.wait_applied(view.index() + 1, KEEPING_TIMEOUT).await.then_some(())?;
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The routes of workflow runs: steps, signals, pause and resume.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use campanile_model::api::{Page, Problem, RunView, SignalRequest, StepView};
+use campanile_model::limits;
+use serde::Deserialize;
+
+use super::extract::{Empty, NoBody, Params, Segments, body, page_position, page_size, page_token, read_json};
+use super::runs::{RunPath, parse_run};
+use super::{Api, ServiceResult};
+use crate::service::operations as op;
+use crate::service::{Consistency, Principal, StepQuery};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StepsParams {
+    step: Option<String>,
+    limit: Option<usize>,
+    page_token: Option<String>,
+    #[serde(default)]
+    consistency: Consistency,
+}
+
+/// Lists the steps of a workflow run in the order of their definition, followed by its `finally` steps.
+#[utoipa::path(get, path = op::LIST_STEPS.route, operation_id = op::LIST_STEPS.name, tag = "workflows",
+    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
+        ("step" = Option<String>, Query, description = "Lists this step's items or, without `for_each`, the step itself"),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
+    responses((status = 200, body = Page<StepView>), (status = 404, body = Problem),
+        (status = 409, description = "The run is not a workflow run", body = Problem)))]
+pub async fn steps(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<RunPath>,
+    Params(params): Params<StepsParams>,
+) -> ServiceResult<Json<Page<StepView>>> {
+    let run = path.run()?;
+    let list = format!("steps/{}/{run}?{:?}", path.ns, params.step);
+    let after = page_position(&list, params.page_token.as_deref())?;
+    let query = StepQuery { step: params.step, max: page_size(params.limit), after };
+    let (items, next) = api.service.list_steps(&caller, path.ns, run, query, params.consistency).await?;
+    Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
+}
+
+#[derive(Deserialize)]
+pub struct StepPath {
+    ns: String,
+    id: String,
+    step: String,
+}
+
+/// Sends a signal to a step. A signal that arrives before its step waits is kept.
+#[utoipa::path(post, path = op::SIGNAL_STEP.route, operation_id = op::SIGNAL_STEP.name, tag = "workflows",
+    request_body = Option<SignalRequest>,
+    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
+        ("step" = String, Path, description = "Step name")),
+    responses((status = 200, body = StepView), (status = 404, body = Problem),
+        (status = 409, description = "The step has ended, has received a different signal, or takes none", body = Problem)))]
+pub async fn signal(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<StepPath>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<StepView>> {
+    let bytes = body(request, limits::BODY_BYTES).await?;
+    let request: SignalRequest = if bytes.is_empty() { SignalRequest::default() } else { read_json(&bytes, &[])? };
+    api.service.signal_step(&caller, &path.ns, parse_run(&path.id)?, path.step, request.output).await.map(Json)
+}
+
+/// Pauses a workflow run: its running steps may end, and nothing new starts in it or in its child workflows.
+#[utoipa::path(post, path = op::PAUSE_RUN.route, operation_id = op::PAUSE_RUN.name, tag = "workflows",
+    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
+    responses((status = 200, body = RunView), (status = 404, body = Problem),
+        (status = 409, description = "The run has finished, or is not a workflow run", body = Problem)))]
+pub async fn pause(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<RunPath>,
+    Params(Empty {}): Params<Empty>,
+    _: NoBody,
+) -> ServiceResult<Json<RunView>> {
+    api.service.set_run_paused(&caller, &path.ns, path.run()?, true).await.map(Json)
+}
+
+/// Resumes a paused workflow run.
+#[utoipa::path(post, path = op::RESUME_RUN.route, operation_id = op::RESUME_RUN.name, tag = "workflows",
+    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
+    responses((status = 200, body = RunView), (status = 404, body = Problem),
+        (status = 409, description = "The run has finished, or is not a workflow run", body = Problem)))]
+pub async fn resume(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<RunPath>,
+    Params(Empty {}): Params<Empty>,
+    _: NoBody,
+) -> ServiceResult<Json<RunView>> {
+    api.service.set_run_paused(&caller, &path.ns, path.run()?, false).await.map(Json)
+}

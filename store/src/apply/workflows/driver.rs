@@ -1,0 +1,186 @@
+//! [`Driver`], which advances one workflow run, and its access to the rows of steps. The other files of this folder add
+//! its methods.
+
+use std::rc::Rc;
+
+use campanile_model::{
+    CompiledStep, Json, LogPosition, Phase, StepKey, StepPart, StepRow, StepStage, Timestamp, WorkflowRun,
+};
+use campanile_seam::sometimes;
+
+use crate::apply::context::Apply;
+use crate::apply::notice::Notice;
+use crate::effect::Effect;
+use crate::error::StoreResult;
+use crate::schema::{self, StepValue};
+
+/// Writing this many bytes counts as one more unit of work.
+const BYTES_PER_WORK: usize = 4 << 10;
+/// No work begins once an entry has allocated this many ids. One unit allocates only a few.
+const MAX_POSITIONS: u32 = LogPosition::POSITIONS_PER_ENTRY - 64;
+
+/// Holds a workflow run's row while it changes.
+pub(super) struct Driver<'d, 'a> {
+    pub apply: &'d mut Apply<'a>,
+    pub run: WorkflowRun,
+    /// Whether the run or a run above it is paused.
+    pub is_paused: bool,
+    /// The definition that was read last. Consecutive units of work mostly concern one step.
+    definition: Option<(u32, Rc<CompiledStep>)>,
+}
+
+impl<'d, 'a> Driver<'d, 'a> {
+    pub fn new(apply: &'d mut Apply<'a>, run: WorkflowRun) -> Self {
+        Self { apply, run, is_paused: false, definition: None }
+    }
+
+    /// Handles all notices, does up to about `max_work` units of work, and writes the run. Returns the work done.
+    pub fn advance(mut self, notices: Vec<Notice>, max_work: u32) -> StoreResult<u32> {
+        if let Phase::Removing { task_expires } = self.run.phase {
+            return self.remove_rows(task_expires, max_work);
+        }
+        let needed_evaluation = self.run.needs_evaluation();
+        notices.into_iter().try_for_each(|notice| self.handle(notice))?;
+        self.is_paused = self.run.paused || self.has_paused_ancestor()?;
+        let (mut work, mut has_more) = (0, self.run.phase < Phase::Done);
+        while has_more && work < max_work && self.apply.positions_allocated() < MAX_POSITIONS {
+            let bytes = self.apply.overlay.bytes();
+            has_more = self.work_once()? && self.run.phase < Phase::Done;
+            work += 1 + ((self.apply.overlay.bytes() - bytes) / BYTES_PER_WORK) as u32;
+        }
+        sometimes!(WorkflowContinued, has_more);
+        if needed_evaluation != self.run.needs_evaluation() {
+            schema::set_needs_evaluation(self.apply.overlay, self.run.id, !needed_evaluation);
+        }
+        if self.run.needs_evaluation() {
+            self.apply.emit(Effect::EvaluationNeeded { run: self.run.id });
+        }
+        self.save(has_more);
+        Ok(work)
+    }
+
+    fn handle(&mut self, notice: Notice) -> StoreResult<()> {
+        match notice {
+            _ if self.run.phase >= Phase::Done => {}
+            Notice::Wake => {}
+            // A timer that was armed under the earlier token is stale.
+            Notice::Started(token) => (self.run.token, self.run.wake_at) = (Some(token), None),
+            Notice::Cancel { stop_by } => self.cancel(stop_by, "the run was cancelled"),
+            Notice::Resumed => self.run.sweep = Some((0, 0)),
+            Notice::Ended => self.force(),
+            Notice::RunEnded(key, result) => self.on_run_ended(key, result)?,
+            Notice::Signalled(step) => self.accept_signal(step)?,
+            Notice::Evaluated(evaluation) => self.on_evaluated(evaluation)?,
+        }
+        Ok(())
+    }
+
+    /// Does the most urgent unit of work. Returns false if there is none.
+    ///
+    /// Every ended step is counted into its successors before any step starts, so that priorities see all ready steps.
+    fn work_once(&mut self) -> StoreResult<bool> {
+        let now = self.apply.time;
+        let has_permit = self.run.graph.parallel.is_none_or(|max| self.run.permits < max);
+        let may_start = self.run.token.is_some() && self.run.phase != Phase::Keeping && !self.is_paused;
+        if self.deadline().is_some_and(|deadline| deadline <= now) {
+            self.cancel(None, "the run's deadline passed");
+        } else if let Some(position) = self.run.sweep {
+            self.sweep(position)?;
+        } else if let Some(at) = self.run.next_timer.filter(|at| *at <= now) {
+            self.expire_timer(at)?;
+        } else if let Some(position) = self.run.counting.take().or_else(|| Some((self.run.ended.pop_first()?, 0))) {
+            self.count_into_successors(position)?;
+        } else if let Some(step) = self.run.changed.pop_first() {
+            if self.run.phase == Phase::Keeping { self.keep_step(step) } else { self.continue_step(step) }?;
+        } else if may_start
+            && has_permit
+            && let Some(step) = self.run.ready.pop_first()
+        {
+            self.take_turn(step)?;
+        } else {
+            return self.next_phase();
+        }
+        Ok(true)
+    }
+
+    fn has_paused_ancestor(&self) -> StoreResult<bool> {
+        for ancestor in &self.run.ancestors {
+            if schema::workflow_run(&self.apply.read(), *ancestor)?.is_some_and(|ancestor| ancestor.paused) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the deadline while it applies: from the run's start until its undos or `finally` steps begin.
+    fn deadline(&self) -> Option<Timestamp> {
+        self.run.deadline.filter(|_| self.run.token.is_some() && self.run.phase <= Phase::Output)
+    }
+
+    /// Writes the run, and arms its timer for the next time at which it has work.
+    pub fn save(&mut self, has_more: bool) {
+        let now = self.apply.time;
+        let next = if self.run.phase >= Phase::Done {
+            None
+        } else {
+            self.run.next_timer.into_iter().chain(self.deadline()).min()
+        };
+        let wake_at = if has_more { Some(now) } else { next.map(|at| at.max(now)) };
+        if let Some(wake_at) = wake_at.filter(|at| *at == now || Some(*at) != self.run.wake_at) {
+            let (run, token) = (self.run.id, self.run.token.unwrap_or_default());
+            schema::put_retry_timer(self.apply.overlay, wake_at, run, token);
+            self.apply.emit(Effect::RunTimerArmed { run, token, wake_at });
+        }
+        self.run.wake_at = wake_at;
+        schema::put_workflow_run(self.apply.overlay, &self.run);
+    }
+
+    pub fn definition(&mut self, step: u32) -> StoreResult<Rc<CompiledStep>> {
+        if let Some((_, definition)) = self.definition.as_ref().filter(|(cached, _)| *cached == step) {
+            return Ok(definition.clone());
+        }
+        let definition = Rc::new(schema::compiled_step(&self.apply.read(), self.run.version(), step)?);
+        self.definition = Some((step, definition.clone()));
+        Ok(definition)
+    }
+
+    pub fn row(&self, key: StepKey) -> StoreResult<StepRow> {
+        schema::step_row(&self.apply.read(), self.run.id, key)
+    }
+
+    pub fn put_row(&mut self, key: StepKey, row: &StepRow) {
+        schema::put_step_row(self.apply.overlay, self.run.id, key, row);
+    }
+
+    /// Moves a row to a stage, writes it, and updates the run's counts.
+    pub fn set_stage(&mut self, key: StepKey, row: &mut StepRow, stage: StepStage) {
+        if key.part == StepPart::Whole && key.step < self.run.graph.steps {
+            self.run.counts.shift(1, row.stage.state(), stage.state());
+        }
+        row.stage = stage;
+        self.put_row(key, row);
+    }
+
+    pub fn put_value(&mut self, key: StepKey, kind: StepValue, json: &Json) {
+        schema::put_step_value(self.apply.overlay, self.run.id, key, kind, json);
+    }
+
+    /// Stores a step's output. The caller writes the row.
+    pub fn put_output(&mut self, key: StepKey, row: &mut StepRow, output: Option<&Json>) {
+        if let Some(output) = output {
+            row.output_bytes = output.len() as u32;
+            self.put_value(key, StepValue::Output, output);
+        }
+    }
+
+    /// Sets the timer of a step, or clears it. The caller writes the row.
+    pub fn set_timer(&mut self, key: StepKey, row: &mut StepRow, at: Option<Timestamp>) {
+        if let Some(before) = std::mem::replace(&mut row.until, at) {
+            schema::delete_step_timer(self.apply.overlay, self.run.id, before, key);
+        }
+        if let Some(at) = at {
+            schema::put_step_timer(self.apply.overlay, self.run.id, at, key);
+            self.run.next_timer = Some(self.run.next_timer.map_or(at, |next| next.min(at)));
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Workflow runs. `apply` decides which steps are ready and starts them; the leader only evaluates expressions.
+//!
+//! Commands never advance a workflow run themselves. They leave a [`Notice`] for it, such as "this step's run has
+//! ended". After the entry's last command, [`Apply::advance_workflows`] gives each run its notices and lets a [`Driver`]
+//! advance it. No handler can therefore be re-entered, and a run's row is written once for many notices.
+//!
+//! The work of an entry is bounded. A run that has more to do arms its timer, and continues in a later entry.
+
+mod commands;
+mod definitions;
+mod driver;
+mod evaluations;
+mod graph;
+mod items;
+mod keep;
+mod phases;
+mod removal;
+mod start;
+mod stop;
+#[cfg(test)]
+mod tests;
+
+use campanile_model::{AttemptItem, Phase, Run, RunId, StepCounts, TaskState, WorkflowContext, WorkflowRun};
+use campanile_seam::knob;
+
+use super::context::Apply;
+use super::notice::{Notice, RunResult, WorkflowStart};
+use crate::effect::Effect;
+use crate::error::StoreResult;
+use crate::schema;
+use driver::Driver;
+
+/// The units of work that one entry spends on all workflow runs. A unit starts, ends or visits one step.
+const WORK_PER_ENTRY: u32 = 2000;
+/// The least work that a run gets when many share an entry, as long as the entry has work left.
+const MIN_WORK_PER_RUN: u32 = 16;
+/// The deduplicated steps that one follow-up of a run ends.
+const WAITERS_PER_FOLLOW_UP: usize = 32;
+
+impl Apply<'_> {
+    /// Leaves a notice for a workflow run, which gets it at the end of the entry.
+    pub fn notify(&mut self, run: RunId, notice: Notice) {
+        self.notices.entry(run).or_default().push(notice);
+    }
+
+    /// Advances every workflow run that has notices. Children go before their parents, so that a parent gets the
+    /// results of many children at once.
+    pub fn advance_workflows(&mut self) -> StoreResult<()> {
+        let mut work_left = knob!(WorkflowWork, WORK_PER_ENTRY);
+        while let Some((id, notices)) = self.notices.pop_last() {
+            let Some(run) = schema::workflow_run(&self.read(), id)? else { continue };
+            let share = (work_left / (self.notices.len() as u32 + 1)).max(MIN_WORK_PER_RUN).min(work_left);
+            let spent = Driver::new(self, run).advance(notices, share)?;
+            work_left = work_left.saturating_sub(spent);
+        }
+        Ok(())
+    }
+
+    /// Creates the workflow state of a run that has just fired. The run may still have to wait for its task's overlap
+    /// policy or limits.
+    pub fn create_workflow_run(&mut self, run: &Run, task: &TaskState, start: &WorkflowStart) -> StoreResult<()> {
+        let graph = schema::graph_header(&self.read(), (run.task, run.version))?;
+        let mut retried = run.retry_of.map(|id| schema::workflow_run(&self.read(), id)).transpose()?.flatten();
+        let mut starters = start.starters.clone();
+        let first_starter = retried.as_ref().and_then(|retried| retried.context.starters.first());
+        for starter in first_starter.into_iter().chain(&self.caller) {
+            starters.extend((!starters.contains(starter)).then(|| starter.clone()));
+        }
+        if let Some(retried) = retried.as_mut().filter(|_| start.retry.is_some()) {
+            retried.readers += 1;
+            schema::put_workflow_run(self.overlay, retried);
+        }
+        let context = WorkflowContext {
+            task: run.task,
+            version: run.version,
+            namespace: task.namespace.clone(),
+            name: task.display_name(),
+            scheduled_at: run.scheduled_for(),
+            origin: run.origin,
+            trace: self.inherited_trace(run),
+            starters,
+        };
+        let mut workflow = WorkflowRun {
+            ready: graph.roots.clone(),
+            counts: StepCounts::waiting(graph.steps),
+            deadline: run.ends_by(),
+            ancestors: start.ancestors.clone(),
+            size: graph.all_steps,
+            retry: start.retry.clone(),
+            ..WorkflowRun::new(run.id, context, graph)
+        };
+        if workflow.retry.is_some() {
+            (workflow.phase, workflow.changed) = (Phase::Keeping, workflow.ready.iter().collect());
+            self.notify(run.id, Notice::Wake);
+        }
+        schema::put_workflow_run(self.overlay, &workflow);
+        Ok(())
+    }
+
+    /// The hook at the end of every run: tells the run's own workflow state, and the step that started the run.
+    pub fn notify_run_ended(&mut self, run: &Run) -> StoreResult<()> {
+        if run.is_workflow() {
+            self.notify(run.id, Notice::Ended);
+        }
+        if let Some(link) = run.step() {
+            let result = RunResult::of(&self.read(), run)?;
+            self.notify(link.run, Notice::RunEnded(link.key, result));
+        }
+        Ok(())
+    }
+
+    /// Ends some of the deduplicated steps that wait for a finished run. Returns whether more may be waiting.
+    pub fn notify_waiters(&mut self, holder: &Run) -> StoreResult<bool> {
+        if holder.flow.as_ref().is_none_or(|flow| flow.flow.dedup.is_none()) {
+            return Ok(false);
+        }
+        let waiters = schema::step_waiters(&self.read(), holder.id, WAITERS_PER_FOLLOW_UP)?;
+        for (run, key) in &waiters {
+            schema::delete_step_waiter(self.overlay, holder.id, *run, *key);
+            let result = RunResult::of(&self.read(), holder)?;
+            self.notify(*run, Notice::RunEnded(*key, result));
+        }
+        Ok(waiters.len() == WAITERS_PER_FOLLOW_UP)
+    }
+
+    /// Handles the timer of a workflow run. Returns whether it was due.
+    pub fn wake_workflow(&mut self, item: &AttemptItem) -> StoreResult<bool> {
+        let Some(run) = schema::workflow_run(&self.read(), item.run)? else { return Ok(false) };
+        let Some(wake_at) = run.wake_at else { return Ok(false) };
+        if wake_at > self.time {
+            // The leader's clock was ahead of log time. The timer's row is still in the time index.
+            self.emit(Effect::RunTimerArmed { run: run.id, token: run.token.unwrap_or_default(), wake_at });
+            return Ok(false);
+        }
+        self.notify(run.id, Notice::Wake);
+        Ok(true)
+    }
+}

@@ -1,0 +1,58 @@
+//! Removes the steps of a finished workflow run, and their runs. Retention removes the run itself afterwards.
+
+use campanile_model::{Millis, Phase, Run};
+use campanile_seam::sometimes;
+
+use super::driver::Driver;
+use crate::apply::context::Apply;
+use crate::apply::notice::Notice;
+use crate::effect::Effect;
+use crate::error::StoreResult;
+use crate::schema;
+
+/// The rows that one unit of work removes.
+const ROWS_PER_WORK: u32 = 4;
+
+impl Apply<'_> {
+    /// Returns whether a finished run still has steps, and if so starts to remove them. Retention is told when they are
+    /// gone. Steps stay while they are being stopped, or while a retry reads them.
+    pub fn has_steps_to_remove(&mut self, run: &Run, task_expires: bool) -> StoreResult<bool> {
+        let workflow = if run.is_workflow() { schema::workflow_run(&self.read(), run.id)? } else { None };
+        let Some(mut workflow) = workflow else { return Ok(false) };
+        if workflow.phase >= Phase::Done && workflow.readers == 0 {
+            workflow.phase = workflow.phase.max(Phase::Removing { task_expires });
+            schema::put_workflow_run(self.overlay, &workflow);
+            self.notify(run.id, Notice::Wake);
+        }
+        Ok(true)
+    }
+}
+
+impl Driver<'_, '_> {
+    /// Removes rows for up to `max_work` units of work, and the run's own row last. Returns the work done.
+    pub fn remove_rows(mut self, task_expires: bool, max_work: u32) -> StoreResult<u32> {
+        let max = (max_work * ROWS_PER_WORK) as usize;
+        let rows = schema::removable_step_rows(&self.apply.read(), self.run.id, max)?;
+        let count = rows.len();
+        for row in rows {
+            if let Some(run) = row.owned_run {
+                let run = schema::required_finished_run(&self.apply.read(), run)?;
+                self.apply.remove_run(&run, &self.run.context.namespace);
+            }
+            self.apply.overlay.delete(schema::STEPS, row.key);
+        }
+        let task = self.run.context.task;
+        if count == max {
+            self.save(true);
+        } else {
+            sometimes!(WorkflowRemoved);
+            schema::delete_workflow_run(self.apply.overlay, self.run.id);
+            if task_expires {
+                self.apply.arm_expiry(task, Millis(0))
+            } else {
+                self.apply.emit(Effect::TrimDue { task })
+            }
+        }
+        Ok((count as u32).div_ceil(ROWS_PER_WORK))
+    }
+}

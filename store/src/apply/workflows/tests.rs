@@ -1,0 +1,227 @@
+//! Tests of what only the state machine can show: single entries, bounded work, and the rows that are left. Workflows
+//! with expressions are tested against running nodes.
+
+use campanile_model::api::RetryAsked;
+use campanile_model::{
+    AttemptAction, Code, Command, Complete, CompleteItem, Completion, Evaluation, Json, LeasedRun, Millis, Outcome,
+    Phase, Reply, RetrySteps, RunId, RunState, StepKey, StepStart, StepState, TaskId, TaskSpec, Timestamp,
+    WorkflowAction, WorkflowCommand, WorkflowRun,
+};
+use serde_json::{Value, json};
+
+use crate::apply::testing::{Machine, at, claim_of, code, worker};
+use crate::engine::Read;
+use crate::schema;
+
+/// A step that waits in the queue `mail`.
+fn work(needs: &[&str]) -> Value {
+    json!({"target": {"queue": {"name": "mail"}}, "needs": needs})
+}
+
+fn spec(workflow: Value) -> TaskSpec {
+    serde_json::from_value(json!({"target": {"workflow": workflow}})).unwrap()
+}
+
+fn diamond() -> Value {
+    json!({"steps": {"a": work(&[]), "b": work(&["a"]), "c": work(&["a"]), "d": work(&["b", "c"])}})
+}
+
+fn start(workflow: Value) -> (Machine, TaskId, RunId) {
+    let mut m = Machine::new();
+    let task = m.create("flow", spec(workflow), None);
+    let run = m.trigger("flow");
+    (m, task, run)
+}
+
+impl Machine {
+    fn workflow(&self, run: RunId) -> WorkflowRun {
+        self.view().workflow_run(run).unwrap().unwrap()
+    }
+
+    /// Fires the run's timer until it has no work left that is due. Returns the number of entries that it took.
+    fn drain(&mut self, run: RunId) -> usize {
+        let mut entries = 0;
+        while self.view().workflow_run(run).unwrap().and_then(|run| run.wake_at).is_some_and(|at| at <= self.now) {
+            assert!(self.attempt(run, self.get_run(run).token, AttemptAction::Steps));
+            entries += 1;
+        }
+        assert_eq!(self.view().check_integrity().unwrap(), [""; 0]);
+        entries
+    }
+
+    /// Claims all waiting runs, and returns each with the name of its step.
+    fn claim_steps(&mut self) -> Vec<(String, LeasedRun)> {
+        let runs = self.claim(claim_of("w", None, 1000));
+        runs.into_iter().map(|leased| (self.get_run(leased.run).step().unwrap().step.clone(), leased)).collect()
+    }
+
+    /// Ends all waiting runs in one entry, those of `failing` with a failure. Returns the names of their steps.
+    fn finish_steps(&mut self, failing: &[&str]) -> Vec<String> {
+        let steps = self.claim_steps();
+        let item = |(step, leased): &(String, LeasedRun)| {
+            let failure =
+                Completion::Failed { error: "no".into(), retry: RetryAsked::Never, prepared: Some(Outcome::Failed) };
+            let output = Some(Json::from_value(&json!(step)));
+            let result = if failing.contains(&step.as_str()) { failure } else { Completion::Succeeded { output } };
+            CompleteItem { run: leased.run, token: leased.token, result }
+        };
+        self.run(Command::Complete(Box::new(Complete {
+            worker: worker("w"),
+            lines: steps.iter().map(item).collect(),
+        })));
+        steps.into_iter().map(|(step, _)| step).collect()
+    }
+
+    fn command(&mut self, run: RunId, action: WorkflowAction) -> Reply {
+        self.run(Command::Workflow(Box::new(WorkflowCommand { namespace: "default".into(), run, action })))
+    }
+
+    fn retry_from(&mut self, run: RunId, from: &[&str]) -> RunId {
+        let from = from.iter().map(ToString::to_string).collect();
+        match self
+            .command(run, WorkflowAction::Retry(RetrySteps { from, latest: false, payload: None, idempotency: None }))
+        {
+            Reply::Run(reply) => reply.run,
+            reply => panic!("{reply:?}"),
+        }
+    }
+
+    fn evaluate_list(&mut self, run: RunId, total: u32) {
+        let list = Json::from_value(&(0..total).collect());
+        let result = Ok(StepStart::Items { list, total, payloads: Vec::new() });
+        self.run(Command::Evaluations { items: vec![(run, Evaluation::Start { key: StepKey::whole(0), result })] });
+    }
+
+    fn rows(&self, family: crate::engine::Family) -> usize {
+        Read::scan(self.view().read(), family, std::ops::Bound::Unbounded, std::ops::Bound::Unbounded, false).count()
+    }
+}
+
+fn map_reduce() -> Value {
+    let mut map = work(&[]);
+    map["for_each"] = json!({"items": "payload"});
+    json!({"steps": {"map": map, "reduce": work(&["map"])}})
+}
+
+#[test]
+fn join_starts_once_in_the_entry_in_which_both_needs_end() {
+    let (mut m, task, run) = start(diamond());
+    for expected in [&["a"][..], &["b", "c"], &["d"], &[]] {
+        assert_eq!(m.drain(run), 0, "no entry is needed in between");
+        assert_eq!(m.finish_steps(&[]), expected);
+    }
+    assert_eq!((m.get_run(run).state, m.task(task).tally.fired), (RunState::Succeeded, 1));
+}
+
+#[test]
+fn ready_steps_start_by_priority_and_then_in_order() {
+    let mut urgent = work(&[]);
+    urgent["priority"] = 5.into();
+    let (mut m, ..) = start(json!({"parallel": 1, "steps": {"z": work(&[]), "a": work(&[]), "urgent": urgent}}));
+    assert_eq!([(); 3].map(|()| m.finish_steps(&[])), [["urgent"], ["z"], ["a"]]);
+}
+
+#[test]
+fn many_items_start_once_over_several_entries_and_a_restart() {
+    let (mut m, _, run) = start(map_reduce());
+    m.evaluate_list(run, 3000);
+    let started = m.view().counts().unwrap().live_runs;
+    assert!((2..3000).contains(&started), "{started}");
+    // A repeated result is ignored.
+    let mut m = m.reloaded();
+    m.evaluate_list(run, 3000);
+    assert!(m.drain(run) > 0);
+    assert_eq!(m.view().counts().unwrap().live_runs, 3001);
+    let steps: Vec<String> = (0..4).flat_map(|_| m.finish_steps(&[])).collect();
+    assert_eq!((steps.len(), steps.last().unwrap().as_str()), (3001, "reduce"));
+    assert_eq!(m.get_run(run).state, RunState::Succeeded);
+}
+
+#[test]
+fn forced_cancel_ends_the_run_first_and_its_steps_in_later_entries() {
+    let (mut m, _, run) = start(map_reduce());
+    m.evaluate_list(run, 3000);
+    m.drain(run);
+    m.command(run, WorkflowAction::ForceCancel);
+    assert_eq!(m.get_run(run).state, RunState::Cancelled);
+    let retry = RetrySteps { from: Vec::new(), latest: false, payload: None, idempotency: None };
+    assert_eq!(code(&m.command(run, WorkflowAction::Retry(retry))), Some(Code::RunLive));
+    assert!(m.drain(run) > 0);
+    assert_eq!((m.view().counts().unwrap().live_runs, m.workflow(run).step_counts().cancelled), (0, 2));
+}
+
+#[test]
+fn sleep_needs_no_entry_until_it_ends() {
+    let (mut m, _, run) = start(json!({"steps": {"rest": {"sleep": "1h"}}}));
+    assert_eq!(m.workflow(run).wake_at, Some(at(3600)));
+    m.now = at(3599);
+    assert!(!m.attempt(run, m.get_run(run).token, AttemptAction::Steps));
+    m.now = at(3600);
+    assert_eq!((m.drain(run), m.get_run(run).state), (1, RunState::Succeeded));
+}
+
+#[test]
+fn cancel_other_lets_the_earlier_run_clean_up() {
+    let mut m = Machine::new();
+    let workflow = json!({"steps": {"a": work(&[])}, "finally": {"last": work(&[])}});
+    m.create("flow", TaskSpec { overlap: campanile_model::Overlap::CancelOther, ..spec(workflow) }, None);
+    let (first, second) = (m.trigger("flow"), m.trigger("flow"));
+    assert_eq!(m.finish_steps(&[]), ["a", "last"]);
+    m.drain(second);
+    assert_eq!((m.get_run(first).state, m.workflow(second).phase), (RunState::Cancelled, Phase::Finally));
+}
+
+#[test]
+fn retry_keeps_its_version_and_its_source_until_it_ends() {
+    let (mut m, task, first) = start(diamond());
+    (0..2).for_each(|_| drop(m.finish_steps(&["b"])));
+    m.put("flow", spec(json!({"steps": {"other": work(&[])}})), None);
+    let second = m.retry_from(first, &[]);
+    assert_eq!((m.get_run(second).version, m.workflow(second).kept), (1, 2));
+    let trim = Command::TrimLedger { task, before: Timestamp::LAST, max_lines: 10 };
+    m.run(trim.clone());
+    assert_eq!(m.workflow(first).phase, Phase::Done);
+    assert_eq!([(); 2].map(|()| m.finish_steps(&[])), [["b"], ["d"]]);
+    m.drain(second);
+    let row = m.view().step_row(second, StepKey::whole(2)).unwrap();
+    assert_eq!((row.kept, row.stage.state()), (true, StepState::Succeeded));
+    assert_eq!(m.view().step_output(second, StepKey::whole(2), &row).unwrap().unwrap().as_str(), r#""c""#);
+    assert_eq!([(); 2].map(|()| m.run(trim.clone())), [Reply::Lines { done: 0 }, Reply::Lines { done: 2 }]);
+    assert_eq!((m.rows(schema::STEPS), m.rows(schema::RUNS)), (0, 0));
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
+}
+
+#[test]
+fn expiry_of_a_task_leaves_no_row_of_a_large_run() {
+    let (mut m, task, run) = start(map_reduce());
+    m.evaluate_list(run, 5000);
+    m.drain(run);
+    (0..6).for_each(|_| drop(m.finish_steps(&[])));
+    m.delete("flow", false);
+    m.now = m.now.saturating_add(Millis::from_days(1));
+    m.run(Command::ExpireTask { task, max_lines: 100 });
+    assert!(m.drain(run) > 0, "removal takes several entries");
+    m.run(Command::ExpireTask { task, max_lines: 100 });
+    assert_eq!([schema::STEPS, schema::GRAPHS, schema::RUNS, schema::TASKS].map(|family| m.rows(family)), [0; 4]);
+}
+
+#[test]
+fn large_graph_is_deleted_with_its_version() {
+    let steps: serde_json::Map<_, _> = (0..200).map(|step| (format!("s{step}"), work(&[]))).collect();
+    let mut m = Machine::new();
+    m.create("flow", spec(json!({"steps": steps})), None);
+    m.put("flow", crate::apply::testing::queue_task(), None);
+    assert_eq!(m.rows(schema::GRAPHS), 0);
+}
+
+#[test]
+fn workflows_that_call_each_other_are_refused() {
+    let calls = |task: &str| spec(json!({"steps": {"call": {"task": task}}}));
+    let mut m = Machine::new();
+    m.create("a", calls("b"), None);
+    m.create("b", calls("c"), None);
+    let follows_a = TaskSpec { on_success: Some("a".into()), ..crate::apply::testing::queue_task() };
+    for definition in [calls("a"), calls("c"), follows_a] {
+        assert_eq!(code(&m.put("c", definition, None)), Some(Code::InvalidField));
+    }
+}

@@ -1,0 +1,116 @@
+//! Checks that the rows of workflow runs agree with each other and with their runs.
+
+use std::collections::BTreeSet;
+
+use campanile_model::{Phase, RunId, StepCounts, StepKey, StepRow, StepSet, StepStage, StepState, Timer, WorkflowRun};
+
+use super::{Rows, Violations};
+use crate::error::StoreResult;
+use crate::schema;
+use crate::view::View;
+
+impl View {
+    pub(super) fn check_workflows(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
+        let prefixes = |family, length: usize| -> StoreResult<BTreeSet<Vec<u8>>> {
+            self.scan_all(family).map(|row| Ok(row?.0[..length].to_vec())).collect()
+        };
+        let workflows = rows.specs.iter().filter(|(_, spec)| spec.target.workflow().is_some());
+        violations.require(
+            prefixes(schema::GRAPHS, 12)?.iter().eq(workflows.map(|(key, _)| key)),
+            || "the compiled graphs are not those of the stored workflows",
+        );
+        let (mut with_rows, mut evaluated, mut owned) = (prefixes(schema::STEPS, 8)?, Vec::new(), BTreeSet::new());
+        let runs = || rows.live.values().chain(rows.finished.values());
+        let mut states = Vec::new();
+        for run in runs() {
+            // A run that is not a workflow has rows only for the steps that wait for it.
+            if run.flow.as_ref().is_some_and(|flow| flow.flow.is_followed)
+                && (run.finished_at.is_none() || run.is_on_end_due())
+            {
+                with_rows.remove(&schema::run_key(run.id)[..]);
+            }
+            let Some(workflow) = self.workflow_run(run.id)? else {
+                violations
+                    .require(!run.is_workflow() || run.state.is_finished(), || format!("run {} has no steps", run.id));
+                continue;
+            };
+            with_rows.remove(&schema::run_key(run.id)[..]);
+            evaluated.extend(workflow.needs_evaluation().then_some(run.id));
+            let has_ended = workflow.forced || workflow.phase >= Phase::Done;
+            violations.require(has_ended == run.state.is_finished(), || {
+                format!("run {} is {:?}, but its workflow is in phase {:?}", run.id, run.state, workflow.phase)
+            });
+            let timers = rows.timers.get(&Timer::Retry(run.id)).into_iter().flatten();
+            let mut times = timers.filter(|timer| timer.token == Some(run.token)).map(|timer| timer.key.wake_at);
+            violations.require(workflow.wake_at.is_none_or(|wake_at| times.any(|at| at == wake_at)), || {
+                format!("workflow run {} has no timer at {:?}", run.id, workflow.wake_at)
+            });
+            owned.extend(
+                schema::removable_step_rows(self.read(), run.id, usize::MAX)?.iter().filter_map(|row| row.owned_run),
+            );
+            if workflow.phase <= Phase::Done {
+                self.check_steps(&workflow, rows, violations)?;
+            }
+            states.push(workflow);
+        }
+        for workflow in &states {
+            let reads = |other: &&WorkflowRun| {
+                other.phase < Phase::Done && other.retry.as_ref().is_some_and(|source| source.run == workflow.id)
+            };
+            violations.require(states.iter().filter(reads).count() == workflow.readers as usize, || {
+                format!("workflow run {} counts {} retries that read it", workflow.id, workflow.readers)
+            });
+        }
+        evaluated.sort_unstable();
+        violations.require(with_rows.is_empty(), || format!("rows of steps belong to no run: {with_rows:02x?}"));
+        violations.require(self.runs_to_evaluate(RunId(0), usize::MAX)? == evaluated, || {
+            format!("the runs that are listed for evaluation are not {evaluated:?}")
+        });
+        let step_runs: BTreeSet<RunId> = runs().filter(|run| run.owned_step().is_some()).map(|run| run.id).collect();
+        violations.require(step_runs == owned, || format!("steps own the runs {owned:?}, but there are {step_runs:?}"));
+        Ok(())
+    }
+
+    /// Recomputes a workflow run's counts and sets from the rows of its steps.
+    fn check_steps(&self, run: &WorkflowRun, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
+        let (id, mut counts) = (run.id, StepCounts::waiting(run.graph.steps));
+        let (mut active, mut permits) = (StepSet::default(), 0);
+        for step in 0..run.graph.all_steps {
+            let (row, undo) = (self.step_row(id, StepKey::whole(step))?, self.step_row(id, StepKey::undo(step))?);
+            counts.shift(u32::from(step < run.graph.steps), StepState::Waiting, row.stage.state());
+            let is_active = |row: &StepRow| !matches!(row.stage, StepStage::Waiting | StepStage::Ended(_));
+            if is_active(&row) || is_active(&undo) {
+                active.insert(step);
+                permits += row.items.map_or(1, |items| items.counts.running.max(1));
+            }
+            let items = (0..row.items.map_or(0, |items| items.started))
+                .map(|item| self.step_row(id, StepKey::item(step, item)));
+            let items = items.collect::<StoreResult<Vec<_>>>()?;
+            let running = items.iter().filter(|item| is_active(item)).count() as u32;
+            violations.require(running == row.items.map_or(0, |items| items.counts.running), || {
+                format!("step {step} of run {id} has {running} running items, but counts {:?}", row.items)
+            });
+            for part in items.iter().chain([&row, &undo]) {
+                let is_live = part.run.is_some_and(|run| rows.live.contains_key(&run));
+                violations.require(is_live || part.stage != StepStage::Started, || {
+                    format!("step {step} of run {id} waits for {:?}, which is not live", part.run)
+                });
+                violations.require(
+                    part.until.is_none_or(|until| run.wake_at.is_some_and(|at| at <= until.max(self.time()))),
+                    || {
+                        format!(
+                            "step {step} of run {id} waits until {:?}, but the run wakes at {:?}",
+                            part.until, run.wake_at
+                        )
+                    },
+                );
+            }
+        }
+        violations.require((counts, &active, permits) == (run.counts, &run.active, run.permits), || {
+            format!("the steps of run {id} add up to {counts:?}, {active:?} and {permits} permits, but it has {run:?}")
+        });
+        violations
+            .require(run.graph.parallel.is_none_or(|max| permits <= max), || format!("run {id} exceeds `parallel`"));
+        Ok(())
+    }
+}
