@@ -58,7 +58,7 @@ mod tests {
 
     fn captured(bytes: &[u8]) -> Captured {
         let mut captured = Captured::default();
-        bytes.chunks(5).for_each(|chunk| drop(captured.add(chunk)));
+        assert_eq!(bytes.chunks(5).all(|chunk| captured.add(chunk)), bytes.len() <= limits::OUTPUT_BYTES + 2);
         captured
     }
 
