@@ -65,16 +65,17 @@ class Case(unittest.TestCase):
     def send_as(self, token, method, path, body=None):
         return self.node.send(method, path, body, {"authorization": f"Bearer {token}"})
 
-    def receiver(self, tls=None, status=204):
-        """Returns a webhook target, and a queue of the headers of the requests that it gets."""
+    def receiver(self, tls=None, status=204, reply=lambda headers, body: b""):
+        """Returns a webhook target, and a queue of the headers of its requests. `reply` makes each response's body."""
         received = queue.Queue()
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self):
-                self.rfile.read(int(self.headers.get("content-length", 0)))
+                body = self.rfile.read(int(self.headers.get("content-length", 0)))
                 received.put(self.headers)
                 self.send_response(status)
                 self.end_headers()
+                self.wfile.write(reply(self.headers, body))
 
             def log_message(self, *_):
                 pass
@@ -82,7 +83,7 @@ class Case(unittest.TestCase):
         server = self.enterContext(ThreadingHTTPServer((HOST, 0), Handler))
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         self.addCleanup(server.shutdown)
         return {"url": f"{'https' if tls else 'http'}://{HOST}:{server.server_port}/"}, received
 
