@@ -15,7 +15,7 @@ from campanile_client import Client
 from campanile_client import models as m
 from campanile_client.api.cluster import get_cluster
 from campanile_client.api.namespaces import create_namespace, get_namespace
-from campanile_client.api.runs import get_ledger, get_run, list_runs
+from campanile_client.api.runs import get_ledger, get_run, list_runs, retry_run
 from campanile_client.api.tasks import (
     create_batch,
     create_task,
@@ -38,6 +38,7 @@ from campanile_client.api.work import (
     put_queue,
     why,
 )
+from campanile_client.api.workflows import list_steps, pause_run, resume_run, signal_step
 from campanile_client.types import File
 
 from check import DEADLINE_SECONDS, poll
@@ -227,6 +228,29 @@ def a_scheduled_run_is_in_the_ledger_and_says_why_it_waits(client: Client) -> No
     assert (line.kind, line.origin) == (m.Kind.FIRED, m.OriginView.SCHEDULE), line
     reason = expect(m.WhyView, why.sync(NS, line.run, client=client))
     assert (reason.state, reason.why) == (m.RunState.PENDING, m.Why.QUEUE_PAUSED), reason
+
+
+@check
+def a_workflow_is_written_signalled_and_retried(client: Client) -> None:
+    steps = m.WorkflowSteps()
+    steps["approve"] = m.Step(signal=m.Signal(fail_unless="output.ok"))
+    steps["each"] = m.Step(needs=["approve"], join=1, for_each=m.ForEach(items=[1, 2]), sleep="0s")
+    steps["never"] = m.Step(if_="false", target=m.TargetQueue(m.QueueTarget(name="steps")), with_={"n": "payload.n"})
+    task = put_and_read(client, "workflow", m.TaskSpecSentBack(target=m.TargetWorkflow(m.Workflow(steps=steps))))
+    assert expect(m.TargetWorkflow, task.target).workflow.steps.to_dict() == steps.to_dict(), task.target
+
+    run = expect(m.Triggered, trigger_task.sync(NS, "workflow", client=client)).run
+    assert expect(m.RunView, pause_run.sync(NS, run, client=client)).paused is True
+    assert not expect(m.RunView, resume_run.sync(NS, run, client=client)).paused
+    signal = m.SignalRequest(output={"ok": True})
+    assert expect(m.StepView, signal_step.sync(NS, run, "approve", client=client, body=signal)).step == "approve"
+    poll("the run to succeed", lambda: get_run.sync(NS, run, client=client).state == m.RunState.SUCCEEDED)
+    listed = expect(m.PageStepView, list_steps.sync(NS, run, client=client)).items
+    assert [step.state for step in listed] == [m.StepState.SUCCEEDED] * 2 + [m.StepState.SKIPPED], listed
+    assert expect(m.StepCounts, listed[1].items).succeeded == 2, listed
+
+    retry = m.RetryRequest(from_=["each"], version=m.RetryVersion.LATEST)
+    assert expect(m.Triggered, retry_run.sync(NS, run, client=client, body=retry)).kept == 2
 
 
 @check
