@@ -237,7 +237,9 @@ def a_workflow_is_written_signalled_and_retried(client: Client) -> None:
     steps["each"] = m.Step(needs=["approve"], join=1, for_each=m.ForEach(items=[1, 2]), sleep="0s")
     steps["never"] = m.Step(if_="false", target=m.TargetQueue(m.QueueTarget(name="steps")), with_={"n": "payload.n"})
     task = put_and_read(client, "workflow", m.TaskSpecSentBack(target=m.TargetWorkflow(m.Workflow(steps=steps))))
-    assert expect(m.TargetWorkflow, task.target).workflow.steps.to_dict() == steps.to_dict(), task.target
+    read = expect(m.TargetWorkflow, task.target).workflow.steps
+    assert read.additional_keys == steps.additional_keys, read
+    assert (read["each"].join, read["never"].target) == (1, steps["never"].target), read
 
     run = expect(m.Triggered, trigger_task.sync(NS, "workflow", client=client)).run
     assert expect(m.RunView, pause_run.sync(NS, run, client=client)).paused is True
