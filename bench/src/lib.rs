@@ -17,3 +17,4 @@ pub mod receiver;
 pub mod report;
 pub mod scenarios;
 pub mod settle;
+pub mod workflow;

@@ -16,11 +16,12 @@ mod queues;
 mod soak;
 mod submit;
 mod tasks;
+mod workflows;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 pub use soak::SHORTEST as SHORTEST_SOAK;
@@ -28,6 +29,7 @@ pub use soak::SHORTEST as SHORTEST_SOAK;
 use crate::baselines::{self, beanstalkd};
 use crate::cluster::{ClusterOptions, ProcessCluster};
 use crate::report::{Floor, Report, Row, load_average, merge};
+use crate::workflow::Graph;
 
 #[derive(Clone, Debug)]
 pub struct BenchOptions {
@@ -45,6 +47,8 @@ pub struct BenchOptions {
     pub runs: u32,
     /// The parent of the nodes' temporary directories.
     pub scratch: PathBuf,
+    /// The graph of the row `workflow_file`, which is left out without one.
+    pub graph: Option<Graph>,
 }
 
 impl BenchOptions {
@@ -108,6 +112,12 @@ enum Scenario {
     ShardMove,
     Rebalance,
     RebalanceNodes,
+    WorkflowChain,
+    WorkflowDiamonds,
+    WorkflowFanOut,
+    WorkflowLarge,
+    WorkflowFile,
+    WorkflowWaiting,
     Pending,
     Overdue,
     Growth,
@@ -115,7 +125,7 @@ enum Scenario {
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 30] = [
+const SCENARIOS: [Scenario; 36] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
@@ -142,6 +152,12 @@ const SCENARIOS: [Scenario; 30] = [
     Scenario::ShardMove,
     Scenario::Rebalance,
     Scenario::RebalanceNodes,
+    Scenario::WorkflowChain,
+    Scenario::WorkflowDiamonds,
+    Scenario::WorkflowFanOut,
+    Scenario::WorkflowLarge,
+    Scenario::WorkflowFile,
+    Scenario::WorkflowWaiting,
     Scenario::Pending,
     Scenario::Overdue,
     Scenario::Growth,
@@ -185,6 +201,12 @@ impl Scenario {
             Self::ShardMove => vec![placement::MOVE.into()],
             Self::Rebalance => vec![placement::REBALANCE.into()],
             Self::RebalanceNodes => vec![placement::REBALANCE_NODES.into()],
+            Self::WorkflowChain => vec![workflows::CHAIN.into()],
+            Self::WorkflowDiamonds => vec![workflows::DIAMONDS.into()],
+            Self::WorkflowFanOut => vec![workflows::FAN_OUT.into()],
+            Self::WorkflowLarge => vec![workflows::LARGE.into()],
+            Self::WorkflowFile => vec![workflows::FILE.into()],
+            Self::WorkflowWaiting => vec![workflows::WAITING_RSS.into(), workflows::WAITING_CPU.into()],
             Self::Overdue => vec![overdue::OVERDUE.into(), overdue::RSS.into(), overdue::LATENESS.into()],
             Self::Growth => growth::names(),
             Self::Soak => {
@@ -205,7 +227,8 @@ impl Scenario {
     /// Returns whether the scenario takes too long to repeat.
     fn is_long(self) -> bool {
         let is_short = matches!(self, Self::SubmitSingle { .. } | Self::SubmitBatch { .. } | Self::DeliverBurst);
-        !is_short && self != Self::SecuredSubmit
+        let is_short_workflow = matches!(self, Self::WorkflowChain | Self::WorkflowDiamonds | Self::WorkflowFanOut);
+        !is_short && !is_short_workflow && self != Self::SecuredSubmit
     }
 
     /// Returns the baseline that the scenario's rates are compared with.
@@ -223,6 +246,8 @@ impl Scenario {
             Self::SecuredSubmit | Self::SecuredLateness => baselines::APPENDS,
             Self::Commands | Self::ShardMove => baselines::APPENDS,
             Self::Rebalance | Self::RebalanceNodes => baselines::APPENDS,
+            Self::WorkflowChain | Self::WorkflowDiamonds | Self::WorkflowFanOut => baselines::APPENDS,
+            Self::WorkflowLarge | Self::WorkflowFile | Self::WorkflowWaiting => baselines::APPENDS,
             Self::Pending | Self::Overdue | Self::Growth | Self::Soak => baselines::APPENDS,
         }
     }
@@ -253,6 +278,12 @@ impl Scenario {
             Self::ShardMove => placement::shard_move(options).await,
             Self::Rebalance => placement::rebalance(options).await,
             Self::RebalanceNodes => placement::rebalance_nodes(options).await,
+            Self::WorkflowChain => workflows::chain(options).await,
+            Self::WorkflowDiamonds => workflows::diamonds(options).await,
+            Self::WorkflowFanOut => workflows::fan_out(options).await,
+            Self::WorkflowLarge => workflows::large(options).await,
+            Self::WorkflowFile => workflows::file(options).await,
+            Self::WorkflowWaiting => workflows::waiting(options).await,
             Self::Overdue => overdue::measure(options).await,
             Self::Growth => growth::measure(options).await,
             Self::Soak => soak::measure(options).await,
@@ -276,12 +307,18 @@ pub fn row_name(pattern: &str) -> Result<String, String> {
 
 /// Runs the selected benchmarks, and calls `report_progress` before each step.
 pub async fn run(options: &BenchOptions, mut report_progress: impl FnMut(&str)) -> Result<Report> {
+    let needs_graph = options.only.iter().any(|name| name == workflows::FILE);
+    ensure!(!needs_graph || options.graph.is_some(), "{} needs a graph; give one with --graph", workflows::FILE);
     std::fs::create_dir_all(&options.scratch).with_context(|| format!("creating {}", options.scratch.display()))?;
     let load = load_average();
     let within = options.size(Duration::from_secs(3), Duration::from_secs(1));
     let mut results = baselines::measure(&options.scratch, within, &mut report_progress).await?;
     let baselines = results.clone();
     for scenario in SCENARIOS.into_iter().filter(|scenario| scenario.is_selected(&options.only, options.full)) {
+        if scenario == Scenario::WorkflowFile && options.graph.is_none() {
+            report_progress(&format!("skipping {}, which needs --graph", workflows::FILE));
+            continue;
+        }
         let names = scenario.names().join(", ");
         let count = if scenario.is_long() { 1 } else { options.runs };
         let mut repetitions = Vec::new();

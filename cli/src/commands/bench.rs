@@ -4,9 +4,11 @@ use std::path::PathBuf;
 
 use campanile_bench::report::Report;
 use campanile_bench::scenarios::{self, BenchOptions};
+use campanile_bench::workflow::Graph;
 use campanile_model::Millis;
 use clap::Args;
 
+use super::definition::read_text;
 use super::dev::{block_on, current_exe, to_failure};
 use super::failure::Failure;
 use super::output::Output;
@@ -31,6 +33,9 @@ pub struct Bench {
     /// Directory for the nodes' data, on the disk that you want to measure
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir(), hide_default_value = true)]
     scratch: PathBuf,
+    /// Graph for the benchmark workflow_file: JSON with each step's needs, as in `{"steps": {"a": [], "b": ["a"]}}`
+    #[arg(long, value_name = "FILE")]
+    graph: Option<String>,
     /// Also write the JSON report to this file
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -44,6 +49,10 @@ fn soak(text: &str) -> Result<Millis, String> {
     Ok(span)
 }
 
+fn read_graph(file: &str) -> Result<Graph, Failure> {
+    Graph::parse(&read_text(file)?).map_err(|error| Failure::usage(format!("{file}: {error:#}")))
+}
+
 impl Bench {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
         let options = BenchOptions {
@@ -54,6 +63,7 @@ impl Bench {
             soak: self.soak.to_std(),
             runs: if self.quick { 1 } else { self.runs },
             scratch: self.scratch,
+            graph: self.graph.as_deref().map(read_graph).transpose()?,
         };
         let report = block_on(async { scenarios::run(&options, |note| output.note(note)).await.map_err(to_failure) })?;
         if let Some(path) = &self.out {
