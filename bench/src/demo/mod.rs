@@ -1,12 +1,13 @@
 //! The demo: three processes run a real workload, the leader is killed halfway, and the result is checked at the end.
 //!
 //! The steps: start the cluster and a webhook receiver; submit a crontab, repeating tasks and a steady stream of
-//! one-time tasks; show progress; kill the leader with SIGKILL and restart it; stop the workload, wait for it to
-//! finish, and compare what fired and was delivered with what was due.
+//! one-time tasks; show progress; start a workflow; kill the leader with SIGKILL and restart it; stop the workload,
+//! wait for it to finish, compare what fired and was delivered with what was due, and check the workflow's steps.
 
 mod monitor;
 mod oracle;
 mod screen;
+mod workflow;
 mod workload;
 
 use std::net::SocketAddr;
@@ -26,6 +27,7 @@ use crate::latency::Latencies;
 use crate::receiver::Receiver;
 use monitor::Monitor;
 use screen::{Screen, print};
+use workflow::DemoWorkflow;
 use workload::SharedSubmissions;
 
 /// The address that the example crontab sends its webhooks to.
@@ -97,13 +99,14 @@ async fn run_until(options: DemoOptions, screen: &Screen, end: impl Future<Outpu
     );
     let repeating = workload::create_repeating(&client, &receiver.url(), start, stop, &submissions).await?;
     screen.event(format!("created {repeating} repeating tasks; submitting one-time tasks"));
+    let mut workflow = DemoWorkflow::create(&client).await?;
     let (stop_submits, stopped) = tokio_watch::channel(false);
     let submits =
         tokio::spawn(workload::submit_one_shots(client.clone(), receiver.url(), submissions.clone(), stopped));
 
     let mut monitor = Monitor::new(&cluster, &receiver, &submissions);
     let kill_after = options.duration.map_or(KILL_AFTER, |duration| duration / 2);
-    monitor_and_kill_leader(&mut cluster, &mut monitor, screen, kill_after, end).await?;
+    monitor_and_kill_leader(&mut cluster, &mut monitor, &mut workflow, screen, kill_after, end).await?;
 
     screen.event("stopping the workload");
     stop_submits.send_replace(true);
@@ -113,13 +116,18 @@ async fn run_until(options: DemoOptions, screen: &Screen, end: impl Future<Outpu
         workload::stop_repeating(&client, &submissions).await?;
     }
     workload::resolve_unanswered(&client, &submissions, SETTLE).await?;
+    let steps = workflow.finish(&cluster, screen, SETTLE).await;
+    if let Err(error) = &steps {
+        // A run that has not ended also stops the next check, and then there is no summary.
+        screen.event(format!("the workflow failed its check: {error:#}"));
+    }
     let verdict = settle_and_check(&cluster, &receiver, &submissions, screen).await?;
     screen.finish();
     let refused = workload::with(&submissions, |submissions| std::mem::take(&mut submissions.refused));
-    summarise(&verdict, &monitor, &refused);
+    summarise(&verdict, &monitor, &refused, &steps);
     cluster.shutdown(SHUTDOWN).await.context("stopping the nodes")?;
     let took_over = monitor.takeover_ms().is_some() || !monitor.was_killed();
-    Ok(verdict.passed() && refused.is_empty() && took_over)
+    Ok(verdict.passed() && refused.is_empty() && took_over && steps.is_ok())
 }
 
 /// Starts the receiver on the port that the example crontab names, or on a free port if that is in use.
@@ -137,10 +145,11 @@ fn show_addresses(cluster: &ProcessCluster, receiver: &Receiver, screen: &Screen
     screen.event(format!("receiver: {}", receiver.url()));
 }
 
-/// Shows progress until `end`, and meanwhile kills and restarts the leader.
+/// Shows progress until `end`, and meanwhile starts the workflow, and kills and restarts the leader.
 async fn monitor_and_kill_leader(
     cluster: &mut ProcessCluster,
     monitor: &mut Monitor<'_>,
+    workflow: &mut DemoWorkflow,
     screen: &Screen,
     kill_after: Duration,
     end: impl Future<Output = Result<()>>,
@@ -148,6 +157,7 @@ async fn monitor_and_kill_leader(
     let mut ticks = interval(Duration::from_millis(100));
     let mut tick = 0_u32;
     let mut kill_at = Some(Instant::now() + kill_after);
+    let mut trigger_at = Some(Instant::now() + kill_after.saturating_sub(workflow::LEAD));
     let mut restart: Option<(NodeId, Instant)> = None;
     tokio::pin!(end);
     loop {
@@ -159,12 +169,18 @@ async fn monitor_and_kill_leader(
                 }
                 return Ok(());
             }
-            () = sleep_until_some(kill_at) => {
+            () = sleep_until_some(trigger_at) => {
+                trigger_at = None;
+                workflow.trigger(screen).await?;
+            }
+            () = sleep_until_some(kill_at), if trigger_at.is_none() => {
                 kill_at = None;
                 let view = cluster.leader_view(LEADER_WAIT).await?;
                 let pid = cluster.node(view.node).pid().unwrap_or_default();
                 cluster.kill9(view.node)?;
-                monitor.killed(view.node, Micros::now());
+                let killed_at = Micros::now();
+                monitor.killed(view.node, killed_at);
+                workflow.killed(killed_at);
                 screen.event(format!("killed the leader: kill -9 {pid} (node {}, term {})", view.node, view.term));
                 restart = Some((view.node, Instant::now() + DOWNTIME));
             }
@@ -177,6 +193,7 @@ async fn monitor_and_kill_leader(
                 if let Some(event) = monitor.poll().await {
                     screen.event(event);
                 }
+                workflow.show_progress(screen);
                 if tick.is_multiple_of(10) {
                     screen.status(monitor.status_line());
                 }
@@ -217,7 +234,7 @@ async fn settle_and_check(
     Ok(check_history(&expected, &committed, &receiver.received()))
 }
 
-fn summarise(verdict: &Verdict, monitor: &Monitor<'_>, refused: &[String]) {
+fn summarise(verdict: &Verdict, monitor: &Monitor<'_>, refused: &[String], steps: &Result<String>) {
     let takeover = match (monitor.was_killed(), monitor.takeover_ms()) {
         (false, _) => "not killed".into(),
         (true, Some(millis)) => format!("killed; next on-time fire {millis:.0} ms later"),
@@ -236,6 +253,10 @@ fn summarise(verdict: &Verdict, monitor: &Monitor<'_>, refused: &[String]) {
     print(&format!("lateness      {}", lateness(monitor.steady())));
     print(&format!("  in takeover {}", lateness(monitor.in_takeover())));
     print(&format!("leader        {takeover}"));
+    match steps {
+        Ok(steps) => print(&format!("workflow      {steps}")),
+        Err(error) => print(&format!("workflow      FAILED: {error:#}")),
+    }
     for error in refused.iter().take(3) {
         print(&format!("submit failed: {error}"));
     }
