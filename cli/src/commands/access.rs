@@ -154,7 +154,8 @@ pub enum Role {
     Set {
         #[arg(value_name = "NAME")]
         name: String,
-        /// read, write, run, exec, allow_denied_networks, work, operate, observe, namespaces, cluster, access or audit
+        /// read, write, run, exec, allow_denied_networks, capture, work, operate, observe, namespaces, cluster, access
+        /// or audit
         #[arg(value_name = "PERMISSION", required = true, value_parser = parse_permission)]
         rights: Vec<Right>,
         /// Whether tokens created by a caller with this role must expire no later than that caller [default: unchanged]
@@ -206,7 +207,7 @@ impl Role {
 
 fn format_roles(roles: &[RoleView]) -> String {
     let rows = roles.iter().map(|role| {
-        let rights: Vec<&str> = role.rights.iter().map(|right| right.as_str()).collect();
+        let rights: Vec<&str> = role.rights.iter().chain(&role.more_rights).map(|right| right.as_str()).collect();
         let limit = if role.tokens_expire_with_maker { " (tokens expire with their creator)" } else { "" };
         vec![role.name.clone(), rights.join(", ") + limit]
     });

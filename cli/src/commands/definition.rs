@@ -1,15 +1,13 @@
 //! Builds a task definition from a file, from flags, or from both. Flags override the file or the current definition.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 
 use campanile_client::NamedTask;
-use campanile_model::api::READ_ONLY_FIELDS;
-use campanile_model::json::{self, InvalidJson, Text};
+use campanile_model::json::InvalidJson;
 use campanile_model::secrets::has_only_references;
 use campanile_model::{
-    CatchUpPolicy, Code, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Rejection, Schedule, Target, TaskId,
-    TaskSpec, Timestamp,
+    CatchUpPolicy, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Schedule, TaskSpec, Timestamp, Workflow,
 };
 use campanile_timer::{unify_zone, zone_in};
 use clap::Args;
@@ -18,10 +16,11 @@ use serde::Serialize;
 use super::failure::Failure;
 use super::words::{self, words};
 
+mod file;
 mod flow;
-mod from_toml;
 mod target;
 
+pub use file::{FileTask, read_tasks};
 use flow::FlowFlags;
 use target::TargetFlags;
 pub use target::{http_target, switch_target_kind};
@@ -29,12 +28,16 @@ pub use target::{http_target, switch_target_kind};
 /// The sources of a task definition: a file and flags.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Definition {
-    /// Read the definition from a JSON or TOML (.toml) file, or JSON from standard input (-)
+    /// Read the definition from a YAML, JSON or TOML (.toml) file, or YAML or JSON from standard input (-)
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<String>,
 
     #[command(flatten)]
     flags: Flags,
+
+    /// The file's tasks, once it is read.
+    #[arg(skip)]
+    read: OnceCell<Vec<FileTask>>,
 }
 
 /// The fields of a definition as flags. A field without a flag keeps its value. Schedule flags replace the schedules of
@@ -115,9 +118,9 @@ struct Flags {
     #[command(flatten)]
     flow: FlowFlags,
     /// Remove a field: cron, at, delay, every, repeat, payload, label.KEY, header.NAME, signing-secret,
-    /// follow-redirects, allow-denied-networks, fair-key, worker-label.KEY, arg, env.NAME, cwd, user, deadline,
-    /// start-at, end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by, shards, broadcast,
-    /// success-ratio, on-success, on-failure, on-end or callback; repeatable
+    /// follow-redirects, allow-denied-networks, capture, fair-key, worker-label.KEY, arg, env.NAME, cwd, user,
+    /// deadline, start-at, end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by, shards,
+    /// broadcast, success-ratio, on-success, on-failure, on-end or callback; repeatable
     #[arg(long, value_name = "FIELD")]
     remove: Vec<String>,
     /// What to do with the task after its last occurrence [default: keep]
@@ -127,25 +130,25 @@ struct Flags {
 
 impl Definition {
     /// Builds a new definition: applies the flags to the file's definition, or to an empty one.
-    pub fn into_spec(self) -> Result<TaskSpec, Failure> {
+    pub fn new_spec(&self) -> Result<TaskSpec, Failure> {
         let base = match (&self.file, self.flags.target.selected_target()) {
-            (Some(file), _) => read_one(file)?.spec,
+            (Some(file), _) => self.only_task(file)?.spec.clone(),
             (None, Some(target)) => TaskSpec::new(Vec::new(), target),
             (None, None) => {
                 let message = "a task needs a target: give --url, --queue, --exec, --shell or --handler, or a definition with --file";
                 return Err(Failure::usage(message));
             }
         };
-        self.flags.apply_to(base)
+        self.flags.clone().apply_to(base)
     }
 
     /// Builds the tasks to create: one from the flags, or all in the file, each with its state. `name` overrides the
     /// name of a single task, and is an error for a list.
-    pub fn into_tasks(self, name: Option<String>) -> Result<Vec<NamedTask>, Failure> {
-        let Some(file) = self.file.clone() else {
-            return Ok(vec![NamedTask { name, state: None, decided_until: None, spec: self.into_spec()? }]);
+    pub fn new_tasks(&self, name: Option<String>) -> Result<Vec<NamedTask>, Failure> {
+        let Some(file) = &self.file else {
+            return Ok(vec![NamedTask { name, state: None, decided_until: None, spec: self.new_spec()? }]);
         };
-        let mut tasks = read_all(&file)?;
+        let mut tasks: Vec<NamedTask> = self.file_tasks(file)?.iter().map(|read| read.task.clone()).collect();
         match &mut tasks[..] {
             [task] => task.name = name.or(task.name.take()),
             _ if name.is_some() => {
@@ -153,25 +156,46 @@ impl Definition {
             }
             _ => {}
         }
-        for task in &mut tasks {
-            task.spec = self.flags.clone().apply_to(task.spec.clone())?;
-        }
-        Ok(tasks)
+        tasks.into_iter().map(|task| Ok(NamedTask { spec: self.flags.clone().apply_to(task.spec)?, ..task })).collect()
     }
 
     /// Builds the updated definition of task `name`. A file replaces `current`, and flags change single fields.
-    pub fn update(self, name: &str, mut current: TaskSpec) -> Result<TaskSpec, Failure> {
+    pub fn update(&self, name: &str, mut current: TaskSpec) -> Result<TaskSpec, Failure> {
         // Definitions stored by earlier builds may have time zones that are not normalized.
         current.schedules.iter_mut().for_each(unify_zone);
-        let Some(file) = &self.file else { return self.flags.apply_to(current) };
-        let task = read_one(file)?;
-        if let Some(other) = task.name.filter(|other| other != name) {
+        let Some(file) = &self.file else { return self.flags.clone().apply_to(current) };
+        let task = self.only_task(file)?;
+        if let Some(other) = task.name.as_ref().filter(|other| *other != name) {
             let why = format!(
                 "{file} defines {other:?}, not {name:?}: remove the name from the file to use it for another task"
             );
             return Err(Failure::usage(why));
         }
-        self.flags.apply_to(task.spec)
+        self.flags.clone().apply_to(task.spec.clone())
+    }
+
+    /// Adds the position in the file, if there is one, to the cluster's error about the task that was built as number
+    /// `index`.
+    pub fn locate(&self, index: usize, sent: &NamedTask, error: impl Into<Failure>) -> Failure {
+        match self.read.get().and_then(|tasks| tasks.get(index)) {
+            Some(task) => task.locate(sent, error),
+            None => error.into(),
+        }
+    }
+
+    fn file_tasks(&self, file: &str) -> Result<&[FileTask], Failure> {
+        if let Some(tasks) = self.read.get() {
+            return Ok(tasks);
+        }
+        let tasks = read_tasks(file)?;
+        Ok(self.read.get_or_init(|| tasks))
+    }
+
+    fn only_task(&self, file: &str) -> Result<&NamedTask, Failure> {
+        match self.file_tasks(file)? {
+            [only] => Ok(&only.task),
+            tasks => Err(Failure::usage(format!("{file} lists {} tasks, but this command takes one", tasks.len()))),
+        }
     }
 }
 
@@ -192,6 +216,10 @@ impl Flags {
         set_cron_options(&mut spec.schedules, self.tz, self.dst)?;
 
         self.target.apply_to(&mut spec)?;
+        if spec.target.workflow().is_some() && (self.timeout.is_some() || self.max_attempts.is_some()) {
+            let why = "a workflow has no --timeout or --max-attempts: use --deadline, or set them for its steps";
+            return Err(Failure::usage(why));
+        }
         if let Some(text) = self.payload {
             // `--payload null` removes the payload.
             spec.payload = Some(parse_payload(&text)?).filter(|payload| payload.as_str() != "null");
@@ -372,7 +400,14 @@ fn flatten(path: &str, value: &serde_json::Value, fields: &mut BTreeMap<String, 
     match value {
         serde_json::Value::Object(parts) => {
             for (name, part) in parts {
-                flatten(&if path.is_empty() { name.clone() } else { format!("{path}.{name}") }, part, fields);
+                // Steps have the same paths as in the list of secrets.
+                let path = match path {
+                    "" => name.clone(),
+                    "target.workflow.steps" => Workflow::step_path(name, false),
+                    "target.workflow.finally" => Workflow::step_path(name, true),
+                    _ => format!("{path}.{name}"),
+                };
+                flatten(&path, part, fields);
             }
         }
         serde_json::Value::Array(items) if path == "schedules" => {
@@ -384,7 +419,12 @@ fn flatten(path: &str, value: &serde_json::Value, fields: &mut BTreeMap<String, 
 
 /// Parses the value of `--payload`.
 pub fn parse_payload(text: &str) -> Result<Json, Failure> {
-    text.parse().map_err(|error: InvalidJson| Failure::usage(format!("--payload: {error}")))
+    parse_json("--payload", text)
+}
+
+/// Parses an argument that is JSON. `name` names it in the error.
+pub fn parse_json(name: &str, text: &str) -> Result<Json, Failure> {
+    text.parse().map_err(|error: InvalidJson| Failure::usage(format!("{name}: {error}")))
 }
 
 /// Applies `--tz` and `--dst` to every cron schedule of the task.
@@ -401,102 +441,6 @@ fn set_cron_options(schedules: &mut [Schedule], tz: Option<String>, new_dst: Opt
         return Err(Failure::usage("--tz and --dst need a cron schedule, and the task has none"));
     }
     Ok(())
-}
-
-/// Reads a file that holds a single definition.
-fn read_one(file: &str) -> Result<NamedTask, Failure> {
-    parse_task(file, Text::of(&read_json(file)?))
-}
-
-/// Reads a file that holds one definition, an array of them, or the output of `task list --json`.
-fn read_all(file: &str) -> Result<Vec<NamedTask>, Failure> {
-    let text = read_json(file)?;
-    let root = Text::of(&text);
-    let page = root.fields().unwrap_or_default();
-    if page.contains_key("items") && page.get("next_page_token").is_some_and(|token| token.read::<String>().is_ok()) {
-        let why =
-            format!("{file} holds only one page of a list: export all tasks with `campanile task list --all --json`");
-        return Err(Failure::rejected(Code::InvalidField, why));
-    }
-    match page.get("items").unwrap_or(&root).items() {
-        Some(tasks) => parse_tasks(file, tasks),
-        None => Ok(vec![parse_task(file, root)?]),
-    }
-}
-
-/// Parses a list of definitions. If any are invalid, the error names all of them.
-fn parse_tasks(file: &str, tasks: Vec<Text<'_>>) -> Result<Vec<NamedTask>, Failure> {
-    let (count, mut parsed, mut errors) = (tasks.len(), Vec::new(), Vec::new());
-    for (index, task) in tasks.into_iter().enumerate() {
-        let name = task.fields().and_then(|fields| fields.get("name")?.read::<String>().ok()).unwrap_or_default();
-        match parse_task(&format!("items[{index}] {name:?}"), task) {
-            Ok(task) => parsed.push(task),
-            Err(error) => errors.push(format!("\n  {}", error.summary())),
-        }
-    }
-    if errors.is_empty() {
-        return Ok(parsed);
-    }
-    let why = format!("{file}: {} of {count} tasks are invalid, so none was created{}", errors.len(), errors.concat());
-    Err(Failure::rejected(Code::InvalidField, why))
-}
-
-/// Reads a JSON or TOML file as JSON text, and rejects JSON that parsers could read differently.
-fn read_json(file: &str) -> Result<String, Failure> {
-    let text = read_text(file)?;
-    let text = if file.ends_with(".toml") {
-        from_toml::to_json(&text).map_err(|rejection| prefix_with_file(file, rejection))?
-    } else {
-        text
-    };
-    let to_rejection = |error: InvalidJson| {
-        let why = match &error {
-            InvalidJson::NotJson(why) => {
-                format!("{file}: invalid JSON (only files named *.toml are read as TOML): {why}")
-            }
-            error => format!("{file}: {error}"),
-        };
-        Rejection { field: error.field().map(str::to_owned), ..Rejection::new(Code::InvalidField, why) }
-    };
-    json::check(text.as_bytes(), json::MAX_DEPTH).map(drop).map_err(to_rejection)?;
-    Ok(text)
-}
-
-fn prefix_with_file(file: &str, rejection: Rejection) -> Rejection {
-    Rejection { message: format!("{file}: {}", rejection.message), ..rejection }
-}
-
-/// Parses one definition. Ignores the read-only fields that `task get --json` adds.
-fn parse_task(file: &str, text: Text<'_>) -> Result<NamedTask, Failure> {
-    let invalid = |error: &dyn std::fmt::Display| Failure::rejected(Code::InvalidField, format!("{file}: {error}"));
-    let mut definition = text.fields().ok_or_else(|| invalid(&"a task definition must be a JSON object"))?;
-    let name = definition.get("name").and_then(|name| name.read::<String>().ok());
-    // A task without a name is shown under its id.
-    let name = name.filter(|name| name.parse::<TaskId>().is_err());
-    let state = definition.get("state").map(|state| state.read()).transpose().map_err(|error| invalid(&error))?;
-    let decided_until = definition.get("decided_until").map(|until| until.read::<Option<_>>()).transpose();
-    let decided_until = decided_until.map_err(|error| invalid(&error))?.flatten();
-    definition.retain(|field, _| !READ_ONLY_FIELDS.contains(&field.as_str()));
-    let spec = campanile_server::parse_definition(definition).map_err(|rejection| prefix_with_file(file, rejection))?;
-    Ok(NamedTask { name, state, decided_until, spec })
-}
-
-/// Reads a UTF-8 file, or standard input for `-`.
-pub fn read_text(file: &str) -> Result<String, Failure> {
-    let mut bytes = Vec::new();
-    let result = match file {
-        "-" => std::io::stdin().read_to_end(&mut bytes).map(drop),
-        path => std::fs::read(path).map(|content| bytes = content),
-    };
-    result.map_err(|error| Failure::unreadable(file, &error))?;
-    let text = String::from_utf8(bytes).map_err(|error| {
-        let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        let why = std::io::Error::other(format!("line {line} is not valid UTF-8"));
-        Failure::unreadable(file, &why).with_hint("convert the file, for example with `iconv -f latin1 -t utf-8`")
-    })?;
-    // Some editors write a byte order mark.
-    Ok(text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text))
 }
 
 #[cfg(test)]

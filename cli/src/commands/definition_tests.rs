@@ -1,6 +1,6 @@
 //! Tests of building definitions from flags and files.
 
-use campanile_model::TaskStatus;
+use campanile_model::{Code, Rejection, Target, TaskStatus};
 use clap::{CommandFactory, FromArgMatches, Parser};
 
 use super::*;
@@ -45,7 +45,7 @@ fn flags_build_a_definition() {
         "--timeout",
         "5s",
     ])
-    .into_spec()
+    .new_spec()
     .unwrap();
     let json = serde_json::to_value(&spec).unwrap();
     let dst = "vixie";
@@ -68,7 +68,7 @@ fn flags_build_a_definition() {
 
 #[test]
 fn update_keeps_fields_without_a_flag() {
-    let current = definition(&["--cron", "@daily", "--every", "1h", "--url", "http://a/"]).into_spec().unwrap();
+    let current = definition(&["--cron", "@daily", "--every", "1h", "--url", "http://a/"]).new_spec().unwrap();
     let changed = definition(&["--priority", "7"]).update("a", current.clone()).unwrap();
     assert_eq!(changed, TaskSpec { priority: 7, ..current.clone() });
     let changed = definition(&["--tz", "Asia/Tokyo"]).update("a", current.clone()).unwrap();
@@ -80,7 +80,7 @@ fn update_keeps_fields_without_a_flag() {
 
 #[test]
 fn queue_flags_build_a_queue_target() {
-    let spec = definition(&["--every", "1h", "--queue", "mail", "--fair-key", "a"]).into_spec().unwrap();
+    let spec = definition(&["--every", "1h", "--queue", "mail", "--fair-key", "a"]).new_spec().unwrap();
     let json = serde_json::to_value(&spec).unwrap();
     assert_eq!(json["target"], serde_json::json!({"queue": {"name": "mail", "fair_key": "a"}}));
     assert_eq!(spec.timeout, Millis::from_days(1), "the default timeout of a queue target");
@@ -95,7 +95,7 @@ fn limits_and_successors_can_be_set_and_removed() {
     let limited = ["--queue", "mail", "--concurrency", "a={{ payload.b }}=3", "--rate-limit", "{{ queue }}=5/m"];
     let followed = ["--dedup", "k=10m", "--dedup-mode", "extend", "--on-end", "clean", "--callback", "http://a/"];
     let sharded = ["--shards", "4", "--success-ratio", ".5"];
-    let spec = definition(&[&limited[..], &followed, &sharded].concat()).into_spec().unwrap();
+    let spec = definition(&[&limited[..], &followed, &sharded].concat()).new_spec().unwrap();
     let json = serde_json::to_value(&spec).unwrap();
     assert_eq!(json["concurrency"], serde_json::json!({"key": "a={{ payload.b }}", "limit": 3}));
     assert_eq!(json["rate_limit"], serde_json::json!({"key": "{{ queue }}", "rate": "5/m"}));
@@ -105,20 +105,20 @@ fn limits_and_successors_can_be_set_and_removed() {
     let parts = ["concurrency", "rate-limit", "dedup", "shards", "on-end", "callback"];
     let removed: Vec<&str> = parts.iter().flat_map(|part| ["--remove", part]).collect();
     let bare = definition(&removed).update("a", spec).unwrap();
-    assert_eq!(bare, definition(&["--queue", "mail"]).into_spec().unwrap());
+    assert_eq!(bare, definition(&["--queue", "mail"]).new_spec().unwrap());
     assert!(TestCli::command().try_get_matches_from(["--queue", "mail", "--concurrency", "a"]).is_err());
     for bad in ["1.5", "NaN", "half", "0.99999"] {
         assert!(TestCli::command().try_get_matches_from(["--shards", "4", "--success-ratio", bad]).is_err(), "{bad}");
     }
-    assert!(definition(&["--queue", "mail", "--dedup-mode", "extend"]).into_spec().is_err());
+    assert!(definition(&["--queue", "mail", "--dedup-mode", "extend"]).new_spec().is_err());
 }
 
 #[test]
 fn target_of_another_kind_replaces_the_old_one() {
     let webhook = ["--url", "http://a/", "--header", "X-A: 1", "--priority", "7"];
-    let webhook = definition(&webhook).into_spec().unwrap();
+    let webhook = definition(&webhook).new_spec().unwrap();
     let queue = definition(&["--queue", "mail"]).update("a", webhook.clone()).unwrap();
-    let expected = definition(&["--queue", "mail", "--priority", "7"]).into_spec().unwrap();
+    let expected = definition(&["--queue", "mail", "--priority", "7"]).new_spec().unwrap();
     assert_eq!(queue, expected, "the timeout becomes the new kind's default");
     let back = definition(&["--url", "http://a/", "--header", "X-A: 1"]).update("a", queue).unwrap();
     assert_eq!(back, webhook);
@@ -136,9 +136,9 @@ fn flags_of_another_target_kind_are_rejected() {
         &["--url", "http://a/", "--fair-key", "a"],
         &["--queue", "mail", "--remove", "header.x-a"],
     ] {
-        assert!(definition(args).into_spec().is_err(), "{args:?}");
+        assert!(definition(args).new_spec().is_err(), "{args:?}");
     }
-    let queue = definition(&["--queue", "mail"]).into_spec().unwrap();
+    let queue = definition(&["--queue", "mail"]).new_spec().unwrap();
     assert!(definition(&["--method", "GET"]).update("a", queue.clone()).is_err());
     assert!(definition(&["--method", "GET", "--url", "http://a/"]).update("a", queue).is_ok());
     assert!(TestCli::command().try_get_matches_from(["--queue", "mail", "--url", "http://a/"]).is_err());
@@ -162,7 +162,7 @@ fn replacing_one_field_keeps_the_others() {
         "--label",
         "a=1",
     ];
-    let current = definition(&current).into_spec().unwrap();
+    let current = definition(&current).new_spec().unwrap();
     let change = ["--cron", "0 10 * * *", "--header", "X-B: 2", "--label", "b=2"];
     let changed = definition(&change).update("a", current.clone()).unwrap();
     let (cron, zone) = ("0 10 * * *".to_owned(), "Europe/Paris".to_owned());
@@ -189,7 +189,7 @@ fn replacing_one_field_keeps_the_others() {
 
 #[test]
 fn every_optional_field_can_be_removed() {
-    let plain = definition(&["--every", "1h", "--url", "http://a/"]).into_spec().unwrap();
+    let plain = definition(&["--every", "1h", "--url", "http://a/"]).new_spec().unwrap();
     for [flag, value] in [
         ["--payload", "1"],
         ["--deadline", "1h"],
@@ -219,7 +219,7 @@ fn every_optional_field_can_be_removed() {
 #[test]
 fn changing_a_nested_field_keeps_its_siblings() {
     let current = ["--queue", "mail", "--dedup", "k=10m", "--dedup-mode", "replace", "--broadcast"];
-    let mut current = definition(&current).into_spec().unwrap();
+    let mut current = definition(&current).new_spec().unwrap();
     current.broadcast.as_mut().unwrap().labels.insert("disk".into(), "fast".into());
     let changed = definition(&["--dedup", "k=6s", "--broadcast"]).update("a", current.clone()).unwrap();
     assert_eq!(diff_specs(&current, &changed), [r#"dedup.ttl: "10m" -> "6s""#]);
@@ -230,18 +230,18 @@ fn changing_a_nested_field_keeps_its_siblings() {
 #[test]
 fn worker_label_applies_to_all_targets_but_webhooks() {
     for target in [["--queue", "mail"], ["--exec", "/bin/true"], ["--handler", "press"]] {
-        let plain = definition(&target).into_spec().unwrap();
+        let plain = definition(&target).new_spec().unwrap();
         let labelled = definition(&["--worker-label", "zone=eu"]).update("a", plain.clone()).unwrap();
         assert_eq!(labelled.target.labels().unwrap()["zone"], "eu");
         assert_eq!(definition(&["--remove", "worker-label.zone"]).update("a", labelled).unwrap(), plain);
     }
-    assert!(definition(&["--url", "http://a/", "--worker-label", "zone=eu"]).into_spec().is_err());
+    assert!(definition(&["--url", "http://a/", "--worker-label", "zone=eu"]).new_spec().is_err());
 }
 
 #[test]
 fn header_names_are_case_insensitive() {
     let webhook = ["--url", "http://a/", "--header", "authorization: old"];
-    let webhook = definition(&webhook).into_spec().unwrap();
+    let webhook = definition(&webhook).new_spec().unwrap();
     let changed = definition(&["--header", "Authorization: new"]).update("a", webhook.clone()).unwrap();
     assert_eq!(
         diff_specs(&webhook, &changed),
@@ -259,7 +259,7 @@ fn header_names_are_case_insensitive() {
 #[test]
 fn duplicate_names_in_flags_are_rejected() {
     let webhook = ["--url", "http://a/"];
-    let current = definition(&webhook).into_spec().unwrap();
+    let current = definition(&webhook).new_spec().unwrap();
     for (target, flag, values) in [
         (&webhook[..], "--header", ["a: 1", "A: 2"]),
         (&webhook[..], "--label", ["a=1", "a=2"]),
@@ -267,20 +267,20 @@ fn duplicate_names_in_flags_are_rejected() {
         (&["--exec", "/bin/true"][..], "--env", ["a=1", "a=2"]),
     ] {
         let args = [target, &[flag, values[0], flag, values[1]][..]].concat();
-        for result in [definition(&args).into_spec(), definition(&args).update("a", current.clone())] {
+        for result in [definition(&args).new_spec(), definition(&args).update("a", current.clone())] {
             let error = result.unwrap_err();
             assert_eq!(error.detail(), format!("{flag}: \"a\" is given twice"));
         }
     }
-    assert!(definition(&["--label", "a=1", "--label", "A=2", "--url", "http://a/"]).into_spec().is_ok());
+    assert!(definition(&["--label", "a=1", "--label", "A=2", "--url", "http://a/"]).new_spec().is_ok());
 }
 
 #[test]
 fn incomplete_or_invalid_definitions_are_rejected() {
-    assert!(definition(&["--cron", "@daily"]).into_spec().is_err());
-    assert!(definition(&["--every", "1m", "--tz", "UTC", "--url", "http://a/"]).into_spec().is_err());
-    assert!(definition(&["--payload", "{", "--url", "http://a/"]).into_spec().is_err());
-    assert!(definition(&["--file", "/nonexistent"]).into_spec().is_err());
+    assert!(definition(&["--cron", "@daily"]).new_spec().is_err());
+    assert!(definition(&["--every", "1m", "--tz", "UTC", "--url", "http://a/"]).new_spec().is_err());
+    assert!(definition(&["--payload", "{", "--url", "http://a/"]).new_spec().is_err());
+    assert!(definition(&["--file", "/nonexistent"]).new_spec().is_err());
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn reads_toml_and_the_output_of_task_get() {
     std::fs::write(&json, get_output).unwrap();
     std::fs::write(&toml, "priority = 4\n[[schedules]]\nevery = \"1m\"\n[target.http]\nurl = \"http://a/\"\n").unwrap();
     let [from_json, from_toml] =
-        [json, toml].map(|file| definition(&["-f", file.to_str().unwrap()]).into_spec().unwrap());
+        [json, toml].map(|file| definition(&["-f", file.to_str().unwrap()]).new_spec().unwrap());
     assert_eq!(from_json, from_toml);
     assert_eq!(from_json.priority, 4);
 }
@@ -305,7 +305,7 @@ fn reads_the_output_of_task_list() {
     let tasks = r#"[{"id":"t1","name":"a","state":"paused","target":{"http":{"url":"http://a/"}}},
             {"id":"t2","name":"t2","target":{"http":{"url":"http://b/"}}}]"#;
     let read_tasks = |name: Option<&str>| {
-        definition(&["-f", file.to_str().unwrap(), "--priority", "4"]).into_tasks(name.map(str::to_owned))
+        definition(&["-f", file.to_str().unwrap(), "--priority", "4"]).new_tasks(name.map(str::to_owned))
     };
     std::fs::write(&file, format!(r#"{{"items": {tasks}, "next_page_token": "AAAA"}}"#)).unwrap();
     assert!(read_tasks(None).is_err(), "a partial list is rejected");
@@ -327,7 +327,7 @@ fn payload_numbers_keep_their_digits() {
     ] {
         let file = dir.path().join(name);
         std::fs::write(&file, text).unwrap();
-        let before = definition(&["-f", file.to_str().unwrap()]).into_spec().unwrap();
+        let before = definition(&["-f", file.to_str().unwrap()]).new_spec().unwrap();
         assert_eq!(before.payload.as_ref().map(Json::as_str), Some(r#"{"id":18446744073709551616}"#));
         let after = definition(&["--payload", " 1E+2 "]).update("a", before.clone()).unwrap();
         assert_eq!(diff_specs(&before, &after), [r#"payload: {"id":18446744073709551616} -> 1E+2"#]);
@@ -341,16 +341,16 @@ fn toml_values_that_json_cannot_hold_are_rejected() {
     let file = dir.path().join("task.toml");
     for payload in ["nan", "{ deep = [-inf] }", r#"{ "$serde_json::private::RawValue" = "[1]" }"#] {
         std::fs::write(&file, format!("payload = {payload}\n[target.http]\nurl = \"http://a/\"\n")).unwrap();
-        assert!(definition(&["-f", file.to_str().unwrap()]).into_spec().is_err(), "{payload}");
+        assert!(definition(&["-f", file.to_str().unwrap()]).new_spec().is_err(), "{payload}");
     }
     std::fs::write(&file, "payload = [1.0, 1e400]\n[target.http]\nurl = \"http://a/\"\n").unwrap();
-    let error = definition(&["-f", file.to_str().unwrap()]).into_spec().unwrap_err().summary();
+    let error = definition(&["-f", file.to_str().unwrap()]).new_spec().unwrap_err().summary();
     assert!(error.contains("a number is larger") && error.ends_with("(field: payload)"), "{error}");
 }
 
 #[test]
 fn time_zone_in_the_expression_wins() {
-    let paris = definition(&["--cron", "0 9 * * *", "--tz", "Europe/Paris", "--url", "http://a/"]).into_spec().unwrap();
+    let paris = definition(&["--cron", "0 9 * * *", "--tz", "Europe/Paris", "--url", "http://a/"]).new_spec().unwrap();
     let zone = |spec: &TaskSpec| match &spec.schedules[0] {
         Schedule::Cron { time_zone, .. } => time_zone.clone(),
         schedule => panic!("{schedule:?}"),
@@ -370,7 +370,7 @@ fn changing_the_program_keeps_its_arguments() {
         Target::Exec(exec) => exec.argv.join(" "),
         target => panic!("{target:?}"),
     };
-    let echo = definition(&["--exec", "/bin/echo", "--arg", "a", "--arg", "b"]).into_spec().unwrap();
+    let echo = definition(&["--exec", "/bin/echo", "--arg", "a", "--arg", "b"]).new_spec().unwrap();
     for (flags, expected) in [
         (&["--exec", "/bin/printf"][..], "/bin/printf a b"),
         (&["--exec", "/bin/printf", "--arg", "c"][..], "/bin/printf c"),
@@ -387,7 +387,7 @@ fn update_rejects_a_file_that_names_another_task() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("b.json");
     std::fs::write(&file, r#"{"name": "b", "target": {"http": {"url": "http://b/"}}}"#).unwrap();
-    let current = definition(&["--url", "http://a/"]).into_spec().unwrap();
+    let current = definition(&["--url", "http://a/"]).new_spec().unwrap();
     let change = |name: &str| definition(&["-f", file.to_str().unwrap()]).update(name, current.clone());
     assert!(change("a").unwrap_err().detail().contains(r#"defines "b", not "a""#));
     assert!(change("b").is_ok());
@@ -401,8 +401,67 @@ fn error_names_every_invalid_task_of_a_list() {
         |name: &str, more: &str| format!(r#"{{"name": "{name}", "target": {{"http": {{"url": "http://a/"}}}}{more}}}"#);
     let tasks = [task("a", ""), task("b", r#", "timout": "5s""#), task("c", r#", "timeout": "5""#)];
     std::fs::write(&file, format!("[{}]", tasks.join(","))).unwrap();
-    let error = definition(&["-f", file.to_str().unwrap()]).into_tasks(None).unwrap_err();
+    let error = definition(&["-f", file.to_str().unwrap()]).new_tasks(None).unwrap_err();
     for expected in ["2 of 3 tasks", r#"items[1] "b": "#, "(field: timout)", r#"items[2] "c": "#, "(field: timeout)"] {
         assert!(error.detail().contains(expected), "{expected}: {}", error.detail());
     }
+}
+
+fn file_definition(name: &str, text: &str, flags: &[&str]) -> (Definition, tempfile::TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join(name);
+    std::fs::write(&file, text).unwrap();
+    (definition(&[&["-f", file.to_str().unwrap()], flags].concat()), dir)
+}
+
+#[test]
+fn capture_applies_to_webhooks_and_commands() {
+    for target in [["--url", "http://a/"], ["--exec", "/bin/date"]] {
+        let plain = definition(&target).new_spec().unwrap();
+        let capturing = definition(&["--capture"]).update("a", plain.clone()).unwrap();
+        assert!(capturing.target.captures() && !plain.target.captures());
+        assert_eq!(definition(&["--remove", "capture"]).update("a", capturing).unwrap(), plain);
+    }
+    assert!(definition(&["--queue", "mail", "--capture"]).new_spec().is_err());
+}
+
+#[test]
+fn steps_keep_their_order_in_every_format() {
+    for (name, text) in [
+        ("a.yaml", "name: a\ntarget: {workflow: {steps: {z: {task: t}, a: {task: t}}}}"),
+        ("a.json", r#"{"name": "a", "target": {"workflow": {"steps": {"z": {"task": "t"}, "a": {"task": "t"}}}}}"#),
+        ("a.toml", "name = 'a'\n[target.workflow.steps]\nz.task = 't'\na.task = 't'"),
+    ] {
+        let (definition, _dir) = file_definition(name, text, &["--priority", "1"]);
+        let body = serde_json::to_string(&definition.new_tasks(None).unwrap()[0]).unwrap();
+        assert!(body.starts_with(r#"{"name":"a""#), "{body}");
+        assert!(body.contains(r#""steps":{"z":{"task":"t"},"a":{"task":"t"}}"#), "{body}");
+    }
+}
+
+#[test]
+fn name_that_is_not_a_string_is_rejected() {
+    let (definition, _dir) = file_definition("a.yaml", "target: {queue: {name: q}}\nname: 2026", &[]);
+    let error = definition.new_tasks(None).unwrap_err();
+    assert!(error.detail().ends_with("a.yaml:2:1: invalid type: integer `2026`, expected a string"), "{error:?}");
+}
+
+#[test]
+fn only_fields_from_the_file_get_a_position() {
+    let text = "target: {queue: {name: q}}\njitter: 9d\ndeadline: 1h";
+    let (definition, _dir) = file_definition("a.yaml", text, &["--deadline", "0s"]);
+    let sent = definition.new_tasks(None).unwrap().remove(0);
+    let error = |field| definition.locate(0, &sent, Rejection::new(Code::LimitExceeded, "no").with_field(field));
+    assert!(error("jitter").detail().ends_with("a.yaml:2:1: no"));
+    assert_eq!(error("deadline").detail(), "no");
+}
+
+#[test]
+fn diff_hides_the_secrets_of_steps() {
+    let text = "target: {workflow: {steps: {a.b: {target: {http: {url: 'http://a/', headers: {Authorization: x}}}}}}}";
+    let [before, after] = [text, &text.replace(": x", ": y")].map(|text| file_definition("a.yaml", text, &[]));
+    let (before, after) = (before.0.new_spec().unwrap(), after.0.new_spec().unwrap());
+    let expected = r#"target.workflow.steps["a.b"].target.http.headers.Authorization: (a secret) -> (a secret)"#;
+    assert_eq!(diff_specs(&before, &after), [expected]);
+    assert!(definition(&["--timeout", "5s"]).update("a", before).is_err(), "a workflow has no timeout");
 }

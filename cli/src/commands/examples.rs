@@ -36,7 +36,7 @@ pub const TASK_CREATE: &str = "Examples:
   campanile task create ping --every 5m --url https://app.example/ping
   campanile task create report --cron '30 2 * * *' --tz Europe/Berlin --queue reports
   campanile task create backup --cron @daily --exec /opt/jobs/backup --arg --full
-  campanile task create --file task.toml";
+  campanile task create --file task.yaml";
 
 pub const TASK_LIST: &str = "Examples:
   campanile task list --state paused
@@ -67,17 +67,43 @@ pub const RUN_GET: &str = "Examples:
   campanile run get r81923";
 
 pub const RUN_WHY: &str = "Examples:
-  campanile run why r81923";
+  campanile run why r81923
+  campanile run why r81923 --step charge";
 
 pub const RUN_LOGS: &str = "Examples:
   campanile run logs r81923 --follow
   campanile run logs r81923 --attempt 1";
 
 pub const RUN_RETRY: &str = "Examples:
-  campanile run retry r81923";
+  campanile run retry r81923
+  campanile run retry r81923 --from failed";
 
 pub const RUN_CANCEL: &str = "Examples:
-  campanile run cancel r81923 --grace 30s";
+  campanile run cancel r81923 --grace 30s
+  campanile run cancel r81923 --force";
+
+pub const WORKFLOW_VALIDATE: &str = "Examples:
+  campanile workflow validate order.yaml etl.yaml";
+
+pub const WORKFLOW_GRAPH: &str = "Examples:
+  campanile workflow graph order.yaml
+  campanile workflow graph fulfil-order --format mermaid
+  campanile workflow graph r81923 --format dot";
+
+pub const WORKFLOW_RUN: &str = r#"Examples:
+  campanile workflow run fulfil-order --payload '{"id": 42}'
+  campanile workflow run --file order.yaml --follow"#;
+
+pub const WORKFLOW_SHOW: &str = "Examples:
+  campanile workflow show r81923 --follow
+  campanile workflow show r81923 --step pack";
+
+pub const WORKFLOW_SIGNAL: &str = r#"Examples:
+  campanile workflow signal r81923 approve --output '{"ok": true}'"#;
+
+pub const WORKFLOW_RETRY: &str = "Examples:
+  campanile workflow retry r81923 --follow
+  campanile workflow retry r81923 --from charge --latest";
 
 pub const TOKEN_CREATE: &str = "Examples:
   campanile token create ci --role submitter --in billing --expires-in 90d

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use campanile_client::ErrorKind;
+use campanile_model::api::Problem;
 use campanile_model::{Code, Rejection};
 use serde::Serialize;
 
@@ -78,6 +79,16 @@ impl Failure {
         self
     }
 
+    /// Puts the name of a file, or a position in one, before the detail.
+    pub fn at(mut self, position: &str) -> Self {
+        self.detail = format!("{position}: {}", self.detail);
+        self
+    }
+
+    pub fn field(&self) -> Option<&str> {
+        self.field.as_deref()
+    }
+
     pub fn detail(&self) -> &str {
         &self.detail
     }
@@ -145,6 +156,12 @@ impl From<campanile_client::Error> for Failure {
     }
 }
 
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Self {
+        Self { field: problem.field, ..Self::new(Exit::Failed, &problem.code, sanitize(&problem.detail, false)) }
+    }
+}
+
 impl From<Rejection> for Failure {
     fn from(rejection: Rejection) -> Self {
         Self { field: rejection.field, ..Self::rejected(rejection.code, rejection.message) }
@@ -177,6 +194,7 @@ fn hint(code: &str) -> Option<&'static str> {
         "queue_not_empty" => "let workers finish its runs, or cancel them",
         "version_mismatch" | "conflict" => "another request changed it: read it again, then retry",
         "task_finished" | "run_finished" => "it has ended and can no longer be changed",
+        "step_not_found" => "`campanile workflow show RUN` lists the steps of a run",
         "no_leader" | "not_ready" => "a majority of the nodes must be up; `campanile cluster status` shows them",
         "unauthenticated" => "set CAMPANILE_TOKEN to your token; `campanile init` writes the first one to admin.token",
         "forbidden" => "`campanile whoami` shows your roles",

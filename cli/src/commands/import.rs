@@ -17,7 +17,8 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::connection::Connection;
-use super::definition::{http_target, read_text, switch_target_kind};
+use super::definition::{http_target, switch_target_kind};
+use super::documents::read_text;
 use super::examples;
 use super::failure::{Exit, Failure};
 use super::output::{Output, json_name, or_dash, table};

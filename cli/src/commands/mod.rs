@@ -12,6 +12,7 @@ mod definition;
 mod demo;
 mod dev;
 mod doctor;
+mod documents;
 mod examples;
 mod failure;
 mod import;
@@ -29,6 +30,7 @@ mod task;
 mod terminal;
 mod words;
 mod worker;
+mod workflow;
 
 use std::error::Error as _;
 use std::io::{self, Write as _};
@@ -77,6 +79,9 @@ enum Command {
     /// Inspect, retry and cancel runs
     #[command(subcommand)]
     Run(run::Run),
+    /// Check, draw and run workflows, and steer their runs
+    #[command(subcommand)]
+    Workflow(workflow::Workflow),
     /// Show, configure and pause queues, and replay their dead letters
     #[command(subcommand, after_help = examples::QUEUE)]
     Queue(queue::Queue),
@@ -163,6 +168,7 @@ impl Command {
             }
             Self::Task(task) => connection.block_on(async |client| task.run(client, output).await),
             Self::Run(run) => connection.block_on(async |client| run.run(client, output).await),
+            Self::Workflow(workflow) => workflow.run(connection, output),
             Self::Queue(queue) => connection.block_on(async |client| queue.run(client, output).await),
             Self::Worker(worker) => connection.block_on(async |client| worker.run(client, output).await),
             Self::Namespace(namespace) => connection.block_on(async |client| namespace.run(client, output).await),

@@ -10,14 +10,19 @@ use serde::Serialize;
 use super::failure::Failure;
 use super::terminal::sanitize;
 
+/// The most bytes of an output or error to show in a table. `--json` prints all of it.
+const MAX_CELL_BYTES: usize = 120;
+
 pub struct Output {
     writer: BufWriter<Stdout>,
     json: bool,
+    /// The number of lines that the next [`Output::redraw`] replaces.
+    drawn_lines: usize,
 }
 
 impl Output {
     pub fn new(json: bool) -> Self {
-        Self { writer: BufWriter::new(io::stdout()), json }
+        Self { writer: BufWriter::new(io::stdout()), json, drawn_lines: 0 }
     }
 
     /// Prints `document` as JSON under `--json`, and otherwise as formatted by `to_text`.
@@ -87,6 +92,25 @@ impl Output {
         Ok(())
     }
 
+    /// Returns the number of lines of the terminal, if text goes to one that can be redrawn.
+    pub fn terminal_height(&self) -> Option<usize> {
+        let can_redraw = !self.json && std::env::var_os("TERM").is_some_and(|name| name != "dumb");
+        let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| can_redraw && size.ws_row > 0)?;
+        Some(size.ws_row.into())
+    }
+
+    /// Replaces the text of the previous call on a terminal. Long lines are cut off, because wrapped lines could not be
+    /// counted.
+    pub fn redraw(&mut self, text: &str) -> Result<(), Failure> {
+        const ERASE_BELOW: &str = "\x1b[J";
+        const WRAP_OFF: &str = "\x1b[?7l";
+        const WRAP_ON: &str = "\x1b[?7h";
+        let up = if self.drawn_lines > 0 { format!("\x1b[{}A", self.drawn_lines) } else { String::new() };
+        self.drawn_lines = text.lines().count();
+        self.bytes(format!("{up}\r{ERASE_BELOW}{WRAP_OFF}{}{WRAP_ON}", sanitize(text, true)).as_bytes())?;
+        self.flush()
+    }
+
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         exit_on_broken_pipe(self.writer.write_all(bytes))
     }
@@ -97,6 +121,8 @@ impl Output {
 
     /// Prints a remark to standard error. Does nothing under `--json`, where the document has the information.
     pub fn note(&mut self, text: &str) {
+        // A redraw must not erase the remark.
+        self.drawn_lines = 0;
         if !self.json {
             // A lost remark must not fail the command.
             let _ = writeln!(io::stderr(), "{}", sanitize(text, false));
@@ -143,6 +169,12 @@ pub fn key_values(pairs: Vec<(&str, String)>) -> String {
 /// Renders a table without leading and trailing padding.
 fn trimmed(table: &Table) -> String {
     table.lines().map(|line| format!("{}\n", line.trim_end().strip_prefix(' ').unwrap_or(&line).trim_end())).collect()
+}
+
+/// Shortens an output or an error for a table.
+pub fn excerpt(text: &str) -> String {
+    let (start, rest) = text.split_at(text.floor_char_boundary(MAX_CELL_BYTES));
+    format!("{start}{}", if rest.is_empty() { "" } else { "..." })
 }
 
 /// Formats a value, or `-` for `None`.

@@ -3,23 +3,26 @@
 use std::time::Duration;
 
 use campanile_client::{Client, EventQuery};
-use campanile_model::api::{EventId, Page, PartsView, RetryRequest, RunLog, RunView, WhyView};
+use campanile_model::api::{
+    EventId, Page, PartsView, RetryFrom, RetryRequest, RetryVersion, RunLog, RunView, StepContext, Triggered, WhyView,
+};
 use campanile_model::{EXEC_QUEUE, Millis, RunId, RunState};
 use clap::Subcommand;
 
 use super::definition;
 use super::examples;
 use super::failure::Failure;
-use super::output::{Output, json_name, key_values, or_dash, table};
+use super::output::{Output, excerpt, json_name, key_values, or_dash, table};
 use super::task::{executed_by, print_triggered, random_key};
 use super::words::{self, words};
+use super::workflow::steps;
 
 /// How often `run logs --follow` polls for a run's next attempt.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a long poll waits. Kept short, because an unresponsive node is noticed only after this time.
 const LONG_POLL_WAIT: Millis = Millis::from_secs(2);
-/// The most bytes of an output or error to show in a table. `--json` prints all of it.
-const MAX_CELL_BYTES: usize = 120;
+/// The value of `--from` that names no step besides those that did not succeed.
+pub const FROM_FAILED: &str = "failed";
 
 #[derive(Debug, Subcommand)]
 pub enum Run {
@@ -39,6 +42,9 @@ pub enum Run {
     Why {
         /// The run's id, such as r81923
         id: RunId,
+        /// Explain this step of a workflow run
+        #[arg(long, value_name = "NAME")]
+        step: Option<String>,
     },
     /// Print the output of a command's latest attempt
     #[command(after_help = examples::RUN_LOGS)]
@@ -72,6 +78,13 @@ pub enum Run {
         /// Use this JSON instead of the original payload
         #[arg(long, value_name = "JSON")]
         payload: Option<String>,
+        /// For a workflow run: keep the results of steps that succeeded, except this step and its descendants; `failed`
+        /// keeps them all; repeatable
+        #[arg(long, value_name = "STEP")]
+        from: Vec<String>,
+        /// With --from, use the workflow's current version instead of the run's
+        #[arg(long, requires = "from")]
+        latest: bool,
     },
     /// Start the next attempt of a retrying run now, skipping its backoff
     RetryNow {
@@ -86,6 +99,9 @@ pub enum Run {
         /// Give the run's worker this long to stop by itself
         #[arg(long, value_name = "SPAN", default_value = "0s")]
         grace: Millis,
+        /// End a workflow run at once, without its undos and `finally` steps
+        #[arg(long, conflicts_with = "grace")]
+        force: bool,
     },
     /// Set the priority of a waiting run
     Prioritize {
@@ -100,15 +116,10 @@ pub enum Run {
 impl Run {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let run = match self {
-            Self::Why { id } => return output.print(&client.why(id).await?, describe_why),
-            Self::Retry { id, payload } => {
-                let request = RetryRequest {
-                    payload: payload.as_deref().map(definition::parse_payload).transpose()?,
-                    from: None,
-                    version: None,
-                };
-                let started = client.retry_run(id, &request, Some(&random_key())).await?;
-                return print_triggered(output, &started);
+            Self::Why { id, step: None } => return output.print(&client.why(id).await?, describe_why),
+            Self::Why { id, step: Some(step) } => return steps::explain(client, id, &step, output).await,
+            Self::Retry { id, payload, from, latest } => {
+                return print_triggered(output, &retry(client, id, payload, from, latest).await?);
             }
             Self::Follow { task, state, after } => {
                 let mut query = EventQuery { task, state, after };
@@ -119,12 +130,14 @@ impl Run {
                     wait = LONG_POLL_WAIT;
                     for event in &page.items {
                         output.line(event, |event| {
+                            let workflow = event.workflow_run.map(|run| format!(" in workflow run {run}"));
                             format!(
-                                "{}  {}  {} of {}, attempt {}  {}",
+                                "{}  {}  {} of {}{}, attempt {}  {}",
                                 event.at,
                                 event.run,
                                 event.state.as_str(),
                                 event.task,
+                                workflow.unwrap_or_default(),
                                 event.attempt,
                                 event.id
                             )
@@ -138,11 +151,30 @@ impl Run {
             Self::Parts { id } => return print_parts(client, id, output).await,
             Self::Get { id } => client.get_run(id).await?,
             Self::RetryNow { id } => client.retry_run_now(id).await?,
-            Self::Cancel { id, grace } => client.cancel_run_within(id, grace).await?,
+            Self::Cancel { id, force: true, .. } => client.force_cancel_run(id).await?,
+            Self::Cancel { id, grace, force: false } => client.cancel_run_within(id, grace).await?,
             Self::Prioritize { id, priority } => client.prioritize_run(id, priority).await?,
         };
         output.print(&run, describe)
     }
+}
+
+/// Retries a run. With `from`, a workflow run keeps the results of its other steps.
+pub async fn retry(
+    client: &Client,
+    id: RunId,
+    payload: Option<String>,
+    from: Vec<String>,
+    latest: bool,
+) -> Result<Triggered, Failure> {
+    let from = match &from[..] {
+        [] => None,
+        [only] if only == FROM_FAILED => Some(RetryFrom::Failed),
+        _ => Some(RetryFrom::Steps(from)),
+    };
+    let payload = payload.as_deref().map(definition::parse_payload).transpose()?;
+    let request = RetryRequest { payload, from, version: latest.then_some(RetryVersion::Latest) };
+    Ok(client.retry_run(id, &request, Some(&random_key())).await?)
 }
 
 /// Prints the output of one attempt. The command's standard error goes to standard error.
@@ -226,7 +258,7 @@ fn describe_parts(parts: &[RunView]) -> String {
             run.id.to_string(),
             run.state.as_str().into(),
             executed_by(run),
-            result[..result.floor_char_boundary(MAX_CELL_BYTES)].to_owned(),
+            excerpt(result),
         ]
     });
     table(&["PART", "RUN", "STATE", "BY", "OUTPUT"], rows)
@@ -249,7 +281,19 @@ fn describe_part_counts(parts: PartsView) -> String {
     format!("{total}, of which {needed} must succeed; {succeeded} succeeded, {failed} failed")
 }
 
-fn describe(run: &RunView) -> String {
+/// Formats a run's state, and whether a workflow run is paused or ending.
+pub fn describe_state(run: &RunView) -> String {
+    let ending = run.ending.map(|state| format!(", ending as {}", state.as_str())).unwrap_or_default();
+    format!("{}{}{ending}", run.state.as_str(), if run.paused { ", paused" } else { "" })
+}
+
+fn describe_step(context: &StepContext) -> String {
+    let item = context.item.map(|item| format!("item {item} of ")).unwrap_or_default();
+    let undo = if context.undo { "the undo of " } else { "" };
+    format!("{undo}{item}step {} of {}, run {}", context.step, context.task, context.run)
+}
+
+pub fn describe(run: &RunView) -> String {
     // A run has no node if a worker executes it, or if it is split into parts.
     let node = if run.node.0 > 0 { format!(" on node {}", run.node) } else { String::new() };
     let mut text = key_values(vec![
@@ -258,7 +302,9 @@ fn describe(run: &RunView) -> String {
         ("occurrence", run.occurrence_id.to_string()),
         ("version", run.version.to_string()),
         ("origin", json_name(run.origin)),
-        ("state", run.state.as_str().into()),
+        ("state", describe_state(run)),
+        ("steps", run.steps.map(steps::describe_counts).unwrap_or_default()),
+        ("workflow", run.workflow.as_ref().map(describe_step).unwrap_or_default()),
         ("scheduled at", run.scheduled_at.to_string()),
         ("due at", run.due_at.to_string()),
         ("fired at", run.fired_at.to_string()),

@@ -1,7 +1,7 @@
 //! The `task` command: manages tasks, and lists their runs and ledgers.
 
 use campanile_client::{Client, Condition, DeleteTask, LedgerQuery, NamedTask, RunQuery, RunsOnDelete, TaskQuery};
-use campanile_model::api::{BatchLine, LedgerView, RunView, TaskView, TaskWritten, TriggerRequest, Triggered};
+use campanile_model::api::{BatchLine, LedgerView, Problem, RunView, TaskView, TaskWritten, TriggerRequest, Triggered};
 use campanile_model::{Kind, RunState, TaskStatus, Timestamp, limits};
 use clap::{Args, Subcommand};
 
@@ -12,11 +12,11 @@ use super::output::{Output, json_name, or_dash, table};
 use super::words::{self, words};
 
 mod batch;
-mod show;
+pub mod show;
 
 #[derive(Debug, Subcommand)]
 pub enum Task {
-    /// Create a task, or all tasks in a file from `task list --json`; fails if the name is in use
+    /// Create a task, or all tasks in a file, such as one from `task list --json`; fails if the name is in use
     #[command(after_help = examples::TASK_CREATE)]
     Create {
         /// Name of the task; with no name here or in the file, the task has only an id
@@ -180,14 +180,16 @@ impl Task {
             Self::Create { name, idempotency_key, definition } => {
                 // The key lets the client retry safely if a response is lost.
                 let key = idempotency_key.unwrap_or_else(random_key);
-                create(client, output, definition.into_tasks(name)?, &key).await
+                create(client, output, &definition, name, &key).await
             }
             Self::Update { name, version, definition } => {
                 let current = client.get_task(&name).await?;
                 let version = version.unwrap_or(current.version);
                 let spec = definition.update(&current.name, current.spec.clone())?;
-                let written = client.put_task(&name, &spec, Condition::Version(version)).await?;
-                output.notes(&definition::diff_specs(&current.spec, &spec));
+                let task = NamedTask { name: Some(current.name), state: None, decided_until: None, spec };
+                let written = client.put_task(&name, &task.spec, Condition::Version(version)).await;
+                let written = written.map_err(|error| definition.locate(0, &task, error))?;
+                output.notes(&definition::diff_specs(&current.spec, &task.spec));
                 print_written(output, &written)
             }
             Self::Get { name } => output.print(&client.get_task(&name).await?, show::task),
@@ -218,15 +220,27 @@ impl Task {
 
 /// Prints the run that was started, or the existing run that the trigger was deduplicated against.
 pub(super) fn print_triggered(output: &mut Output, triggered: &Triggered) -> Result<(), Failure> {
+    note_deduplicated(output, triggered);
+    output.print(triggered, show::triggered)
+}
+
+pub fn note_deduplicated(output: &mut Output, triggered: &Triggered) {
     if triggered.deduplicated {
         output.note("no new run was started: the run below has the same dedup key");
     }
-    output.print(triggered, |t| format!("run {} of occurrence {}", t.run, t.occurrence_id))
 }
 
-async fn create(client: &Client, output: &mut Output, tasks: Vec<NamedTask>, key: &str) -> Result<(), Failure> {
+async fn create(
+    client: &Client,
+    output: &mut Output,
+    definition: &Definition,
+    name: Option<String>,
+    key: &str,
+) -> Result<(), Failure> {
+    let tasks = definition.new_tasks(name)?;
     if let [task] = &tasks[..] {
-        return print_written(output, &client.create_task(task, Some(key)).await?);
+        let written = client.create_task(task, Some(key)).await;
+        return print_written(output, &written.map_err(|error| definition.locate(0, task, error))?);
     }
     if tasks.is_empty() {
         output.note("nothing to create: the list is empty");
@@ -247,8 +261,10 @@ async fn create(client: &Client, output: &mut Output, tasks: Vec<NamedTask>, key
                     written.push(task);
                 }
                 BatchLine::Refused { error, .. } => {
-                    let field = error.field.map(|field| field + ": ").unwrap_or_default();
-                    rejected.push(format!("\n  {}: {field}{}", or_dash(task.name.as_ref()), error.detail));
+                    let field = error.field.as_ref().map(|field| format!("{field}: ")).unwrap_or_default();
+                    let detail = format!("{}: {field}{}", or_dash(task.name.as_ref()), error.detail);
+                    let failure = definition.locate(written.len() + rejected.len(), task, Problem { detail, ..error });
+                    rejected.push(format!("\n  {}", failure.detail()));
                 }
             }
         }
@@ -281,7 +297,7 @@ fn print_written(output: &mut Output, written: &TaskWritten) -> Result<(), Failu
     output.print(written, show::written)
 }
 
-fn note_warnings(output: &mut Output, written: &TaskWritten) {
+pub fn note_warnings(output: &mut Output, written: &TaskWritten) {
     for warning in &written.warnings {
         output.note(&format!("warning: {}: {}", warning.code, warning.message));
     }
@@ -332,23 +348,31 @@ pub fn note_more(output: &mut Output, token: Option<&str>) {
 
 impl Preview {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let preview = match self.name {
+        let preview = match &self.name {
             Some(name) => {
-                let task = client.get_task(&name).await?;
+                let task = client.get_task(name).await?;
                 let spec = self.definition.update(&task.name, task.spec.clone())?;
                 if spec == task.spec {
-                    client.preview_task(&name, self.count, self.after).await?
+                    client.preview_task(name, self.count, self.after).await?
                 } else {
                     let changed = NamedTask { name: Some(task.name), state: None, decided_until: None, spec };
-                    client.preview_named(&changed, self.count, self.after).await?
+                    self.preview(client, changed).await?
                 }
             }
-            None => client.preview(&self.definition.into_spec()?, self.count, self.after).await?,
+            None => {
+                let spec = self.definition.new_spec()?;
+                self.preview(client, NamedTask { name: None, state: None, decided_until: None, spec }).await?
+            }
         };
         output.print(&preview, |preview| {
             let rows = preview.items.iter().map(|next| vec![next.scheduled_at.to_string(), next.due_at.to_string()]);
             table(&["SCHEDULED", "DUE"], rows)
         })
+    }
+
+    async fn preview(&self, client: &Client, task: NamedTask) -> Result<campanile_model::api::Preview, Failure> {
+        let preview = client.preview_named(&task, self.count, self.after).await;
+        preview.map_err(|error| self.definition.locate(0, &task, error))
     }
 }
 

@@ -8,3 +8,4 @@ mod online;
 mod permissions;
 mod secure;
 mod work;
+mod workflows;

@@ -158,10 +158,9 @@ fn create_accepts_the_output_of_task_list() {
     let output = api.run(&["task", "create", "-f", file.to_str().unwrap()]);
     assert_eq!((output.status.code(), String::from_utf8(output.stdout).unwrap().lines().count()), (Some(1), 2));
     let printed = String::from_utf8(output.stderr).unwrap();
-    assert!(
-        printed.contains("1 of 3 tasks were rejected\n  b: schedules[0].cron: task_exists as scripted"),
-        "{printed}"
-    );
+    let column = std::fs::read_to_string(&file).unwrap().match_indices("\"* * *").nth(1).unwrap().0 + 1;
+    let rejection = format!("{}:1:{column}: b: schedules[0].cron: task_exists as scripted", file.display());
+    assert!(printed.contains(&format!("1 of 3 tasks were rejected\n  {rejection}")), "{printed}");
     let requests = api.requests();
     assert_eq!(requests[0].line, "POST /v1/namespaces/default/tasks:batch");
     assert_eq!([0, 1, 2].map(|line| requests[0].body[line]["name"].clone()), ["a", "b", "c"]);

@@ -41,6 +41,14 @@ const COMMANDS: &[(&str, &str)] = &[
     ("run retry-now", "r1"),
     ("run cancel", "r1"),
     ("run prioritize", "r1 5"),
+    ("workflow graph", "r1"),
+    ("workflow run", "a"),
+    ("workflow show", "r1"),
+    ("workflow signal", "r1 a"),
+    ("workflow retry", "r1"),
+    ("workflow pause", "r1"),
+    ("workflow resume", "r1"),
+    ("workflow cancel", "r1"),
     ("queue list", ""),
     ("queue show", "a"),
     ("queue set", "a --concurrency 1"),
@@ -83,7 +91,8 @@ const COMMANDS: &[(&str, &str)] = &[
 ];
 
 /// The commands that call no cluster.
-const OFFLINE: [&str; 8] = ["serve", "init", "dev", "demo", "bench", "next", "runner", "completions"];
+const OFFLINE: [&str; 9] =
+    ["serve", "init", "dev", "demo", "bench", "next", "runner", "completions", "workflow validate"];
 
 /// Runs a command with this token, and returns everything that it printed.
 fn run_as(url: &str, ca: &str, token: &str, command: &str, args: &str) -> String {

@@ -30,6 +30,10 @@ pub struct TargetFlags {
     /// Let the webhook call denied networks; needs the permission `allow_denied_networks`
     #[arg(long, alias = "reach-denied", help_heading = "Webhook")]
     allow_denied_networks: bool,
+    /// Store the webhook's response or the command's standard output as the run's output; for a webhook, needs the
+    /// permission `capture`
+    #[arg(long, help_heading = "Target")]
+    capture: bool,
     /// Put runs into this queue, for workers to claim
     #[arg(long, value_name = "NAME", conflicts_with = "url", help_heading = "Target")]
     queue: Option<String>,
@@ -94,6 +98,7 @@ impl TargetFlags {
                 set_optional(&mut http.signing_secret, self.signing_secret);
                 http.follow_redirects |= self.follow_redirects;
                 http.reach_denied |= self.allow_denied_networks;
+                http.capture |= self.capture;
             }
             Target::Queue(queue) => {
                 set(&mut queue.name, self.queue);
@@ -114,6 +119,7 @@ impl TargetFlags {
                 exec.env.extend(self.env);
                 set_optional(&mut exec.cwd, self.cwd);
                 set_optional(&mut exec.user, self.user);
+                exec.capture |= self.capture;
             }
             Target::Workflow(_) => {}
             Target::Handler(handler) => set(&mut handler.name, self.handler),
@@ -133,6 +139,11 @@ impl TargetFlags {
             ("--signing-secret", self.signing_secret.is_some(), WEBHOOK),
             ("--follow-redirects", self.follow_redirects, WEBHOOK),
             ("--allow-denied-networks", self.allow_denied_networks, WEBHOOK),
+            (
+                "--capture",
+                self.capture && !matches!(target, Target::Http(_) | Target::Exec(_)),
+                "a webhook or a command",
+            ),
             ("--fair-key", self.fair_key.is_some(), QUEUE),
             ("--worker-label", !self.worker_label.is_empty() && target.labels().is_none(), QUEUE),
             ("--arg", !self.arg.is_empty(), COMMAND),
@@ -190,6 +201,7 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
                 http.headers.retain(|existing, _| !existing.eq_ignore_ascii_case(name));
                 http.headers.len() < before
             }
+            None if field == "capture" => std::mem::take(&mut http.capture),
             None if field == "signing-secret" => http.signing_secret.take().is_some(),
             None if matches!(field, "allow-denied-networks" | "reach-denied") => std::mem::take(&mut http.reach_denied),
             None => field == "follow-redirects" && std::mem::take(&mut http.follow_redirects),
@@ -202,6 +214,7 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
                 exec.argv.truncate(1);
                 exec.argv.len() < before
             }
+            None if field == "capture" => std::mem::take(&mut exec.capture),
             None if field == "cwd" => exec.cwd.take().is_some(),
             None => field == "user" && exec.user.take().is_some(),
         },

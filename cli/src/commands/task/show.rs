@@ -1,9 +1,13 @@
 //! Formats tasks as text.
 
-use campanile_model::api::{TaskView, TaskWritten};
+use campanile_model::api::{TaskView, TaskWritten, Triggered};
 use campanile_model::{Broadcast, Ratio, Schedule, Tally, Target, TaskSpec, TaskStatus};
 
 use super::super::output::{json_name, key_values, or_dash, pairs};
+use super::super::workflow::graph::{Drawing, Format};
+
+/// The most steps of a workflow that are shown with its task.
+const MAX_STEPS_SHOWN: usize = 50;
 
 /// Formats the result of a write as one line.
 pub fn written(written: &TaskWritten) -> String {
@@ -28,6 +32,16 @@ pub fn written(written: &TaskWritten) -> String {
     )
 }
 
+/// Formats a run that a trigger or a retry started.
+pub fn triggered(triggered: &Triggered) -> String {
+    let kept = triggered.kept.map(|kept| format!(", keeping the results of {}", steps(kept as usize)));
+    format!("run {} of occurrence {}{}", triggered.run, triggered.occurrence_id, kept.unwrap_or_default())
+}
+
+fn steps(count: usize) -> String {
+    format!("{count} step{}", if count == 1 { "" } else { "s" })
+}
+
 /// Formats a task, omitting unset fields and most defaults.
 pub fn task(task: &TaskView) -> String {
     let spec = &task.spec;
@@ -41,7 +55,8 @@ pub fn task(task: &TaskView) -> String {
     };
     let worker_labels = spec.target.labels().map(|labels| pairs(labels, "=")).unwrap_or_default();
     let exec = if let Target::Exec(exec) = &spec.target { Some(exec) } else { None };
-    key_values(vec![
+    let workflow = spec.target.workflow();
+    let fields = key_values(vec![
         ("name", task.name.clone()),
         ("id", task.id.to_string()),
         ("namespace", task.namespace.clone()),
@@ -56,6 +71,9 @@ pub fn task(task: &TaskView) -> String {
         ("fires left", optional(task.remaining_fires.map(|left| left.to_string()))),
         ("occurrences", tally(&task.tally)),
         ("target", target(spec)),
+        ("parallel", optional(workflow.and_then(|workflow| workflow.parallel).map(|max| format!("{max} at a time")))),
+        ("fail fast", unless_default(workflow.is_some_and(|workflow| workflow.fail_fast), "yes".into())),
+        ("capture", unless_default(spec.target.captures(), "yes".into())),
         ("headers", headers),
         ("signed", unless_default(is_signed, "with the task's own secret".into())),
         ("fair key", optional(fair_key)),
@@ -66,11 +84,11 @@ pub fn task(task: &TaskView) -> String {
         ("payload", optional(spec.payload.as_ref().map(|payload| payload.as_str().into()))),
         ("labels", pairs(&spec.labels, "=")),
         ("priority", unless_default(spec.priority != defaults.priority, spec.priority.to_string())),
-        ("timeout", spec.timeout.to_string()),
+        ("timeout", unless_default(workflow.is_none(), spec.timeout.to_string())),
         ("deadline", optional(spec.deadline.map(|span| span.to_string()))),
         ("overlap", json_name(spec.overlap)),
         ("catch-up", format!("{} within {}", json_name(spec.catch_up.policy), spec.catch_up.window)),
-        ("attempts", format!("up to {}", spec.retry.max_attempts)),
+        ("attempts", unless_default(workflow.is_none(), format!("up to {}", spec.retry.max_attempts))),
         ("delivery", unless_default(spec.delivery != defaults.delivery, json_name(spec.delivery))),
         ("jitter", unless_default(spec.jitter != defaults.jitter, spec.jitter.to_string())),
         ("starts", optional(spec.start_at.map(|at| at.to_string()))),
@@ -94,7 +112,12 @@ pub fn task(task: &TaskView) -> String {
         ("on end", optional(spec.on_end.clone())),
         ("callback", optional(spec.callback.as_ref().map(|receiver| receiver.url.clone()))),
         ("on finish", unless_default(spec.on_finish != defaults.on_finish, json_name(spec.on_finish))),
-    ])
+    ]);
+    match workflow.filter(|workflow| workflow.all_steps().count() <= MAX_STEPS_SHOWN).map(Drawing::of) {
+        Some(Ok(drawing)) => format!("{fields}\n{}", drawing.render(Format::Tree)),
+        _ if workflow.is_some() => format!("{fields}\n`campanile workflow graph {}` shows the steps", task.name),
+        _ => fields,
+    }
 }
 
 fn parts(spec: &TaskSpec) -> Option<String> {
@@ -126,12 +149,16 @@ fn schedule(schedule: &Schedule) -> String {
 }
 
 pub fn target(spec: &TaskSpec) -> String {
-    match &spec.target {
+    target_of(&spec.target)
+}
+
+pub fn target_of(target: &Target) -> String {
+    match target {
         Target::Http(http) => format!("{} {}", http.method.as_str(), http.url),
         Target::Queue(queue) => format!("queue {}", queue.name),
         Target::Exec(exec) => format!("{} {}", if exec.shell { "shell" } else { "exec" }, exec.argv.join(" ")),
         Target::Handler(handler) => format!("handler {}", handler.name),
-        Target::Workflow(workflow) => format!("workflow of {} steps", workflow.steps.len()),
+        Target::Workflow(workflow) => format!("workflow of {}", steps(workflow.steps.len())),
     }
 }
 

@@ -1,0 +1,208 @@
+//! Parses YAML 1.2, with anchors and merge keys. Numbers keep their digits.
+//!
+//! An unquoted value that many YAML 1.1 tools read differently, such as `no` or `027`, is an error. Times such as
+//! `02:30`, and dates, are strings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use campanile_model::json::MAX_DEPTH;
+use serde_saphyr::granit_parser::{ErrorKind, Event, Marker, Options, Parser, ScanError, StrInput};
+
+use super::SyntaxError;
+use super::tree::{Node, Value, quoted};
+
+/// The most bytes of JSON that all aliases of a file may stand for.
+const MAX_ALIAS_BYTES: usize = 16 << 20;
+
+/// Parses every document that is not empty.
+pub(super) fn parse(text: &str) -> Result<Vec<Node>, SyntaxError> {
+    if let Some(offset) = text.find('\0') {
+        return Err(SyntaxError::new(offset, "a NUL character is not allowed"));
+    }
+    let mut options = Options::default();
+    options.set_emit_comments(false);
+    let parser = Parser::new_from_str_with_options(text, options);
+    let mut reader = Reader { parser, anchors: BTreeMap::new(), alias_bytes: 0 };
+    let mut documents = Vec::new();
+    loop {
+        match reader.next_event()? {
+            (Event::StreamEnd { .. }, _) => return Ok(documents),
+            (event, offset) if event.is_node() => {
+                let root = reader.node(event, offset)?;
+                if !matches!(&*root.value, Value::Scalar(json) if json == "null") {
+                    documents.push(root);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+struct Reader<'a> {
+    /// It limits the nesting, and with it the recursion of [`Reader::node`].
+    parser: Parser<'a, StrInput<'a>>,
+    anchors: BTreeMap<usize, Node>,
+    alias_bytes: usize,
+}
+
+impl<'a> Reader<'a> {
+    /// Returns the next event and its byte offset.
+    fn next_event(&mut self) -> Result<(Event<'a>, usize), SyntaxError> {
+        match self.parser.next_event() {
+            Some(Ok((event, span))) => Ok((event, offset_of(&span.start))),
+            Some(Err(error)) => Err(syntax_error(&error)),
+            None => Err(SyntaxError::new(usize::MAX, "the file ends too early")),
+        }
+    }
+
+    /// Reads the value that starts with `event`.
+    fn node(&mut self, event: Event<'a>, offset: usize) -> Result<Node, SyntaxError> {
+        let error = |message: String| SyntaxError::new(offset, message);
+        // An unquoted expression such as `!payload.ok` would otherwise lose its negation.
+        if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema_tag("str")) {
+            let tag = tag.original();
+            return Err(error(format!("the tag {tag} is not supported; put a value that starts with ! in quotes")));
+        }
+        let anchor = event.anchor_id();
+        let value = match event {
+            Event::Alias { anchor_id, .. } => return self.alias(anchor_id, offset),
+            Event::Scalar { value, style, tag: None, .. } if style.is_plain() => {
+                Value::Scalar(unquoted_value(&value).map_err(error)?)
+            }
+            Event::Scalar { value, .. } => Value::Scalar(quoted(&value)),
+            Event::SequenceStart { .. } => self.list()?,
+            Event::MappingStart { .. } => self.object()?,
+            _ => return Err(error("expected a value".into())),
+        };
+        let node = Node::new(offset, value);
+        if node.depth > MAX_DEPTH {
+            return Err(error(format!("nested deeper than {MAX_DEPTH} levels")));
+        }
+        self.anchors.extend(anchor.map(|anchor| (anchor, node.clone())));
+        Ok(node)
+    }
+
+    fn alias(&mut self, anchor: usize, offset: usize) -> Result<Node, SyntaxError> {
+        let Some(node) = self.anchors.get(&anchor) else {
+            return Err(SyntaxError::new(offset, "an alias cannot refer to a key, or to a value that contains it"));
+        };
+        self.alias_bytes += node.bytes;
+        if self.alias_bytes > MAX_ALIAS_BYTES {
+            let message = format!("the aliases expand to more than {} MiB", MAX_ALIAS_BYTES >> 20);
+            return Err(SyntaxError::new(offset, message));
+        }
+        Ok(Node { offset, ..node.clone() })
+    }
+
+    fn list(&mut self) -> Result<Value, SyntaxError> {
+        let mut items = Vec::new();
+        loop {
+            match self.next_event()? {
+                (Event::SequenceEnd { .. }, _) => return Ok(Value::List(items)),
+                (event, offset) => items.push(self.node(event, offset)?),
+            }
+        }
+    }
+
+    /// Reads a mapping. Merged fields take the place of `<<`, unless the mapping or an earlier merge has their key.
+    fn object(&mut self) -> Result<Value, SyntaxError> {
+        let (mut fields, mut keys, mut merged) = (Vec::new(), BTreeSet::new(), 0..0);
+        loop {
+            let (key, is_plain, offset) = match self.next_event()? {
+                (Event::MappingEnd { .. }, _) => break,
+                (Event::Scalar { value, style, .. }, offset) => (value.into_owned(), style.is_plain(), offset),
+                (_, offset) => {
+                    let message = "a key must be a string; put a value that starts with {{ in quotes";
+                    return Err(SyntaxError::new(offset, message));
+                }
+            };
+            if is_plain && key.starts_with(char::is_whitespace) {
+                return Err(SyntaxError::new(offset, "this is a no-break or other special space; use plain spaces"));
+            }
+            if !keys.insert(key.clone()) {
+                return Err(SyntaxError::new(offset, format!("duplicate key {key:?}")));
+            }
+            let (event, value_offset) = self.next_event()?;
+            let value = Node { offset, ..self.node(event, value_offset)? };
+            if is_plain && key == "<<" {
+                let start = fields.len();
+                fields.extend(merged_fields(&value)?);
+                merged = start..fields.len();
+            } else {
+                fields.push((key, value));
+            }
+        }
+        fields.extract_if(merged, |(key, _)| !keys.insert(key.clone())).for_each(drop);
+        Ok(Value::Object(fields))
+    }
+}
+
+/// Returns the fields that a merge key stands for.
+fn merged_fields(value: &Node) -> Result<Vec<(String, Node)>, SyntaxError> {
+    let sources = if let Value::List(items) = &*value.value { &items[..] } else { std::slice::from_ref(value) };
+    let mut merged = Vec::new();
+    for source in sources {
+        let Value::Object(fields) = &*source.value else {
+            return Err(SyntaxError::new(source.offset, "<< takes a mapping, or a list of mappings"));
+        };
+        merged.extend_from_slice(fields);
+    }
+    Ok(merged)
+}
+
+fn offset_of(marker: &Marker) -> usize {
+    marker.byte_offset().unwrap_or(marker.index())
+}
+
+fn syntax_error(error: &ScanError) -> SyntaxError {
+    let advice = match error.kind() {
+        ErrorKind::MappingValueNotAllowed => "; check the indentation, and put a value that contains \": \" in quotes",
+        ErrorKind::TabNotAllowed | ErrorKind::TabInBlockIndentation => "; indent with spaces",
+        ErrorKind::UnknownAnchor | ErrorKind::UnexpectedCharacter { .. } => {
+            "; put a value that starts with a symbol in quotes"
+        }
+        _ => "",
+    };
+    SyntaxError::new(offset_of(error.marker()), error.info() + advice)
+}
+
+/// Converts an unquoted value to JSON.
+fn unquoted_value(text: &str) -> Result<String, String> {
+    let ambiguous = |other: &str| Err(format!("{text} is ambiguous: write {other}, or \"{text}\" for a string"));
+    match text {
+        "" | "~" | "null" | "Null" | "NULL" => return Ok("null".into()),
+        "true" | "True" | "TRUE" | "false" | "False" | "FALSE" => return Ok(text.to_ascii_lowercase()),
+        "yes" | "Yes" | "YES" | "on" | "On" | "ON" => return ambiguous("true"),
+        "no" | "No" | "NO" | "off" | "Off" | "OFF" => return ambiguous("false"),
+        _ => {}
+    }
+    let (sign, unsigned) =
+        (if text.starts_with('-') { "-" } else { "" }, text.strip_prefix(['-', '+']).unwrap_or(text));
+    let unrepresentable = || format!("JSON cannot represent the number {text}; write \"{text}\" for a string");
+    if matches!(unsigned, ".inf" | ".Inf" | ".INF" | ".nan" | ".NaN" | ".NAN") {
+        return Err(unrepresentable());
+    }
+    for (prefix, radix) in [("0x", 16), ("0o", 8)] {
+        if let Some(digits) = text.strip_prefix(prefix).filter(|digits| are_digits(digits, radix)) {
+            return u128::from_str_radix(digits, radix).map(|number| number.to_string()).map_err(|_| unrepresentable());
+        }
+    }
+    if unsigned.contains('_') && !unsigned.starts_with('_') && are_digits(&unsigned.replace('_', ""), 10) {
+        return ambiguous("a number without underscores");
+    }
+    let (mantissa, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let is_exponent = |power: &str| are_digits(power.strip_prefix(['-', '+']).unwrap_or(power), 10);
+    if !are_digits(&[whole, fraction].concat(), 10) || !exponent.get(1..).is_none_or(is_exponent) {
+        return Ok(quoted(text));
+    }
+    if whole.len() > 1 && whole.starts_with('0') {
+        return ambiguous("a number without leading zeros");
+    }
+    let (whole, point) = (if whole.is_empty() { "0" } else { whole }, if fraction.is_empty() { "" } else { "." });
+    Ok(format!("{sign}{whole}{point}{fraction}{exponent}"))
+}
+
+fn are_digits(text: &str, radix: u32) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_digit(radix))
+}
