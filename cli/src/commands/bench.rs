@@ -8,8 +8,8 @@ use campanile_bench::workflow::Graph;
 use campanile_model::Millis;
 use clap::Args;
 
-use super::definition::read_text;
 use super::dev::{block_on, current_exe, to_failure};
+use super::documents::read_text;
 use super::failure::Failure;
 use super::output::Output;
 

@@ -7,7 +7,8 @@ use campanile_client::NamedTask;
 use campanile_model::json::InvalidJson;
 use campanile_model::secrets::has_only_references;
 use campanile_model::{
-    CatchUpPolicy, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Schedule, TaskSpec, Timestamp, Workflow,
+    CatchUpPolicy, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Schedule, Target, TaskSpec, Timestamp,
+    Workflow,
 };
 use campanile_timer::{unify_zone, zone_in};
 use clap::Args;

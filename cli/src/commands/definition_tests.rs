@@ -1,6 +1,6 @@
 //! Tests of building definitions from flags and files.
 
-use campanile_model::{Code, Rejection, Target, TaskStatus};
+use campanile_model::{Code, Rejection, TaskStatus};
 use clap::{CommandFactory, FromArgMatches, Parser};
 
 use super::*;
