@@ -61,6 +61,13 @@ class WorkflowControl(WorkflowCase):
         self.signal(run, "approve")
         self.assertEqual(self.finished(run, "succeeded")["output"], ["a", "b"])
 
+    def test_the_runs_of_steps_are_removed_with_their_workflow_run(self):
+        self.put("w", workflow({"a": step()}), retention={"runs": 1, "age": "0s"})
+        self.work(self.trigger(), "succeeded")
+        own = self.done[0]["run"]
+        self.trigger()
+        wait_for("the run of a to expire", lambda: self.node.send("GET", f"{self.path}/runs/{own}")[0] == 404)
+
     def test_timeouts_of_each_kind_of_step(self):
         self.put("slow")
         steps = {
@@ -180,6 +187,14 @@ class WorkflowControl(WorkflowCase):
         undos = {name: one["undo"]["state"] for name, one in self.steps(run).items() if "undo" in one}
         self.assertEqual(undos, {"a": "succeeded", "b": "failed"})
         self.assertEqual(self.get(f"runs/{run}")["steps"], {"total": 3, "succeeded": 2, "failed": 1})
+
+    def test_a_child_workflow_cleans_up_before_its_parent(self):
+        self.put("child", workflow({"x": step(undo=UNDO), "wait": step("x", **SIGNAL)}, last={"close": step()}))
+        run = self.begin({"a": step(undo=UNDO), "call": step("a", task="child")}, last=REPORT)
+        for name in "ax":
+            self.complete(self.take(name))
+        self.call("POST", f"runs/{run}/cancel")
+        self.assertEqual(self.work(run, "cancelled"), ["undo x", "close", "undo a", "report"])
 
     def test_a_failed_output_is_undone_and_a_failed_finally_is_not(self):
         self.put("w", workflow({"a": step(undo=UNDO)}, last=REPORT, output="payload.result"))

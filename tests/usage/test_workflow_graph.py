@@ -131,6 +131,10 @@ class WorkflowGraph(WorkflowCase):
         self.finished(run, "succeeded")
         self.assertEqual([self.steps(run)["a"][field] for field in ("state", "why")], ["skipped", "if was false"])
 
+    def test_has_is_false_without_a_payload_and_for_a_skipped_step(self):
+        run = self.begin({"a": step(when="has(payload.lines)")}, output="has(steps.a.output.id)")
+        self.assertIs(self.finished(run, "succeeded")["output"], False)
+
     def test_reading_a_field_of_a_skipped_step_fails_the_reader(self):
         readers = {"d": step("b", "c", given="steps.b.output.id"), "e": step("b", "c", given=["steps.b.output"])}
         run = self.begin(diamond(b=step("a", when="false"), **readers))
@@ -204,6 +208,14 @@ class WorkflowGraph(WorkflowCase):
         self.complete(leases, succeed(42))
         self.assertEqual(self.finished(run, "succeeded")["output"], 42)
         self.assertEqual([one["id"] for one in self.runs("shared")], [holder])
+
+    def test_a_step_whose_run_is_replaced_waits_for_the_replacement(self):
+        self.put("shared", dedup={"key": "k", "ttl": "1h", "mode": "replace"})
+        run = self.begin({"a": step(task="shared")}, output="steps.a.output")
+        self.step_in(run, "a", "running")
+        self.trigger("shared", "newer")
+        self.assertEqual(self.work(run, "succeeded", echo), ["shared"])
+        self.assertEqual(self.get(f"runs/{run}")["output"], "newer")
 
     def test_a_scheduled_workflow_has_one_ledger_entry_and_one_successor(self):
         self.put("after")

@@ -34,6 +34,7 @@ class WorkflowInput(WorkflowCase):
             ({"a": step(given="item")}, ".a.with", "for_each"),
             ({"a": step(when="payload.matches('a')")}, ".a.if", "no function matches"),
             ({"a": step(when="true" + " " * 4096)}, ".a.if", "too long"),
+            ({"a": step(when="(" * 2000 + "true" + ")" * 2000)}, ".a.if", "too deep"),
             ({"a": step(when="!(" * 1000 + "true" + ")" * 1000)}, ".a.if", "too deep"),
             ({"a": step(given="[" * 2000 + "]" * 2000)}, ".a.with", "too deep"),
             ({"a": step(given="payload" + ".a" * 2000)}, ".a.with", "too deep"),

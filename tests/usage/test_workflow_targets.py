@@ -172,6 +172,12 @@ class WorkflowTargets(WorkflowCase):
         refusing = self.webhook(reply, 400, headers=headers)
         self.assertIn("Bearer *** ***", self.run_alone(refusing, "failed")["attempts"][0]["error"])
 
+    def test_a_secret_is_masked_if_the_output_escapes_it(self):
+        self.call("PUT", "secrets/key", {"value": 'stored/"secret"/value'})
+        headers = {"authorization": "{{ secrets.key }}"}
+        escaping = self.webhook(rb'["stored\/\"secret\"\/value"]', headers=headers)
+        self.assertEqual(self.run_alone(escaping, "succeeded")["output"], ["***"])
+
     def test_hidden_values_of_steps_survive_a_round_trip(self):
         hook = self.webhook(b"", headers={"authorization": "hush-header"}, signing_secret=SIGNING_SECRET)
         command = shell('test "$KEY" = "$(echo hush)-variable"', env={"KEY": "hush-variable"})

@@ -140,7 +140,7 @@ class WorkflowCase(Case):
             self.assertEqual(answer["status"], 200, answer)
 
     def work(self, run, state, result=None):
-        """Works until a run has ended in this state. Returns the labels in order, and keeps the leases in `self.done`."""
+        """Works until a run ends in this state. Returns the labels in order, and keeps the leases in `self.done`."""
         self.done, deadline = [], time.monotonic() + DEADLINE_SECONDS
         while self.get(f"runs/{run}")["state"] not in ENDED:
             if time.monotonic() > deadline:
