@@ -27,9 +27,11 @@ impl Captured {
 
     /// Returns the text with `secrets` masked. Bytes that are not UTF-8 become replacement characters.
     fn text(&self, secrets: Vec<String>) -> String {
-        let redacted = Redactor::new(secrets).redact(Stream::Output, &self.bytes, !self.is_cut);
-        let text = String::from_utf8_lossy(&redacted);
-        text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned()
+        let mut redactor = Redactor::new(secrets);
+        let mut mask =
+            |bytes: &[u8]| String::from_utf8_lossy(&redactor.redact(Stream::Output, bytes, true)).into_owned();
+        let text = mask(&self.bytes);
+        mask_escaped(text.strip_prefix('\u{feff}').unwrap_or(&text), mask)
     }
 
     /// Returns the output: JSON if the text parses, nothing if it is empty, and otherwise a string. `trims_line` drops
@@ -50,6 +52,24 @@ impl Captured {
         let text = self.text(secrets);
         text[..text.floor_char_boundary(EXCERPT_BYTES)].replace(char::is_control, " ").trim().to_owned()
     }
+}
+
+/// Applies `mask` to each JSON string in `text` after decoding it, because escapes would hide a secret. Strings without
+/// a secret stay as they are written.
+fn mask_escaped(mut text: &str, mut mask: impl FnMut(&[u8]) -> String) -> String {
+    let mut masked = String::with_capacity(text.len());
+    while let Some(start) = text.find('"') {
+        let mut strings = serde_json::Deserializer::from_str(&text[start..]).into_iter::<String>();
+        let Some(Ok(decoded)) = strings.next() else { break };
+        let (end, safe) = (start + strings.byte_offset(), mask(decoded.as_bytes()));
+        if safe == decoded {
+            masked.push_str(&text[..end]);
+        } else {
+            masked.extend([&text[..start], Json::from_value(&safe.into()).as_str()]);
+        }
+        text = &text[end..];
+    }
+    masked + text
 }
 
 #[cfg(test)]
@@ -75,6 +95,15 @@ mod tests {
         assert_eq!(output(b"\xff").unwrap(), "\"\u{fffd}\"");
         assert_eq!(output(b"\n"), None);
         assert!(!output(b"it is hunter2-secret").unwrap().contains("hunter2"));
+    }
+
+    #[test]
+    fn secret_is_masked_although_json_escapes_it() {
+        for body in [r#"["pa\"ss/wörd-123"]"#, r#"["pa\"ss\/w\u00f6rd-123"]"#, r#"["\n","pa\u0022ss/w\u00F6rd-123"]"#]
+        {
+            let output = captured(body.as_bytes()).output(vec!["pa\"ss/wörd-123".into()], false).unwrap().unwrap();
+            assert!(output.as_str().starts_with('[') && !output.as_str().contains("123"), "{output:?}");
+        }
     }
 
     #[test]

@@ -70,7 +70,8 @@ pub fn original_payload(read: &dyn Read, run: &Run, spec: &TaskSpec, level: Leve
 /// Reads the definition that runs are executed by. That of a step has no payload: see [`own_payload`].
 pub fn run_spec(read: &dyn Read, key: DefinitionKey) -> StoreResult<Option<TaskSpec>> {
     let Some((step, is_undo)) = key.step else { return schema::spec(read, key.task, key.version) };
-    Ok(schema::compiled_step(read, (key.task, key.version), step)?.action(is_undo).spec().cloned())
+    let step = schema::find_compiled_step(read, (key.task, key.version), step)?;
+    Ok(step.and_then(|step| step.action(is_undo).spec().cloned()))
 }
 
 /// Returns the payload of a run, unless it is the one in the run's definition.

@@ -3,3 +3,4 @@
 mod node;
 mod released;
 mod schedules;
+mod workflows;

@@ -52,10 +52,10 @@ primitive!(Ratio, Type::Number, None, "factor with up to three decimal places", 
 
 /// Implements the schema of a type that is either one of some words, or a value of another kind.
 macro_rules! word_or {
-    ($ty:ty, $words:expr, $other:expr, $description:literal) => {
+    ($ty:ty, $title:literal, $words:expr, $other:expr, $description:literal) => {
         impl PartialSchema for $ty {
             fn schema() -> RefOr<Schema> {
-                let word = ObjectBuilder::new().schema_type(Type::String).enum_values(Some($words));
+                let word = ObjectBuilder::new().schema_type(Type::String).enum_values(Some($words)).title(Some($title));
                 OneOfBuilder::new().item(word).item($other).description(Some($description)).into()
             }
         }
@@ -66,12 +66,14 @@ macro_rules! word_or {
 
 word_or!(
     crate::Join,
+    "JoinRule",
     ["all", "strict", "always"],
     ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(1)),
     "when a step starts: a rule, or the number of its needs that must succeed"
 );
 word_or!(
     super::workflows::RetryFrom,
+    "RetryFromWord",
     ["failed"],
     ObjectBuilder::new().schema_type(Type::String).to_array_builder().min_items(Some(1)),
     "the steps that run again with their descendants: those that failed, or also the listed ones"

@@ -193,7 +193,16 @@ impl Rights {
             };
             Ok(ResolvedGrant { rights, namespace: grant.namespace.clone(), queues: grant.queues.clone() })
         };
-        Ok(Self::Granted(grants.iter().map(resolve).collect::<Result<_, E>>()?))
+        let mut grants: Vec<ResolvedGrant> = grants.iter().map(resolve).collect::<Result<_, E>>()?;
+        // A caller that could grant `admin` at level 15 must still be able to, although `admin` has gained `capture`. Its
+        // commands can already fetch any URL and print the response.
+        if grants.iter().any(|grant| grant.rights.contains(&Right::Access) && grant.namespace.is_none()) {
+            let lacks_capture = |grant: &&mut ResolvedGrant| {
+                grant.rights.contains(&Right::Exec) && !grant.rights.contains(&Right::Capture)
+            };
+            grants.iter_mut().filter(lacks_capture).for_each(|grant| grant.rights.push(Right::Capture));
+        }
+        Ok(Self::Granted(grants))
     }
 
     /// Grants `rights` for the cluster and for all namespaces and queues.
@@ -241,9 +250,7 @@ impl Rights {
             other.rights.iter().all(|right| match right {
                 Right::Work if other.queues.is_empty() => may_work(None),
                 Right::Work => other.queues.iter().all(|queue| may_work(Some(queue))),
-                // A command can already fetch any URL and print the response. So a role of level 15 that could grant
-                // `admin` still can.
-                Right::Capture if self.may(Right::Exec, namespace) => true,
+
                 // A cluster-wide permission has no effect in a namespace grant.
                 right => (right.is_cluster_wide() && namespace.is_some()) || self.may(*right, namespace),
             })

@@ -15,6 +15,7 @@ use cel::{Context, ExecutionError, FunctionContext, IdedExpr, Value};
 /// Users cannot write these names.
 const CHARGE: &str = "@charge";
 const SORTED_KEYS: &str = "@sorted_keys";
+const NULL_AS_EMPTY: &str = "@null_as_empty";
 const BYTES_PER_COST: usize = 16;
 
 /// The cost so far. Clones share it.
@@ -55,7 +56,15 @@ impl Meter {
             keys.sort_unstable();
             Ok(CowVal::Owned(Value::List(Arc::new(keys.into_iter().map(Value::from).collect())).try_into()?))
         });
-        for (name, function) in [(CHARGE, charge), (SORTED_KEYS, sorted_keys)] {
+        // `has(payload.x)` is false for a run without a payload, and so is `has` on the output of a skipped step.
+        let null_as_empty: Function = Box::new(|call| {
+            let value = call.args.pop().ok_or(ExecutionError::MissingArgumentOrTarget)?;
+            if value.as_ref().get_type().name() != "null_type" {
+                return Ok(value);
+            }
+            Ok(CowVal::Owned(super::values::object(std::iter::empty()).try_into()?))
+        });
+        for (name, function) in [(CHARGE, charge), (SORTED_KEYS, sorted_keys), (NULL_AS_EMPTY, null_as_empty)] {
             context.add_function(name, function).expect("the standard library has no such function");
         }
     }
@@ -85,6 +94,9 @@ pub(super) fn instrument(tree: &mut IdedExpr, is_operand: bool) {
         Expr::Ident(_) => !is_operand,
         Expr::Select(select) => {
             instrument(&mut select.operand, true);
+            if select.test {
+                wrap(&mut select.operand, NULL_AS_EMPTY);
+            }
             !is_operand
         }
         Expr::Call(call) => {

@@ -71,6 +71,9 @@ impl Expression {
             let (length, max) = (text.len(), limits::EXPRESSION_BYTES);
             return Err(format!("the expression is too long: it has {length} bytes, and the limit is {max}"));
         }
+        if bracket_depth(text) > limits::EXPRESSION_DEPTH {
+            return Err(describe(text, &too_deep()));
+        }
         let parser =
             PrattParser::new().max_recursion_depth(limits::EXPRESSION_DEPTH as u16 + 1).error_recovery_limit(1);
         let tree = parser.parse(text).map_err(|errors| {
@@ -99,6 +102,23 @@ pub(super) fn describe(expression: &str, problem: &str) -> String {
 
 fn too_deep() -> String {
     format!("it is nested too deeply; the limit on depth is {}", limits::EXPRESSION_DEPTH)
+}
+
+/// Returns how deeply brackets are nested outside strings. Parentheses leave no trace in the parsed tree.
+fn bracket_depth(text: &str) -> usize {
+    let (mut depth, mut deepest, mut quote, mut chars) = (0usize, 0, None, text.chars());
+    while let Some(c) = chars.next() {
+        match (quote, c) {
+            (Some(_), '\\') => _ = chars.next(),
+            (Some(open), _) => quote = quote.filter(|_| c != open),
+            (None, '\'' | '"') => quote = Some(c),
+            (None, '(' | '[' | '{') => depth += 1,
+            (None, ')' | ']' | '}') => depth = depth.saturating_sub(1),
+            (None, _) => {}
+        }
+        deepest = deepest.max(depth);
+    }
+    deepest
 }
 
 /// Returns the path if `expr` is an identifier followed only by fields and constant indexes.

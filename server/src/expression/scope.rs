@@ -182,6 +182,10 @@ impl Scope {
         match catch_unwind(AssertUnwindSafe(|| self.context.resolve(&tree))) {
             Ok(Ok(value)) => Ok(values::to_json(&value)?.to_string()),
             Ok(Err(ExecutionError::NoSuchKey(name))) => Err(format!("there is no field {name:?}")),
+            Ok(Err(ExecutionError::NoSuchOverload(error))) if error.function() == "_._" => Err(format!(
+                "cannot read a field of a value of type {}",
+                error.argument_types().first().map_or("", |name| name.trim_end_matches("_type"))
+            )),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("it cannot be evaluated".to_owned()),
         }

@@ -34,6 +34,7 @@ fn operators_macros_and_functions_work() {
         ("has(payload.missing) ? payload.missing : 'none'", r#""none""#),
         ("payload.xs.all(x, x > 0) && payload.xs.exists_one(x, x == 2) && 2 in payload.xs", "true"),
         ("payload.s.startsWith('he') && size(payload.s) == 5 && type(payload.s) == string", "true"),
+        ("has(steps['a.b'].output.id)", "false"),
         ("'n=' + string(payload.n)", r#""n=3""#),
         ("steps['a.b'].state == 'skipped' && steps['a.b'].output == null", "true"),
     ];
@@ -46,6 +47,7 @@ fn operators_macros_and_functions_work() {
 fn errors_name_the_expression_and_the_cause() {
     let cases = [
         ("steps['a.b'].output.id", "cannot read the field \"id\" of null"),
+        ("steps['a.b'].output.id + 1", "cannot read a field of a value of type null"),
         ("payload.x", "there is no field \"x\""),
         ("payload.x + 1", "there is no field \"x\""),
         ("1 / 0", "by zero"),

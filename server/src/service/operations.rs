@@ -91,7 +91,8 @@ operations! {
     PREVIEW_TASK = new("preview_task", "GET", "/v1/namespaces/{ns}/tasks/{name}/preview", Permission(Read));
     LIST_RUNS = new("list_runs", "GET", "/v1/namespaces/{ns}/tasks/{name}/runs", Permission(Read));
     GET_LEDGER = new("get_ledger", "GET", "/v1/namespaces/{ns}/tasks/{name}/ledger", Permission(Read));
-    PREVIEW = new("preview", "POST", "/v1/namespaces/{ns}/preview", Permission(Read));
+    PREVIEW = new("preview", "POST", "/v1/namespaces/{ns}/preview", Permission(Read))
+        .body_bytes(limits::WORKFLOW_BYTES);
     RUN_EVENTS = new("run_events", "GET", "/v1/namespaces/{ns}/events", Permission(Read));
     GET_RUN = new("get_run", "GET", "/v1/namespaces/{ns}/runs/{id}", Permission(Read));
     RUN_PARTS = new("run_parts", "GET", "/v1/namespaces/{ns}/runs/{id}/parts", Permission(Read));

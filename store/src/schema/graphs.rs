@@ -91,6 +91,11 @@ pub(crate) fn compiled_step(read: &dyn Read, graph: GraphId, step: u32) -> Store
     required(read, graph, Kind::Step, &step.to_be_bytes())
 }
 
+/// Like [`compiled_step`], for a version that may have been deleted.
+pub(crate) fn find_compiled_step(read: &dyn Read, graph: GraphId, step: u32) -> StoreResult<Option<CompiledStep>> {
+    get(read, GRAPHS, &key(graph, Kind::Step, &step.to_be_bytes()))
+}
+
 pub(crate) fn step_edges(read: &dyn Read, graph: GraphId, step: u32) -> StoreResult<Edges> {
     required(read, graph, Kind::Edges, &step.to_be_bytes())
 }

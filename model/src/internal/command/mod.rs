@@ -360,9 +360,9 @@ impl Command {
             Self::Complete(complete) => 2 + 2 * complete.lines.len(),
             Self::ForgetDead { runs, .. } => 2 + runs.len(),
             Self::Evaluations { items } => items.iter().map(|(_, evaluation)| evaluation.size().0).sum(),
-            // The rows of each step, and an audit row for each secret.
+            // Each step, and an audit row for each secret.
             Self::PutTask(put) if let crate::Target::Workflow(workflow) = &put.spec.target => {
-                2 + 3 * workflow.all_steps().count() + put.spec.named_secrets().len()
+                2 + workflow.all_steps().count() + put.spec.named_secrets().len()
             }
             Self::HearWorkers { workers } => 2 + workers.len(),
             Self::ForgetWorkers { workers } => 2 + workers.len(),

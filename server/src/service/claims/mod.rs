@@ -174,7 +174,8 @@ impl Service {
 
     /// Builds the response to a claim that got no runs. Fails if there is no leader.
     fn empty_response(&self, handle: &WaitHandle, cancelled: Vec<Held>, mode: WorkerOrder) -> ServiceResult<Claimed> {
-        if self.replica.leadership().borrow().leader.is_none() {
+        // A removed node may still remember a leader, but will never see another run.
+        if self.replica.leadership().borrow().leader.is_none() || self.replica.is_removed() {
             return Err(ServiceError::new(Code::NoLeader, "this node knows of no leader"));
         }
         Ok(Claimed { cancelled, order: mode, ..response(Vec::new(), handle) })

@@ -369,7 +369,7 @@ pub async fn preview_definition(
     request: Body,
 ) -> ServiceResult<Json<Preview>> {
     let count = params.count.unwrap_or(PREVIEW_COUNT);
-    let definition = definition::read(&body(request, limits::BODY_BYTES).await?, api.service.clock.now())?;
+    let definition = read_definition(&api, body(request, op::PREVIEW.body_bytes).await?).await?;
     let task = TaskName { namespace: ns, name: definition.name.clone().unwrap_or_default() };
     api.service.preview_definition(&caller, task, definition, params.after, count).await.map(Json)
 }

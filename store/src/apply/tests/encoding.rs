@@ -25,7 +25,14 @@ fn recode<T: Versioned>(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Every versioned type of this crate and of the model.
-const TYPES: [Recode; 24] = [
+const TYPES: [Recode; 31] = [
+    recode::<campanile_model::GraphHeader>,
+    recode::<campanile_model::CompiledStep>,
+    recode::<campanile_model::Edges>,
+    recode::<campanile_model::WorkflowRun>,
+    recode::<campanile_model::StepRow>,
+    recode::<schema::CallsRow>,
+    recode::<schema::StepNumberRow>,
     recode::<WaitQueue>,
     recode::<ClaimRow>,
     recode::<Queue>,

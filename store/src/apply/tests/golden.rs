@@ -493,7 +493,9 @@ fn every_stored_format_still_decodes() {
     let mut all = Fixtures::new("..", "state.txt");
     let machine = record_transcript().m;
     let mut commands = BTreeSet::new();
-    for (_, entry) in &machine.log {
+    let workflows = super::workflow_formats::script_workflows();
+    add_rows(&mut all, &workflows);
+    for (_, entry) in machine.log.iter().chain(&workflows.log) {
         all.add(entry);
         commands.extend(entry.commands.iter().map(<&str>::from));
     }
@@ -509,15 +511,19 @@ fn every_stored_format_still_decodes() {
             replayed.index = *index;
         }
         replayed.applier.commit(replayed.index, b"mark").unwrap();
-        let view = replayed.view();
-        for family in schema::FAMILIES {
-            for row in view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false) {
-                let (key, value) = row.unwrap();
-                add_row(&mut all, family, &key, &value);
-            }
-        }
+        add_rows(&mut all, &replayed);
     }
     all.check(&types_in(&["../model/src", "src"]));
+}
+
+fn add_rows(all: &mut Fixtures, machine: &Machine) {
+    let view = machine.view();
+    for family in schema::FAMILIES {
+        for row in view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false) {
+            let (key, value) = row.unwrap();
+            add_row(all, family, &key, &value);
+        }
+    }
 }
 
 fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
@@ -559,6 +565,16 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
         schema::IDEM => add::<IdempotencyRow>(all, value),
         schema::NODES => add::<NodeState>(all, value),
         schema::NAMESPACES => add::<Namespace>(all, value),
+        schema::GRAPHS => match key[12] {
+            0 => add::<campanile_model::GraphHeader>(all, value),
+            3 => add::<schema::CallsRow>(all, value),
+            4 => add::<campanile_model::CompiledStep>(all, value),
+            5 => add::<campanile_model::Edges>(all, value),
+            6 => add::<schema::StepNumberRow>(all, value),
+            _ => add::<schema::RunBlobRow>(all, value),
+        },
+        schema::STEPS if key[8] == 0 => add::<campanile_model::WorkflowRun>(all, value),
+        schema::STEPS if key[8] == 1 => add::<campanile_model::StepRow>(all, value),
         _ => {}
     }
 }

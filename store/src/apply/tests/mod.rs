@@ -6,3 +6,4 @@ mod golden;
 mod level_1;
 mod properties;
 mod queue_model;
+mod workflow_formats;

@@ -1,8 +1,8 @@
 //! The end of a step, and the joins that it decides.
 
 use campanile_model::{
-    Join, NeedCounts, Phase, RunState, StepKey, StepPart, StepRow, StepStage, StepState, Successor, Timestamp, limits,
-    text,
+    Join, NeedCounts, Phase, RunId, RunState, StepKey, StepPart, StepRow, StepStage, StepState, Successor, Timestamp,
+    limits, text,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -144,6 +144,29 @@ impl Driver<'_, '_> {
         if row.run != Some(result.run) || !matches!(row.stage, StepStage::Started | StepStage::Deduplicated) {
             return Ok(());
         }
+        if result.state == StepState::Cancelled
+            && row.detail.is_empty()
+            && !self.run.is_stopping()
+            && let Some(holder) = self.replacement_of(result.run)?
+        {
+            row.run = Some(holder);
+            self.set_stage(key, &mut row, StepStage::Deduplicated);
+            return self.wait_for_holder(key, row, holder);
+        }
+        self.end_with(key, row, result)
+    }
+
+    /// If a run was replaced by another with its dedup key, returns the run that holds the key now.
+    fn replacement_of(&self, run: RunId) -> StoreResult<Option<RunId>> {
+        let Some(run) = schema::finished_run(&self.apply.read(), run)? else { return Ok(None) };
+        let dedup = run.flow.as_ref().and_then(|flow| flow.flow.dedup.as_ref());
+        let Some((next, dedup)) = run.replaced_by().zip(dedup) else { return Ok(None) };
+        let holder = self.apply.dedup_holder(&self.run.context.namespace, dedup, self.apply.time)?;
+        Ok(Some(holder.map_or(next, |(_, holder)| holder.run)))
+    }
+
+    /// Ends a step with the result of its run.
+    pub fn end_with(&mut self, key: StepKey, mut row: StepRow, result: RunResult) -> StoreResult<()> {
         self.put_output(key, &mut row, result.output.as_ref());
         // Only a timeout leaves a detail in a step that is still running.
         match std::mem::take(&mut row.detail) {

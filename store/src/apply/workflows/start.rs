@@ -200,12 +200,12 @@ impl Driver<'_, '_> {
     }
 
     /// Makes a deduplicated step end with the run that holds the key.
-    fn wait_for_holder(&mut self, key: StepKey, row: StepRow, holder: RunId) -> StoreResult<()> {
+    pub fn wait_for_holder(&mut self, key: StepKey, row: StepRow, holder: RunId) -> StoreResult<()> {
         match lookups::run(&self.apply.read(), holder)? {
             None => self.end(key, row, StepState::Failed, format!("run {holder} holds its dedup key, and was removed")),
             Some(run) if run.state.is_finished() => {
                 let result = RunResult::of(&self.apply.read(), &run)?;
-                self.on_run_ended(key, result)
+                self.end_with(key, row, result)
             }
             Some(mut run) => {
                 run.flow.iter_mut().for_each(|flow| flow.flow.is_followed = true);

@@ -215,6 +215,23 @@ fn large_graph_is_deleted_with_its_version() {
 }
 
 #[test]
+fn step_whose_run_is_replaced_waits_for_the_replacement() {
+    let mut m = Machine::new();
+    let task = json!({"target": {"queue": {"name": "mail"}}, "dedup": {"key": "k", "ttl": "1h", "mode": "replace"}});
+    m.create("mail", serde_json::from_value(task).unwrap(), None);
+    m.create(
+        "flow",
+        spec(json!({"steps": {"a": {"task": "mail"}, "b": {"task": "mail"}, "c": {"task": "mail"}}})),
+        None,
+    );
+    let run = m.trigger("flow");
+    assert_eq!(m.finish_steps(&[]), ["c"]);
+    let holder = m.get_run(m.view().step_row(run, StepKey::whole(0)).unwrap().run.unwrap());
+    assert!(m.attempt(holder.id, holder.token, AttemptAction::Follow));
+    assert_eq!((m.drain(run), m.get_run(run).state), (0, RunState::Succeeded));
+}
+
+#[test]
 fn workflows_that_call_each_other_are_refused() {
     let calls = |task: &str| spec(json!({"steps": {"call": {"task": task}}}));
     let mut m = Machine::new();

@@ -51,8 +51,8 @@ const WAL_BYTES: u64 = 128 << 20;
 /// slowest, so tasks and definitions use 4 KiB. At twice that size, scattered fires of 500,000 tasks were half as fast.
 const BLOCK_BYTES: usize = 16 << 10;
 const POINT_READ_BLOCK_BYTES: usize = 4 << 10;
-/// The families that every fire reads by key.
-const POINT_READ_FAMILIES: [&str; 2] = [TASKS, "specs"];
+/// The families that every fire, or every step of a workflow, reads by key.
+const POINT_READ_FAMILIES: [&str; 4] = [TASKS, "specs", "graphs", "steps"];
 const TASKS: &str = "tasks";
 
 /// Each file's index and filter are partitioned into blocks of this size. Unpartitioned, they take up to 110 kB a file:
