@@ -6,6 +6,7 @@
 //! implies. It also checks that nodes purge the log entries that a snapshot covers.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use campanile_model::{
     DELETED_KEPT, FINISHED_KEPT, Millis, NodeId, OnFinish, RunId, TaskId, TaskStatus, Timestamp, limits,
@@ -15,7 +16,7 @@ use campanile_seam::sim::Bound;
 use super::index::{At, Facts, ReplicaEvent, TaskFacts};
 use super::report::Report;
 use super::tables::Tables;
-use crate::history::{CATCH_UP_RATE, Event, NodeEvent, Rows, RunRow, TaskRow, TaskRows};
+use crate::history::{CATCH_UP_RATE, Event, History, NodeEvent, Rows, RunRow, TaskRow, TaskRows, WorkflowEvent};
 use crate::verdict::Finding;
 
 /// How soon expired data is removed when nothing disturbs the cluster. A new leader first reads its tables, and
@@ -97,6 +98,38 @@ struct Expectations<'f> {
     facts: &'f Facts<'f>,
     tables: Tables<'f, 'f>,
     runs: BTreeMap<TaskId, Vec<RunRows<'f>>>,
+    workflows: WorkflowRows,
+}
+
+/// What the workflow workload has stored. Its tasks and runs have no rows in the history.
+#[derive(Default)]
+struct WorkflowRows {
+    /// For each run of a step with a `target`: the indexes of the entries that ended it and that removed it.
+    step_runs: BTreeMap<RunId, Range<u64>>,
+    /// For each deleted task: when it was deleted or, if that is later, when its last run ended.
+    deleted: BTreeMap<TaskId, u64>,
+}
+
+impl WorkflowRows {
+    fn new(history: &History) -> Self {
+        let (mut rows, mut tasks) = (Self::default(), BTreeMap::new());
+        for timed in &history.events {
+            let Event::Workflow(event) = &timed.event else { continue };
+            match event {
+                WorkflowEvent::WorkflowStarted { run, task, .. } => _ = tasks.insert(run, *task),
+                WorkflowEvent::Deleted { task } => _ = rows.deleted.insert(*task, timed.t),
+                WorkflowEvent::Ended { index, run, .. } => match tasks.get(run) {
+                    Some(task) => _ = rows.deleted.entry(*task).and_modify(|t| *t = timed.t),
+                    None => _ = rows.step_runs.insert(*run, *index..u64::MAX),
+                },
+                WorkflowEvent::StepRemoved { index, run } => {
+                    rows.step_runs.entry(*run).and_modify(|stored| stored.end = *index);
+                }
+                _ => {}
+            }
+        }
+        rows
+    }
 }
 
 /// A run and its rows.
@@ -110,7 +143,7 @@ impl<'f> Expectations<'f> {
                 runs.entry(first.value.occurrence.task).or_default().push((*id, run.rows.as_slice()));
             }
         }
-        Self { facts, tables: Tables::new(facts), runs }
+        Self { facts, tables: Tables::new(facts), runs, workflows: WorkflowRows::new(facts.history) }
     }
 
     /// Checks one sample of the leader's rows, taken at `t`.
@@ -167,8 +200,15 @@ impl<'f> Expectations<'f> {
                 self.check_task_rows(t, *id, last.value, stored, rows.index, report);
             }
         }
+        let kept = self.facts.history.header.time(Bound::DeletedKept, DELETED_KEPT);
+        for (id, since) in &self.workflows.deleted {
+            report.check(!present.contains_key(id) || !is_overdue(*since, kept), t, || {
+                format!("workflow {id} is deleted and has expired, but still has a row at entry {}", rows.index)
+            });
+        }
         let fired: u64 = rows.tasks.iter().map(|task| task.fired).sum();
-        let allowed = fired + rows.tasks.len() as u64;
+        let step_runs = self.workflows.step_runs.values().filter(|stored| stored.contains(&rows.index)).count();
+        let allowed = fired + (rows.tasks.len() + step_runs) as u64;
         report.check(rows.runs <= allowed, t, || {
             format!("{} finished runs exist at entry {}, but ledgers refer to at most {allowed}", rows.runs, rows.index)
         });
@@ -317,6 +357,14 @@ mod tests {
         refuses(NAME, counted(14_001, |rows| rows.first_key = Some(second(5))));
         let faulty = small(Script::new()).begin(0, Fault::AddNode).at(6_000).end(0).at(15_000);
         accepts(NAME, faulty.rows(3, |rows| rows.first_key = Some(second(1))));
+    }
+
+    #[test]
+    fn deleted_workflow_is_removed() {
+        let deleted = || small(Script::new()).event(Event::Workflow(WorkflowEvent::Deleted { task: TaskId(7) }));
+        let keep = |rows: &mut Rows| rows.tasks = vec![TaskRows { task: TaskId(7), fired: 0, ranges: 0, versions: 1 }];
+        accepts(NAME, deleted().at(10_000).rows(3, keep));
+        refuses(NAME, deleted().at(10_001).rows(3, keep));
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //! out every disk.
 //!
 //! For each calm ten-second window, the checker counts the entries that wrote no row. It compares that with a budget
-//! for garbage collection, refused requests and stale timers.
+//! for garbage collection, refused requests and stale timers. The history lacks the rows of workflow steps, so the
+//! entries that advance workflow runs have a budget of their own, for the whole history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use campanile_seam::sim::Bound;
 
 use super::index::Facts;
 use super::report::Report;
-use crate::history::{Event, WorkEvent};
+use crate::history::{Event, WorkEvent, WorkflowEvent};
 use crate::verdict::Finding;
 
 /// The length of a window, in microseconds.
@@ -29,10 +30,13 @@ const WORKER_NOOP_RATIO: u64 = 20;
 /// After the worker workload ends, deleting its namespace takes this many microseconds, in many small steps that write
 /// no recorded row.
 const TEARDOWN: u64 = 5_000_000;
+/// Entries allowed for each workflow run, step and item. With small bounds, one step takes several.
+const PER_STEP: u64 = 10;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("idle_log");
     let (mut wrote, mut closed, mut has_workers) = (BTreeSet::new(), None, false);
+    let (mut advanced, mut steps, mut sizes) = (0, 0, BTreeMap::new());
     for timed in &facts.history.events {
         match &timed.event {
             Event::Task(row) => drop(wrote.insert(row.index)),
@@ -42,8 +46,21 @@ pub fn check(facts: &Facts) -> Finding {
             }
             Event::Work(WorkEvent::Finished) => closed = Some(timed.t),
             Event::Work(_) => has_workers = true,
+            Event::Workflow(WorkflowEvent::Advanced { index }) => advanced += u64::from(wrote.insert(*index)),
+            Event::Workflow(WorkflowEvent::Defined { task, workflow, .. }) => {
+                sizes.insert(task, workflow.all_steps().count() as u64);
+            }
+            Event::Workflow(WorkflowEvent::WorkflowStarted { task, .. }) => steps += 1 + sizes.get(task).unwrap_or(&0),
+            Event::Workflow(WorkflowEvent::Read { steps: views, .. }) => {
+                steps += views.iter().filter(|view| view.item.is_some()).count() as u64;
+            }
             _ => {}
         }
+    }
+    if advanced > 0 {
+        report.check(advanced <= steps * PER_STEP, facts.history.end(), || {
+            format!("{advanced} entries advanced {steps} workflow runs, steps and items without changing a run")
+        });
     }
     // For each window: entries that wrote nothing, requests that may cause such entries, and entries that wrote a row.
     let mut windows: BTreeMap<u64, (u64, u64, u64)> = BTreeMap::new();
@@ -74,6 +91,8 @@ pub fn check(facts: &Facts) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use campanile_model::TaskId;
+
     use super::super::testing::*;
     use super::*;
     use crate::plan::Fault;
@@ -94,6 +113,17 @@ mod tests {
         accepts(NAME, written.task(10, 1, 0));
         not_applicable(NAME, entries(Script::new().begin(0, Fault::LeaderInMinority), most + 1));
         not_applicable(NAME, entries(Script::new(), most + 1).work(WorkEvent::Finished));
+    }
+
+    #[test]
+    fn entries_that_advance_workflows_are_limited() {
+        let advanced = |count| {
+            let started = WorkflowEvent::WorkflowStarted { run: run(5), task: TaskId(7), version: 1, step: None };
+            let events = (0..count).map(|index| WorkflowEvent::Advanced { index }).chain([started]);
+            events.map(Event::Workflow).fold(Script::new(), Script::event)
+        };
+        accepts(NAME, advanced(PER_STEP));
+        refuses(NAME, advanced(PER_STEP + 1));
     }
 
     #[test]

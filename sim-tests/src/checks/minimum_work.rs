@@ -129,7 +129,7 @@ mod tests {
     use crate::checks::{ALL, ORACLES};
 
     /// Checkers that the final phase alone does not exercise.
-    const WITHOUT_MINIMUM: [&str; 31] = [
+    const WITHOUT_MINIMUM: [&str; 32] = [
         // Applies only after the cluster has reached its feature level.
         "postconditions",
         "caught_up_first",
@@ -161,6 +161,7 @@ mod tests {
         "leader_completeness",
         "catch_up_rate",
         "access_kept",
+        "workflows",
         "idle_log",
     ];
 

@@ -101,6 +101,7 @@ mod work_done;
 mod work_found;
 mod work_kept;
 mod worker_labels;
+mod workflows;
 
 use crate::history::History;
 use crate::verdict::{Finding, Verdict, Violation};
@@ -193,6 +194,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("parts_joined", parts_joined::check),
     ("access_kept", authorization::check),
     ("events_seen", events_seen::check),
+    ("workflows", workflows::check),
 ];
 
 /// The checkers that follow each task or client through the whole history, with their own indexes.
@@ -229,7 +231,8 @@ mod tests {
     use super::*;
 
     /// Checkers that have nothing to check in a short, calm history.
-    const IDLE_WHEN_CALM: [&str; 27] = [
+    const IDLE_WHEN_CALM: [&str; 28] = [
+        "workflows",
         "postconditions",
         "access_kept",
         "caught_up_first",

@@ -36,6 +36,7 @@ impl Real {
     pub fn execute(self, out: Output) -> Result<ExitOutcome> {
         let line = self.command_line();
         let mut scenario = read_scenario(self.scenario.as_deref())?;
+        anyhow::ensure!(scenario.workload.workflows.is_empty(), "`workflows` can be checked only in a simulation");
         scenario.workload.workers |= self.scenario.is_none();
         if let Some(span) = self.span {
             scenario.span = span;

@@ -93,7 +93,7 @@ fn every_scenario_field_expectation_and_example_is_documented() {
     let json = serde_json::to_value(&scenario).unwrap();
     let top = json.as_object().unwrap().keys();
     let keys = |part: &str| json[part].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-    let omitted_when_empty = ["faults", "operations", "crontab", "tasks_dir"].map(String::from);
+    let omitted_when_empty = ["faults", "operations", "crontab", "tasks_dir", "workflows"].map(String::from);
     for field in
         top.cloned().chain(keys("workload")).chain(keys("swarm")).chain(keys("expect")).chain(omitted_when_empty)
     {

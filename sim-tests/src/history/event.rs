@@ -12,6 +12,7 @@ use super::action::{Action, Outcome};
 use super::operator::{ChangeOutcome, ClusterChange, Members};
 use super::rows::{RaftState, Rows, RunRow, TaskRow};
 use super::work::WorkEvent;
+use super::workflow::WorkflowEvent;
 use crate::plan::{Bounds, PlannedFault};
 
 /// The version of the file format. A reader rejects any other.
@@ -284,6 +285,8 @@ pub enum Event {
     Work(WorkEvent),
     /// An event of the auth workload.
     Access(AuthEvent),
+    /// An event of the workflow workload.
+    Workflow(WorkflowEvent),
     /// The entry wrote rows of another workload's tasks, or removed a task's rows. The history has neither.
     #[serde(rename = "neighbour")]
     UnrecordedRows {

@@ -18,6 +18,7 @@ mod operator;
 mod paging;
 mod rows;
 mod work;
+mod workflow;
 
 pub use access::{AuthEvent, AuthOutcome};
 pub use action::*;
@@ -30,6 +31,7 @@ pub use work::{
     Claimed, CompletionOutcome, FanOutResult, HeartbeatOutcome, LateCompletion, ProcessAttempt, RunStage, StageChange,
     WorkEvent,
 };
+pub use workflow::{RunRequest, WorkflowEvent};
 
 use crate::verdict::Verdict;
 

@@ -22,7 +22,13 @@ pub(super) fn check(step: &Step) {
             let has_changed = !step.written.runs.is_empty() || !step.written.ended.is_empty();
             let is_in_wait_queue =
                 |item: &AttemptItem| step.before.runs.get(&item.run).is_some_and(Run::waits_for_limit);
-            let is_counted = if *done > 0 { has_changed } else { !has_changed || lines.iter().any(is_in_wait_queue) };
+            // The timer of a workflow run takes effect after the entry's last command.
+            let wakes_workflow = lines.iter().any(|item| item.action == AttemptAction::Steps);
+            let is_counted = if *done > 0 {
+                has_changed || wakes_workflow
+            } else {
+                !has_changed || lines.iter().any(is_in_wait_queue)
+            };
             step.require_all([("the reply counts items if and only if some took effect", is_counted)]);
             // Child runs are cancelled with their parent, and a successor may replace another run.
             let may_cancel_others = lines

@@ -21,6 +21,7 @@ pub(super) fn check(step: &Step) {
             step.require_all([("the reply counts every row", step.reply_counts(rows.len()))]);
             rows.clone()
         }
+        _ if is_repeated_signal(step, new.is_empty()) => Vec::new(),
         _ => expected_row(step).into_iter().flat_map(|row| with_secrets_used(step, row)).collect(),
     };
     let is_expected = |((key, row), expected): (&(&[u8], AuditRow), &AuditRow)| {
@@ -35,6 +36,14 @@ pub(super) fn check(step: &Step) {
         }
         _ => step.require_all([("no audit row is removed", removed.is_empty())]),
     }
+}
+
+/// Returns whether a step already had the command's signal. A retry may have kept it from the earlier run, which the
+/// tracked rows do not show.
+fn is_repeated_signal(step: &Step, is_unaudited: bool) -> bool {
+    let Some(signal) = super::accepted_signal(step.command, step.reply) else { return false };
+    let run = step.run(signal.0).cloned().or_else(|| step.old_rows().ended_run(signal.0));
+    step.before.signalled.contains(&signal) || (is_unaudited && run.is_some_and(|run| run.retry_of.is_some()))
 }
 
 /// Returns `row`, followed by a row for each secret that the written task names.

@@ -45,7 +45,7 @@ fn check_run_effects(step: &Step, before: Option<&Run>, run: &Run) {
         effects.iter().rfind(|effect| matches!(effect, Hint::RunChanged(changed, ..) if *changed == run.id));
     let is_same = before.is_some_and(|before| (before.state, before.attempt) == (run.state, run.attempt));
     let is_change_announced = is_same || last_change == Some(&Hint::RunChanged(run.id, run.state, run.attempt));
-    let is_webhook_attempt = |run: &Run| run.state == RunState::Running && run.work.is_none() && run.shards().is_none();
+    let is_webhook_attempt = |run: &Run| run.state == RunState::Running && run.work.is_none() && !run.is_parent();
     let is_dispatched = announces(&is_webhook_attempt, Hint::AttemptReady(run.id, run.token));
     let has_retry_timer = run.retry_at.is_none_or(|at| announces(&|run| run.state == RunState::Retrying, timer_at(at)));
     let has_deadline_timer =

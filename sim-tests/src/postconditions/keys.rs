@@ -1,7 +1,9 @@
 //! Postconditions of expiring keys. An `Idempotency-Key` returns its first reply and has no other effect, a `dedup` key
 //! belongs to its run, and no key is removed early.
 
-use campanile_model::{Command, Dedup, DedupMode, Idempotency, IdempotencyRow, Reply, Run, RunReply, limits};
+use campanile_model::{
+    Command, Dedup, DedupMode, Idempotency, IdempotencyRow, Reply, Run, RunReply, WorkflowAction, limits,
+};
 use campanile_seam::knob;
 use campanile_store::schema::{self, IDEM, TtlKeyKind};
 
@@ -61,6 +63,10 @@ pub(super) fn idempotency_of(command: &Command) -> Option<(&str, &Idempotency)> 
         Command::TriggerTask(trigger) => (&trigger.task.namespace, &trigger.idempotency),
         Command::StartRun(start) => (&start.namespace, &start.idempotency),
         Command::RetryRun(retry) => (&retry.namespace, &retry.idempotency),
+        Command::Workflow(command) => match &command.action {
+            WorkflowAction::Retry(retry) => (&command.namespace, &retry.idempotency),
+            _ => return None,
+        },
         _ => return None,
     };
     Some((namespace, idempotency.as_ref()?))

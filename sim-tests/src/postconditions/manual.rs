@@ -2,7 +2,7 @@
 
 use campanile_model::{
     Command, Level, Millis, Origin, PutMode, Reply, Run, RunContext, RunId, RunSource, RunState, TaskChange, TaskId,
-    TaskReply, TaskStatus,
+    TaskReply, TaskStatus, WorkflowAction,
 };
 
 use campanile_store::RunBlob;
@@ -61,6 +61,10 @@ fn check_task_reply(step: &Step, reply: &TaskReply) {
 fn check_started(step: &Step, run: &Run) {
     let (retry_of, payload, context): (Option<RunId>, _, _) = match step.command {
         Command::TriggerTask(_) => (None, &None, None),
+        Command::Workflow(command) => match &command.action {
+            WorkflowAction::Retry(retry) => (Some(command.run), &retry.payload, None),
+            _ => return,
+        },
         Command::RetryRun(retry) => (Some(retry.run), &retry.payload, None),
         Command::StartRun(start) => match start.what {
             RunSource::Task(_) => (None, &start.payload, Some(&start.carried)),
@@ -112,6 +116,14 @@ fn has_context(run: &Run, given: &RunContext) -> bool {
 fn check_changed(step: &Step, before: &Run, run: &Run) {
     let is_cancelled = run.state == RunState::Cancelled;
     let condition = match step.command {
+        Command::CancelRun { .. } | Command::StopRun { .. }
+            if before.is_workflow() && before.state == RunState::Running && !is_cancelled =>
+        {
+            ("a workflow run stays live while its steps stop", run == before)
+        }
+        Command::Workflow(command) if command.action == WorkflowAction::ForceCancel => {
+            ("the run is cancelled", is_cancelled)
+        }
         Command::CancelRun { .. } => ("the run is cancelled", is_cancelled),
         Command::StopRun { within, .. }
             if step.level >= Level::V16 && *within > Millis(0) && cancel_deadline(before).is_some() =>

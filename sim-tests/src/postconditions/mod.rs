@@ -27,11 +27,11 @@ mod tests;
 mod work;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{
     Actor, Command, Entry, Level, NodeId, NodeState, PutMode, Reply, Run, RunId, RunSource, TaskId, TaskName, TaskSpec,
-    TaskState, TaskStatus, Timestamp, WorkerName, WorkerState,
+    TaskState, TaskStatus, Timestamp, WorkerName, WorkerState, WorkflowAction,
 };
 use campanile_seam::sim::{Detail, Hint, Row};
 use campanile_store::engine::Family;
@@ -55,6 +55,8 @@ pub struct Tracker {
     workers: BTreeMap<WorkerName, WorkerState>,
     nodes: BTreeMap<NodeId, NodeState>,
     stored: RawRows,
+    /// The steps that have accepted a signal, with their workflow runs.
+    signalled: BTreeSet<(RunId, String)>,
 }
 
 /// The result of checking one log entry.
@@ -98,8 +100,13 @@ struct Step<'a> {
 impl Tracker {
     /// Checks the next log entry, and adds its writes to the tracked state.
     pub fn check_entry(&mut self, index: u64, entry: &Entry, replies: &[Reply], rows: Vec<Row>) -> CheckResult {
+        let is_advanced = advances_workflows(entry, &rows);
         let (result, mut rows) = (RefCell::default(), rows.into_iter());
-        for (command, reply) in entry.commands.iter().zip(replies) {
+        // After the last command, `apply` advances workflow runs. Those rows are checked like the rows of a command
+        // that has no effect of its own.
+        let advance = (Command::Evaluations { items: Vec::new() }, Reply::Done);
+        let advance = is_advanced.then_some((&advance.0, &advance.1));
+        for (command, reply) in entry.commands.iter().zip(replies).chain(advance) {
             let actor = if let Command::By(acting) = command { Some(&acting.by) } else { None };
             let (command, mut written) = (command.inner(), Writes::of_next_command(&mut rows));
             written.stored.keep_changes_of(&self.stored);
@@ -113,6 +120,7 @@ impl Tracker {
             {
                 self.level = self.level.max(Some(*to));
             }
+            self.signalled.extend(accepted_signal(command, reply));
             self.merge(written);
         }
         result.into_inner()
@@ -303,6 +311,17 @@ impl Step<'_> {
         let unique = items.iter().enumerate().filter(|(_, item)| counts.get(&run_of(item)) == Some(&1));
         unique.map(|(index, item)| (index, item, self.before.runs.get(&run_of(item)))).collect()
     }
+}
+
+/// Returns the workflow run and the step that accepted a command's signal.
+fn accepted_signal(command: &Command, reply: &Reply) -> Option<(RunId, String)> {
+    let (Command::Workflow(command), Reply::Done) = (command, reply) else { return None };
+    if let WorkflowAction::Signal { step, .. } = &command.action { Some((command.run, step.clone())) } else { None }
+}
+
+/// Returns whether an entry advanced workflow runs. The store reports that like one more command.
+pub fn advances_workflows(entry: &Entry, rows: &[Row]) -> bool {
+    rows.iter().filter(|row| matches!(row, Row::Detail(Detail::CommandEnd))).count() > entry.commands.len()
 }
 
 /// Returns the time until which a worker may continue a cancelled run.

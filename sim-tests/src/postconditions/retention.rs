@@ -44,7 +44,9 @@ fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
         let mut excess = (before.lines..task.lines).filter_map(|entries| entries.checked_sub(retained));
         let is_due = excess.any(|entries| entries.is_multiple_of(knob!(TrimEvery, TRIM_NOTICE_EVERY)));
         let is_announced = effects.contains(&Hint::TrimDue(task.id));
-        step.require(is_announced == is_due, || {
+        // A trim is also requested when the steps of a workflow run are gone.
+        let is_workflow = task.flow.as_ref().is_some_and(|flow| flow.is_workflow);
+        step.require(is_announced == is_due || (is_announced && is_workflow), || {
             format!(
                 "task {} retains {retained} of {} ledger entries; trim announced: {is_announced}",
                 task.id, task.lines
@@ -128,6 +130,12 @@ fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) 
     let is_removable =
         |(_, (_, row)): &(usize, &(&[u8], LedgerRow))| run_of(row).is_none_or(|run| !is_needed(step, task, run));
     let removable: Vec<_> = entries.iter().take_while(|entry| is_old(entry)).enumerate().filter(is_removable).collect();
+    // A workflow run stays until its steps are removed, and their rows are not tracked here.
+    if runs().any(|run| run.is_workflow()) {
+        let are_removable = removed.iter().all(|removed| removable.iter().any(|(_, (key, _))| key == removed));
+        step.require_all([("only unneeded ledger entries are removed", are_removable)]);
+        return removed.len();
+    }
     // Entries of needed runs use up the scan limit, and may hide later entries.
     let scanned = removable.iter().filter(|(index, _)| *index < max_lines as usize + task.live.len()).count();
     let are_oldest = removable.iter().take(removed.len()).map(|(_, (key, _))| *key).eq(removed.iter().copied());
@@ -149,7 +157,9 @@ fn check_dead_letters(step: &Step) {
     let (old_rows, new_rows) = (step.old_rows(), step.new_rows());
     let namespace = |run: &Run| step.task(run.task).map_or("", |task| &task.namespace);
     for run in step.written.runs.values().filter_map(|rows| rows.last()).filter(|run| run.state.is_finished()) {
-        let has_failed = matches!(run.state, RunState::Failed | RunState::TimedOut) && run.shards().is_none();
+        let has_failed = matches!(run.state, RunState::Failed | RunState::TimedOut)
+            && !run.is_parent()
+            && run.owned_step().is_none();
         step.require_of_run(
             run,
             [

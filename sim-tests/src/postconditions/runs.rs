@@ -1,7 +1,7 @@
 //! Postconditions of every run row, whichever command writes it. A row must be consistent with itself and with the
 //! previous row, and a first row with the task's definition.
 
-use campanile_model::{Admission, LEASE_CLOCK_MARGIN, NodeId, Run, RunState, TaskId, TaskSpec};
+use campanile_model::{Admission, Command, LEASE_CLOCK_MARGIN, NodeId, Run, RunState, TaskId, TaskSpec};
 
 use super::Step;
 
@@ -81,16 +81,25 @@ fn check_row(step: &Step, run: &Run) {
 }
 
 fn check_new_run(step: &Step, run: &Run) {
-    let task = step.task(run.task);
+    let has_version = match run.owned_step() {
+        Some(link) => step.run(link.run).is_some_and(|owner| (owner.task, owner.version) == (run.task, run.version)),
+        None => {
+            let retried = run.retry_of.filter(|_| matches!(step.command, Command::Workflow(_)));
+            let retried = retried.and_then(|retried| step.old_rows().ended_run(retried));
+            step.task(run.task).is_some_and(|task| task.version == run.version)
+                || retried.is_some_and(|retried| retried.version == run.version)
+        }
+    };
     step.require_of_run(
         run,
         [
             ("the run's id has the index of its log entry", run.id.place().index() == step.index),
             ("the run fired at the entry's time", run.fired_at == step.time),
-            ("the run has its task's current version", task.is_some_and(|task| task.version == run.version)),
+            ("the run has its task's current version, or that of its workflow run", has_version),
         ],
     );
-    if let Some(spec) = step.spec(run.task, run.version) {
+    // The run of a step has the step's policies, not the task's.
+    if let Some(spec) = step.spec(run.task, run.version).filter(|_| run.owned_step().is_none()) {
         check_against_spec(step, run, spec);
     }
 }

@@ -5,7 +5,7 @@ use campanile_model::{Code, Millis, NodeId, Rejection, TaskSpec};
 use campanile_seam::sim::{Bound, Mark};
 use campanile_server::check_definition;
 
-use super::{NODES_FROM_SEED, Scenario, TimeScale, faults, nearest};
+use super::{NODES_FROM_SEED, Scenario, TimeScale, faults, nearest, workflows};
 use crate::history::{Action, UNNAMED};
 use crate::plan::{Fault as Kind, NodeRole, NodeSelector, PlannedFault};
 use crate::workload::generate;
@@ -30,7 +30,7 @@ fn require(condition: bool, path: &[&str], message: impl FnOnce() -> String) -> 
     if condition { Ok(()) } else { Err(ValidationError::new(path, message())) }
 }
 
-fn unknown_name<'c>(what: &str, given: &str, known: impl IntoIterator<Item = &'c str> + Clone) -> String {
+pub(super) fn unknown_name<'c>(what: &str, given: &str, known: impl IntoIterator<Item = &'c str> + Clone) -> String {
     match nearest(given, known.clone()) {
         Some(near) => format!("unknown {what} {given:?}; did you mean {near:?}?"),
         None => {
@@ -110,6 +110,7 @@ pub fn validate(scenario: &Scenario) -> Result {
         "`final_phase` cannot be combined with `time_scale = \"coarse\"`".into()
     })?;
     check_workload(scenario)?;
+    workflows::check(scenario)?;
     for (i, planned) in scenario.faults.iter().enumerate() {
         check_fault(scenario, planned).map_err(|(field, message)| {
             let mut path = vec!["faults".to_string(), i.to_string()];
@@ -144,13 +145,21 @@ fn check_bounds(scenario: &Scenario) -> Result {
 fn check_workload(scenario: &Scenario) -> Result {
     let workload = &scenario.workload;
     let path = |key| ["workload", key];
+    let has_workflows = !workload.workflows.is_empty() || workload.random_workflows > 0;
     let is_empty = workload.tasks.is_empty()
         && workload.clients == 0
         && workload.operations.is_empty()
         && !workload.workers
-        && !workload.auth;
+        && !workload.auth
+        && !has_workflows;
     require(!is_empty, &["workload"], || {
-        "the workload is empty; set `tasks`, `clients`, `operations`, `workers` or `auth`".into()
+        "the workload is empty; set `tasks`, `clients`, `operations`, `workers`, `auth` or `workflows`".into()
+    })?;
+    require(!has_workflows || scenario.time_scale == TimeScale::Normal, &["time_scale"], || {
+        "workflows cannot be combined with `time_scale = \"coarse\"`, because worker timeouts are not scaled".into()
+    })?;
+    require(workload.random_workflows <= 100, &path("random_workflows"), || {
+        "`random_workflows` is a percentage of the seeds; use 0 to 100".into()
     })?;
     require(!workload.workers || scenario.time_scale == TimeScale::Normal, &path("workers"), || {
         "`workers` cannot be combined with `time_scale = \"coarse\"`, because worker timeouts are not scaled".into()
@@ -171,6 +180,9 @@ fn check_workload(scenario: &Scenario) -> Result {
     for (name, spec) in &workload.tasks {
         check_task(scenario, name, spec).map_err(|message| {
             ValidationError::new(["workload", "tasks", name], format!("task {name:?}: {message}"))
+        })?;
+        require(spec.target.workflow().is_none(), &["workload", "tasks", name], || {
+            format!("task {name:?} is a workflow; define it under [workload.workflows]")
         })?;
     }
     for (i, operation) in workload.operations.iter().enumerate() {
@@ -205,7 +217,7 @@ fn check_workload(scenario: &Scenario) -> Result {
 }
 
 /// Checks that the API would accept the task. Otherwise nothing would fire, and every checker would pass trivially.
-fn check_task(scenario: &Scenario, name: &str, spec: &TaskSpec) -> std::result::Result<(), String> {
+pub(super) fn check_task(scenario: &Scenario, name: &str, spec: &TaskSpec) -> std::result::Result<(), String> {
     check_definition(name, spec, scenario.start).map_err(describe_rejection)
 }
 

@@ -89,7 +89,7 @@ pub const KINDS: &[Kind] = &[
 
 /// The names of the node components that the `panic` fault can target. A random component is chosen by its position
 /// here, so a different order changes what a seed does.
-pub const COMPONENTS: [&str; 29] = [
+pub const COMPONENTS: [&str; 30] = [
     "heartbeats",
     "log-compaction",
     "bootstrap",
@@ -119,6 +119,7 @@ pub const COMPONENTS: [&str; 29] = [
     "claim-waiters",
     "insecure-warning",
     "raft-monitor",
+    "evaluator",
 ];
 
 /// The fields that every fault has.

@@ -13,6 +13,7 @@ pub(crate) mod nearest;
 mod read;
 #[cfg(test)]
 mod stories_tests;
+pub mod workflows;
 
 pub use nearest::nearest;
 pub use read::{ScenarioError, read, read_str};
@@ -88,6 +89,11 @@ pub struct Workload {
     /// Enables authentication and its workload for every seed. See [`crate::workload::auth`].
     #[serde(alias = "porter", skip_serializing_if = "std::ops::Not::not")]
     pub auth: bool,
+    /// Workflows to create and run, by name. See [`crate::workload::workflows`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub workflows: workflows::Scripts,
+    /// The percentage of seeds that also run generated workflows.
+    pub random_workflows: u32,
     /// Explicit operations, written by hand or by `shrink`. If there are any, the seed generates no plan.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<PlannedOperation>,

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
 use super::check::{self, ValidationError};
+use super::workflows::Scripts;
 use super::{Expect, Scenario, Swarm, TimeScale, Workload, aliases, nearest};
 use crate::plan::{Bounds, PlannedOperation};
 
@@ -43,8 +44,18 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         .enumerate()
         .map(|(i, table)| check::parse_fault(i, table).map_err(locate))
         .collect::<Result<Vec<_>, _>>()?;
-    let FileWorkload { mut tasks, crontab, tasks_dir, clients, operations_per_second, workers, auth, operations } =
-        parsed.workload;
+    let FileWorkload {
+        mut tasks,
+        crontab,
+        tasks_dir,
+        clients,
+        operations_per_second,
+        workers,
+        auth,
+        workflows,
+        random_workflows,
+        operations,
+    } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
     let mut add = |name: String, spec: TaskSpec, key: &str| match tasks.insert(name.clone(), spec) {
         None => Ok(()),
@@ -71,7 +82,16 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         span: parsed.span.unwrap_or(default.span),
         time_scale: parsed.time_scale,
         seed: parsed.seed,
-        workload: Workload { tasks, clients, operations_per_second, workers, auth, operations },
+        workload: Workload {
+            tasks,
+            clients,
+            operations_per_second,
+            workers,
+            auth,
+            workflows,
+            random_workflows,
+            operations,
+        },
         faults,
         swarm: parsed.swarm,
         bounds: parsed.bounds,
@@ -121,6 +141,8 @@ struct FileWorkload {
     workers: bool,
     #[serde(alias = "porter")]
     auth: bool,
+    workflows: Scripts,
+    random_workflows: u32,
     operations: Vec<PlannedOperation>,
 }
 

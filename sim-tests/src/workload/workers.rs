@@ -13,7 +13,7 @@ mod limited_runs;
 mod queue_probes;
 mod worker;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub use self::limited_runs::{
 };
 pub use self::queue_probes::BURST_QUEUE;
 use self::worker::Worker;
-use super::clients::connect;
+use super::nodes::{Nodes, RETRY_DELAY, is_transient};
 use super::recorder::Recorder;
 use crate::history::{Event, WorkEvent};
 
@@ -68,8 +68,6 @@ const SINGLE_TASK_FAIR_KEY: &str = "a";
 /// The longest time that a worker gets to stop a cancelled run.
 pub const GRACE: Millis = Millis(1500);
 
-/// The delay between retries and between polls.
-const RETRY_DELAY: Duration = Duration::from_millis(400);
 /// How many times to poll for all runs to finish: 90 seconds in all, because a command waits up to a minute for a lost
 /// node.
 const MAX_POLLS: usize = 225;
@@ -122,7 +120,7 @@ pub async fn run(
     mut rng: SmallRng,
     recorder: Recorder,
 ) {
-    let mut nodes = Nodes(nodes.into());
+    let mut nodes = Nodes::new(nodes, NAMESPACE);
     while let Err(error) = nodes.call_once(|client| async move { client.create_namespace(NAMESPACE).await }).await {
         if !is_transient(&error) {
             break;
@@ -411,48 +409,4 @@ async fn runs_of(nodes: &mut Nodes, task: &str) -> Result<Vec<RunView>, Error> {
         }
         query.page_token = next_page_token;
     }
-}
-
-/// API addresses. The next request goes to the first one.
-#[derive(Clone)]
-struct Nodes(VecDeque<String>);
-
-impl Nodes {
-    fn rotate(&mut self) {
-        self.0.rotate_left(1);
-    }
-
-    /// Sends one request to one node. After a transient error, the next request goes to another node.
-    async fn call_once<T, F>(&mut self, call: impl FnOnce(Client) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        let result = match connect(self.0.front().map_or("", String::as_str), NAMESPACE) {
-            Ok(client) => call(client).await,
-            Err(error) => Err(error),
-        };
-        if result.as_ref().is_err_and(is_transient) {
-            self.rotate();
-        }
-        result
-    }
-
-    /// Tries one node after another until the call succeeds or is rejected permanently.
-    async fn call_with_retry<T, F>(&mut self, call: impl Fn(Client) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        loop {
-            match self.call_once(&call).await {
-                Err(error) if is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
-                result => return result,
-            }
-        }
-    }
-}
-
-/// Returns whether the same request may succeed later, or at another node.
-fn is_transient(error: &Error) -> bool {
-    let problem = error.problem().filter(|_| error.kind() == ErrorKind::Refused);
-    problem.is_none_or(|problem| problem.retryable || problem.code == "namespace_closing")
 }

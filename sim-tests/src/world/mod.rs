@@ -14,6 +14,8 @@ mod observe;
 mod receiver;
 mod run_stages;
 mod trace;
+mod workflow_log;
+mod workflow_machine;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -46,6 +48,7 @@ use cluster::Cluster;
 use keyring::Keyring;
 use nemesis::Nemesis;
 use observe::NodeIds;
+use workflow_machine::WorkflowMachine;
 
 /// Runs one simulation. Call it once per process.
 ///
@@ -132,9 +135,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The page size for reading the final state. It is small, so that lists span several pages.
 const FINAL_PAGE_SIZE: usize = 7;
 
-/// How many times to check whether the worker workload has finished, `RETRY_DELAY` apart. The total is more than twice
-/// as long as that workload waits for its runs.
-const WORKER_WORKLOAD_POLLS: u32 = 110;
+/// How many times to check whether a workload has finished, `RETRY_DELAY` apart. The total is more than twice as long
+/// as the worker workload waits for its runs.
+const WORKLOAD_POLLS: u32 = 110;
 
 /// The wait between convergence and the final phase, in which the last effects of the faults wear off.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -197,6 +200,7 @@ impl World {
         let workers_rng = generate::worker_workload_rng(&scenario, namespace, seed);
         let workers = workers_rng.map(|rng| WorkerMachine::start(scenario.nodes, rng, &recorder));
         let auth = auth_rng.map(|rng| AuthMachine::start(scenario.nodes, rng, &nemesis.cluster.keyring, &recorder));
+        let workflows = WorkflowMachine::start(&scenario, seed, &recorder);
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;
 
@@ -210,6 +214,7 @@ impl World {
         // Stop the workloads, because a cluster that always has work never converges.
         workers.iter().for_each(|workers| workers.window.stop_producing());
         auth.iter().for_each(|auth| auth.stop.store(true, Ordering::Relaxed));
+        workflows.iter().for_each(WorkflowMachine::stop);
         let converged = converge::wait(&mut nemesis, &nodes, bound, &recorder).await;
         if let Some(churn) = churn
             && converged
@@ -217,7 +222,10 @@ impl World {
             churn.finish(&mut nemesis, &recorder).await;
         }
         if let Some(workers) = workers {
-            workers.finish(&mut nemesis, &recorder).await;
+            finish_workload("worker", workers.task, &mut nemesis, &recorder).await;
+        }
+        if let Some(workflows) = workflows {
+            finish_workload("workflow", workflows.task, &mut nemesis, &recorder).await;
         }
         // Operators retry failed membership changes for a long time. Wait for them, or the final phase could send
         // requests to a node that is then removed.
@@ -437,20 +445,19 @@ impl WorkerMachine {
         let workload = workers::run(api_addresses(founders).collect(), None, window.clone(), rng, recorder.clone());
         Self { task: machine.spawn(workload), window }
     }
+}
 
-    /// Waits until the workload has recorded the final state of its runs and cleaned up.
-    async fn finish(self, nemesis: &mut Nemesis, recorder: &Recorder) {
-        for _ in 0..WORKER_WORKLOAD_POLLS {
-            if self.task.is_finished() {
-                return;
-            }
-            nemesis.wait(RETRY_DELAY).await;
+/// Waits until a workload has recorded the final state of its runs and cleaned up.
+async fn finish_workload(name: &str, task: JoinHandle<()>, nemesis: &mut Nemesis, recorder: &Recorder) {
+    for _ in 0..WORKLOAD_POLLS {
+        if task.is_finished() {
+            return;
         }
-        self.task.abort();
-        let (what, error) =
-            ("the result of the worker workload".to_owned(), "the workload is still running".to_owned());
-        recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
+        nemesis.wait(RETRY_DELAY).await;
     }
+    task.abort();
+    let (what, error) = (format!("the result of the {name} workload"), "the workload is still running".to_owned());
+    recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
 }
 
 /// Returns the API addresses of the initial nodes, and of three more that may replace them.

@@ -14,10 +14,11 @@ use campanile_seam::sim::{self, Applied, Execution, Grant, Row};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::run_stages::StageTracker;
+use super::workflow_log::WorkflowLog;
 use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, WorkEvent};
 use crate::postconditions::{CheckResult, Tracker};
 use crate::workload::recorder::Recorder;
-use crate::workload::{auth, namespace_churn, workers};
+use crate::workload::{auth, namespace_churn, workers, workflows};
 
 /// A leader's own lease is recorded again only after it has been extended by this many microseconds.
 const MIN_LEASE_EXTENSION_US: u64 = 500;
@@ -101,13 +102,14 @@ pub fn start(recorder: Recorder, node_ids: NodeIds) -> Gauges {
         program_recorder.record(Event::Work(WorkEvent::NodeExecuted { run, token, ended }));
     });
     let (mut seen_indexes, mut ignored_tasks, mut stages) = (BTreeSet::new(), BTreeSet::new(), StageTracker::default());
-    let (counters, mut tracker) = (gauges.clone(), Tracker::default());
+    let (counters, mut tracker, mut workflow_log) = (gauges.clone(), Tracker::default(), WorkflowLog::default());
     sim::observe(move |applied| {
         let (node, index, hash) = (node_ids.current(), applied.index, hash(&applied));
         if seen_indexes.insert(index) {
             counters.count_commands(applied.entry);
             record_rows(&recorder, &applied, &mut ignored_tasks);
             stages.record_changes(&recorder, &applied);
+            workflow_log.record_changes(&recorder, &applied);
             let CheckResult { held, violations } =
                 tracker.check_entry(index, applied.entry, applied.replies, applied.rows);
             counters.postconditions.fetch_add(held, Ordering::Relaxed);
@@ -169,17 +171,20 @@ fn watch_messages(recorder: Recorder, node_ids: NodeIds) {
     });
 }
 
-/// Records an entry and its rows. Omits the rows of `ignored_tasks`, which belong to the namespace churn, worker and
-/// auth workloads.
+/// Records an entry and its rows. Omits the rows of `ignored_tasks`, which belong to the namespace churn, worker,
+/// auth and workflow workloads.
 fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut BTreeSet<TaskId>) {
     let index = applied.index;
-    ignored_tasks.extend(applied.rows.iter().filter_map(|row| match row {
-        Row::Task(task)
-            if [namespace_churn::NAMESPACE, workers::NAMESPACE, auth::NAMESPACE].contains(&task.namespace.as_str()) =>
-        {
-            Some(task.id)
+    ignored_tasks.extend(applied.rows.iter().filter_map(|row| {
+        match row {
+            Row::Task(task)
+                if [namespace_churn::NAMESPACE, workers::NAMESPACE, auth::NAMESPACE, workflows::NAMESPACE]
+                    .contains(&task.namespace.as_str()) =>
+            {
+                Some(task.id)
+            }
+            _ => None,
         }
-        _ => None,
     }));
     let is_ignored = |row: &Row| match row {
         Row::Task(task) => ignored_tasks.contains(&task.id),

@@ -113,6 +113,7 @@ impl<'h> Facts<'h> {
             | Event::UnrecordedRows { .. }
             | Event::Work(_)
             | Event::Access(_)
+            | Event::Workflow(_)
             | Event::Links { .. }
             | Event::Rows(_)
             | Event::Skipped { .. }

@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 44] = [
+const UNPLANNED_ROUTES: [(&str, &str); 48] = [
     ("get /v1/namespaces/{ns}/secrets", "no checker needs the list"),
     ("put /v1/namespaces/{ns}/secrets/{name}", "auth workload"),
     ("delete /v1/namespaces/{ns}/secrets/{name}", "secrets are deleted with their namespace"),
@@ -61,10 +61,18 @@ const UNPLANNED_ROUTES: [(&str, &str); 44] = [
     ("post /v1/namespaces/{ns}/workers/{name}/pause", "worker workload"),
     ("post /v1/namespaces/{ns}/workers/{name}/drain", "a pause that also notifies the worker"),
     ("post /v1/namespaces/{ns}/workers/{name}/resume", "worker workload"),
+    ("get /v1/namespaces/{ns}/runs/{id}/steps", "workflow workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/signal", "workflow workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/pause", "workflow workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/resume", "workflow workload"),
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 36] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 40] = [
+    ("get /v1/namespaces/{ns}/runs/{id}/steps", "step", "workflow workload"),
+    ("get /v1/namespaces/{ns}/runs/{id}/steps", "limit", "workflow workload"),
+    ("get /v1/namespaces/{ns}/runs/{id}/steps", "page_token", "workflow workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/cancel", "force", "workflow workload"),
     ("delete /v1/tokens", "made_by", "route not planned"),
     ("get /v1/namespaces/{ns}/runs/{id}/logs", "attempt", "route not planned"),
     ("post /v1/namespaces/{ns}/tasks/{name}/resume", "skip", "tested with real processes"),
@@ -123,7 +131,8 @@ const WORKER_WORKLOAD_FIELDS: [&str; 14] = [
 ];
 
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
-const UNUSED_FIELDS: [(&str, &str); 10] = [
+const UNUSED_FIELDS: [(&str, &str); 11] = [
+    ("target.exec.capture", "simulated programs print nothing"),
     ("callback.", "a callback is a webhook, and plans generate those"),
     ("target.exec.shell", "simulated programs are not processes; the runner's tests cover real ones"),
     ("target.exec.env", "as shell"),
@@ -134,6 +143,19 @@ const UNUSED_FIELDS: [(&str, &str); 10] = [
     ("target.exec.success", "no simulated program needs other exit codes than the default"),
     ("target.exec.retry", "as success"),
     ("target.exec.labels", "labels select nodes for a command as they do for a handler"),
+];
+
+/// Prefixes of the fields of a workflow and of a step that no generated workflow uses, each with the reason.
+const UNUSED_WORKFLOW_FIELDS: [(&str, &str); 9] = [
+    ("target.", "a step's target is that of a task, and the workload replaces it with its own"),
+    ("undo.target.", "as target"),
+    ("concurrency", "a step's run is admitted like any other; the worker workload covers that"),
+    ("rate_limit", "as concurrency"),
+    ("defaults.", "defaults become fields of steps when a workflow is written"),
+    ("signal.not_by_starter", "the workload has one caller"),
+    ("undo.retry", "an undo is executed like a step"),
+    ("undo.task", "as undo.retry"),
+    ("undo.timeout", "as undo.retry"),
 ];
 
 /// Combinations that workloads and simulated machines produce together, each with the coverage mark that proves it in a
@@ -342,6 +364,34 @@ fn worker_workload_uses_the_fields_that_plans_omit() {
 }
 
 #[test]
+fn generated_workflows_use_every_field() {
+    let (document, mut all, mut used) = (campanile_server::openapi().unwrap(), BTreeSet::new(), BTreeSet::new());
+    for name in ["Workflow", "Step"] {
+        let schema = &document["components"]["schemas"][name];
+        assert!(schema["properties"].is_object(), "there is no schema {name}");
+        collect_schema_fields(&document, schema, "", &mut all);
+    }
+    for script in (0..SEEDS).flat_map(|seed| workflow_scripts("w", &mut SmallRng::seed_from_u64(seed)).into_values()) {
+        collect_value_fields(&serde_json::to_value(&script.definition).unwrap(), "", &mut used);
+        for (_, step) in script.definition.all_steps() {
+            collect_value_fields(&serde_json::to_value(step).unwrap(), "", &mut used);
+        }
+    }
+    // The default join is not written.
+    used.insert("join=all".into());
+    let mut missing: Vec<&String> = all.difference(&used).collect();
+    missing.retain(|field| !UNUSED_WORKFLOW_FIELDS.iter().any(|(prefix, _)| field.starts_with(prefix)));
+    assert!(missing.is_empty(), "no generated workflow uses {missing:?}");
+}
+
+#[test]
+fn some_seeds_generate_workflows() {
+    let scenario = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
+    let has_workflows = |seed: &u64| workflow_rng(&scenario, *seed).is_some();
+    assert!((8..25).contains(&(0..60).filter(has_workflows).count()));
+}
+
+#[test]
 fn plans_cover_every_route_parameter_and_field() {
     let document = campanile_server::openapi().unwrap();
     let mut all = all_fields(&document);
@@ -350,7 +400,10 @@ fn plans_cover_every_route_parameter_and_field() {
         assert!(exists, "{feature} (with {with}) no longer exists, but the coverage mark {} refers to it", mark.name());
     }
     all.retain(|field| !WORKER_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
+    // Another test covers the fields of workflows.
+    all.retain(|field| !field.starts_with("target.workflow"));
     for (field, why) in [
+        ("target.http.capture", "the workflow workload sets it"),
         ("target.http.signing_secret.secret", "it is another way to write a string"),
         ("target.http.reach_denied", "the auth workload sets it without the permission"),
     ] {

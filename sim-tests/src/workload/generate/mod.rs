@@ -10,6 +10,7 @@ mod reads;
 mod settings_tests;
 mod spec;
 mod staged;
+mod workflows;
 
 use campanile_model::{DEFAULT_NAMESPACE, Millis, Target, TaskSpec, Timestamp};
 use campanile_seam::sim::Bound;
@@ -24,6 +25,7 @@ pub use faults::{KINDS, clock_error_ms};
 pub use final_phase::final_phase_operations;
 pub use spec::{HIDDEN_HEADER, SECRETS};
 pub use staged::{DISPATCHER_BOUNDS, has_host_backlog};
+pub use workflows::workflow_scripts;
 
 /// The percentage at the end of a scenario's span in which no new fault or operation starts.
 const QUIET_PERCENT: u64 = 5;
@@ -113,6 +115,14 @@ pub fn worker_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> O
     let is_selected =
         rng.random_bool(0.75) && namespace != DEFAULT_NAMESPACE && scenario.time_scale == TimeScale::Normal;
     (scenario.workload.workers || is_selected).then_some(rng)
+}
+
+/// Returns the random stream of generated workflows, for the share of the seeds that the scenario asks for.
+pub fn workflow_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
+    // This stream leaves out the seeds of the corpus, whose rare marks depend on their timing.
+    let is_selected =
+        faults::world_stream(seed, *b"undo----").random_range(0..100) < scenario.workload.random_workflows;
+    is_selected.then(|| faults::variant_stream(seed, *b"graphs--"))
 }
 
 /// Generates the plan of a scenario under a seed, for a workload that begins at `start`.

@@ -1,0 +1,366 @@
+//! A naive interpreter of workflows. For each step of a finished run, it derives the state and the output from the
+//! definition, the final states of the step's needs, and the committed result of the step's own run.
+//!
+//! A cancel and `fail_fast` race with the steps. In a run that was stopped, a step may therefore also be cancelled or
+//! blocked. Whatever did start must still have been allowed to.
+
+use std::collections::BTreeSet;
+
+use campanile_model::StepState::{self, Blocked, Cancelled, Failed, Skipped, Succeeded};
+use campanile_model::api::{RunView, StepView};
+use campanile_model::{Join, RunId, RunState, Step};
+use serde_json::{Value, json};
+
+use super::expression::{self, Evaluated, NoValue};
+use super::log::{Log, RunFacts, WorkflowFacts};
+use super::value;
+use crate::checks::report::Report;
+use crate::history::RunRequest;
+use crate::scenario::workflows::label;
+
+/// The first rule that a step or a run breaks.
+type Verdict = Result<(), String>;
+
+fn require(holds: bool, problem: &str) -> Verdict {
+    if holds { Ok(()) } else { Err(problem.to_owned()) }
+}
+
+/// Checks a workflow run, if a client has read it.
+pub(super) fn check(log: &Log, id: RunId, report: &mut Report) {
+    let Some(run) = Finished::new(log, id) else { return };
+    let mut note = |what: &str, view: Option<&StepView>, verdict: Verdict| {
+        let state = view.map_or(run.view.state.as_str(), |view| view.state.as_str());
+        let why = view.and_then(|view| view.why.as_ref()).map_or_else(String::new, |why| format!(" ({why})"));
+        report.check(verdict.is_ok(), run.t, || {
+            format!("{what} of run {id} is {state}{why}, but {}", verdict.clone().unwrap_err())
+        });
+    };
+    for (name, step) in run.facts.definition.all_steps() {
+        let Some(view) = run.step(name) else { return note(name, None, Err("the step is not listed".into())) };
+        note(name, Some(view), run.check_step(step, view));
+        note(&label(name, None, true), view.undo.as_deref().or(Some(view)), run.check_undo(step, view));
+    }
+    note("the state", None, run.check_result());
+}
+
+/// A finished workflow run.
+struct Finished<'l> {
+    log: &'l Log<'l>,
+    facts: &'l WorkflowFacts<'l>,
+    /// When it was read.
+    t: u64,
+    view: &'l RunView,
+    /// Its steps and their items.
+    views: &'l [StepView],
+    /// The variables of its expressions. They may read only steps that have ended, so the final values apply.
+    scope: Value,
+}
+
+impl<'l> Finished<'l> {
+    fn new(log: &'l Log<'l>, id: RunId) -> Option<Self> {
+        let facts = log.workflows.get(&id)?;
+        let (t, view, views) = facts.read?;
+        let variable = |view: &StepView| json!({"state": view.state.as_str(), "output": value(view.output.as_ref())});
+        let steps = views.iter().filter(|view| view.item.is_none()).map(|view| (view.step.clone(), variable(view)));
+        let scope = json!({"payload": value(view.payload.as_ref()), "steps": steps.collect::<Value>()});
+        Some(Self { log, facts, t, view, views, scope })
+    }
+
+    fn step(&self, name: &str) -> Option<&'l StepView> {
+        self.views.iter().find(|view| view.step == name && view.item.is_none())
+    }
+
+    fn items(&self, name: &str) -> Vec<&'l StepView> {
+        self.views.iter().filter(|view| view.step == name && view.item.is_some()).collect()
+    }
+
+    /// Returns the views of the `steps`, without those of `finally`.
+    fn main_steps(&self) -> impl Iterator<Item = &'l StepView> {
+        self.facts.definition.steps.iter().filter_map(|(name, _)| self.step(name))
+    }
+
+    fn definition(&self, name: &str) -> Option<&'l Step> {
+        self.facts.definition.all_steps().find(|(other, _)| other == name).map(|(_, step)| step)
+    }
+
+    /// Returns a step's state as joins and the run count it.
+    fn counted(&self, view: &StepView) -> StepState {
+        let is_optional = self.definition(&view.step).is_some_and(|step| step.optional);
+        if view.state == Failed && is_optional { Succeeded } else { view.state }
+    }
+
+    fn is_forced(&self) -> bool {
+        let mut requests = self.log.ancestry(self.view.id).flat_map(|run| self.log.requests(run));
+        self.view.state == RunState::Cancelled && requests.any(|request| *request == RunRequest::ForceCancel)
+    }
+
+    fn has_failed_fast(&self) -> bool {
+        self.facts.definition.fail_fast && self.main_steps().any(|view| self.counted(view) == Failed)
+    }
+
+    /// Returns whether a step may have been stopped. Only force stops an undo or a `finally` step.
+    fn may_be_stopped(&self, view: &StepView, is_undo: bool) -> bool {
+        let is_stopped = self.view.state == RunState::Cancelled || self.has_failed_fast();
+        self.is_forced() || (is_stopped && !view.finally && !is_undo)
+    }
+
+    /// Returns the runs that a step and its items started, or that its undo started.
+    fn runs(&self, name: &str, is_undo: bool) -> Vec<&'l RunFacts<'l>> {
+        let runs = self.facts.runs.values().filter_map(|run| self.log.runs.get(run));
+        runs.filter(|run| run.step.is_some_and(|step| step.step == name && step.undo == is_undo)).collect()
+    }
+
+    /// Returns whether a step or an undo ended before another began: by their times, and by their runs in the log.
+    fn precedes(&self, (first, is_undo): (&StepView, bool), (second, is_second_undo): (&StepView, bool)) -> bool {
+        let start = self.runs(&second.step, is_second_undo).iter().map(|run| run.start).min().unwrap_or(usize::MAX);
+        let begun = second.started_at.or(second.finished_at);
+        first.finished_at.is_none_or(|finished| begun.is_none_or(|begun| finished <= begun))
+            && self.runs(&first.step, is_undo).iter().all(|run| run.end.is_some_and(|(end, _)| end < start))
+    }
+
+    fn check_step(&self, step: &Step, view: &StepView) -> Verdict {
+        let has_started = view.started_at.is_some() || !self.runs(&view.step, false).is_empty();
+        let needs: Vec<&StepView> = step.needs.iter().filter_map(|need| self.step(need)).collect();
+        if !has_started && matches!(view.state, Cancelled | Blocked) && self.may_be_stopped(view, false) {
+            return Ok(());
+        }
+        let count = |states: &[StepState]| needs.iter().filter(|need| states.contains(&self.counted(need))).count();
+        let (succeeded, skipped) = (count(&[Succeeded]), count(&[Skipped]));
+        let decided = match step.join {
+            Join::Count(needed) => (succeeded < needed as usize).then_some(Blocked),
+            Join::Always => None,
+            _ if succeeded + skipped < needs.len() => Some(Blocked),
+            Join::Strict if skipped > 0 => Some(Skipped),
+            _ => (skipped > 0 && succeeded == 0).then_some(Skipped),
+        };
+        if let Some(state) = decided {
+            return require(view.state == state && !has_started, &format!("its join makes it {}", state.as_str()));
+        }
+        if view.kept {
+            return self.check_kept(view, &needs);
+        }
+        require(!self.must_keep(view, &needs), "the retry had to keep its result")?;
+        self.check_order(step, view, &needs)?;
+        match step.condition.as_ref().map_or(Ok(true), |condition| expression::condition(condition, &self.scope)) {
+            Ok(true) => {}
+            Ok(false) => return require(view.state == Skipped && !has_started, "its condition is false"),
+            Err(NoValue::Fails) => return require(view.state == Failed && !has_started, "its condition fails"),
+            Err(NoValue::Unknown) if !has_started => return require(view.state != Succeeded, "it never started"),
+            Err(NoValue::Unknown) => {}
+        }
+        match &step.for_each {
+            Some(for_each) => {
+                self.check_items(step, view, expression::template(&value(Some(&for_each.items)), &self.scope))
+            }
+            None => self.check_action(step, view, false, &self.scope),
+        }
+    }
+
+    /// Checks that a step whose join holds began only once it did.
+    fn check_order(&self, step: &Step, view: &StepView, needs: &[&StepView]) -> Verdict {
+        let ended =
+            needs.iter().filter(|need| need.finished_at.is_some() && self.precedes((need, false), (view, false)));
+        let holds = match step.join {
+            Join::Count(needed) => ended.filter(|need| self.counted(need) == Succeeded).count() >= needed as usize,
+            _ => ended.count() == needs.len(),
+        };
+        require(holds, "it began before its join held")?;
+        let is_before = |other: &StepView| {
+            self.precedes((other, false), (view, false))
+                && other.undo.as_deref().is_none_or(|undo| self.precedes((undo, true), (view, false)))
+        };
+        require(!view.finally || self.main_steps().all(is_before), "it began before the steps and undos had ended")
+    }
+
+    /// Returns the run that this run retries, if it was read.
+    fn retried(&self) -> Option<Self> {
+        Self::new(self.log, self.view.retry_of?)
+    }
+
+    /// Returns the steps from which a client retried, if a client's retry from steps started this run.
+    fn retried_from(&self) -> Option<&'l Vec<String>> {
+        let mut requests = self.log.requests(self.view.id);
+        requests.find_map(|request| if let RunRequest::Retry { from } = request { Some(from) } else { None })
+    }
+
+    fn must_keep(&self, view: &StepView, needs: &[&StepView]) -> bool {
+        let earlier = self.retried().and_then(|retried| retried.step(&view.step));
+        self.retried_from().is_some_and(|from| !from.contains(&view.step))
+            && earlier.is_some_and(|earlier| earlier.state == Succeeded && earlier.undo.is_none())
+            && needs.iter().all(|need| need.kept)
+            && !view.finally
+    }
+
+    /// Checks a step or an item whose result was copied from the retried run.
+    fn check_kept(&self, view: &StepView, needs: &[&StepView]) -> Verdict {
+        let has_run = match view.item {
+            Some(_) => self.facts.runs.contains_key(&label(&view.step, view.item, false)),
+            None => !self.runs(&view.step, false).is_empty(),
+        };
+        require(self.view.retry_of.is_some() && !has_run && !view.finally, "it is also marked as kept")?;
+        require(self.retried_from().is_none_or(|from| !from.contains(&view.step)), "the retry had to run it again")?;
+        require(needs.iter().all(|need| need.kept || need.state == Blocked), "it was kept, and a need ran again")?;
+        let Some(retried) = self.retried() else { return Ok(()) };
+        let is_source = |earlier: &StepView| {
+            (&earlier.step, earlier.item, earlier.state) == (&view.step, view.item, view.state)
+                && value(earlier.output.as_ref()) == value(view.output.as_ref())
+                && earlier.undo.as_ref().is_none_or(|undo| undo.state != Succeeded)
+        };
+        let may_keep = matches!(self.counted(view), Succeeded | Skipped);
+        require(may_keep && retried.views.iter().any(is_source), "the retried run has no such result to keep")
+    }
+
+    fn check_items(&self, step: &Step, view: &StepView, list: Evaluated) -> Verdict {
+        let items = self.items(&view.step);
+        let list = match list {
+            Ok(Value::Array(list)) => Some(list),
+            Err(NoValue::Unknown) if view.items.is_some() => None,
+            _ => return require(view.state == Failed && self.runs(&view.step, false).is_empty(), "it has no list"),
+        };
+        require(list.as_ref().is_none_or(|list| list.len() == items.len()), "it has not one item for each element")?;
+        let started = items.iter().filter(|item| item.run.is_some() && !item.kept).count();
+        require(started == self.runs(&view.step, false).len(), "it started runs that its items do not list")?;
+        for (position, item) in items.iter().enumerate() {
+            let (mut scope, mut step) = (self.scope.clone(), step.clone());
+            match &list {
+                Some(list) => scope["item"] = list[position].clone(),
+                // Without the list the payload is unknown, like that of any expression outside the grammar.
+                None => step = step.with(json!("")),
+            }
+            let mut item = (*item).clone();
+            item.finally = view.finally;
+            let verdict =
+                if item.kept { self.check_kept(&item, &[]) } else { self.check_action(&step, &item, false, &scope) };
+            verdict.map_err(|problem| format!("item {position} is {} although {problem}", item.state.as_str()))?;
+        }
+        let state = [Failed, Cancelled].into_iter().find(|state| items.iter().any(|item| item.state == *state));
+        require(view.state == state.unwrap_or(Succeeded), "the states of its items differ from that")?;
+        let outputs: Value = items.iter().map(|item| value(item.output.as_ref())).collect();
+        require(state.is_some() || value(view.output.as_ref()) == outputs, "its output is not that of its items")
+    }
+
+    /// Checks the result of a step, an item or an undo that was to start.
+    fn check_action(&self, step: &Step, view: &StepView, is_undo: bool, scope: &Value) -> Verdict {
+        let id = self.facts.runs.get(&label(&view.step, view.item, is_undo));
+        require(view.run.as_ref() == id, "it names another run than the one that it started")?;
+        let may_be_stopped = self.may_be_stopped(view, is_undo);
+        if id.is_none() && view.state == Cancelled {
+            return require(may_be_stopped, "nothing stopped it");
+        }
+        let with = step.with.as_ref().map(|with| expression::template(&value(Some(with)), scope));
+        let payload = match with.unwrap_or_else(|| Ok(scope["payload"].clone())) {
+            Err(NoValue::Fails) => return require(view.state == Failed && id.is_none(), "its `with` fails"),
+            Err(NoValue::Unknown) if view.state == Failed && view.started_at.is_none() => return Ok(()),
+            payload => payload.ok(),
+        };
+        let has_waited = |time| view.started_at.zip(view.finished_at).is_some_and(|(from, to)| to.since(from) >= time);
+        let has_timed_out = view.state == Failed && step.timeout.is_some_and(has_waited);
+        if let Some(sleep) = step.sleep {
+            return require(view.state == Succeeded && has_waited(sleep), "it has to sleep and succeed");
+        }
+        if step.signal.is_some() {
+            return self.check_signal(step, view, has_timed_out);
+        }
+        let Some(run) = id.and_then(|id| self.log.runs.get(id)) else {
+            // A namespace has a limited number of rate limit keys.
+            let has_key = step.rate_limit.is_some() || self.facts.definition.defaults.rate_limit.is_some();
+            return require(view.state == Failed && has_key, "it started no run");
+        };
+        if let Some((received, output)) = &run.data {
+            require(payload.is_none_or(|payload| payload == *received), &format!("its payload was {received}"))?;
+            let has_output = view.state != Succeeded || value(view.output.as_ref()) == *output;
+            require(has_output, &format!("the output of its run was {output}"))?;
+        }
+        match run.end.map(|(_, state)| state) {
+            Some(RunState::Succeeded) => require(view.state == Succeeded, "its run succeeded"),
+            Some(RunState::Cancelled) => {
+                let child = id.and_then(|id| self.log.workflows.get(id));
+                let has_cause = may_be_stopped || child.is_some_and(|child| child.has_deadline);
+                let holds = (view.state == Cancelled && has_cause) || (has_timed_out && child.is_some());
+                require(holds, "its run was cancelled, which needs a stop or a timeout")
+            }
+            Some(_) => require(view.state == Failed, "its run failed"),
+            None => Err("its run has not ended".into()),
+        }
+    }
+
+    fn check_signal(&self, step: &Step, view: &StepView, has_timed_out: bool) -> Verdict {
+        let signal = self.log.requests(self.view.id).find_map(|request| match request {
+            RunRequest::Signal { step, output } if *step == view.step => Some(value(output.as_ref())),
+            _ => None,
+        });
+        let Some(output) = signal else { return require(has_timed_out, "it got no signal, and did not time out") };
+        require(view.state != Succeeded || value(view.output.as_ref()) == output, "its output is not its signal")?;
+        let mut scope = self.scope.clone();
+        scope["output"] = output;
+        let fail_unless = step.signal.as_ref().and_then(|signal| signal.fail_unless.as_ref());
+        match fail_unless.map_or(Ok(true), |condition| expression::condition(condition, &scope)) {
+            Ok(true) => require(view.state == Succeeded, "it got a valid signal"),
+            Ok(false) | Err(NoValue::Fails) => require(view.state == Failed, "its signal fails `fail_unless`"),
+            Err(NoValue::Unknown) => require(matches!(view.state, Succeeded | Failed), "it got a signal"),
+        }
+    }
+
+    /// Returns the run's output, or `Fails` if its steps or its `output` fail it.
+    fn output(&self) -> Evaluated {
+        if self.main_steps().any(|view| matches!(self.counted(view), Failed | Cancelled)) {
+            return Err(NoValue::Fails);
+        }
+        expression::template(&value(self.facts.definition.output.as_ref()), &self.scope)
+    }
+
+    fn check_undo(&self, step: &Step, view: &StepView) -> Verdict {
+        let output = self.output();
+        let is_undone = self.view.state == RunState::Cancelled || output == Err(NoValue::Fails);
+        let may_be_undone = is_undone || (self.view.state == RunState::Failed && output.is_err());
+        let action = step.undo_step().filter(|_| view.state == Succeeded);
+        let Some(undo) = view.undo.as_deref() else {
+            require(self.runs(&view.step, true).is_empty(), "it has a run that is not listed")?;
+            return require(action.is_none() || !is_undone || self.is_forced(), "the step was not undone");
+        };
+        let action = action.filter(|_| may_be_undone).ok_or("there is nothing to undo")?;
+        let is_last = self.main_steps().all(|other| self.precedes((other, false), (undo, true)));
+        require(is_last, "it began before the steps had ended")?;
+        let (mut ancestors, mut to_visit) = (BTreeSet::new(), Vec::from_iter(&step.needs));
+        while let Some(name) = to_visit.pop() {
+            if ancestors.insert(name) {
+                to_visit.extend(self.definition(name).into_iter().flat_map(|step| &step.needs));
+            }
+        }
+        let mut later = ancestors.into_iter().filter_map(|name| self.step(name)?.undo.as_deref());
+        require(
+            later.all(|other| self.precedes((undo, true), (other, true))),
+            "a step that it needs was undone first",
+        )?;
+        self.check_action(&action, undo, true, &self.scope)
+    }
+
+    fn check_result(&self) -> Verdict {
+        let (id, state) = (self.view.id, self.view.state);
+        let run = self.log.runs.get(&id).ok_or("the log has no such run")?;
+        let (end, _) = run.end.filter(|(_, logged)| *logged == state).ok_or("the log has another state")?;
+        let listed = self.views.iter().filter(|view| view.item.is_none()).count();
+        require(listed == self.facts.definition.all_steps().count(), "it lists steps that its version lacks")?;
+        let mut step_runs = self.facts.runs.values().filter_map(|run| self.log.runs.get(run));
+        let ended_last = step_runs.all(|run| run.end.is_some_and(|(position, _)| position < end));
+        require(ended_last || self.is_forced(), "it ended before the runs of its steps")?;
+        if state == RunState::Cancelled {
+            // The step that started a child workflow is checked for the cause of its cancel.
+            let has_cause = self.log.is_cancelled(id) || self.facts.has_deadline || run.step.is_some();
+            return require(has_cause, "nothing cancelled it");
+        }
+        require(!self.facts.was_interrupted || self.has_failed_fast(), "it was cancelled while its steps ran")?;
+        let has_failure = |view: &StepView| view.item.is_none() && self.counted(view) == Failed;
+        match self.output() {
+            _ if self.views.iter().any(has_failure) => require(state == RunState::Failed, "a step failed"),
+            Err(NoValue::Fails) => require(state == RunState::Failed, "a step was cancelled or its `output` fails"),
+            Err(NoValue::Unknown) => {
+                require(matches!(state, RunState::Succeeded | RunState::Failed), "its steps ended")
+            }
+            Ok(output) => {
+                let holds = state == RunState::Succeeded && value(self.view.output.as_ref()) == output;
+                require(holds, &format!("it has to succeed with the output {output}"))
+            }
+        }
+    }
+}

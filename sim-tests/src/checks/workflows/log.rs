@@ -1,0 +1,164 @@
+//! Indexes the workflow events of a history, and checks each start of a step's run against the log before it.
+
+use std::collections::BTreeMap;
+
+use campanile_model::api::{RunView, StepContext, StepView};
+use campanile_model::{RunId, RunState, Step, Workflow};
+use serde_json::Value;
+
+use super::value;
+use crate::checks::report::Report;
+use crate::history::{Event, History, RunRequest, WorkflowEvent};
+use crate::scenario::workflows::label;
+
+#[derive(Default)]
+pub(super) struct Log<'h> {
+    /// The runs of workflows and of their steps.
+    pub runs: BTreeMap<RunId, RunFacts<'h>>,
+    pub workflows: BTreeMap<RunId, WorkflowFacts<'h>>,
+    /// The accepted requests about each workflow run so far.
+    requests: BTreeMap<RunId, Vec<&'h RunRequest>>,
+}
+
+/// Positions are those of events in the history.
+#[derive(Default)]
+pub(super) struct RunFacts<'h> {
+    pub step: Option<&'h StepContext>,
+    pub start: usize,
+    pub end: Option<(usize, RunState)>,
+    /// The payload that the run had and the output that it has if it succeeds, if they were seen.
+    pub data: Option<(Value, Value)>,
+}
+
+pub(super) struct WorkflowFacts<'h> {
+    pub definition: &'h Workflow,
+    pub has_deadline: bool,
+    /// The runs that its steps, items and undos started, by label.
+    pub runs: BTreeMap<String, RunId>,
+    /// Whether a cancel was accepted while one of the `steps` had a live run.
+    pub was_interrupted: bool,
+    /// Whether the run of one of the `steps` has failed that is not optional.
+    has_failure: bool,
+    /// The first read of the finished run: its time, the run and the steps.
+    pub read: Option<(u64, &'h RunView, &'h [StepView])>,
+}
+
+impl WorkflowFacts<'_> {
+    /// Returns the definition of one of the `steps`, or `None` for an undo or a `finally` step.
+    fn main_step(&self, context: &StepContext) -> Option<&Step> {
+        self.definition.steps.iter().find(|(name, _)| *name == context.step && !context.undo).map(|(_, step)| step)
+    }
+}
+
+impl<'h> Log<'h> {
+    pub fn follow(history: &'h History, report: &mut Report) -> Self {
+        let (mut log, mut definitions) = (Self::default(), BTreeMap::new());
+        for (position, timed) in history.events.iter().enumerate() {
+            let (t, Event::Workflow(event)) = (timed.t, &timed.event) else { continue };
+            match event {
+                WorkflowEvent::Defined { task, version, workflow, has_deadline } => {
+                    definitions.insert((task, version), (&**workflow, *has_deadline));
+                }
+                WorkflowEvent::WorkflowStarted { run, task, version, step } => {
+                    log.start(t, position, *run, step.as_ref(), report);
+                    let Some(&(definition, has_deadline)) = definitions.get(&(task, version)) else {
+                        report.violated(t, format!("run {run} has version {version}, which was never written"));
+                        continue;
+                    };
+                    let (runs, was_interrupted, has_failure) = Default::default();
+                    let facts =
+                        WorkflowFacts { definition, has_deadline, runs, was_interrupted, has_failure, read: None };
+                    log.workflows.insert(*run, facts);
+                }
+                WorkflowEvent::StepStarted { run, step } => log.start(t, position, *run, Some(step), report),
+                WorkflowEvent::Ended { run, state, .. } => log.end(position, *run, *state),
+                WorkflowEvent::Accepted { run, request } => log.accept(*run, request),
+                WorkflowEvent::Received { run, payload, output } => {
+                    let data = (value(payload.as_ref()), value(Some(output)));
+                    let is_same =
+                        log.runs.get_mut(run).is_some_and(|run| *run.data.get_or_insert(data.clone()) == data);
+                    report.check(is_same, t, || format!("run {run} is unknown, or had another payload before"));
+                }
+                WorkflowEvent::Read { run, steps } => {
+                    if let Some((workflow, facts)) = log.workflows.get_mut(&run.id).zip(log.runs.get_mut(&run.id)) {
+                        workflow.read.get_or_insert((t, run, steps));
+                        facts.data = Some((value(run.payload.as_ref()), value(run.output.as_ref())));
+                    }
+                }
+                WorkflowEvent::Deleted { .. } | WorkflowEvent::StepRemoved { .. } | WorkflowEvent::Advanced { .. } => {}
+            }
+        }
+        log
+    }
+
+    pub fn requests(&self, run: RunId) -> impl DoubleEndedIterator<Item = &'h RunRequest> {
+        self.requests.get(&run).into_iter().flatten().copied()
+    }
+
+    /// Returns a workflow run and the runs above it.
+    pub fn ancestry(&self, run: RunId) -> impl Iterator<Item = RunId> {
+        std::iter::successors(Some(run), |run| Some(self.runs.get(run)?.step?.run))
+    }
+
+    pub fn is_cancelled(&self, run: RunId) -> bool {
+        self.requests(run).any(|request| matches!(request, RunRequest::Cancel | RunRequest::ForceCancel))
+    }
+
+    /// Returns whether a run is certainly paused. A cancel or a deadline lifts a pause.
+    fn is_paused(&self, run: RunId) -> bool {
+        let last = self.requests(run).rfind(|request| matches!(request, RunRequest::Pause | RunRequest::Resume));
+        let has_deadline = self.workflows.get(&run).is_some_and(|workflow| workflow.has_deadline);
+        last == Some(&RunRequest::Pause) && !self.is_cancelled(run) && !has_deadline
+    }
+
+    /// Returns the steps, items and undos of a workflow run that have a live run.
+    fn live(&self, workflow: &WorkflowFacts<'h>) -> Vec<&'h StepContext> {
+        let runs = workflow.runs.values().filter_map(|run| self.runs.get(run));
+        runs.filter(|run| run.end.is_none()).filter_map(|run| run.step).collect()
+    }
+
+    fn start(&mut self, t: u64, start: usize, run: RunId, step: Option<&'h StepContext>, report: &mut Report) {
+        self.runs.insert(run, RunFacts { step, start, ..RunFacts::default() });
+        let Some(context) = step else { return };
+        let (id, name) = (context.run, label(&context.step, context.item, context.undo));
+        let Some(workflow) = self.workflows.get(&id) else {
+            return report.violated(t, format!("{name} starts in the unknown run {id}"));
+        };
+        let step = workflow.definition.all_steps().find(|(name, _)| *name == context.step).map(|(_, step)| step);
+        let (live, is_main) = (self.live(workflow), workflow.main_step(context).is_some());
+        let has_room = |running: usize, max: Option<u32>| max.is_none_or(|max| running < max as usize);
+        let items = live.iter().filter(|other| other.step == context.step).count();
+        for (holds, problem) in [
+            (step.is_some(), "although the run's version has no such step"),
+            (!workflow.runs.contains_key(&name), "twice"),
+            (self.runs.get(&id).is_some_and(|run| run.end.is_none()), "after the run has ended"),
+            (!self.ancestry(id).any(|run| self.is_paused(run)), "during a pause"),
+            (!is_main || !self.is_cancelled(id), "after a cancel"),
+            (!is_main || !workflow.definition.fail_fast || !workflow.has_failure, "after a failure, with fail_fast"),
+            (has_room(live.len(), workflow.definition.parallel), "beyond the workflow's `parallel`"),
+            (has_room(items, step.and_then(|step| step.for_each.as_ref()?.parallel)), "beyond the step's `parallel`"),
+            (!context.undo || live.is_empty(), "while something else runs"),
+        ] {
+            report.check(holds, t, || format!("{name} of run {id} starts {problem}"));
+        }
+        self.workflows.entry(id).and_modify(|workflow| _ = workflow.runs.insert(name, run));
+    }
+
+    fn end(&mut self, position: usize, run: RunId, state: RunState) {
+        let Some(run) = self.runs.get_mut(&run) else { return };
+        run.end.get_or_insert((position, state));
+        if let Some((context, workflow)) = run.step.and_then(|step| Some((step, self.workflows.get_mut(&step.run)?))) {
+            let is_required = workflow.main_step(context).is_some_and(|step| !step.optional);
+            workflow.has_failure |= is_required && !matches!(state, RunState::Succeeded | RunState::Cancelled);
+        }
+    }
+
+    fn accept(&mut self, run: RunId, request: &'h RunRequest) {
+        self.requests.entry(run).or_default().push(request);
+        let is_busy =
+            |workflow| self.live(workflow).iter().any(|step| WorkflowFacts::main_step(workflow, step).is_some());
+        if *request == RunRequest::Cancel && self.workflows.get(&run).is_some_and(is_busy) {
+            self.workflows.entry(run).and_modify(|workflow| workflow.was_interrupted = true);
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Each test changes one thing in a correct history.
+
+use campanile_model::StepState::{self, Blocked, Cancelled, Failed, Skipped, Succeeded};
+use campanile_model::api::{StepContext, StepView};
+use campanile_model::{Json, RunState, TaskId};
+use serde_json::{Value, json};
+
+use crate::checks::testing::*;
+use crate::history::{Event, RunRequest, WorkflowEvent};
+
+const NAME: &str = "workflows";
+/// The log index at which the workflow run starts. Runs are named by such indexes.
+const ROOT: u64 = 10;
+
+/// A workflow run whose payload is `{"n": 1, "list": [5, 6]}`. All its times are equal, so only the log orders steps.
+struct Case {
+    script: Script,
+    id: u64,
+    steps: Vec<StepView>,
+}
+
+fn payload() -> Json {
+    Json::from_value(&json!({"n": 1, "list": [5, 6]}))
+}
+
+/// Returns a step with a target and these other fields.
+fn step(mut fields: Value) -> Value {
+    fields["target"] = json!({"queue": {"name": "q"}});
+    fields
+}
+
+impl Case {
+    fn new(definition: Value) -> Self {
+        let workflow = Box::new(serde_json::from_value(definition).unwrap());
+        let case = Self { script: Script::new(), id: ROOT, steps: Vec::new() };
+        case.event(WorkflowEvent::Defined { task: TaskId(1), version: 1, workflow, has_deadline: false }).begin(ROOT)
+    }
+
+    fn begin(mut self, id: u64) -> Self {
+        self.id = id;
+        self.event(WorkflowEvent::WorkflowStarted { run: run(id), task: TaskId(1), version: 1, step: None })
+    }
+
+    fn event(self, event: WorkflowEvent) -> Self {
+        Self { script: self.script.event(Event::Workflow(event)), ..self }
+    }
+
+    fn request(self, request: RunRequest) -> Self {
+        let run = run(self.id);
+        self.event(WorkflowEvent::Accepted { run, request })
+    }
+
+    /// Starts the run `id` for a step, or for what a suffix names: `#0` is an item, and `#undo` the undo.
+    fn start(mut self, name: &str, id: u64) -> Self {
+        let (name, part) = name.split_once('#').unwrap_or((name, ""));
+        let (mut step, mut view) = (StepContext::default(), StepView::new(name, StepState::Running));
+        (step.run, step.step, step.item, step.undo) = (run(self.id), name.into(), part.parse().ok(), part == "undo");
+        (view.run, view.item, view.started_at) = (Some(run(id)), step.item, Some(second(1)));
+        view.finally = name == "last";
+        match self.steps.iter_mut().find(|other| other.step == name && step.undo) {
+            Some(undone) => undone.undo = Some(Box::new(view)),
+            None => self.steps.push(view),
+        }
+        self.event(WorkflowEvent::StepStarted { run: run(id), step })
+    }
+
+    fn end(mut self, id: u64, state: StepState) -> Self {
+        for step in &mut self.steps {
+            let view = if step.run == Some(run(id)) { Some(step) } else { step.undo.as_deref_mut() };
+            if let Some(view) = view.filter(|view| view.run == Some(run(id))) {
+                (view.state, view.finished_at) = (state, Some(second(1)));
+            }
+        }
+        let state = serde_json::from_value(state.as_str().into()).unwrap();
+        self.event(WorkflowEvent::Ended { index: id, run: run(id), state })
+    }
+
+    fn ran(self, name: &str, id: u64, state: StepState) -> Self {
+        self.start(name, id).end(id, state)
+    }
+
+    /// Adds a step that ended without a run.
+    fn listed(mut self, name: &str, state: StepState, change: impl FnOnce(&mut StepView)) -> Self {
+        let mut view = StepView::new(name, state);
+        view.finished_at = Some(second(1));
+        change(&mut view);
+        self.steps.push(view);
+        self
+    }
+
+    fn not_run(self, name: &str, state: StepState) -> Self {
+        self.listed(name, state, |_| {})
+    }
+
+    fn read(mut self, state: RunState) -> Self {
+        let (id, steps, mut view) = (self.id, std::mem::take(&mut self.steps), view(&triggered(self.id)));
+        (view.state, view.payload, view.retry_of) = (state, Some(payload()), (id != ROOT).then(|| run(ROOT)));
+        self.event(WorkflowEvent::Ended { index: id, run: run(id), state })
+            .event(WorkflowEvent::Read { run: Box::new(view), steps })
+    }
+
+    fn ends(self, state: RunState) -> Script {
+        self.read(state).script.healed()
+    }
+}
+
+/// `b` needs `a`, and has these other fields.
+fn pair(mut fields: Value) -> Case {
+    fields["needs"] = json!(["a"]);
+    Case::new(json!({"steps": {"a": step(json!({})), "b": step(fields)}}))
+}
+
+fn chain() -> Case {
+    pair(json!({})).ran("a", 11, Succeeded)
+}
+
+#[test]
+fn a_step_starts_once_and_after_its_needs() {
+    accepts(NAME, chain().ran("b", 12, Succeeded).ends(RunState::Succeeded));
+    refuses(NAME, chain().ran("b", 12, Succeeded).ran("b", 13, Succeeded).end(ROOT, Succeeded).script);
+    let early = pair(json!({})).start("a", 11).start("b", 12).end(11, Succeeded).end(12, Succeeded);
+    refuses(NAME, early.ends(RunState::Succeeded));
+    refuses(NAME, chain().not_run("b", Skipped).ends(RunState::Succeeded));
+    not_applicable(NAME, Script::new().healed());
+}
+
+#[test]
+fn every_run_ends() {
+    accepts(NAME, chain().script);
+    refuses(NAME, chain().script.healed());
+}
+
+#[test]
+fn a_failure_blocks_successors_and_fails_the_run() {
+    let failed = |fields| pair(fields).ran("a", 11, Failed);
+    accepts(NAME, failed(json!({})).not_run("b", Blocked).ends(RunState::Failed));
+    refuses(NAME, failed(json!({})).not_run("b", Blocked).ends(RunState::Succeeded));
+    refuses(NAME, failed(json!({})).ran("b", 12, Succeeded).ends(RunState::Failed));
+    accepts(NAME, failed(json!({"join": "always"})).ran("b", 12, Succeeded).ends(RunState::Failed));
+    let optional = || pair(json!({"optional": true})).ran("a", 11, Succeeded).ran("b", 12, Failed);
+    accepts(NAME, optional().ends(RunState::Succeeded));
+    refuses(NAME, optional().ends(RunState::Failed));
+}
+
+#[test]
+fn joins_and_conditions_decide_what_runs() {
+    let joined = |join: Value| {
+        let (b, c) = (step(json!({"if": "payload.n > 1"})), step(json!({"needs": ["a", "b"], "join": join})));
+        Case::new(json!({"steps": {"a": step(json!({})), "b": b, "c": c}})).ran("a", 11, Succeeded)
+    };
+    for (join, state) in
+        [(json!("all"), Succeeded), (json!(1), Succeeded), (json!("strict"), Skipped), (json!(2), Blocked)]
+    {
+        let case = || joined(join.clone()).not_run("b", Skipped);
+        let (with_run, without) = if state == Succeeded { (true, Skipped) } else { (false, state) };
+        let scripts = [case().ran("c", 12, Succeeded), case().not_run("c", without)];
+        for (case, is_right) in scripts.into_iter().zip([with_run, !with_run]) {
+            (if is_right { accepts } else { refuses })(NAME, case.ends(RunState::Succeeded));
+        }
+    }
+    refuses(NAME, joined(json!("all")).ran("b", 12, Succeeded).ran("c", 13, Succeeded).ends(RunState::Succeeded));
+}
+
+#[test]
+fn a_step_gets_its_payload() {
+    let received = |n: u32| {
+        let (payload, output) = (Some(Json::from_value(&json!({"n": n}))), Json::from_value(&Value::Null));
+        let case = pair(json!({"with": {"n": "payload.n"}})).ran("a", 11, Succeeded).start("b", 12);
+        case.event(WorkflowEvent::Received { run: run(12), payload, output }).end(12, Succeeded)
+    };
+    accepts(NAME, received(1).ends(RunState::Succeeded));
+    refuses(NAME, received(2).ends(RunState::Succeeded));
+}
+
+#[test]
+fn each_item_runs_within_the_limit() {
+    let case = || {
+        let case =
+            Case::new(json!({"steps": {"a": step(json!({"for_each": {"items": "payload.list", "parallel": 1}}))}}));
+        case.listed("a", Succeeded, |view| view.output = Some(Json::from_value(&json!([null, null]))))
+    };
+    accepts(NAME, case().ran("a#0", 11, Succeeded).ran("a#1", 12, Succeeded).ends(RunState::Succeeded));
+    refuses(NAME, case().ran("a#0", 11, Succeeded).ends(RunState::Succeeded));
+    refuses(NAME, case().ran("a#0", 11, Succeeded).ran("a#1", 12, Failed).ends(RunState::Succeeded));
+    refuses(NAME, case().start("a#0", 11).ran("a#1", 12, Succeeded).end(11, Succeeded).ends(RunState::Succeeded));
+}
+
+#[test]
+fn nothing_starts_during_a_pause_or_after_a_cancel() {
+    let paused = || chain().request(RunRequest::Pause);
+    accepts(NAME, paused().request(RunRequest::Resume).ran("b", 12, Succeeded).ends(RunState::Succeeded));
+    refuses(NAME, paused().ran("b", 12, Succeeded).ends(RunState::Succeeded));
+    accepts(NAME, chain().request(RunRequest::Cancel).not_run("b", Cancelled).ends(RunState::Cancelled));
+    refuses(NAME, chain().request(RunRequest::Cancel).ran("b", 12, Succeeded).ends(RunState::Cancelled));
+    refuses(NAME, chain().not_run("b", Cancelled).ends(RunState::Cancelled));
+    refuses(NAME, chain().start("b", 12).request(RunRequest::Cancel).end(12, Succeeded).ends(RunState::Succeeded));
+}
+
+#[test]
+fn undos_run_in_reverse_and_finally_runs_last() {
+    let failed = || {
+        let undone = |needs: Value| step(json!({"needs": needs, "undo": step(json!({}))}));
+        let steps = json!({"a": undone(json!([])), "b": undone(json!(["a"])), "c": undone(json!(["b"]))});
+        let case = Case::new(json!({"steps": steps, "finally": {"last": step(json!({}))}}));
+        case.ran("a", 11, Succeeded).ran("b", 12, Succeeded).ran("c", 13, Failed)
+    };
+    let then = |names: &[&str]| {
+        names.iter().zip(14..).fold(failed(), |case, (name, id)| case.ran(name, id, Succeeded)).ends(RunState::Failed)
+    };
+    accepts(NAME, then(&["b#undo", "a#undo", "last"]));
+    refuses(NAME, then(&["a#undo", "b#undo", "last"]));
+    refuses(NAME, then(&["b#undo", "last", "a#undo"]));
+    refuses(NAME, then(&["b#undo", "last"]));
+    refuses(NAME, then(&["c#undo", "b#undo", "a#undo", "last"]));
+}
+
+#[test]
+fn a_retry_keeps_exactly_the_results_before_its_steps() {
+    let retry = |from: &[&str]| {
+        let from = from.iter().map(|name| (*name).to_owned()).collect();
+        chain().ran("b", 12, Failed).read(RunState::Failed).begin(20).request(RunRequest::Retry { from })
+    };
+    let keep = |case: Case, name| case.listed(name, Succeeded, |view| view.kept = true);
+    accepts(NAME, keep(retry(&[]), "a").ran("b", 21, Succeeded).ends(RunState::Succeeded));
+    refuses(NAME, keep(retry(&["a"]), "a").ran("b", 21, Succeeded).ends(RunState::Succeeded));
+    refuses(NAME, keep(keep(retry(&[]), "a"), "b").ends(RunState::Succeeded));
+    refuses(NAME, retry(&[]).ran("a", 21, Succeeded).ran("b", 22, Succeeded).ends(RunState::Succeeded));
+}
