@@ -14,6 +14,8 @@ use super::tree::{Node, Value, quoted};
 /// The most bytes of JSON that all aliases of a file may stand for.
 const MAX_ALIAS_BYTES: usize = 16 << 20;
 
+const SPECIAL_SPACE: &str = "this is a no-break or other special space; use plain spaces";
+
 /// Parses every document that is not empty.
 pub(super) fn parse(text: &str) -> Result<Vec<Node>, SyntaxError> {
     if let Some(offset) = text.find('\0') {
@@ -22,7 +24,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Node>, SyntaxError> {
     let mut options = Options::default();
     options.set_emit_comments(false);
     let parser = Parser::new_from_str_with_options(text, options);
-    let mut reader = Reader { parser, anchors: BTreeMap::new(), alias_bytes: 0 };
+    let mut reader = Reader { text, parser, anchors: BTreeMap::new(), alias_bytes: 0 };
     let mut documents = Vec::new();
     loop {
         match reader.next_event()? {
@@ -39,6 +41,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Node>, SyntaxError> {
 }
 
 struct Reader<'a> {
+    text: &'a str,
     /// It limits the nesting, and with it the recursion of [`Reader::node`].
     parser: Parser<'a, StrInput<'a>>,
     anchors: BTreeMap<usize, Node>,
@@ -50,7 +53,7 @@ impl<'a> Reader<'a> {
     fn next_event(&mut self) -> Result<(Event<'a>, usize), SyntaxError> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, offset_of(&span.start))),
-            Some(Err(error)) => Err(syntax_error(&error)),
+            Some(Err(error)) => Err(syntax_error(self.text, &error)),
             None => Err(SyntaxError::new(usize::MAX, "the file ends too early")),
         }
     }
@@ -117,7 +120,7 @@ impl<'a> Reader<'a> {
                 }
             };
             if is_plain && key.starts_with(char::is_whitespace) {
-                return Err(SyntaxError::new(offset, "this is a no-break or other special space; use plain spaces"));
+                return Err(SyntaxError::new(offset, SPECIAL_SPACE));
             }
             if !keys.insert(key.clone()) {
                 return Err(SyntaxError::new(offset, format!("duplicate key {key:?}")));
@@ -154,8 +157,16 @@ fn offset_of(marker: &Marker) -> usize {
     marker.byte_offset().unwrap_or(marker.index())
 }
 
-fn syntax_error(error: &ScanError) -> SyntaxError {
+fn syntax_error(text: &str, error: &ScanError) -> SyntaxError {
+    let offset = text.floor_char_boundary(offset_of(error.marker()));
+    // A key with a no-break space after its colon is no key. The parser notices that on the next line.
+    let is_near = |space: &usize| text[offset.min(*space)..offset.max(*space)].matches('\n').count() <= 1;
+    let line_end = text[offset..].find('\n').map_or(text.len(), |end| offset + end);
+    if let Some(colon) = text[..line_end].rfind(":\u{a0}").filter(is_near) {
+        return SyntaxError::new(colon + 1, SPECIAL_SPACE);
+    }
     let advice = match error.kind() {
+        _ if text[offset..].starts_with("```") => "; remove the Markdown code fence",
         ErrorKind::MappingValueNotAllowed => "; check the indentation, and put a value that contains \": \" in quotes",
         ErrorKind::TabNotAllowed | ErrorKind::TabInBlockIndentation => "; indent with spaces",
         ErrorKind::UnknownAnchor | ErrorKind::UnexpectedCharacter { .. } => {
@@ -163,7 +174,7 @@ fn syntax_error(error: &ScanError) -> SyntaxError {
         }
         _ => "",
     };
-    SyntaxError::new(offset_of(error.marker()), error.info() + advice)
+    SyntaxError::new(offset, error.info() + advice)
 }
 
 /// Converts an unquoted value to JSON.

@@ -84,6 +84,8 @@ fn errors_name_the_position_and_the_cause() {
         ("a: 1\r\nb: 2\r\na: 3\r\n", "3:1", r#"duplicate key "a""#),
         ("a:\n\tb: 1\n", "2:", "indent with spaces"),
         ("a:\n\u{a0}\u{a0}b: 1\n", "2:1", "no-break"),
+        ("a:\u{a0}1\nb: 2\n", "1:3", "no-break"),
+        ("```yaml\na: 1\n```\n", "1:1", "code fence"),
         ("é: no", "1:4", r#"write false, or "no""#),
         ("a: 027", "1:4", r#"without leading zeros, or "027""#),
         ("a: 1_000", "1:4", "without underscores"),
