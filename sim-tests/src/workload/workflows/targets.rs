@@ -33,9 +33,11 @@ pub struct Targets {
     /// The `host:port` at which [`Self::respond`] is served.
     webhook_address: &'static str,
     pub(super) recorder: Recorder,
-    /// The script of each workflow, and the first of its runs that had a step executed.
-    scripts: Arc<Mutex<BTreeMap<String, (Script, Option<RunId>)>>>,
+    scripts: Arc<Mutex<BTreeMap<String, ScriptState>>>,
 }
+
+/// The script of a workflow, and the first of its runs that had a step executed.
+type ScriptState = (Script, Option<RunId>);
 
 /// What one attempt does.
 struct Attempt {
