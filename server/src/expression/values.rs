@@ -1,6 +1,6 @@
 //! Converts between JSON and CEL values.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use campanile_model::Json;
@@ -29,7 +29,7 @@ fn convert(json: JsonValue) -> Value {
 }
 
 pub(super) fn object(fields: impl Iterator<Item = (String, Value)>) -> Value {
-    let map: HashMap<Key, Value> = fields.map(|(name, value)| (Key::String(Arc::new(name)), value)).collect();
+    let map = fields.map(|(name, value)| (Key::String(Arc::new(name)), value)).collect();
     Value::Map(Map { map: Arc::new(map) })
 }
 
