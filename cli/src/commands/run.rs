@@ -13,9 +13,9 @@ use super::definition;
 use super::examples;
 use super::failure::Failure;
 use super::output::{Output, excerpt, json_name, key_values, or_dash, table};
+use super::steps::{self, describe_state};
 use super::task::{executed_by, print_triggered, random_key};
 use super::words::{self, words};
-use super::workflow::steps;
 
 /// How often `run logs --follow` polls for a run's next attempt.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -279,12 +279,6 @@ fn describe_part_counts(parts: PartsView) -> String {
         return "one for each worker that is present when the run starts".into();
     }
     format!("{total}, of which {needed} must succeed; {succeeded} succeeded, {failed} failed")
-}
-
-/// Formats a run's state, and whether a workflow run is paused or ending.
-pub fn describe_state(run: &RunView) -> String {
-    let ending = run.ending.map(|state| format!(", ending as {}", state.as_str())).unwrap_or_default();
-    format!("{}{}{ending}", run.state.as_str(), if run.paused { ", paused" } else { "" })
 }
 
 fn describe_step(context: &StepContext) -> String {

@@ -13,11 +13,9 @@ use super::definition::{self, FileTask, read_tasks};
 use super::examples;
 use super::failure::Failure;
 use super::output::{Output, or_dash};
-use super::{run, task};
+use super::{graph, run, steps, task};
 
 mod follow;
-pub mod graph;
-pub mod steps;
 
 #[derive(Debug, Subcommand)]
 pub enum Workflow {

@@ -3,8 +3,8 @@
 use campanile_model::api::{TaskView, TaskWritten, Triggered};
 use campanile_model::{Broadcast, Ratio, Schedule, Tally, Target, TaskSpec, TaskStatus};
 
+use super::super::graph::{Drawing, Format, count_steps, target_of};
 use super::super::output::{json_name, key_values, or_dash, pairs};
-use super::super::workflow::graph::{Drawing, Format};
 
 /// The most steps of a workflow that are shown with its task.
 const MAX_STEPS_SHOWN: usize = 50;
@@ -34,12 +34,8 @@ pub fn written(written: &TaskWritten) -> String {
 
 /// Formats a run that a trigger or a retry started.
 pub fn triggered(triggered: &Triggered) -> String {
-    let kept = triggered.kept.map(|kept| format!(", keeping the results of {}", steps(kept as usize)));
+    let kept = triggered.kept.map(|kept| format!(", keeping the results of {}", count_steps(kept as usize)));
     format!("run {} of occurrence {}{}", triggered.run, triggered.occurrence_id, kept.unwrap_or_default())
-}
-
-fn steps(count: usize) -> String {
-    format!("{count} step{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats a task, omitting unset fields and most defaults.
@@ -150,16 +146,6 @@ fn schedule(schedule: &Schedule) -> String {
 
 pub fn target(spec: &TaskSpec) -> String {
     target_of(&spec.target)
-}
-
-pub fn target_of(target: &Target) -> String {
-    match target {
-        Target::Http(http) => format!("{} {}", http.method.as_str(), http.url),
-        Target::Queue(queue) => format!("queue {}", queue.name),
-        Target::Exec(exec) => format!("{} {}", if exec.shell { "shell" } else { "exec" }, exec.argv.join(" ")),
-        Target::Handler(handler) => format!("handler {}", handler.name),
-        Target::Workflow(workflow) => format!("workflow of {}", steps(workflow.steps.len())),
-    }
 }
 
 /// Formats the counts of occurrences by outcome, omitting zeros.

@@ -14,9 +14,8 @@ use campanile_model::{RunId, RunState, StepCounts, StepState};
 
 use super::super::failure::Failure;
 use super::super::output::Output;
-use super::super::run::describe_state;
+use super::super::steps::{Progress, Row, describe_counts, describe_rows, describe_state, detail, duration, error_of};
 use super::now;
-use super::steps::{Progress, Row, describe_counts, describe_rows, detail, duration, error_of};
 
 /// The time between polls doubles from the first to the second while nothing changes.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -5,9 +5,8 @@ use campanile_model::api::{RunView, StepView, WhyView};
 use campanile_model::{Millis, RunId, StepCounts, StepState, Timestamp};
 use serde::Serialize;
 
-use super::super::failure::Failure;
-use super::super::output::{Output, excerpt, json_name, key_values, or_dash, table};
-use super::super::run;
+use super::failure::Failure;
+use super::output::{Output, excerpt, json_name, key_values, or_dash, table};
 
 /// A run with its steps, or with the items of one step.
 #[derive(PartialEq, Serialize)]
@@ -62,7 +61,7 @@ impl Progress {
         let summary = key_values(vec![
             ("run", run.id.to_string()),
             ("task", format!("{}, version {}", run.task.clone().unwrap_or(run.task_id.to_string()), run.version)),
-            ("state", run::describe_state(run)),
+            ("state", describe_state(run)),
             ("steps", run.steps.map(describe_counts).unwrap_or_default()),
             ("duration", format_duration(run.finished_at.unwrap_or(now).since(run.fired_at))),
             ("retry of", run.retry_of.map(|run| run.to_string()).unwrap_or_default()),
@@ -180,6 +179,12 @@ pub async fn explain(client: &Client, id: RunId, name: &str, output: &mut Output
             ("until", run_why.as_ref().and_then(|why| why.until).map(|until| until.to_string()).unwrap_or_default()),
         ])
     })
+}
+
+/// Formats a run's state, and whether a workflow run is paused or ending.
+pub fn describe_state(run: &RunView) -> String {
+    let ending = run.ending.map(|state| format!(", ending as {}", state.as_str())).unwrap_or_default();
+    format!("{}{}{ending}", run.state.as_str(), if run.paused { ", paused" } else { "" })
 }
 
 #[cfg(test)]

@@ -1,13 +1,12 @@
 //! Draws a workflow's steps as a tree, in Mermaid or in DOT. The size of each drawing is linear in steps and needs.
 
 use campanile_model::api::StepView;
-use campanile_model::{Graph, Join, Rejection, Step, StepState, Workflow};
+use campanile_model::{Graph, Join, Rejection, Step, StepState, Target, Workflow};
 use clap::ValueEnum;
 use serde::Serialize;
 
-use super::super::task::show::target_of;
-use super::super::terminal::sanitize;
 use super::steps::describe_counts;
+use super::terminal::sanitize;
 
 /// The deepest level of the tree. Deeper steps start a new tree at the left margin.
 const MAX_TREE_DEPTH: usize = 12;
@@ -218,6 +217,22 @@ fn mermaid_text(text: &str) -> String {
 
 fn dot_text(text: &str) -> String {
     sanitize(text, false).replace('\\', "\\\\").replace('"', "\\\"").replace('&', "&amp;")
+}
+
+/// Formats a number of steps.
+pub fn count_steps(count: usize) -> String {
+    format!("{count} step{}", if count == 1 { "" } else { "s" })
+}
+
+/// Describes a target in one line.
+pub fn target_of(target: &Target) -> String {
+    match target {
+        Target::Http(http) => format!("{} {}", http.method.as_str(), http.url),
+        Target::Queue(queue) => format!("queue {}", queue.name),
+        Target::Exec(exec) => format!("{} {}", if exec.shell { "shell" } else { "exec" }, exec.argv.join(" ")),
+        Target::Handler(handler) => format!("handler {}", handler.name),
+        Target::Workflow(workflow) => format!("workflow of {}", count_steps(workflow.steps.len())),
+    }
 }
 
 #[cfg(test)]
