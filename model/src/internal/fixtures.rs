@@ -2,7 +2,8 @@
 //! for each crate that encodes data.
 //!
 //! Each line holds a type's name, a feature level and the bytes written at that level. `UPDATE_GOLDEN=1` adds what this
-//! build writes. Never delete a line, except for peer calls that no build makes any more.
+//! build writes. Never delete a line, except for peer calls that no build makes any more, and for values that only the
+//! unreleased level has.
 //!
 //! `state-unreleased.txt` has the values that only levels 2 to 14 wrote. A state that was raised from such a level may
 //! still hold them.

@@ -29,7 +29,8 @@ impl View {
             {
                 with_rows.remove(&schema::run_key(run.id)[..]);
             }
-            let Some(workflow) = self.workflow_run(run.id)? else {
+            let workflow = if run.is_workflow() { self.workflow_run(run.id)? } else { None };
+            let Some(workflow) = workflow else {
                 violations
                     .require(!run.is_workflow() || run.state.is_finished(), || format!("run {} has no steps", run.id));
                 continue;
