@@ -116,6 +116,14 @@ class WorkflowGraph(WorkflowCase):
         self.complete(first)
         self.assertEqual(self.work(run, "succeeded"), ["b"])
 
+    def test_steps_share_a_rate_limit_key(self):
+        limit = {"key": "partner-{{ payload.id }}", "rate": "1/h"}
+        run = self.begin({"a": step(), "b": step("a")}, {"id": 7}, defaults={"rate_limit": limit})
+        self.complete(self.take("a"))
+        why = self.get(f"runs/{self.steps(run)['b']['run']}/why")
+        self.assertEqual(why["why"], "rate_reached")
+        self.assertIn("partner-7", why["detail"])
+
     def test_two_empty_lists_in_a_row(self):
         steps = {
             "a": step(for_each={"items": "payload"}),
