@@ -37,10 +37,14 @@
 //! the system clock itself.
 
 mod access;
+mod activity;
+mod backfills;
+mod calendars;
 mod call;
 mod client;
 mod cluster;
 mod error;
+mod history;
 mod namespaces;
 mod options;
 mod path;
@@ -59,10 +63,11 @@ pub use campanile_model as model;
 pub use campanile_model::api::DigestView as Digest;
 
 pub use access::AuditQuery;
+pub use activity::{ForecastQuery, RunFilter};
 pub use client::Client;
 pub use error::{Error, ErrorKind, Result};
 pub use options::ClientBuilder;
 pub use runs::{EventQuery, LedgerQuery, RunQuery};
-pub use tasks::{Condition, DeleteTask, NamedTask, RunsOnDelete, TaskQuery};
+pub use tasks::{BatchMode, Condition, DeleteTask, NamedTask, RunsOnDelete, TaskFilter, TaskQuery};
 pub use worker::{Job, JobError, Worker, WorkerBuilder, WorkerHandle};
 pub use workflows::StepQuery;

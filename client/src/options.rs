@@ -178,9 +178,16 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the reason that the audit log records for this client's requests. Fails if it is not a valid header value.
+    /// Sets the reason that the audit log and a task's history record for this client's requests. Fails if it is not a
+    /// valid header value.
     pub fn reason(self, reason: &str) -> Result<Self> {
         self.text_header("campanile-reason", reason)
+    }
+
+    /// Sets the name that a task's history records for this client's changes while authentication is off. Fails if it
+    /// is not a valid header value.
+    pub fn user(self, name: &str) -> Result<Self> {
+        self.text_header("campanile-user", name)
     }
 
     /// Sets the request id that the audit log records for this client's requests. Fails if it is not a valid header

@@ -39,6 +39,11 @@ impl PathBuilder {
         self
     }
 
+    /// Appends a `label` parameter for each key and value.
+    pub fn labels(self, labels: &[(String, String)]) -> Self {
+        labels.iter().fold(self, |path, (key, value)| path.query("label", Some(format!("{key}={value}"))))
+    }
+
     pub fn finish(self) -> String {
         self.text
     }

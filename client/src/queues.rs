@@ -72,6 +72,12 @@ impl Client {
         self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(settings)?).await?.json()
     }
 
+    /// Like [`put_queue`](Self::put_queue), and adds the queue to a set of definition files.
+    pub async fn put_queue_in_set(&self, name: &str, settings: &QueueSettings, set: &str) -> Result<QueueView> {
+        let target = self.namespace_path().literal("/queues").segment(name).query("set", Some(set)).finish();
+        self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(settings)?).await?.json()
+    }
+
     /// Deletes a queue that has no waiting or leased runs.
     pub async fn delete_queue(&self, name: &str) -> Result<()> {
         let target = self.namespace_path().literal("/queues").segment(name).finish();

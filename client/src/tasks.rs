@@ -27,7 +27,7 @@ pub enum Condition {
 }
 
 impl Condition {
-    fn apply(self, call: Call) -> Result<Call> {
+    pub(crate) fn apply(self, call: Call) -> Result<Call> {
         // A resent conditional write would conflict with its own first execution, so it is not idempotent.
         match self {
             Self::None => Ok(call),
@@ -96,6 +96,30 @@ impl TaskQuery {
     }
 }
 
+/// Further filters for [`Client::find_tasks`]. The default matches every task.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TaskFilter {
+    /// Only tasks with all these labels, given as keys and values.
+    pub labels: Vec<(String, String)>,
+    /// Only tasks whose name contains this, in any case.
+    pub search: Option<String>,
+    /// Only tasks with a failed run and no success since.
+    pub failing: bool,
+    /// Fills in [`TaskView::status`].
+    pub with_status: bool,
+}
+
+/// What [`Client::write_batch_raw`] does with its tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BatchMode {
+    /// Creates or updates each task.
+    Upsert,
+    /// Reports what `Upsert` would do, and changes nothing.
+    DryRun,
+}
+
 fn state_text(state: TaskStatus) -> Result<&'static str> {
     match state {
         TaskStatus::Active => Ok("active"),
@@ -125,7 +149,7 @@ pub enum RunsOnDelete {
 }
 
 impl Client {
-    fn task_path(&self, name: &str) -> PathBuilder {
+    pub(crate) fn task_path(&self, name: &str) -> PathBuilder {
         self.namespace_path().literal("/tasks").segment(name)
     }
 
@@ -164,7 +188,22 @@ impl Client {
     pub async fn create_batch_raw(&self, lines: Bytes, idempotency_key: Option<&str>) -> Result<Vec<BatchLine>> {
         let target = self.namespace_path().literal("/tasks:batch").finish();
         let call = Call::new(Method::POST, target, Idempotency::NonIdempotent).raw("application/x-ndjson", lines);
-        let reply = self.send(call.idempotency_key(idempotency_key)?).await?;
+        self.send_batch(call.idempotency_key(idempotency_key)?).await
+    }
+
+    /// Like [`create_batch_raw`](Self::create_batch_raw), but existing tasks are updated. Every task needs a name, so
+    /// that the call is safe to retry.
+    pub async fn write_batch_raw(&self, lines: Bytes, mode: BatchMode) -> Result<Vec<BatchLine>> {
+        let (mode, idempotency) = match mode {
+            BatchMode::Upsert => ("upsert", Idempotency::Idempotent),
+            BatchMode::DryRun => ("dry_run", Idempotency::ReadOnly),
+        };
+        let target = self.namespace_path().literal("/tasks:batch").query("mode", Some(mode)).finish();
+        self.send_batch(Call::new(Method::POST, target, idempotency).raw("application/x-ndjson", lines)).await
+    }
+
+    async fn send_batch(&self, call: Call) -> Result<Vec<BatchLine>> {
+        let reply = self.send(call).await?;
         serde_json::Deserializer::from_slice(&reply.body).into_iter().collect::<serde_json::Result<_>>().map_err(
             |error| {
                 Error::new(ErrorKind::InvalidAnswer, format!("cannot parse a line of the batch response: {error}"))
@@ -180,8 +219,23 @@ impl Client {
 
     /// Returns one page of the tasks that match the query.
     pub async fn list_tasks(&self, query: &TaskQuery) -> Result<Page<TaskView>> {
-        let target = query.append(self.namespace_path().literal("/tasks"))?.finish();
-        self.send(Call::get(target)).await?.json()
+        self.find_tasks(query, &TaskFilter::default()).await
+    }
+
+    /// Like [`list_tasks`](Self::list_tasks), with further filters.
+    pub async fn find_tasks(&self, query: &TaskQuery, filter: &TaskFilter) -> Result<Page<TaskView>> {
+        let target = query
+            .append(self.namespace_path().literal("/tasks"))?
+            .labels(&filter.labels)
+            .query("search", filter.search.as_ref())
+            .query("failing", filter.failing.then_some(true))
+            .query("include", filter.with_status.then_some("status"));
+        self.send(Call::get(target.finish())).await?.json()
+    }
+
+    /// Like [`get_task`](Self::get_task), with [`TaskView::status`].
+    pub async fn get_task_with_status(&self, name: &str) -> Result<TaskView> {
+        self.send(Call::get(self.task_path(name).query("include", Some("status")).finish())).await?.json()
     }
 
     /// Deletes a task. If a response is lost and the call is retried, it may fail with `task_not_found` because the

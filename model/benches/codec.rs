@@ -24,6 +24,7 @@ fn fires() -> Entry {
         scheduled_at: next(n).scheduled_at,
         decision: Decision::Fire,
         next: Some(next(n + 60_000)),
+        calendars: Default::default(),
     };
     Entry { time: START, commands: vec![Command::Fire { lines: (0..ITEMS).map(item).collect() }] }
 }
@@ -48,7 +49,10 @@ fn puts() -> Entry {
                 next: Some(next(n)),
                 period: None,
                 spread: n,
+                calendars: Default::default(),
             }),
+            author: None,
+            rollback_of: None,
         }))
     };
     Entry { time: START, commands: (0..ITEMS).map(put).collect() }

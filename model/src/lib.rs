@@ -15,6 +15,7 @@ pub use base::json::Json;
 pub use base::ratio::Ratio;
 pub use base::time::{Millis, ParseTimeError, Timestamp};
 pub use base::{json, limits, text};
+pub use spec::calendar::{CalendarRules, CalendarSpec, Shift, TimeWindow};
 pub use spec::flow::{Concurrency, Dedup, DedupMode, RateLimit};
 pub use spec::graph::Graph;
 pub use spec::parts::{Broadcast, Part};
@@ -42,8 +43,8 @@ pub use {
     base::ids::LogPosition,
     deprecated::*,
     internal::{
-        access::*, audit::*, codec, command::*, namespace::*, run::*, secret::*, state::*, tokens::*, work::*,
-        workflow::*,
+        access::*, audit::*, backfill::*, calendar::*, codec, command::*, history::*, namespace::*, run::*, secret::*,
+        state::*, tokens::*, work::*, workflow::*,
     },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},

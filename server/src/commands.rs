@@ -25,6 +25,9 @@ macro_rules! node_commands {
             | Command::TrimAudit { .. }
             | Command::SealTask { .. }
             | Command::Evaluations { .. }
+            | Command::RearmTasks { .. }
+            | Command::AdvanceBackfill { .. }
+            | Command::IndexRuns { .. }
     };
 }
 

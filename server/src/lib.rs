@@ -4,6 +4,7 @@
 //! `raft`, reads from `store` views, and computes due times with `timer`.
 
 mod auth;
+mod background;
 mod capture;
 mod commands;
 mod definition;
@@ -49,6 +50,27 @@ pub fn check_definition(
 ) -> Result<(), campanile_model::Rejection> {
     definition::check_name(name)?;
     definition::check(spec, now)
+}
+
+/// Validates a calendar's name and definition as the API would.
+pub fn check_calendar(name: &str, spec: &campanile_model::CalendarSpec) -> Result<(), campanile_model::Rejection> {
+    definition::check_calendar(name, spec)
+}
+
+/// Validates a queue's name and settings as the API would.
+pub fn check_queue(name: &str, settings: &campanile_model::QueueSettings) -> Result<(), campanile_model::Rejection> {
+    service::check_queue_settings(name, settings).map_err(|error| error.0)
+}
+
+/// Parses and validates the body of a request that writes a task, as the API would. Unlike [`check_definition`], it
+/// accepts a definition whose occurrences have all passed, which an existing task may have.
+pub fn read_definition(
+    body: &[u8],
+    now: campanile_model::Timestamp,
+) -> Result<campanile_model::TaskSpec, campanile_model::Rejection> {
+    let definition = definition::read(body, now)?;
+    definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
+    Ok(definition.into_spec())
 }
 
 /// Redacts a definition's secrets, as API responses do.

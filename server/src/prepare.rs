@@ -70,14 +70,9 @@ impl Preparer {
             self.vault.renew(&mut put.spec, level);
             let spread = if put.task.name.is_empty() { self.random() } else { spread_of(&put.task) };
             let (anchors, is_finished) = (Anchors::new(time, spread), put.begins == TaskStatus::Finished);
-            let plan = if is_finished {
-                Plan::compile_existing(&put.spec, anchors)
-            } else {
-                Plan::compile(&put.spec, anchors)
-            }?;
+            let plan = self.plan_of(proposal.view, put, anchors, !is_finished)?;
             let next = plan.first(restored_until).filter(|_| !is_finished);
-            let period = plan.period();
-            put.prepared = Some(PreparedPut { expected: None, unchanged: false, since: time, next, period, spread });
+            put.prepared = Some(PreparedPut { since: time, next, spread, ..prepared_from(&plan) });
             return Ok(());
         };
         if put.mode == PutMode::Create {
@@ -98,7 +93,8 @@ impl Preparer {
         set_trace(&mut put.spec, trace);
         if is_same {
             let TaskState { since, next, period, spread, .. } = current;
-            put.prepared = Some(PreparedPut { expected, unchanged: true, since, next, period, spread });
+            put.prepared =
+                Some(PreparedPut { expected, unchanged: true, since, next, period, spread, ..PreparedPut::default() });
             return Ok(());
         }
         proposal.settle(&compiled, &current)?;
@@ -117,15 +113,24 @@ impl Preparer {
         let anchors = Anchors { created_at, version_at: time, since, spread };
         // Unchanged schedules are allowed to have no occurrences left.
         let same_schedules = put.spec.schedules == compiled.spec.schedules;
-        let plan = if same_schedules {
-            Plan::compile_existing(&put.spec, anchors)
-        } else {
-            Plan::compile(&put.spec, anchors)
-        }?;
+        let plan = self.plan_of(proposal.view, put, anchors, !same_schedules)?;
         let is_finished = stays_finished(&current, &compiled.spec, &put.spec, &proposal.settled);
-        let (next, period) = (plan.first(decided_until).filter(|_| !is_finished), plan.period());
-        put.prepared = Some(PreparedPut { expected, unchanged: false, since, next, period, spread });
+        let next = plan.first(decided_until).filter(|_| !is_finished);
+        put.prepared = Some(PreparedPut { expected, since, next, spread, ..prepared_from(&plan) });
         Ok(())
+    }
+
+    /// Compiles the definition of a put. With `must_occur`, its schedules need an occurrence that can fire.
+    fn plan_of(&self, view: &View, put: &PutTask, anchors: Anchors, must_occur: bool) -> Result<Plan, Rejection> {
+        let compile = if must_occur { Plan::compile } else { Plan::compile_existing };
+        let plan = compile(&put.spec, anchors)?;
+        let plan = self.plans.with_calendars(view, &put.task.namespace, &put.spec, plan).map_err(storage_error)??;
+        if must_occur { plan.require_firing() } else { Ok(plan) }
+    }
+
+    /// Prepares a put as the leader would at `time`, without proposing anything.
+    pub fn dry_run(&self, view: &View, time: Timestamp, put: &mut PutTask) -> Result<(), Rejection> {
+        self.prepare_put(&mut Preparation { view, time, settled: Vec::new() }, put)
     }
 
     fn prepare_command(&self, proposal: &mut Preparation<'_>, command: &mut Command) -> Result<(), Rejection> {
@@ -171,6 +176,11 @@ impl Preparer {
             | Command::SetNetworks { .. }
             | Command::RetryNow { .. }
             | Command::Workflow(_)
+            | Command::PutCalendar { .. }
+            | Command::DeleteCalendar { .. }
+            | Command::StartBackfill(_)
+            | Command::CancelBackfill { .. }
+            | Command::AddQueueToSet { .. }
             | Command::ReplaceFileToken { .. }
             | node_commands!() => Ok(()),
         }
@@ -297,6 +307,12 @@ impl Prepare for Preparer {
         let replies = settling..ready.len();
         Ok(Prepared { commands: ready, replies, rejected })
     }
+}
+
+/// Returns the fields of a prepared put that come from its plan alone.
+fn prepared_from(plan: &Plan) -> PreparedPut {
+    let calendars = plan.calendar_change().unwrap_or_default().revision;
+    PreparedPut { period: plan.period(), calendars, ..PreparedPut::default() }
 }
 
 /// Returns whether the idempotency key has a stored response. `apply` then replays it, even if the request is no longer

@@ -27,6 +27,8 @@ fn create(name: &str, schedule: Schedule) -> Command {
         begins: TaskStatus::Active,
         idempotency: None,
         prepared: None,
+        author: None,
+        rollback_of: None,
     }))
 }
 
@@ -132,7 +134,8 @@ fn cancelling_delete_is_rejected_for_an_oversized_ledger() {
     let first = now.saturating_add(Millis(90_000));
     let next = Some(Next { scheduled_at: first, due_at: first });
     let (expected, unchanged, period, spread) = (None, false, None, 0);
-    put.prepared = Some(PreparedPut { expected, unchanged, since: now, next, period, spread });
+    put.prepared =
+        Some(PreparedPut { expected, unchanged, since: now, next, period, spread, calendars: Default::default() });
     let task = TaskName { namespace: "default".into(), name: "a".into() };
     let trigger = campanile_model::TriggerTask { task: task.clone(), idempotency: None };
     let mut applier = store.applier();
@@ -295,7 +298,8 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
     let Command::PutTask(mut put) = create("a", cron("from the future")) else { panic!("a put") };
     let next = Some(Next { scheduled_at: now, due_at: now });
     let (expected, unchanged, period, spread) = (None, false, None, 0);
-    put.prepared = Some(PreparedPut { expected, unchanged, since: now, next, period, spread });
+    put.prepared =
+        Some(PreparedPut { expected, unchanged, since: now, next, period, spread, calendars: Default::default() });
     let time = now.saturating_sub(Millis(1000));
     let mut applier = store.applier();
     applier
@@ -317,6 +321,6 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
         let Command::Fire { lines } = &output.commands[0] else { panic!("due occurrences should be settled first") };
         assert_eq!((lines.len(), lines[0].scheduled_at, lines[0].next), (1, now, None));
     }
-    let pause = Command::PauseTask(campanile_model::PauseTask { task, if_version: None });
+    let pause = Command::PauseTask(campanile_model::PauseTask { task, if_version: None, author: None });
     assert!(preparer.prepare(&view, now, vec![pause]).is_err(), "pausing would leave the task without occurrences");
 }

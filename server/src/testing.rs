@@ -118,7 +118,8 @@ impl OneNode {
 
     pub async fn put(&self, name: &str, spec: TaskSpec) -> TaskId {
         let (task, mode, begins) = (named(name), PutMode::Create, TaskStatus::Active);
-        let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
+        let put =
+            PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
         match self.write(Command::PutTask(Box::new(put))).await {
             Reply::Task(written) => written.id,
             reply => panic!("{reply:?}"),

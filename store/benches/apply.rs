@@ -74,7 +74,10 @@ impl Harness {
                 next,
                 period: None,
                 spread: 7,
+                calendars: Default::default(),
             }),
+            author: None,
+            rollback_of: None,
         };
         self.run((0..BATCH_SIZE).map(|_| Command::PutTask(Box::new(put.clone()))).collect())
     }
@@ -87,7 +90,14 @@ impl Harness {
             let at = *at;
             let next = at.saturating_add(PERIOD);
             let next = Some(Next { scheduled_at: next, due_at: next });
-            FireItem { task: *task, version: 1, scheduled_at: at, decision: Decision::Fire, next }
+            FireItem {
+                task: *task,
+                version: 1,
+                scheduled_at: at,
+                decision: Decision::Fire,
+                next,
+                calendars: Default::default(),
+            }
         });
         let items: Vec<FireItem> = items.collect();
         for (_, at) in &mut self.tasks[range] {

@@ -56,6 +56,8 @@ pub enum Effect {
     WorkCancelled { worker: WorkerName, run: RunId, token: Token },
     /// The workflow run has expressions for the leader to evaluate.
     EvaluationNeeded { run: RunId },
+    /// The leader has a backfill to advance, tasks to re-arm or runs to index.
+    BackgroundWork,
 }
 
 #[cfg(madsim)]
@@ -82,6 +84,7 @@ impl Effect {
             Self::NodeFenced { node, fence } => Hint::NodeFenced(*node, *fence),
             Self::ShardsMoved => Hint::ShardsMoved,
             Self::EvaluationNeeded { .. } => Hint::EvaluationNeeded,
+            Self::BackgroundWork => Hint::BackgroundWork,
         }
     }
 }

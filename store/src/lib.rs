@@ -29,17 +29,18 @@ pub mod snapshot;
 mod store;
 mod view;
 
-pub use apply::Applier;
+pub use apply::{Applier, backfill_waits};
 pub use digest::Digest;
 pub use effect::{Effect, Effects, RunChange, TaskTimer};
 pub use error::{StoreError, StoreResult};
 pub use schema::TimerRow;
-pub use schema::{RunBlob, TimerKey};
+pub use schema::{BackfillTimer, PendingRearm, RunBlob, TimerKey};
 pub use snapshot::{IncomingSnapshot, Manifest, ManifestFile, ReceivedSnapshot, Snapshot};
 pub use store::Store;
 pub use view::Claimable;
 pub use view::{
-    AuditQuery, DeadLetterQuery, LedgerQuery, LedgerRecord, Page, RunQuery, ScrubCursor, TaskQuery, View, WorkerQuery,
+    AuditQuery, DeadLetterQuery, LedgerQuery, LedgerRecord, Page, RunFilter, RunQuery, ScrubCursor, TaskQuery, View,
+    WorkerQuery,
 };
 #[cfg(madsim)]
 pub use view::{RowCounts, TaskRows};

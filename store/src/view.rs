@@ -1,5 +1,7 @@
 //! Read access to one consistent state at a known log index. A view stays valid for as long as it is held.
 
+mod backfills;
+mod calendars;
 mod claimable;
 mod history;
 #[cfg(any(test, madsim))]
@@ -7,7 +9,9 @@ mod integrity;
 mod lists;
 #[cfg(madsim)]
 mod row_counts;
+mod run_index;
 mod scrub;
+mod versions;
 mod workflows;
 
 use std::collections::BTreeMap;
@@ -26,6 +30,7 @@ pub use history::{LedgerQuery, LedgerRecord, RunQuery};
 pub use lists::{AuditQuery, DeadLetterQuery, Page, TaskQuery, WorkerQuery};
 #[cfg(madsim)]
 pub use row_counts::{RowCounts, TaskRows};
+pub use run_index::RunFilter;
 pub use scrub::ScrubCursor;
 
 use crate::database::Database;

@@ -1,6 +1,8 @@
 //! Computes when tasks are due, and provides a timing wheel that expires timers.
 //!
 //! - [`plan::Plan`]: a task's compiled schedules, which give the next occurrence after any instant.
+//! - [`Calendar`]: a set of days and windows that limits a schedule.
+//! - [`describe`]: a schedule in plain words.
 //! - [`wheel::Wheel`]: a hierarchical timing wheel.
 //! - [`crontab`]: a crontab parser.
 //! - [`zone`]: time zone lookup, in the bundled database only.
@@ -26,16 +28,22 @@
 //! This crate never reads a clock, generates random numbers or does I/O. Every instant is an argument, and the same
 //! arguments give the same result on every node.
 
+mod calendar;
 mod cron;
 pub mod crontab;
+mod filter;
 pub mod plan;
 mod repeat;
 pub mod wheel;
+mod words;
 pub mod zone;
 
+pub use calendar::Calendar;
 pub use cron::{cron_warnings, overridden_zone, unify_zone, zone_in};
-pub use plan::{Anchors, Plan, following, parse_expression, render};
+pub use filter::Calendars;
+pub use plan::{Anchors, Plan, following, parse_expression, render, zone_of};
 pub use wheel::Wheel;
+pub use words::describe;
 
 use campanile_model::Timestamp;
 

@@ -3,11 +3,14 @@
 //! A plan is a pure function of a definition and its anchors, so every node that compiles the same version gets the
 //! same instants.
 
-use campanile_model::{Code, Dst, Millis, Next, Rejection, Schedule, TaskSpec, Timestamp, limits};
+use campanile_model::{
+    CalendarChange, CalendarRules, Code, Dst, Millis, Next, Rejection, Schedule, TaskSpec, Timestamp, limits,
+};
 use jiff::tz::TimeZone;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cron::{self, Cron};
+use crate::filter::{Calendars, Filter, just_before};
 use crate::repeat::Repeat;
 use crate::zone;
 
@@ -38,6 +41,8 @@ impl Anchors {
 #[derive(Clone, Debug)]
 pub struct Plan {
     rules: Vec<Rule>,
+    /// Present if any schedule names calendars.
+    calendars: Option<Box<PlanCalendars>>,
     version_at: Timestamp,
     since: Timestamp,
     /// The first instant allowed.
@@ -46,6 +51,17 @@ pub struct Plan {
     end_at: Timestamp,
     jitter: Millis,
 }
+
+#[derive(Clone, Debug)]
+struct PlanCalendars {
+    /// One for each rule.
+    filters: Vec<Option<Filter>>,
+    change: CalendarChange,
+}
+
+/// How many excluded spans of time the search for an occurrence that fires passes. Each is at most a day long, or
+/// reaches to the schedule's next occurrence.
+const SEARCH_STEPS: usize = 5000;
 
 /// One schedule.
 #[derive(Clone, Debug)]
@@ -86,7 +102,7 @@ impl Plan {
         };
         let rules = compile_all(&spec.schedules, spec.start_at, anchors)?;
         let Anchors { version_at, since, .. } = anchors;
-        Ok(Self { rules, version_at, since, start_at, end_at, jitter })
+        Ok(Self { rules, calendars: None, version_at, since, start_at, end_at, jitter })
     }
 
     /// Compiles schedules that belong to no task: unbounded, without jitter.
@@ -94,13 +110,58 @@ impl Plan {
         let rules = compile_all(schedules, None, anchors)?;
         let (start_at, end_at, jitter) = (Timestamp::MIN, AFTER_LAST, Millis(0));
         let Anchors { version_at, since, .. } = anchors;
-        Self { rules, version_at, since, start_at, end_at, jitter }.require_occurrence(schedules, anchors)
+        Self { rules, calendars: None, version_at, since, start_at, end_at, jitter }
+            .require_occurrence(schedules, anchors)
+    }
+
+    /// Applies the calendars that `schedules` name. Until then, the plan ignores them. `schedules` must be those that
+    /// the plan was compiled from.
+    pub fn with_calendars(mut self, schedules: &[Schedule], calendars: &Calendars) -> Result<Self, Rejection> {
+        if schedules.iter().all(|schedule| schedule.calendars().is_none()) {
+            return Ok(self);
+        }
+        let filters = schedules.iter().enumerate().map(|(index, schedule)| {
+            let filter = schedule.calendars().map(|rules| Filter::new(rules, zone_of(schedule), calendars));
+            filter.transpose().map_err(|rejection| in_schedule(index, rejection))
+        });
+        let filters = filters.collect::<Result<_, _>>()?;
+        self.calendars = Some(Box::new(PlanCalendars { filters, change: calendars.change }));
+        Ok(self)
+    }
+
+    /// Rejects a plan that has occurrences left, all of which its calendars exclude.
+    pub fn require_firing(self) -> Result<Self, Rejection> {
+        let has_occurrence = || self.next_after(self.since).is_some();
+        if self.calendars.is_some() && has_occurrence() && self.next_firing(self.since).is_none() {
+            let message = "the calendars exclude every occurrence from now on: the schedules meet no working day";
+            return Err(Rejection::new(Code::NeverOccurs, message).with_field("schedules"));
+        }
+        Ok(self)
+    }
+
+    /// Returns the change after which the plan's calendars were read, if it uses any.
+    pub fn calendar_change(&self) -> Option<CalendarChange> {
+        self.calendars.as_ref().map(|calendars| calendars.change)
+    }
+
+    /// Returns the plan as if the task had existed since before `from`. An `every` keeps its phase.
+    #[must_use]
+    pub fn reaching_back_to(mut self, from: Timestamp) -> Self {
+        self.since = self.since.min(just_before(from));
+        // An occurrence from before `from` may shift to a time after it.
+        let earliest = from.saturating_sub(Millis::from_days(limits::SHIFT_DAYS as u64 + 1)).max(self.start_at);
+        for rule in &mut self.rules {
+            if let Rule::Every { first, period } = rule {
+                *first = first.saturating_sub(Millis(first.since(earliest).0 / period.0 * period.0));
+            }
+        }
+        self
     }
 
     /// Rejects schedules that have no occurrence. `schedules` must be in the same order as `self.rules`.
     fn require_occurrence(self, schedules: &[Schedule], anchors: Anchors) -> Result<Self, Rejection> {
         for (index, (rule, schedule)) in self.rules.iter().zip(schedules).enumerate() {
-            if let (Rule::Cron(cron), Schedule::Cron { expression, .. }) = (rule, schedule)
+            if let (Rule::Cron(cron), Schedule::Cron { expression, .. }) = (rule, schedule.base())
                 && cron.next_after(anchors.version_at).is_none()
             {
                 let message = format!("{expression:?} never occurs after {}", anchors.version_at);
@@ -116,26 +177,72 @@ impl Plan {
     }
 
     /// Returns the earliest occurrence of any schedule strictly after an instant. Equal instants count as one
-    /// occurrence. Only `at` has occurrences at or before [`Anchors::since`].
+    /// occurrence. Only `at` has occurrences at or before [`Anchors::since`]. Those that calendars exclude count too.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let after = after.max(just_before(self.start_at));
-        let candidates = self.rules.iter().filter_map(|rule| rule.next_after(after, self.since));
+        let candidates = (0..self.rules.len()).filter_map(|index| self.next_of_rule(index, after));
         candidates.min().filter(|next| *next < self.end_at)
+    }
+
+    fn filter(&self, index: usize) -> Option<&Filter> {
+        self.calendars.as_ref()?.filters[index].as_ref()
+    }
+
+    fn next_of_rule(&self, index: usize, after: Timestamp) -> Option<Timestamp> {
+        let rule = &self.rules[index];
+        match self.filter(index) {
+            // An occurrence from before this version may shift to a time after it.
+            Some(filter) => filter.next_after(after.max(self.since), |at| rule.next_after(at, Timestamp::MIN)),
+            None => rule.next_after(after, self.since),
+        }
+    }
+
+    /// Returns whether calendars exclude an occurrence.
+    pub fn excludes(&self, at: Timestamp) -> bool {
+        let fires = |index| {
+            self.filter(index).is_none_or(|filter| filter.allows(at))
+                && self.next_of_rule(index, just_before(at)) == Some(at)
+        };
+        self.calendars.is_some() && !(0..self.rules.len()).any(fires)
+    }
+
+    /// Like [`Plan::next`], but passes over the occurrences that calendars exclude. Gives up after some years.
+    pub fn next_firing(&self, after: Timestamp) -> Option<Next> {
+        let of_rule = |index| {
+            let mut after = after.max(just_before(self.start_at));
+            for _ in 0..SEARCH_STEPS {
+                let next = self.next_of_rule(index, after).filter(|next| *next < self.end_at)?;
+                match self.filter(index).filter(|filter| !filter.allows(next)) {
+                    Some(filter) => after = just_before(filter.next_boundary(next)),
+                    None => return Some(next),
+                }
+            }
+            None
+        };
+        (0..self.rules.len()).filter_map(of_rule).min().map(|scheduled_at| self.with_due_time(scheduled_at))
+    }
+
+    /// Returns the occurrences after `after` that calendars do not exclude.
+    pub fn firings(&self, after: Timestamp) -> impl Iterator<Item = Next> {
+        std::iter::successors(self.next_firing(after), |next| self.next_firing(next.scheduled_at))
     }
 
     /// Returns [`Plan::next_after`] with its due time, which adds the jitter and is never before the version was
     /// written.
     pub fn next(&self, after: Timestamp) -> Option<Next> {
-        let scheduled_at = self.next_after(after)?;
+        self.next_after(after).map(|scheduled_at| self.with_due_time(scheduled_at))
+    }
+
+    fn with_due_time(&self, scheduled_at: Timestamp) -> Next {
         let due_at = scheduled_at.max(self.since).saturating_add(self.jitter);
-        Some(Next { scheduled_at, due_at: due_at.max(self.version_at) })
+        Next { scheduled_at, due_at: due_at.max(self.version_at) }
     }
 
     /// Returns the interval between occurrences, if it is constant and the plan has no end. [`following`] then gives
     /// the same results as the plan.
     pub fn period(&self) -> Option<Millis> {
         match &self.rules[..] {
-            _ if self.end_at != AFTER_LAST => None,
+            _ if self.end_at != AFTER_LAST || self.calendars.is_some() => None,
             // An occurrence that was pending during an update may be due earlier or later than its jitter implies.
             _ if self.since != self.version_at => None,
             [Rule::Every { period, .. }] => Some(*period),
@@ -157,12 +264,31 @@ fn compile_all(schedules: &[Schedule], start_at: Option<Timestamp>, anchors: Anc
         return Err(Rejection::new(Code::LimitExceeded, message).with_field("schedules"));
     }
     let rules = schedules.iter().enumerate().map(|(index, schedule)| {
-        Rule::compile(schedule, start_at, anchors).map_err(|rejection| {
-            let field = rejection.field.as_deref().map_or(String::new(), |field| format!(".{field}"));
-            rejection.with_field(format!("schedules[{index}]{field}"))
-        })
+        Rule::compile(schedule, start_at, anchors).map_err(|rejection| in_schedule(index, rejection))
     });
     rules.collect()
+}
+
+/// Makes a rejection's field relative to the task.
+fn in_schedule(index: usize, rejection: Rejection) -> Rejection {
+    let field = rejection.field.as_deref().map_or(String::new(), |field| format!(".{field}"));
+    rejection.with_field(format!("schedules[{index}]{field}"))
+}
+
+fn check_calendar_rules(base: &Schedule, rules: &CalendarRules) -> Result<(), Rejection> {
+    let (count, max) = (rules.names().count(), limits::SCHEDULE_CALENDARS);
+    if base.is_once() || base.calendars().is_some() {
+        return Err(Rejection::new(Code::InvalidSchedule, "calendars apply only to every, cron and repeat"));
+    }
+    if count == 0 {
+        let message = "shift needs a calendar that says which days are working days: add only_in or except_in";
+        return Err(Rejection::new(Code::InvalidSchedule, message).with_field("shift"));
+    }
+    if count > max {
+        let message = format!("the schedule names {count} calendars; the limit is {max}");
+        return Err(Rejection::new(Code::LimitExceeded, message));
+    }
+    Ok(())
 }
 
 impl Rule {
@@ -192,6 +318,10 @@ impl Rule {
                 check_length("repeat", text)?;
                 let repeat = Repeat::compile(text).map_err(|rejection| rejection.with_field("repeat"))?;
                 Ok(Self::Repeat(Box::new(repeat)))
+            }
+            Schedule::OnCalendars(base, rules) => {
+                check_calendar_rules(base, rules)?;
+                Self::compile(base, start_at, anchors)
             }
         }
     }
@@ -230,10 +360,6 @@ pub fn following(occurrence: Next, period: Millis) -> Option<Next> {
 /// The first instant after the last one that can be scheduled.
 const AFTER_LAST: Timestamp = Timestamp::from_millis(Timestamp::LAST.as_millis() + 1);
 
-fn just_before(instant: Timestamp) -> Timestamp {
-    instant.saturating_sub(Millis(1))
-}
-
 fn check_length(field: &str, text: &str) -> Result<(), Rejection> {
     if text.len() <= limits::SCHEDULE_BYTES {
         return Ok(());
@@ -247,12 +373,13 @@ fn too_late(field: &str) -> Rejection {
     Rejection::new(Code::InvalidSchedule, message).with_field(field)
 }
 
-/// Parses a command-line argument as an ISO 8601 repeat, or else as a cron expression in `time_zone`. Checks everything
-/// that does not depend on the current time.
+/// Parses a command-line argument as an ISO 8601 interval, or else as a cron expression in `time_zone`. Checks
+/// everything that does not depend on the current time.
 pub fn parse_expression(text: &str, time_zone: &str, dst: Dst) -> Result<Schedule, Rejection> {
     let text = text.trim();
     check_length("expression", text)?;
-    if text.starts_with('R') && text.contains('/') {
+    let starts_with_date = text.get(..10).is_some_and(|start| start.parse::<jiff::civil::Date>().is_ok());
+    if (text.starts_with('R') || starts_with_date) && text.contains('/') {
         Repeat::compile(text)?;
         return Ok(Schedule::Repeat(text.into()));
     }
@@ -260,15 +387,20 @@ pub fn parse_expression(text: &str, time_zone: &str, dst: Dst) -> Result<Schedul
     Ok(Schedule::Cron { expression: text.into(), time_zone: time_zone.into(), dst })
 }
 
-/// Formats an instant as RFC 3339 in its schedule's zone: the cron time zone, the zone or offset of a repeat's start,
-/// or else UTC.
+/// Formats an instant as RFC 3339 in its schedule's zone.
 pub fn render(schedule: &Schedule, instant: Timestamp) -> String {
+    zone::render(instant, &zone_of(schedule))
+}
+
+/// Returns a schedule's zone: the cron time zone, the zone or offset of a repeat's start, or else UTC.
+pub fn zone_of(schedule: &Schedule) -> TimeZone {
     let zone = match schedule {
+        Schedule::OnCalendars(base, _) => Some(zone_of(base)),
         Schedule::Cron { expression, time_zone, .. } => {
             cron::split_zone(expression, time_zone).ok().map(|(zone, _)| zone)
         }
         Schedule::Repeat(text) => Repeat::compile(text).ok().map(|repeat| repeat.zone().clone()),
         Schedule::At(_) | Schedule::Delay(_) | Schedule::Every(_) => None,
     };
-    zone::render(instant, &zone.unwrap_or(TimeZone::UTC))
+    zone.unwrap_or(TimeZone::UTC)
 }

@@ -1,5 +1,8 @@
 //! ISO 8601 repeating intervals, `R[n]/start/period`: an occurrence at the start, and one every period after it.
 //!
+//! With `R[n]/start/end`, the period is the exact time from the start to the end. An interval without `R` occurs once,
+//! at its start.
+//!
 //! The k-th occurrence is `start + k × period`, always computed from the start and never from the previous occurrence.
 //! With a period of one month, a start on the 31st therefore falls on the last day of shorter months and returns to the
 //! 31st in longer ones. Years, months, weeks and days follow the calendar in the start's zone (`[Asia/Shanghai]` after
@@ -13,24 +16,27 @@ use crate::zone;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Repeat {
-    start: Zoned,
-    period: Span,
+    pub start: Zoned,
+    pub period: Span,
     /// The period's approximate length.
     period_millis: i64,
     /// The total number of occurrences, or `None` for no limit.
-    count: Option<u64>,
+    pub count: Option<u64>,
 }
 
 impl Repeat {
     pub fn compile(text: &str) -> Result<Self, Rejection> {
-        // A zone in brackets contains slashes too.
-        let parts = text.split_once('/').and_then(|(count, rest)| Some((count, rest.rsplit_once('/')?)));
-        let Some((repetitions, (start, period))) = parts else {
-            return Err(invalid(format!("{text:?} is not of the form R[n]/start/period")));
+        let (count, start, rest) = match split_parts(text)[..] {
+            [repetitions, start, rest] => (parse_count(repetitions)?, start, rest),
+            [start, rest] if !start.starts_with('R') => (Some(1), start, rest),
+            _ => {
+                let forms = "R[n]/start/period, R[n]/start/end or start/end";
+                return Err(invalid(format!("{text:?} is not of the form {forms}")));
+            }
         };
-        let count = parse_count(repetitions)?;
         let start = parse_start(start)?;
-        let (period, period_millis) = parse_period(period)?;
+        let is_end = rest.get(..5).is_some_and(|year| year.ends_with('-'));
+        let (period, period_millis) = if is_end { period_until(&start, rest)? } else { parse_period(rest)? };
         Ok(Self { start, period, period_millis, count })
     }
 
@@ -77,6 +83,26 @@ impl Repeat {
     pub fn zone(&self) -> &TimeZone {
         self.start.time_zone()
     }
+}
+
+/// Splits a text at its slashes, except those of a zone's name in brackets.
+fn split_parts(text: &str) -> Vec<&str> {
+    let mut in_brackets = false;
+    let is_separator = |letter: char| {
+        in_brackets = letter == '[' || (in_brackets && letter != ']');
+        letter == '/' && !in_brackets
+    };
+    text.split(is_separator).collect()
+}
+
+/// Returns the period of an interval that has an end.
+fn period_until(start: &Zoned, end: &str) -> Result<(Span, i64), Rejection> {
+    let millis = parse_start(end)?.timestamp().as_millisecond() - start.timestamp().as_millisecond();
+    if millis <= 0 {
+        return Err(invalid(format!("the interval's end, {end}, is not after its start")));
+    }
+    let (hours, minutes, seconds) = (millis / 3_600_000, millis / 60_000 % 60, millis / 1000 % 60);
+    parse_period(&format!("PT{hours}H{minutes}M{seconds}.{:03}S", millis % 1000))
 }
 
 /// Parses `R` with an optional number of occurrences.

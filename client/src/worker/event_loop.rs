@@ -448,7 +448,8 @@ fn release_completion(Held { run, token }: Held) -> CompleteRun {
 fn outcome_completion(held: Held, outcome: Outcome) -> CompleteRun {
     match outcome {
         Ok(output) => CompleteRun { result: WorkResult::Succeed, output, ..release_completion(held) },
-        Err(JobError { mut message, retry }) => {
+        Err(JobError { retry, is_release: true, .. }) => CompleteRun { retry: Some(retry), ..release_completion(held) },
+        Err(JobError { mut message, retry, .. }) => {
             message = campanile_model::text::shorten(message, limits::ERROR_BYTES);
             CompleteRun {
                 result: WorkResult::Fail,

@@ -196,17 +196,24 @@ impl PendingUpdate {
 pub struct JobError {
     pub(super) message: String,
     pub(super) retry: RetryAsked,
+    /// The run goes back to its queue instead of failing.
+    pub(super) is_release: bool,
 }
 
 impl JobError {
     /// Creates an error that follows the task's retry policy.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), retry: RetryAsked::Auto }
+        Self { message: message.into(), retry: RetryAsked::Auto, is_release: false }
+    }
+
+    /// Gives the run back without counting an attempt. It can be claimed again after this delay (at most a week).
+    pub fn release(delay: Duration) -> Self {
+        Self { is_release: true, ..Self::new("released").after(delay) }
     }
 
     /// Makes the failure permanent: the run is not retried.
     pub fn never(self) -> Self {
-        Self { retry: RetryAsked::Never, ..self }
+        Self { retry: RetryAsked::Never, is_release: false, ..self }
     }
 
     /// Retries the run after this delay (at most a week), if the task's retry policy allows another attempt.

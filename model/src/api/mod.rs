@@ -6,8 +6,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 mod access;
+mod activity;
+mod backfills;
+mod calendars;
 mod cluster;
 mod events;
+mod history;
 mod logs;
 mod namespaces;
 #[cfg(feature = "openapi")]
@@ -19,8 +23,12 @@ mod work;
 mod workflows;
 
 pub use access::*;
+pub use activity::*;
+pub use backfills::*;
+pub use calendars::*;
 pub use cluster::*;
 pub use events::*;
+pub use history::*;
 pub use logs::*;
 pub use namespaces::*;
 pub use queues::*;

@@ -102,16 +102,22 @@ impl PartialSchema for Schedule {
         let reference = |name: &str| RefOr::Ref(Ref::from_schema_name(name));
         // Null is equivalent to an absent field.
         let or_null = |schema| OneOfBuilder::new().item(ObjectBuilder::new().schema_type(Type::Null)).item(schema);
+        let names =
+            || or_null(text("holidays")).item(ObjectBuilder::new().schema_type(Type::String).to_array_builder());
+        let recurring = |name: &str, schema| {
+            let variant = variant(name, schema).property("only_in", names()).property("except_in", names());
+            variant.property("shift", or_null(reference("Shift")))
+        };
         OneOfBuilder::new()
             .item(variant("at", reference("Timestamp")))
             .item(variant("delay", reference("Millis")))
-            .item(variant("every", reference("Millis")))
+            .item(recurring("every", reference("Millis")))
             .item(
-                variant("cron", text("0 30 2 * * *"))
+                recurring("cron", text("0 30 2 * * *"))
                     .property("time_zone", or_null(text("Europe/Berlin")))
                     .property("dst", or_null(reference("Dst"))),
             )
-            .item(variant("repeat", text("R3/2026-01-31T09:00:00+08:00/P1M")))
+            .item(recurring("repeat", text("R3/2026-01-31T09:00:00+08:00/P1M")))
             .into()
     }
 }
@@ -121,5 +127,6 @@ impl ToSchema for Schedule {
         schemas.push((Timestamp::name().into(), Timestamp::schema()));
         schemas.push((Millis::name().into(), Millis::schema()));
         schemas.push((crate::Dst::name().into(), crate::Dst::schema()));
+        schemas.push((crate::Shift::name().into(), crate::Shift::schema()));
     }
 }

@@ -27,6 +27,9 @@ pub struct QueueView {
     /// The minimum time that dead letters are kept, whatever their tasks' retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Millis>,
+    /// The set of definition files that the queue belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set: Option<String>,
     pub created_at: Timestamp,
     /// The number of runs that wait for a worker.
     pub waiting: u64,
@@ -35,13 +38,14 @@ pub struct QueueView {
 }
 
 /// The fields of a [`QueueView`] that the cluster sets. They are ignored when a client sends them back.
-pub const QUEUE_READ_ONLY_FIELDS: [&str; 4] = ["name", "created_at", "waiting", "leased"];
+pub const QUEUE_READ_ONLY_FIELDS: [&str; 5] = ["name", "set", "created_at", "waiting", "leased"];
 
 impl QueueView {
     pub fn new(name: String, row: &crate::Queue) -> Self {
         let QueueSettings { paused, rate, concurrency, lost_after, weak_after, retention } = row.settings;
         let crate::Queue { created_at, waiting, leased, .. } = *row;
-        Self { name, paused, rate, concurrency, lost_after, weak_after, retention, created_at, waiting, leased }
+        let set = row.set.0.clone();
+        Self { name, paused, rate, concurrency, lost_after, weak_after, retention, set, created_at, waiting, leased }
     }
 
     pub fn settings(&self) -> QueueSettings {

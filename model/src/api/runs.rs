@@ -20,6 +20,9 @@ pub struct RunView {
     /// The version of the task that fired the run.
     pub version: u32,
     pub origin: OriginView,
+    /// A backfill started the run. Its origin is `manual`, and `scheduled_at` is the past occurrence.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backfill: bool,
     pub scheduled_at: Timestamp,
     pub due_at: Timestamp,
     /// The leader's time when the run fired.
@@ -131,6 +134,7 @@ impl RunView {
         Self {
             parts,
             part: run.part(),
+            backfill: run.is_backfill(),
             steps: None,
             paused: false,
             ending: None,
@@ -275,6 +279,9 @@ pub struct LedgerLineView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
     pub origin: OriginView,
+    /// A backfill started the entry's run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backfill: bool,
     /// The entry's first occurrence.
     pub scheduled_at: Timestamp,
     /// The entry's last occurrence; equal to `scheduled_at` if `count` is 1.

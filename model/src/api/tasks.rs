@@ -12,7 +12,7 @@ use crate::{Json, RunId, Tally, TaskId, TaskSpec, TaskStatus, Timestamp};
 
 /// The fields of a [`TaskView`] that the cluster sets. They are ignored when a client sends them back with a
 /// definition.
-pub const READ_ONLY_FIELDS: [&str; 12] = [
+pub const READ_ONLY_FIELDS: [&str; 13] = [
     "id",
     "namespace",
     "name",
@@ -25,6 +25,7 @@ pub const READ_ONLY_FIELDS: [&str; 12] = [
     "remaining_fires",
     "tally",
     "problem",
+    "status",
 ];
 
 /// A task's definition and its current state.
@@ -52,13 +53,14 @@ pub struct TaskView {
     /// in responses for a single task.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// How the task's latest runs ended. Present only with `include=status`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<ResultsView>,
     #[serde(flatten)]
     pub spec: TaskSpec,
 }
 
 impl<'de> Deserialize<'de> for TaskView {
-    /// Splits the fields into state and definition first, because the definition rejects unknown fields and serde
-    /// cannot combine that with `flatten`.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         struct Head {
@@ -74,15 +76,9 @@ impl<'de> Deserialize<'de> for TaskView {
             remaining_fires: Option<u32>,
             tally: Tally,
             problem: Option<String>,
+            status: Option<ResultsView>,
         }
-        fn read<T: DeserializeOwned>(fields: &BTreeMap<String, Json>) -> serde_json::Result<T> {
-            let fields = fields.iter().map(|(name, value)| (name.clone(), Text::from(value)));
-            T::deserialize(json::object(fields.collect()))
-        }
-        let mut definition: BTreeMap<String, Json> = BTreeMap::deserialize(deserializer)?;
-        let head = READ_ONLY_FIELDS.iter().filter_map(|field| definition.remove_entry(*field)).collect();
-        let head: Head = read(&head).map_err(serde::de::Error::custom)?;
-        let spec = read(&definition).map_err(serde::de::Error::custom)?;
+        let (head, spec): (Head, _) = deserialize_split(deserializer, &READ_ONLY_FIELDS)?;
         Ok(Self {
             id: head.id,
             namespace: head.namespace,
@@ -96,8 +92,51 @@ impl<'de> Deserialize<'de> for TaskView {
             remaining_fires: head.remaining_fires,
             tally: head.tally,
             problem: head.problem,
+            status: head.status,
             spec,
         })
+    }
+}
+
+/// Reads an object that has the fields `head` beside those of a definition. A definition rejects unknown fields, and
+/// serde cannot combine that with `flatten`.
+pub(super) fn deserialize_split<'de, D: Deserializer<'de>, H: DeserializeOwned, S: DeserializeOwned>(
+    deserializer: D,
+    head: &[&str],
+) -> Result<(H, S), D::Error> {
+    fn read<T: DeserializeOwned>(fields: &BTreeMap<String, Json>) -> serde_json::Result<T> {
+        let fields = fields.iter().map(|(name, value)| (name.clone(), Text::from(value)));
+        T::deserialize(json::object(fields.collect()))
+    }
+    let mut definition: BTreeMap<String, Json> = BTreeMap::deserialize(deserializer)?;
+    let head = head.iter().filter_map(|field| definition.remove_entry(*field)).collect();
+    read(&head).and_then(|head| Ok((head, read(&definition)?))).map_err(serde::de::Error::custom)
+}
+
+/// How a task's latest runs ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ResultsView {
+    /// The run that ended last. Null until a run has ended, like `last_result` and `last_finished_at`.
+    pub last_run: Option<RunId>,
+    pub last_result: Option<crate::RunState>,
+    pub last_finished_at: Option<Timestamp>,
+    /// When a run last succeeded.
+    pub last_success: Option<Timestamp>,
+    /// Runs that failed, timed out or were missed since the last success.
+    pub consecutive_failures: u32,
+}
+
+impl From<crate::Results> for ResultsView {
+    fn from(crate::Results { last, last_success, failures }: crate::Results) -> Self {
+        Self {
+            last_run: last.map(|(run, ..)| run),
+            last_result: last.map(|(_, state, _)| state),
+            last_finished_at: last.map(|(.., at)| at),
+            last_success,
+            consecutive_failures: failures,
+        }
     }
 }
 

@@ -249,8 +249,8 @@ pub struct CompleteRun {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// With `fail`: `auto` (follow the task's retry policy), `never`, or the delay before the next attempt, such as
-    /// `5s`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// `5s`. With `release`: the delay before the run can be claimed again. `delay` is another name for this field.
+    #[serde(default, alias = "delay", skip_serializing_if = "Option::is_none")]
     pub retry: Option<RetryAsked>,
 }
 

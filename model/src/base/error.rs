@@ -80,6 +80,12 @@ pub enum Code {
     NotAWorkflow,
     StepNotFound,
     SignalRefused,
+    // History, calendars and backfills.
+    VersionNotFound,
+    CalendarNotFound,
+    CalendarInUse,
+    BackfillNotFound,
+    BackfillRunning,
 }
 
 impl Code {

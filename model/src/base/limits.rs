@@ -223,3 +223,36 @@ pub const EXPRESSION_INPUT_BYTES: usize = 4 << 20;
 /// Cost of evaluating the expressions of one step or item: 1 each time that a value or an element of it is used, and 1
 /// for each 16 bytes of text.
 pub const EXPRESSION_COST: u64 = 2_000_000;
+
+/// Versions that a task's history keeps, unless `keep_versions` is set.
+pub const VERSIONS_DEFAULT: u32 = 20;
+/// Largest `keep_versions`.
+pub const VERSIONS_MAX: u32 = 100;
+/// Pauses remembered of one task.
+pub const PAUSES_KEPT: usize = 20;
+/// Outages remembered of a cluster.
+pub const OUTAGES_KEPT: usize = 100;
+/// Calendars of one namespace.
+pub const CALENDARS: usize = 200;
+/// Entries of one calendar, over all its lists.
+pub const CALENDAR_ENTRIES: usize = 10_000;
+/// Ranges in a calendar's `hours`.
+pub const CALENDAR_HOURS: usize = 48;
+/// Calendars that one schedule names.
+pub const SCHEDULE_CALENDARS: usize = 8;
+/// Days that `shift` moves an occurrence. If no working day is that near, the occurrence is only skipped.
+pub const SHIFT_DAYS: usize = 100;
+/// Occurrences in the range of one backfill.
+pub const BACKFILL_OCCURRENCES: usize = 10_000;
+/// Runs per second that one backfill may start.
+pub const BACKFILL_RATE: u32 = 1000;
+/// Backfills in progress in one namespace.
+pub const BACKFILLS: usize = 100;
+/// Backfills remembered of one task.
+pub const BACKFILLS_KEPT: usize = 20;
+/// How far ahead a forecast looks.
+pub const FORECAST_MAX: Millis = Millis::from_days(7);
+/// Tasks that a forecast reads before it reports that it is incomplete.
+pub const FORECAST_TASKS: usize = 100_000;
+/// Occurrences that a forecast computes before it reports that it is incomplete.
+pub const FORECAST_OCCURRENCES: usize = 2_000_000;

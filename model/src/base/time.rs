@@ -40,6 +40,11 @@ impl Timestamp {
         Millis(self.0.saturating_sub(earlier.0).max(0) as u64)
     }
 
+    /// Rounds down to the start of the minute.
+    pub fn minute(self) -> Self {
+        Self(self.0.saturating_sub(self.0.rem_euclid(60_000)))
+    }
+
     /// Signed distance `self - other` in milliseconds.
     pub fn millis_from(self, other: Self) -> i64 {
         self.0.saturating_sub(other.0)

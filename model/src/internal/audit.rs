@@ -98,6 +98,11 @@ impl Command {
                     WorkflowAction::Retry(_) => ("retry_run", Run, namespace, run.to_string()),
                 }
             }
+            Self::PutCalendar { namespace, name, .. } => ("put_calendar", Write, namespace, name.clone()),
+            Self::DeleteCalendar { namespace, name } => ("delete_calendar", Write, namespace, name.clone()),
+            Self::StartBackfill(start) => ("backfill_task", Run, &start.task.namespace, start.task.name.clone()),
+            Self::CancelBackfill { task, .. } => ("cancel_backfill", Run, &task.namespace, task.name.clone()),
+            Self::AddQueueToSet { namespace, queue, .. } => ("add_queue_to_set", Operate, namespace, queue.clone()),
             Self::PutQueue { namespace, queue, .. } => ("put_queue", Operate, namespace, queue.clone()),
             Self::DeleteQueue { namespace, queue } => ("delete_queue", Operate, namespace, queue.clone()),
             Self::ForgetDead { namespace, runs } => {
@@ -142,6 +147,9 @@ impl Command {
             | Self::Audit { .. }
             | Self::TrimAudit { .. }
             | Self::Evaluations { .. }
+            | Self::RearmTasks { .. }
+            | Self::AdvanceBackfill { .. }
+            | Self::IndexRuns { .. }
             | Self::SealTask { .. } => return None,
         };
         Some(AuditAction { did, right, namespace: Some(namespace), to })
@@ -203,7 +211,16 @@ mod tests {
             let task = TaskName { namespace: "a".into(), name: "b".into() };
             let spec = TaskSpec { callback, ..TaskSpec::new(Vec::new(), target) };
             let (mode, begins) = (PutMode::Create, TaskStatus::Active);
-            let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
+            let put = PutTask {
+                task,
+                spec,
+                mode,
+                begins,
+                idempotency: None,
+                prepared: None,
+                author: None,
+                rollback_of: None,
+            };
             Command::PutTask(Box::new(put)).extra_rights()
         };
         let webhook = |reach_denied| HttpTarget { reach_denied, ..HttpTarget::new("http://10.0.0.1/") };

@@ -253,6 +253,45 @@ fn take_marker<D: Decoder>(decoder: &mut D) -> bool {
     is_marked
 }
 
+/// A field added in the middle of a struct that cannot use `extended_layout!`, because it ends in a [`Trailing`] field.
+///
+/// The default value writes no bytes, and any other follows a marker. The next field must therefore be one that could
+/// start a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Marked<T>(pub T);
+
+impl<T> std::ops::Deref for Marked<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<T> std::ops::DerefMut for Marked<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.0
+    }
+}
+
+impl<T: Encode + Default + PartialEq> Encode for Marked<T> {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        encode_extended(encoder, &(), (!is_default(&self.0)).then_some(&self.0))
+    }
+}
+
+impl<Context, T: Decode<Context> + Default> Decode<Context> for Marked<T> {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        decode_extended(decoder).map(|((), value)| Self(value.unwrap_or_default()))
+    }
+}
+
+impl<'de, Context, T: Decode<Context> + Default> BorrowDecode<'de, Context> for Marked<T> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        Self::decode(decoder)
+    }
+}
+
 /// Encodes a value with optional extension fields. Unlike [`Trailing`], this also works for a value nested in another.
 ///
 /// Without `extra`, the bytes are exactly those of `base`, so older builds can read them. Kept for released layouts.

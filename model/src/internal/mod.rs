@@ -4,10 +4,13 @@
 
 pub(crate) mod access;
 pub(crate) mod audit;
+pub(crate) mod backfill;
+pub(crate) mod calendar;
 pub mod codec;
 pub(crate) mod command;
 #[cfg(feature = "fixtures")]
 pub mod fixtures;
+pub(crate) mod history;
 pub(crate) mod level;
 pub(crate) mod namespace;
 pub(crate) mod run;

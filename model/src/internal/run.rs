@@ -32,8 +32,8 @@ pub struct Run {
     /// The node that delivers the current attempt. `epoch` is the shard's epoch when the attempt was assigned.
     pub owner: NodeId,
     pub epoch: u64,
-    /// When the next attempt is due. Set while `Retrying`, and while `Pending` if a rate limit holds the run back or it
-    /// was returned too often (see [`QueuedRun::return_delay`]).
+    /// When the next attempt is due. Set while `Retrying`, and while `Pending` if a rate limit holds the run back, it
+    /// was released with a delay, or it was returned too often (see [`QueuedRun::return_delay`]).
     pub retry_at: Option<Timestamp>,
     pub finished_at: Option<Timestamp>,
     /// The latest finished attempts, oldest first, at most [`crate::base::limits::ATTEMPT_HISTORY`].
@@ -80,6 +80,16 @@ impl Run {
         // makes the occurrence unique.
         let task = if self.owned_step().is_some() { TaskId::at(self.id.place()) } else { self.task };
         OccurrenceId { task, scheduled_at: self.scheduled_at, origin: self.origin }
+    }
+
+    /// Returns whether a backfill started the run. Any other manual run is scheduled for the time that it is due.
+    pub fn is_backfill(&self) -> bool {
+        self.origin != Origin::Schedule && self.scheduled_at < self.due_at && self.owned_step().is_none()
+    }
+
+    /// Returns whether lists across tasks show the run. They show a workflow or a fan-out as its parent run alone.
+    pub fn is_listed(&self) -> bool {
+        self.owned_step().is_none() && self.part().is_none()
     }
 
     /// Returns the workflow step that started the run.
@@ -337,8 +347,11 @@ pub enum RunState {
 }
 
 impl RunState {
+    /// The final states. Stored keys and counts use this order.
+    pub const FINISHED: [Self; 5] = [Self::Succeeded, Self::Failed, Self::Cancelled, Self::TimedOut, Self::Missed];
+
     pub fn is_finished(self) -> bool {
-        matches!(self, Self::Succeeded | Self::Failed | Self::Cancelled | Self::TimedOut | Self::Missed)
+        Self::FINISHED.contains(&self)
     }
 
     pub fn as_str(self) -> &'static str {

@@ -65,6 +65,7 @@ pub struct TaskState {
     pub one_shot_run: Option<(Timestamp, RunId)>,
     /// The ledger entry that the next occurrence extends if it is skipped for the same reason.
     pub open_line: Option<OpenRange>,
+    pub history: codec::Marked<crate::TaskHistory>,
     /// The number of ledger entries stored as rows, which excludes a one-shot's.
     pub lines: u32,
     /// The number of ledger entries of the current version, including a one-shot's.
@@ -187,12 +188,14 @@ pub enum Reason {
     NotStarted,
     /// The occurrence fired, but another run with the same `dedup` key replaced its run before it started.
     Replaced,
+    /// The schedule's calendars exclude the occurrence.
+    Calendar,
 }
 
 impl Reason {
     pub fn kind(self) -> Kind {
         match self {
-            Self::Overlap | Self::BufferFull => Kind::Skipped,
+            Self::Overlap | Self::BufferFull | Self::Calendar => Kind::Skipped,
             Self::BeyondWindow | Self::PolicySkip | Self::Coalesced | Self::NotStarted => Kind::Missed,
             Self::Paused => Kind::Paused,
             Self::Deduplicated => Kind::Deduplicated,
@@ -219,6 +222,9 @@ pub struct Tally {
     /// The part of `fired` whose runs did not start by `start_by`.
     #[serde(default)]
     pub not_started: u64,
+    /// Occurrences that calendars excluded. Absent if there are none.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub calendar: u64,
 }
 
 impl Encode for Tally {
@@ -226,17 +232,18 @@ impl Encode for Tally {
         let Self { fired, triggered, overlap, buffer_full, beyond_window, .. } = self;
         let Self { policy_skip, coalesced, paused, deduplicated, not_started, .. } = self;
         let base = (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused);
-        let extra = (deduplicated, not_started);
-        encode_extended(encoder, &base, (extra != (&0, &0)).then_some(&extra))
+        let calendar = codec::Marked(self.calendar);
+        let extra = (*deduplicated, calendar, *not_started);
+        encode_extended(encoder, &base, (!codec::is_default(&extra)).then_some(&extra))
     }
 }
 
 impl<Context> Decode<Context> for Tally {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         type Base = (u64, u64, u64, u64, u64, u64, u64, u64);
-        let (base, extra): (Base, Option<(u64, u64)>) = decode_extended(decoder)?;
+        let (base, extra): (Base, Option<(u64, codec::Marked<u64>, u64)>) = decode_extended(decoder)?;
         let (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused) = base;
-        let (deduplicated, not_started) = extra.unwrap_or_default();
+        let (deduplicated, codec::Marked(calendar), not_started) = extra.unwrap_or_default();
         Ok(Self {
             fired,
             triggered,
@@ -248,6 +255,7 @@ impl<Context> Decode<Context> for Tally {
             paused,
             deduplicated,
             not_started,
+            calendar,
         })
     }
 }
@@ -269,6 +277,7 @@ impl Tally {
             Reason::Paused => &mut self.paused,
             Reason::Deduplicated => &mut self.deduplicated,
             Reason::NotStarted => &mut self.not_started,
+            Reason::Calendar => &mut self.calendar,
             // Replaced runs have no counter of their own.
             Reason::Replaced => &mut self.fired,
         }
@@ -284,6 +293,7 @@ impl Tally {
             + self.coalesced
             + self.paused
             + self.deduplicated
+            + self.calendar
     }
 }
 

@@ -1,5 +1,6 @@
 //! Task definitions, as users write them: schedules, targets and policies.
 
+pub(crate) mod calendar;
 pub(crate) mod flow;
 pub(crate) mod graph;
 pub(crate) mod parts;

@@ -95,6 +95,9 @@ pub struct TaskSpec {
     /// The fraction of the parts that must succeed for the run to succeed. Default: all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub success_ratio: Option<Ratio>,
+    /// How many versions the task's history keeps, including the current one. Default: 20.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_versions: Option<u32>,
     #[serde(skip)]
     pub carried: Option<Box<RunContext>>,
     /// Set on the task that the leader creates for each part of a run.
@@ -105,7 +108,7 @@ pub struct TaskSpec {
     pub for_worker: Option<String>,
 }
 
-// These four groups are released. To add a field, see the header of `codec`.
+// All groups but the last are released. To add a field, see the header of `codec`.
 extended_layout! {
     TaskSpec,
     [
@@ -115,6 +118,7 @@ extended_layout! {
     [concurrency, rate_limit, dedup, start_by, on_success, on_failure, on_end, callback, carried],
     [shards, success_ratio, part],
     [broadcast, for_worker],
+    [keep_versions],
 }
 
 impl Versioned for TaskSpec {
@@ -171,6 +175,7 @@ impl TaskSpec {
             shards: None,
             broadcast: None,
             success_ratio: None,
+            keep_versions: None,
             carried: None,
             part: None,
             for_worker: None,
@@ -179,7 +184,15 @@ impl TaskSpec {
 
     /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
-        if self.target.workflow().is_some() || self.target.captures() { Level::V16 } else { Level::BASELINE }
+        if self.target.workflow().is_some() || self.target.captures() || self.keep_versions.is_some() {
+            return Level::V16;
+        }
+        self.schedules.iter().map(Schedule::since).max().unwrap_or(Level::BASELINE)
+    }
+
+    /// Returns the names of the calendars that the schedules use.
+    pub fn calendars(&self) -> BTreeSet<&str> {
+        self.schedules.iter().filter_map(Schedule::calendars).flat_map(crate::CalendarRules::names).collect()
     }
 
     /// Returns the task's target or, for a workflow, the targets of its steps and undos.

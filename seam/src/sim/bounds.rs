@@ -53,6 +53,8 @@ bounds! {
     ExecutorEffects, "executor_effects", 1..=4, "batches of effects queued for the executor";
     NodeLease, "node_lease_ms", 1_500..=5_000, "how long a heartbeat extends the lease on runs that a node executes itself";
     DrainTimeout, "drain_timeout_ms", 1_000..=10_000, "how long a stopping node waits for its running attempts";
+    BackfillStep, "backfill_step", 1..=3, "runs that one step of a backfill starts";
+    BackgroundBatch, "background_batch", 1..=3, "tasks that one step re-arms, and runs that one step indexes";
     CancelsPerEntry, "cancels_per_entry", 1..=4, "runs that one log entry cancels before their task is deleted";
     ChildRunsPerEntry, "child_runs_per_entry", 1..=2, "child runs that one log entry creates";
     WorkflowWork, "workflow_work", 2..=12, "units of work that one log entry spends on workflow runs";

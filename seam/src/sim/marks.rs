@@ -64,6 +64,8 @@ named! {
         HandlerAbandoned, "handler_abandoned", "a handler was dropped because its node had lost the run";
         HandlerPanicked, "handler_panicked", "a handler panicked, and only its attempt failed";
         SuspectWorkerClaimed, "weak_worker_claimed", "a suspect worker, long silent about its runs, claimed more";
+        CalendarChangedMeanwhile, "calendar_changed_meanwhile", "a calendar changed between a decision and its commit";
+        TaskRearmed, "task_rearmed", "a changed calendar gave a task another next occurrence";
         CancelledInParts, "cancelled_in_parts", "a deleted task had more runs than one log entry cancels";
         UnownedAttempt, "nobodys_attempt", "an attempt was created while its shard had no owner, and started later";
         ClaimReturned, "claim_returned", "a worker never confirmed a claim, and its runs were requeued";

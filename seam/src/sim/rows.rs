@@ -66,4 +66,5 @@ pub enum Hint {
     NodeFenced(NodeId, Token),
     ShardsMoved,
     EvaluationNeeded,
+    BackgroundWork,
 }

@@ -98,6 +98,11 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         | Command::SetNetworks { .. }
         | Command::RetryNow { .. }
         | Command::Workflow(_)
+        | Command::PutCalendar { .. }
+        | Command::DeleteCalendar { .. }
+        | Command::StartBackfill(_)
+        | Command::CancelBackfill { .. }
+        | Command::AddQueueToSet { .. }
         | Command::ResumeSkipping(_)
         | node_commands!() => Ok(()),
     }

@@ -10,6 +10,7 @@ use crate::error::{ServiceError, ServiceResult};
 
 /// The actor name that nodes use for their own work.
 pub const CLUSTER: &str = "cluster";
+const ANONYMOUS: &str = "anonymous";
 
 /// An authenticated caller and its permissions. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -27,16 +28,19 @@ struct Inner {
     rights: Rights,
     grants: Vec<Grant>,
     expires_at: Option<Timestamp>,
+    /// The name that an anonymous caller gives itself. Nothing verifies it.
+    claimed_name: Option<String>,
 }
 
 impl Principal {
     pub fn new(actor: Actor, rights: Rights, grants: Vec<Grant>, expires_at: Option<Timestamp>) -> Self {
-        Self { inner: Arc::new(Inner { actor, rights, grants, expires_at }), address: None, is_admitted: false }
+        let inner = Inner { actor, rights, grants, expires_at, claimed_name: None };
+        Self { inner: Arc::new(inner), address: None, is_admitted: false }
     }
 
     /// Returns the caller of a node with authentication off. It has every permission.
     pub fn anonymous() -> Self {
-        Self::unrestricted("anonymous")
+        Self::unrestricted(ANONYMOUS)
     }
 
     /// Returns the principal for the cluster's own work, and for the program that embeds a node. It has every
@@ -55,14 +59,17 @@ impl Principal {
         Self::new(actor, Rights::All, grants, None)
     }
 
-    /// Returns this principal with the request's reason and id attached, for the audit log.
-    pub fn with_request_info(&self, reason: Option<String>, request: Option<String>) -> Self {
-        if reason.is_none() && request.is_none() {
+    /// Returns this principal with the request's reason and id attached, for the audit log. `user` is the name
+    /// that the request claims for its caller, which counts only for an anonymous one.
+    pub fn with_request_info(&self, reason: Option<String>, request: Option<String>, user: Option<String>) -> Self {
+        let claimed_name = user.filter(|_| self.inner.actor.name == ANONYMOUS);
+        if reason.is_none() && request.is_none() && claimed_name.is_none() {
             return self.clone();
         }
-        let Inner { actor, rights, grants, expires_at } = &*self.inner;
+        let Inner { actor, rights, grants, expires_at, .. } = &*self.inner;
         let actor = Actor { reason, request, ..actor.clone() };
-        let inner = Inner { actor, rights: rights.clone(), grants: grants.clone(), expires_at: *expires_at };
+        let inner =
+            Inner { actor, rights: rights.clone(), grants: grants.clone(), expires_at: *expires_at, claimed_name };
         Self { inner: Arc::new(inner), ..*self }
     }
 
@@ -72,6 +79,17 @@ impl Principal {
 
     pub fn actor(&self) -> &Actor {
         &self.inner.actor
+    }
+
+    /// Returns the caller as a task's history records it.
+    pub fn author(&self) -> campanile_model::Author {
+        let Inner { actor, claimed_name, .. } = &*self.inner;
+        let name = claimed_name.as_ref().unwrap_or(&actor.name).clone();
+        campanile_model::Author {
+            name,
+            from: self.address.map(|address| address.to_string()),
+            reason: actor.reason.clone(),
+        }
     }
 
     pub fn rights(&self) -> &Rights {

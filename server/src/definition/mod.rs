@@ -1,6 +1,7 @@
 //! Parses and validates task definitions. An error names the field, and the rule or limit that it breaks.
 
 mod ancestors;
+mod calendar_cache;
 pub(crate) mod json_errors;
 pub(crate) mod plan_cache;
 mod policies;
@@ -45,6 +46,12 @@ pub struct Definition {
 }
 
 impl Definition {
+    /// Wraps a definition that was read from the state, and so has been validated.
+    pub fn stored(spec: TaskSpec) -> Self {
+        let (bytes, initial_status) = (spec.bytes(), TaskStatus::Active);
+        Self { name: None, id: None, spec, bytes, initial_status, decided_until: None, warnings: Vec::new() }
+    }
+
     pub fn into_spec(self) -> TaskSpec {
         self.spec
     }
@@ -167,6 +174,17 @@ pub fn check_name(name: &str) -> Result<(), Rejection> {
         return Err(invalid("name", format!("{name:?} has the form of a task id, which only the cluster assigns")));
     }
     check_no_token(name).map_err(|rejection| rejection.with_field("name"))
+}
+
+/// Validates the name of a calendar or a set, which follows the rules for a task's. Errors point to `field`.
+pub fn check_name_in(field: &str, name: &str) -> Result<(), Rejection> {
+    check_name(name).map_err(|rejection| rejection.with_field(field))
+}
+
+pub fn check_calendar(name: &str, spec: &campanile_model::CalendarSpec) -> Result<(), Rejection> {
+    check_name(name)?;
+    check_labels("labels", &spec.labels)?;
+    campanile_timer::Calendar::compile(spec).map(drop)
 }
 
 /// Validates the name of a queue or handler. Errors point to `field`.
@@ -337,7 +355,11 @@ fn check_schedules(schedules: &[Schedule]) -> Result<(), Rejection> {
     check_max("schedules", "the number of schedules", schedules.len(), limits::SCHEDULES)?;
     for (position, schedule) in schedules.iter().enumerate() {
         let field = |name: &str| format!("schedules[{position}].{name}");
-        match schedule {
+        if let Some(rules) = schedule.calendars() {
+            rules.only_in.iter().try_for_each(|name| check_name_in(&field("only_in"), name))?;
+            rules.except_in.iter().try_for_each(|name| check_name_in(&field("except_in"), name))?;
+        }
+        match schedule.base() {
             Schedule::Cron { expression, time_zone, .. } => {
                 check_max(&field("cron"), "the expression's length", expression.len(), limits::SCHEDULE_BYTES)?;
                 check_max(&field("time_zone"), "the zone's length", time_zone.len(), limits::SCHEDULE_BYTES)?;
@@ -349,7 +371,7 @@ fn check_schedules(schedules: &[Schedule]) -> Result<(), Rejection> {
                 check_range(&field("every"), *every, limits::EVERY_MIN, Millis::from_days(36_500))?
             }
             Schedule::Delay(delay) => check_range(&field("delay"), *delay, Millis(0), Millis::from_days(36_500))?,
-            Schedule::At(_) => {}
+            Schedule::At(_) | Schedule::OnCalendars(..) => {}
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! A bounded cache of compiled schedules, so that firing a recurring task parses nothing. Version rows are immutable
-//! except for their sealed secrets, so an entry is never wrong, only absent. Callers that need the secrets must read
-//! the row.
+//! except for their sealed secrets, so an entry is wrong only once a calendar has changed, which [`PlanCache::get`]
+//! checks. Callers that need the secrets must read the row.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -9,6 +9,7 @@ use campanile_seam::{knob, probe_fill, sometimes};
 use campanile_store::{StoreError, View};
 use campanile_timer::{Anchors, Plan};
 
+use super::calendar_cache::CalendarCache;
 use super::spec_cache::SpecCache;
 
 /// A version of a task with its schedules compiled.
@@ -23,6 +24,7 @@ const MAX_ENTRIES: usize = 32_768;
 #[derive(Default)]
 pub struct PlanCache {
     entries: Mutex<SpecCache<Arc<CompiledTask>>>,
+    calendars: Mutex<CalendarCache>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +39,7 @@ pub enum PlanError {
 }
 
 impl PlanCache {
-    /// Returns the plan if it is cached.
+    /// Returns the plan if it is cached. Its calendars may be out of date.
     pub fn cached(&self, task: TaskId, version: u32) -> Option<Arc<CompiledTask>> {
         self.entries().get((task, version))
     }
@@ -53,7 +55,7 @@ impl PlanCache {
         let versions: Vec<(TaskId, u32)> = states.iter().map(|state| (state.id, state.version)).collect();
         for (state, spec) in states.iter().zip(view.specs(&versions)?) {
             if let Some(spec) = spec
-                && let Ok(compiled) = compile(state, spec)
+                && let Ok(compiled) = self.compile(view, state, spec)
             {
                 self.insert(state, compiled);
             }
@@ -64,12 +66,43 @@ impl PlanCache {
     /// Returns the plan of the task's current version, compiling it if needed.
     pub fn get(&self, view: &View, state: &TaskState) -> Result<Arc<CompiledTask>, PlanError> {
         if let Some(compiled) = self.cached(state.id, state.version) {
-            return Ok(compiled);
+            let used = compiled.plan.calendar_change();
+            if used.is_none() || used == Some(view.calendar_change(&state.namespace)?) {
+                return Ok(compiled);
+            }
         }
         let (task, version) = (state.id, state.version);
         let spec = view.spec(task, version)?.ok_or(PlanError::Missing { task, version })?;
-        let compiled = compile(state, spec).map_err(|source| PlanError::Compile { task, version, source })?;
-        Ok(self.insert(state, compiled))
+        Ok(self.insert(state, self.compile(view, state, spec)?))
+    }
+
+    /// Compiles the definition of a task's current version, without caching it.
+    pub fn compile(&self, view: &View, state: &TaskState, spec: TaskSpec) -> Result<CompiledTask, PlanError> {
+        let TaskState { id: task, version, created_at, version_at, since, spread, .. } = *state;
+        let unusable = |source| PlanError::Compile { task, version, source };
+        let plan =
+            Plan::compile_existing(&spec, Anchors { created_at, version_at, since, spread }).map_err(unusable)?;
+        let plan = self.with_calendars(view, &state.namespace, &spec, plan)?.map_err(unusable)?;
+        Ok(CompiledTask { spec, plan })
+    }
+
+    /// Applies the namespace's calendars to the plan of `spec`. Fails with a rejection if one is missing.
+    pub fn with_calendars(
+        &self,
+        view: &View,
+        namespace: &str,
+        spec: &TaskSpec,
+        plan: Plan,
+    ) -> Result<Result<Plan, Rejection>, StoreError> {
+        if spec.calendars().is_empty() {
+            return Ok(Ok(plan));
+        }
+        let mut cache = self.calendars.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.clear_if_full() {
+            // Plans keep their calendars in memory too.
+            self.entries().clear();
+        }
+        Ok(cache.get(view, namespace, spec)?.and_then(|calendars| plan.with_calendars(&spec.schedules, &calendars)))
     }
 
     /// Returns whether this build can use the task's definition.
@@ -106,11 +139,4 @@ impl PlanCache {
         drop(entries);
         compiled
     }
-}
-
-fn compile(state: &TaskState, spec: TaskSpec) -> Result<CompiledTask, Rejection> {
-    let TaskState { created_at, version_at, since, spread, .. } = *state;
-    let anchors = Anchors { created_at, version_at, since, spread };
-    let plan = Plan::compile_existing(&spec, anchors)?;
-    Ok(CompiledTask { spec, plan })
 }

@@ -7,6 +7,9 @@ use super::webhook::check_http;
 use super::{check_labels, check_name, check_range, invalid, limit};
 
 pub(super) fn check_policies(spec: &TaskSpec) -> Result<(), Rejection> {
+    if let Some(versions) = spec.keep_versions.filter(|versions| !(1..=limits::VERSIONS_MAX).contains(versions)) {
+        return Err(limit("keep_versions", format!("{versions} is not between 1 and {}", limits::VERSIONS_MAX)));
+    }
     let retry = &spec.retry;
     if !(1..=limits::MAX_ATTEMPTS).contains(&retry.max_attempts) {
         let message = format!("{} is not between 1 and {}", retry.max_attempts, limits::MAX_ATTEMPTS);

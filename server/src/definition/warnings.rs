@@ -9,7 +9,7 @@ use campanile_model::{Millis, Overlap, Schedule, TaskChange, TaskReply, TaskSpec
 /// Warns about surprising cron expressions, for both a new task and an update.
 pub(super) fn warnings(spec: &TaskSpec) -> Vec<Warning> {
     let of_schedule = |(position, schedule): (usize, &Schedule)| -> Vec<Warning> {
-        let Schedule::Cron { expression, .. } = schedule else { return Vec::new() };
+        let Schedule::Cron { expression, .. } = schedule.base() else { return Vec::new() };
         let warning = |message| Warning {
             code: "as_in_cron".into(),
             message,

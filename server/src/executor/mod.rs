@@ -5,6 +5,7 @@
 //! executor claims, sends heartbeats and reports results. It makes no scheduling decisions.
 
 mod attempts;
+mod calls;
 mod handlers;
 mod registration;
 mod unrunnable;
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
 use campanile_model::secrets::is_secret_variable;
 use campanile_model::{
-    Claim, Code, CompleteItem, Completion, EXEC_QUEUE, ExecTarget, Labels, Millis, NodeId, RunId, Target, Token,
+    Claim, CompleteItem, Completion, EXEC_QUEUE, ExecTarget, Labels, Millis, NodeId, RunId, Target, Token,
     labels_match, limits, node_labels, private_queue,
 };
 use campanile_raft::{EffectEvent, EffectStream};
@@ -35,6 +36,7 @@ use crate::service::{LocalRun, Principal, Service, ServiceError, ServiceResult};
 use crate::telemetry::metrics::Metrics;
 pub use attempts::CommandsConfig;
 use attempts::{AttemptDeadline, Backends};
+use calls::{CALL_TIMEOUT, RETRY_DELAY, retry_if_unknown, with_timeout};
 pub use handlers::{HandlerContext, HandlerError, Handlers};
 use unrunnable::Unrunnable;
 
@@ -46,10 +48,7 @@ const LEASE: Millis = Millis::from_secs(10);
 const MAX_CONCURRENT_HANDLERS: usize = 1024;
 /// Maximum runs in one claim.
 const MAX_CLAIM_BATCH: usize = 256;
-/// Delay before a failed call is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Timeout of one call. Without it, a call to an unresponsive leader would outlast the leases.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A busy node lets others claim first: it waits this long for each run that it holds.
 const CLAIM_DELAY_PER_RUN: Duration = Duration::from_millis(1);
 /// At most this many runs count towards the claim delay.
@@ -109,30 +108,6 @@ enum CallResult {
     Claim { queue: QueueName, sent_at: Instant, result: ServiceResult<(Vec<LocalRun>, Option<Millis>)> },
     Heartbeat { namespace: String, sent_at: Instant, result: ServiceResult<Vec<HeartbeatResult>> },
     Report { runs: Vec<(RunId, Token)>, result: ServiceResult<()> },
-}
-
-/// Runs a call with a timeout, which counts as an unknown outcome. Every call made here is safe to repeat.
-async fn with_timeout<T>(timeout: Duration, call: impl Future<Output = ServiceResult<T>>) -> ServiceResult<T> {
-    let timed_out = || Err(ServiceError::new(Code::OutcomeUnknown, "the cluster did not answer in time"));
-    seam::timeout(timeout, call).await.unwrap_or_else(timed_out)
-}
-
-/// Retries a claim whose response may have been lost. No other node can start its runs until their leases end.
-async fn retry_if_unknown<T, F>(clock: &Clock, until: Instant, call: impl Fn() -> F) -> ServiceResult<T>
-where
-    F: Future<Output = ServiceResult<T>>,
-{
-    let (mut timeout, mut may_be_lost) = (CALL_TIMEOUT, false);
-    loop {
-        let result = with_timeout(timeout, call()).await;
-        may_be_lost |= matches!(&result, Err(ServiceError(rejection)) if rejection.code == Code::OutcomeUnknown);
-        if result.is_ok() || !may_be_lost || clock.instant() >= until {
-            return result;
-        }
-        clock.sleep(RETRY_DELAY).await;
-        // The cluster may be slow rather than down.
-        timeout *= 2;
-    }
 }
 
 /// Turns a panic into a failed attempt. One definition must not harm others, and the node would otherwise send
@@ -568,10 +543,9 @@ impl Executor {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-    use std::future::{pending, ready};
+    use std::future::pending;
 
-    use campanile_model::{AboutWorker, HANDLER_QUEUE, HandlerTarget, TaskSpec};
+    use campanile_model::{AboutWorker, Code, HANDLER_QUEUE, HandlerTarget, TaskSpec};
 
     use super::*;
 
@@ -610,24 +584,6 @@ mod tests {
     async fn panic_fails_the_attempt() {
         let completion = catch_panic(async { panic!("on purpose") }).await;
         assert!(matches!(completion, Some(Completion::Failed { retry: RetryAsked::Auto, .. })), "{completion:?}");
-    }
-
-    #[tokio::test]
-    async fn claim_with_unknown_outcome_is_retried() {
-        let clock = Clock::system();
-        for (first, expected) in [(Code::OutcomeUnknown, (true, 3)), (Code::Overloaded, (false, 1))] {
-            let calls = Cell::new(0);
-            let call = || {
-                calls.set(calls.get() + 1);
-                ready(match calls.get() {
-                    1 => Err(ServiceError::new(first, "the first")),
-                    2 => Err(ServiceError::new(Code::NoLeader, "the second")),
-                    _ => Ok(()),
-                })
-            };
-            let result = retry_if_unknown(&clock, clock.instant() + LEASE.to_std(), call).await;
-            assert_eq!((result.is_ok(), calls.get()), expected, "{first}");
-        }
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -139,6 +139,12 @@ impl Node {
             metrics.clone(),
         );
         start(&consensus, supervisor, "scheduler", scheduler);
+        start(
+            &consensus,
+            supervisor,
+            "background",
+            crate::background::run(replica.clone(), clock.clone(), plans.clone()),
+        );
         start(&consensus, supervisor, "evaluator", crate::workflows::run(replica.clone(), clock.clone()));
         let gauges = gauges::watch(
             node,

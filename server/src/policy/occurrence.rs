@@ -23,7 +23,8 @@ pub struct Decisions {
 /// with a fixed period, all are counted at once, without that limit.
 pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) -> Decisions {
     let mut occurrences = Vec::new();
-    let mut next = task.next;
+    let rearm = rearm_item(task, plan);
+    let mut next = rearm.as_ref().map_or(task.next, |item| item.next);
     let paused = task.status == TaskStatus::Paused;
     if paused && let (Some(first), Some(period)) = (next, task.period) {
         return Decisions { lines: skip_paused(task, first, period, now).into_iter().collect(), more: false };
@@ -37,14 +38,34 @@ pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) ->
         occurrences.push(occurrence);
         next = plan.next(occurrence.scheduled_at);
     }
-    let mut decisions = Decisions { lines: Vec::new(), more: next.is_some_and(|next| next.due_at <= now) };
+    let mut decisions =
+        Decisions { lines: rearm.into_iter().collect(), more: next.is_some_and(|next| next.due_at <= now) };
     sometimes!(CatchUpInParts, decisions.more);
     for (position, occurrence) in occurrences.iter().enumerate() {
         let after = occurrences.get(position + 1).copied().or(next);
-        let reason = if paused { Some(Reason::Paused) } else { skip_reason(&spec.catch_up, occurrence, after, now) };
+        let reason = if paused {
+            Some(Reason::Paused)
+        } else if plan.excludes(occurrence.scheduled_at) {
+            Some(Reason::Calendar)
+        } else {
+            skip_reason(&spec.catch_up, occurrence, plan, now)
+        };
         push(&mut decisions.lines, task, *occurrence, reason, after);
     }
+    let revision = plan.calendar_change().unwrap_or_default().revision;
+    decisions.lines.iter_mut().for_each(|item| item.calendars = revision);
     decisions
+}
+
+/// Returns the item that corrects a task's next occurrence, if a change of its calendars has shifted an occurrence to
+/// an earlier time or has taken the next one away. Nothing is added before the change.
+pub fn rearm_item(task: &TaskState, plan: &Plan) -> Option<FireItem> {
+    let change = plan.calendar_change()?;
+    let scheduled_at = task.next?.scheduled_at;
+    let next = plan.next(task.decided_until.max(change.at));
+    let is_stale = scheduled_at > change.at && next.is_none_or(|next| next.scheduled_at != scheduled_at);
+    let (version, decision, calendars) = (task.version, Decision::Rearm, change.revision);
+    is_stale.then_some(FireItem { task: task.id, version, scheduled_at, decision, next, calendars })
 }
 
 /// Skips all due occurrences of a paused fixed-period task in one item. They may span a long time, so they are counted,
@@ -58,7 +79,7 @@ fn skip_paused(task: &TaskState, first: Next, period: Millis, now: Timestamp) ->
     let last = Next { scheduled_at: later(first.scheduled_at), due_at: later(first.due_at) };
     let decision = Decision::Lapse { last: last.scheduled_at, count: further + 1, reason: Reason::Paused };
     let (scheduled_at, next) = (first.scheduled_at, following(last, period));
-    Some(FireItem { task: task.id, version: task.version, scheduled_at, decision, next })
+    Some(FireItem { task: task.id, version: task.version, scheduled_at, decision, next, calendars: Default::default() })
 }
 
 /// Returns the last occurrence of `task` that `lines` decide. The task ends with the last of its remaining fires, and
@@ -70,6 +91,7 @@ pub fn decided_until(task: &TaskState, lines: &[FireItem]) -> Timestamp {
         until = match line.decision {
             Decision::Fire => line.scheduled_at,
             Decision::Lapse { last, .. } => last,
+            Decision::Rearm => until,
         };
         fires += u32::from(line.decision == Decision::Fire);
         if task.remaining.is_some_and(|remaining| fires >= remaining) {
@@ -85,8 +107,8 @@ pub fn uses_up_fires(task: &TaskState, lines: &[FireItem]) -> bool {
     task.remaining.is_some_and(|remaining| fires >= remaining as usize)
 }
 
-/// Returns why `occurrence` is skipped at `now`, or `None` if it fires. `after` is the occurrence that follows it.
-fn skip_reason(catch_up: &CatchUp, occurrence: &Next, after: Option<Next>, now: Timestamp) -> Option<Reason> {
+/// Returns why `occurrence` is skipped at `now`, or `None` if it fires.
+fn skip_reason(catch_up: &CatchUp, occurrence: &Next, plan: &Plan, now: Timestamp) -> Option<Reason> {
     let overdue = now.since(occurrence.due_at);
     let grace = catch_up.grace;
     if overdue <= grace {
@@ -100,7 +122,8 @@ fn skip_reason(catch_up: &CatchUp, occurrence: &Next, after: Option<Next>, now: 
         CatchUpPolicy::Skip => Some(Reason::PolicySkip),
         CatchUpPolicy::FireOnce => {
             // Of the occurrences past their grace, only the latest fires.
-            let next_is_late = after.is_some_and(|after| now.since(after.due_at) > grace);
+            let next_is_late =
+                plan.next_firing(occurrence.scheduled_at).is_some_and(|after| now.since(after.due_at) > grace);
             next_is_late.then_some(Reason::Coalesced)
         }
     }
@@ -129,6 +152,7 @@ fn push(lines: &mut Vec<FireItem>, task: &TaskState, occurrence: Next, reason: O
         scheduled_at: occurrence.scheduled_at,
         decision,
         next: after,
+        calendars: Default::default(),
     });
 }
 
@@ -192,6 +216,7 @@ mod tests {
             folded: Tally::default(),
             route: None,
             flow: Default::default(),
+            history: Default::default(),
         };
         (task, spec, plan)
     }
@@ -208,6 +233,7 @@ mod tests {
             .iter()
             .map(|line| match line.decision {
                 Decision::Fire => format!("F@{}", seconds(line.scheduled_at)),
+                Decision::Rearm => format!("Rearm@{}", line.next.map_or(-1, |next| seconds(next.scheduled_at))),
                 Decision::Lapse { last, count, reason } => {
                     format!("{reason:?}@{}..{}x{count}", seconds(line.scheduled_at), seconds(last))
                 }
@@ -271,38 +297,39 @@ mod tests {
     }
 
     proptest! {
-        /// Every due occurrence is decided exactly once, in order, and each item names the next occurrence.
-        #[test]
-        fn lines_chain_over_all_that_is_due(
-            period in 1u64..100, now in 0i64..2000, chosen in 0usize..3, paused: bool, grace in 1u64..100, window in 0u64..500,
-        ) {
-            let policy = [CatchUpPolicy::FireAll, CatchUpPolicy::FireOnce, CatchUpPolicy::Skip][chosen];
-            let catch_up = CatchUp { grace: Millis::from_secs(grace), window: Millis::from_secs(window), policy };
-            let (mut task, spec, plan) = every(&format!("{period}s"), catch_up);
-            if paused {
-                task.status = TaskStatus::Paused;
-            }
-            let decisions = decide(&task, &spec, &plan, at(now));
-            let mut expected = task.next;
-            for line in &decisions.lines {
-                let first = expected.unwrap();
-                prop_assert_eq!(line.scheduled_at, first.scheduled_at);
-                let (last, count) = match line.decision {
-                    Decision::Fire => (line.scheduled_at, 1),
-                    Decision::Lapse { last, count, .. } => (last, count),
-                };
-                let mut walked = first.scheduled_at;
-                for _ in 1..count {
-                    walked = plan.next_after(walked).unwrap();
+            /// Every due occurrence is decided exactly once, in order, and each item names the next occurrence.
+            #[test]
+            fn lines_chain_over_all_that_is_due(
+                period in 1u64..100, now in 0i64..2000, chosen in 0usize..3, paused: bool, grace in 1u64..100, window in 0u64..500,
+            ) {
+                let policy = [CatchUpPolicy::FireAll, CatchUpPolicy::FireOnce, CatchUpPolicy::Skip][chosen];
+                let catch_up = CatchUp { grace: Millis::from_secs(grace), window: Millis::from_secs(window), policy };
+                let (mut task, spec, plan) = every(&format!("{period}s"), catch_up);
+                if paused {
+                    task.status = TaskStatus::Paused;
                 }
-                prop_assert_eq!(walked, last);
-                prop_assert_eq!(line.next, plan.next(last));
-                expected = line.next;
+                let decisions = decide(&task, &spec, &plan, at(now));
+                let mut expected = task.next;
+                for line in &decisions.lines {
+                    let first = expected.unwrap();
+                    prop_assert_eq!(line.scheduled_at, first.scheduled_at);
+                    let (last, count) = match line.decision {
+                        Decision::Fire => (line.scheduled_at, 1),
+    Decision::Rearm => unreachable!("the task has no calendars"),
+                        Decision::Lapse { last, count, .. } => (last, count),
+                    };
+                    let mut walked = first.scheduled_at;
+                    for _ in 1..count {
+                        walked = plan.next_after(walked).unwrap();
+                    }
+                    prop_assert_eq!(walked, last);
+                    prop_assert_eq!(line.next, plan.next(last));
+                    expected = line.next;
+                }
+                prop_assert!(!decisions.more);
+                prop_assert!(expected.is_some_and(|next| next.due_at > at(now)));
             }
-            prop_assert!(!decisions.more);
-            prop_assert!(expected.is_some_and(|next| next.due_at > at(now)));
         }
-    }
 
     #[test]
     fn a_task_is_decided_until_the_last_of_its_remaining_fires() {

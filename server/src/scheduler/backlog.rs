@@ -394,7 +394,8 @@ mod tests {
     async fn put_paused(node: &OneNode, name: &str) -> TaskId {
         let (task, spec) = (named(name), webhook(vec![Schedule::Every(Millis::from_secs(10))]));
         let (mode, begins) = (PutMode::Create, TaskStatus::Paused);
-        let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
+        let put =
+            PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
         let Reply::Task(created) = node.write(Command::PutTask(Box::new(put))).await else {
             panic!("the task was not created")
         };

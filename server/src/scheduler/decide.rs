@@ -1,9 +1,9 @@
 //! Turns expired timers into decisions.
 //!
 //! A timer that is on time, or overdue by no more than its task's grace, takes the fast path: one-shot and fixed-period
-//! tasks fire without reading a row, and others need only their compiled plan. A later timer is decided from the task's
-//! row, by its catch-up policy. A timer that is later still goes to the backlog, so that it never delays those that are
-//! on time (P8).
+//! tasks fire without reading a row, and others need only their compiled plan. A later timer, like that of a task with
+//! calendars, is decided from the task's row, by its catch-up policy. A timer that is later still goes to the backlog,
+//! so that it never delays those that are on time (P8).
 
 use campanile_model::{
     AttemptAction, AttemptItem, CatchUpPolicy, Decision, FireItem, Lease, LogPosition, Millis, Next, Run, RunId,
@@ -66,14 +66,12 @@ pub(crate) fn decide_expired(
         match armed {
             // A paused task may have more occurrences due than the one that the timer names.
             WheelTimer::Task(task, timer) if !timer.paused && now.since(timer.next.due_at) <= timer.grace => {
-                let line = match decide_without_read(context, task, &timer) {
-                    Some(line) => Some(line),
-                    None => {
-                        let view = view.get_or_insert_with(|| context.replica.store().view());
-                        compile_and_decide(context, view, task, &timer)?
-                    }
-                };
-                proposals.fire(line, info);
+                if let Some(line) = decide_without_read(context, task, &timer) {
+                    proposals.fire([line], info);
+                } else {
+                    let view = view.get_or_insert_with(|| context.replica.store().view());
+                    proposals.fire(compile_and_decide(context, view, task, &timer, now.max(timer.next.due_at))?, info);
+                }
             }
             WheelTimer::Task(task, timer) => {
                 let view = view.get_or_insert_with(|| context.replica.store().view());
@@ -162,14 +160,24 @@ fn decide_without_read(context: &Context, task: TaskId, timer: &TaskTimer) -> Op
     let next = match timer.period {
         _ if timer.one_shot => None,
         Some(period) => following(timer.next, period),
-        None => context.plans.cached(task, timer.version)?.plan.next(timer.next.scheduled_at),
+        None => {
+            let compiled = context.plans.cached(task, timer.version);
+            compiled.filter(|compiled| compiled.plan.calendar_change().is_none())?.plan.next(timer.next.scheduled_at)
+        }
     };
     Some(fire(task, timer, next))
 }
 
 fn fire(task: TaskId, timer: &TaskTimer, next: Option<Next>) -> FireItem {
     let scheduled_at = timer.next.scheduled_at;
-    FireItem { task, version: timer.version, scheduled_at, decision: Decision::Fire, next }
+    FireItem {
+        task,
+        version: timer.version,
+        scheduled_at,
+        decision: Decision::Fire,
+        next,
+        calendars: Default::default(),
+    }
 }
 
 /// Loads the plans that the next timers need into the cache, in one batch.
@@ -200,10 +208,14 @@ fn compile_and_decide(
     view: &View,
     task: TaskId,
     timer: &TaskTimer,
-) -> Result<Option<FireItem>, StoreError> {
-    let Some(state) = view.task(task)?.filter(|state| state.version == timer.version) else { return Ok(None) };
+    now: Timestamp,
+) -> Result<Vec<FireItem>, StoreError> {
+    let Some(state) = view.task(task)?.filter(|state| state.version == timer.version) else { return Ok(Vec::new()) };
     match context.plans.get(view, &state) {
-        Ok(compiled) => Ok(Some(fire(task, timer, compiled.plan.next(timer.next.scheduled_at)))),
+        Ok(compiled) if compiled.plan.calendar_change().is_some() => {
+            Ok(decide_task(context, view, &state, Some(timer), now)?.lines)
+        }
+        Ok(compiled) => Ok(vec![fire(task, timer, compiled.plan.next(timer.next.scheduled_at))]),
         Err(error) => skip_unusable(error),
     }
 }
@@ -393,7 +405,14 @@ mod tests {
             [("every", every, next), ("once", Schedule::At(at(60)), None), ("cron", cron, next)]
         {
             let task = node.put(name, webhook(vec![schedule])).await;
-            lines.push(FireItem { task, version: 1, scheduled_at: at(60), decision: Decision::Fire, next });
+            lines.push(FireItem {
+                task,
+                version: 1,
+                scheduled_at: at(60),
+                decision: Decision::Fire,
+                next,
+                calendars: Default::default(),
+            });
         }
         let context = leader_context(&node);
         node.clock.shift(59_999);
@@ -412,7 +431,7 @@ mod tests {
     async fn occurrences_of_a_paused_task_are_skipped_in_one_item() {
         let node = OneNode::start().await;
         let task = node.put("a", webhook(vec![Schedule::Every(Millis(100))])).await;
-        node.write(Command::PauseTask(PauseTask { task: named("a"), if_version: None })).await;
+        node.write(Command::PauseTask(PauseTask { task: named("a"), if_version: None, author: None })).await;
         node.clock.shift(5000);
         let lines = decide_all(&leader_context(&node)).0.into_iter().flat_map(|command| match command {
             Command::Fire { lines } => lines,
@@ -424,7 +443,10 @@ mod tests {
         let next_at = at(5).saturating_add(Millis(100));
         let next = Some(Next { scheduled_at: next_at, due_at: next_at });
         let scheduled_at = at(0).saturating_add(Millis(100));
-        assert_eq!(lines.last(), Some(&FireItem { task, version: 1, scheduled_at, decision, next }));
+        assert_eq!(
+            lines.last(),
+            Some(&FireItem { task, version: 1, scheduled_at, decision, next, calendars: Default::default() })
+        );
         assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         node.stop().await;
     }
@@ -582,7 +604,7 @@ mod tests {
         let (context, mut proposals) = (leader_context(&node), Proposals::default());
         let line = |task| {
             let (version, scheduled_at, decision) = (1, at(8), Decision::Fire);
-            FireItem { task, version, scheduled_at, decision, next: None }
+            FireItem { task, version, scheduled_at, decision, next: None, calendars: Default::default() }
         };
         proposals.fire(
             [line(TaskId(7))],
@@ -637,7 +659,8 @@ mod tests {
         };
         let old = timer();
         let (task, spec, mode, begins) = (named("a"), every_minute(2), PutMode::Upsert, TaskStatus::Active);
-        let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
+        let put =
+            PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
         node.write(Command::PutTask(Box::new(put))).await;
         for (case, now) in [("on time", at(60)), ("late", at(65))] {
             for (timer, expected) in [(old, 0), (timer(), 1)] {

@@ -167,7 +167,11 @@ fn ledger_excess(view: &View, task: TaskId, now: Timestamp) -> StoreResult<Optio
             // A live run stays, and later entries are removed. If it ends meanwhile, it may be removed instead of one.
             continue;
         }
-        if count >= beyond_limit && (entry.last >= too_old || is_kept) {
+        // The age of a backfill's run counts from its fire, not from its occurrence.
+        let may_be_backfill = state.history.backfills > 0 && entry.origin != campanile_model::Origin::Schedule;
+        let run = entry.run.filter(|_| may_be_backfill).map(|run| view.run(run)).transpose()?.flatten();
+        let is_young = run.map_or(entry.last, |run| run.fired_at) >= too_old;
+        if count >= beyond_limit && (is_young || is_kept) {
             break;
         }
         if let Some(run) = entry.run.filter(|_| keeps_dead_letters)
@@ -286,7 +290,7 @@ mod tests {
         let retention = Retention { runs: 1, age: Millis(0) };
         let spec = TaskSpec { retention, ..webhook(vec![Schedule::Every(Millis::from_secs(60))]) };
         let task = node.put("a", spec).await;
-        node.write(Command::PauseTask(PauseTask { task: named("a"), if_version: None })).await;
+        node.write(Command::PauseTask(PauseTask { task: named("a"), if_version: None, author: None })).await;
         for secs in [70, 130] {
             node.clock.shift(secs * 1000);
             let run = node.trigger("a").await;
@@ -295,7 +299,8 @@ mod tests {
         node.clock.shift(180_000);
         let decision = Decision::Lapse { last: at(180), count: 3, reason: Reason::Paused };
         let next = Some(Next { scheduled_at: at(240), due_at: at(240) });
-        let lines = vec![FireItem { task, version: 1, scheduled_at: at(60), decision, next }];
+        let lines =
+            vec![FireItem { task, version: 1, scheduled_at: at(60), decision, next, calendars: Default::default() }];
         assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         let view = node.replica.store().view();
         assert_eq!(ledger_excess(&view, task, at(9999)).unwrap(), until(180, 2), "the pause, and the first run");
@@ -317,7 +322,8 @@ mod tests {
         for (secs, reason) in [(60, Reason::PolicySkip), (120, Reason::BeyondWindow)] {
             let (scheduled_at, decision) = (at(secs), Decision::Lapse { last: at(secs), count: 1, reason });
             let next = Some(Next { scheduled_at: at(secs + 60), due_at: at(secs + 60) });
-            let lines = vec![FireItem { task, version: 1, scheduled_at, decision, next }];
+            let lines =
+                vec![FireItem { task, version: 1, scheduled_at, decision, next, calendars: Default::default() }];
             assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         }
         let excess = || ledger_excess(&node.replica.store().view(), task, at(9999)).unwrap();
@@ -431,7 +437,14 @@ mod tests {
         let context = leader_context(&node);
         for (task, scheduled_at) in waiting {
             assert_eq!(trim_point(&context, &node.replica.store().view(), 0), scheduled_at);
-            let line = FireItem { task, version: 1, scheduled_at, decision: Decision::Fire, next: None };
+            let line = FireItem {
+                task,
+                version: 1,
+                scheduled_at,
+                decision: Decision::Fire,
+                next: None,
+                calendars: Default::default(),
+            };
             assert_eq!(node.write(Command::Fire { lines: vec![line] }).await, Reply::Lines { done: 1 });
         }
         assert_eq!(trim_point(&context, &node.replica.store().view(), 0), at(25));
@@ -454,7 +467,8 @@ mod tests {
         assert_eq!(scan(5).await.0, 0, "nothing has been due yet");
         node.clock.shift(15_000);
         let (scheduled_at, decision) = (at(10), Decision::Fire);
-        let lines = vec![FireItem { task, version: 1, scheduled_at, decision, next: None }];
+        let lines =
+            vec![FireItem { task, version: 1, scheduled_at, decision, next: None, calendars: Default::default() }];
         assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         assert_eq!(scan(20).await, (1, at(20)));
         assert_eq!(scan(30).await, (0, at(20)));
@@ -492,7 +506,7 @@ mod tests {
     async fn a_paused_one_shot_does_not_block_the_trimming_of_timers() {
         let node = OneNode::start().await;
         node.put("held", webhook(vec![Schedule::At(at(10))])).await;
-        node.write(Command::PauseTask(PauseTask { task: named("held"), if_version: None })).await;
+        node.write(Command::PauseTask(PauseTask { task: named("held"), if_version: None, author: None })).await;
         node.clock.shift(25_000);
         node.put("by-hand", webhook(Vec::new())).await;
         assert!(trim_point(&leader_context(&node), &node.replica.store().view(), 25) >= at(25));
@@ -514,7 +528,16 @@ mod tests {
             let prepared = Some(PreparedPut { next, ..PreparedPut::restored(at(0)) });
             let (task, spec, mode, begins) =
                 (named(name), webhook(vec![schedule]), PutMode::Create, TaskStatus::Active);
-            Command::PutTask(Box::new(PutTask { task, spec, mode, begins, idempotency: None, prepared }))
+            Command::PutTask(Box::new(PutTask {
+                task,
+                spec,
+                mode,
+                begins,
+                idempotency: None,
+                prepared,
+                author: None,
+                rollback_of: None,
+            }))
         });
         let mut applier = store.applier();
         applier.apply(1, &Entry { time: at(0), commands: puts.to_vec() }).expect("the entry applies");

@@ -354,6 +354,7 @@ impl LeaderTerm {
                 | Effect::QueueReady { .. }
                 | Effect::WorkerModeChanged { .. }
                 | Effect::EvaluationNeeded { .. }
+                | Effect::BackgroundWork
                 | Effect::WorkCancelled { .. } => {}
             }
         }

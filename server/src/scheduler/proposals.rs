@@ -405,7 +405,14 @@ mod tests {
 
     fn line(task: u64) -> FireItem {
         let scheduled_at = Timestamp::from_millis(1000);
-        FireItem { task: TaskId(task), version: 1, scheduled_at, decision: Decision::Fire, next: None }
+        FireItem {
+            task: TaskId(task),
+            version: 1,
+            scheduled_at,
+            decision: Decision::Fire,
+            next: None,
+            calendars: Default::default(),
+        }
     }
 
     fn non_urgent(subject: Timestamp, at: Instant) -> DecisionInfo {

@@ -85,7 +85,14 @@ async fn expired_timers_wait_for_the_clock_and_for_capacity() {
     let waits = [3, 5, 6].map(|secs| term.until_due(at(secs)));
     assert_eq!(waits, [2 * second, Duration::ZERO, Duration::ZERO], "the clock may have gone back since");
     assert_eq!(term.undecided_since(at(9)), at(3));
-    let line = FireItem { task: TaskId(1), version: 1, scheduled_at: at(2), decision: Decision::Fire, next: None };
+    let line = FireItem {
+        task: TaskId(1),
+        version: 1,
+        scheduled_at: at(2),
+        decision: Decision::Fire,
+        next: None,
+        calendars: Default::default(),
+    };
     let info = DecisionInfo { wake_at: at(2), decided_at: node.clock.instant(), urgent: false };
     while term.proposals.has_capacity(false) {
         term.proposals.fire([line.clone()], info);
@@ -191,7 +198,8 @@ async fn overtaking_timer_has_capacity_and_pauses_the_burst() {
     assert_eq!(term.context.leader_since, at(0), "earlier worker heartbeats may have been missed");
     term.placement.tick(&term.context, &mut term.proposals).unwrap();
     let (latency, (version, decision)) = (Duration::from_millis(20), (1, Decision::Fire));
-    let line = FireItem { task: TaskId(1), version, scheduled_at: at(0), decision, next: None };
+    let line =
+        FireItem { task: TaskId(1), version, scheduled_at: at(0), decision, next: None, calendars: Default::default() };
     let info = DecisionInfo { wake_at: at(0), decided_at: node.clock.instant() - latency, urgent: false };
     while term.proposals.has_capacity(false) {
         term.proposals.fire([line.clone()], info);
@@ -374,7 +382,7 @@ async fn stale_decisions_are_redone_or_sent_to_the_backlog() {
     let long_ago = node.clock.instant() - Duration::from_secs(10);
     let line = |task, due| {
         let (version, decision) = (1, Decision::Fire);
-        FireItem { task, version, scheduled_at: due, decision, next: None }
+        FireItem { task, version, scheduled_at: due, decision, next: None, calendars: Default::default() }
     };
     term.proposals.fire([line(task, at(15))], DecisionInfo { wake_at: at(15), decided_at: long_ago, urgent: false });
     term.proposals.push(Proposal {

@@ -349,7 +349,14 @@ mod tests {
         let run = node.trigger("hook").await;
         node.end(run, Outcome::Retry { after: Millis::from_secs(3), timed_out: false }).await;
         node.clock.shift(5000);
-        let line = FireItem { task, version: 1, scheduled_at: at(1), decision: Decision::Fire, next: None };
+        let line = FireItem {
+            task,
+            version: 1,
+            scheduled_at: at(1),
+            decision: Decision::Fire,
+            next: None,
+            calendars: Default::default(),
+        };
         assert_eq!(node.write(Command::Fire { lines: vec![line] }).await, Reply::Lines { done: 1 });
         // Timers up to `until` have expired under another leader.
         for until in [at(1), at(5)] {

@@ -225,7 +225,8 @@ impl Vault {
     /// Seals the secrets in a command's definition.
     pub fn seal_command(&self, command: &mut Command, level: Level) {
         let Command::PutTask(put) = command else { return };
-        literal_secrets(&mut put.spec, level).for_each(|text| *text = self.seal(text));
+        // The definition of a rollback is sealed already.
+        literal_secrets(&mut put.spec, level).filter(|text| !is_sealed(text)).for_each(|text| *text = self.seal(text));
     }
 }
 

@@ -97,7 +97,7 @@ mod tests {
         let body = br#"{"target": {"queue": {"name": "mail"}}}"#;
         let definition = definition::read(body, Timestamp::default()).unwrap();
         let task = TaskName { namespace: "default".into(), name: name.into() };
-        PutRequest { task, definition, mode: PutMode::Create, idempotency: None, trace: None }
+        PutRequest { task, definition, mode: PutMode::Create, idempotency: None, trace: None, rollback_of: None }
     }
 
     fn code<T>(result: ServiceResult<T>) -> Option<Code> {
@@ -115,15 +115,24 @@ mod tests {
         assert_eq!(code(service.put_task(&admin, request("not a name")).await), Some(Code::InvalidField));
         assert_eq!(code(service.put_task(&admin, request("a")).await), None);
 
-        assert_eq!(code(service.get_task(&viewer, &task, Consistency::Linearizable).await), None);
-        assert_eq!(code(service.get_task(&outsider, &task, Consistency::Stale).await), Some(Code::NamespaceNotFound));
+        assert_eq!(code(service.get_task(&viewer, &task, false, Consistency::Linearizable).await), None);
+        assert_eq!(
+            code(service.get_task(&outsider, &task, false, Consistency::Stale).await),
+            Some(Code::NamespaceNotFound)
+        );
         assert_eq!(code(service.list_tokens(&viewer, Consistency::Stale).await), Some(Code::Forbidden));
         let everything = TaskQuery { namespace: "default".into(), max: usize::MAX, ..TaskQuery::default() };
-        assert_eq!(code(service.list_tasks(&viewer, everything, Consistency::Stale).await), Some(Code::LimitExceeded));
+        assert_eq!(
+            code(service.list_tasks(&viewer, everything, false, Consistency::Stale).await),
+            Some(Code::LimitExceeded)
+        );
 
         // Being admitted in its own namespace gives a caller nothing in another.
         let admitted = service.admit(&super::super::op::GET_TASK, outsider, Some("other")).await.unwrap();
-        assert_eq!(code(service.get_task(&admitted, &task, Consistency::Stale).await), Some(Code::NamespaceNotFound));
+        assert_eq!(
+            code(service.get_task(&admitted, &task, false, Consistency::Stale).await),
+            Some(Code::NamespaceNotFound)
+        );
         drop(service);
         node.stop().await;
     }

@@ -2,14 +2,18 @@
 
 use campanile_model::api::{Change, NextView, TaskWritten, Warning};
 use campanile_model::{
-    Code, Command, Idempotency, PreparedPut, PutMode, PutTask, Rejection, Reply, RunContext, TaskId, TaskName,
-    TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
+    Code, Command, Idempotency, Millis, Next, PreparedPut, PutMode, PutTask, Rejection, Reply, RunContext, TaskId,
+    TaskName, TaskReply, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
 };
+use campanile_store::View;
+use campanile_timer::Plan;
 use futures::future::join_all;
 
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
+use crate::definition::plan_cache::PlanCache;
 use crate::definition::{self, Definition, PastInstants};
 use crate::error::unexpected_reply;
+use crate::policy::occurrence::rearm_item;
 
 /// The most tasks of a batch in one proposal, and the approximate limit on the size of their definitions.
 const CHUNK_TASKS: usize = 500;
@@ -24,24 +28,43 @@ pub struct PutRequest {
     pub idempotency: Option<Idempotency>,
     /// The caller's trace context.
     pub trace: Option<String>,
+    /// The earlier version that the definition was read from.
+    pub rollback_of: Option<u32>,
+}
+
+/// What a batch does with its tasks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BatchMode {
+    /// Rejects a task whose name is taken.
+    #[default]
+    Create,
+    /// Creates or updates each task.
+    Upsert,
+    /// Reports what `Upsert` would do, and changes nothing.
+    DryRun,
 }
 
 /// A command, with what its response needs.
-struct Put {
-    command: PutTask,
-    warnings: Vec<Warning>,
+pub(super) struct Put {
+    pub command: PutTask,
+    pub warnings: Vec<Warning>,
     past: PastInstants,
 }
 
 impl Put {
     fn new(request: PutRequest, now: Timestamp) -> Self {
-        let PutRequest { task, mut definition, mode, idempotency, trace } = request;
+        let PutRequest { task, mut definition, mode, idempotency, trace, rollback_of } = request;
         let warnings = std::mem::take(&mut definition.warnings);
         let (begins, prepared) = (definition.initial_status, definition.decided_until.map(PreparedPut::restored));
         let mut spec = definition.into_spec();
         spec.carried = trace.map(|trace| Box::new(RunContext { trace: Some(trace), ..RunContext::default() }));
         let past = PastInstants::of(&spec, now);
-        Self { command: PutTask { task, spec, mode, begins, idempotency, prepared }, warnings, past }
+        Self {
+            command: PutTask { task, spec, mode, begins, idempotency, prepared, author: None, rollback_of },
+            warnings,
+            past,
+        }
     }
 }
 
@@ -52,6 +75,11 @@ impl Service {
     /// Creates a task or gives it a new version, as the request's mode allows.
     pub async fn put_task(&self, by: &Principal, request: PutRequest) -> ServiceResult<TaskWritten> {
         self.authorize(&op::PUT_TASK, by, Some(&request.task.namespace)).await?;
+        self.put_authorized(by, request).await
+    }
+
+    /// Like [`Self::put_task`], within an operation that has been authorized.
+    pub(super) async fn put_authorized(&self, by: &Principal, request: PutRequest) -> ServiceResult<TaskWritten> {
         self.check_task_name(&request).await?;
         self.check_partition(&request.task, request.idempotency.as_ref())?;
         let now = self.clock.now();
@@ -62,6 +90,9 @@ impl Service {
         let past = past.warnings(&reply);
         let unmatched = self.selector_warnings(&task.namespace, &[&spec]).await;
         let mut result = self.advised_response(&task, reply, Some(&spec)).await;
+        if !spec.calendars().is_empty() {
+            self.show_next_firings(vec![&mut result]).await;
+        }
         result.warnings.extend(warnings);
         result.warnings.extend(unmatched.into_iter().flatten());
         if result.change != Change::Unchanged {
@@ -98,12 +129,13 @@ impl Service {
         }
     }
 
-    /// Creates many tasks, and returns a result for each, in order. An invalid item never fails the others.
+    /// Writes many tasks, and returns a result for each, in order. An invalid item never fails the others.
     pub async fn create_tasks(
         &self,
         by: &Principal,
         namespace: &str,
         items: Vec<BatchItem>,
+        batch_mode: BatchMode,
         trace: Option<String>,
     ) -> ServiceResult<Vec<Result<TaskWritten, Rejection>>> {
         self.authorize(&op::CREATE_BATCH, by, Some(namespace)).await?;
@@ -114,8 +146,15 @@ impl Service {
         let to_put = |(definition, idempotency): (Definition, _)| {
             definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
             let task = TaskName { namespace: namespace.to_owned(), name: definition.name.clone().unwrap_or_default() };
-            Ok(Put::new(PutRequest { task, definition, mode: PutMode::Create, idempotency, trace: trace.clone() }, now))
+            let mode = if batch_mode == BatchMode::Create { PutMode::Create } else { PutMode::Upsert };
+            Ok(Put::new(
+                PutRequest { task, definition, mode, idempotency, trace: trace.clone(), rollback_of: None },
+                now,
+            ))
         };
+        if batch_mode == BatchMode::DryRun {
+            return self.dry_run(by, namespace, items.into_iter().map(|item| item.and_then(to_put)).collect()).await;
+        }
         // An oversized item gets a chunk of its own.
         let (mut chunks, mut bytes) = (Vec::<Vec<_>>::new(), 0);
         for item in items {
@@ -143,6 +182,7 @@ impl Service {
     ) -> Vec<Result<TaskWritten, Rejection>> {
         let specs: Vec<&TaskSpec> = chunk.iter().flatten().map(|put| &put.command.spec).collect();
         let mut unmatched = self.selector_warnings(namespace, &specs).await.into_iter();
+        let uses_calendars = specs.iter().any(|spec| !spec.calendars().is_empty());
         let mut commands = Vec::with_capacity(chunk.len());
         let mut take_command = |Put { command, warnings, past }| {
             let task = command.task.clone();
@@ -160,7 +200,35 @@ impl Service {
             warnings.extend(past.warnings(&reply));
             Ok(TaskWritten { warnings, ..write_response(&task, reply) })
         };
-        items.into_iter().map(|item| item.and_then(&mut respond)).collect()
+        let mut results: Vec<_> = items.into_iter().map(|item| item.and_then(&mut respond)).collect();
+        if uses_calendars {
+            let written = results.iter_mut().flatten().collect();
+            self.show_next_firings(written).await;
+        }
+        results
+    }
+
+    /// Replaces each task's next occurrence with the first that its calendars allow. The writes are committed, so a
+    /// failed read only leaves the responses as they are.
+    async fn show_next_firings(&self, written: Vec<&mut TaskWritten>) {
+        let _ = self.barrier(Consistency::Linearizable).await;
+        let view = self.view();
+        for written in written {
+            if let Ok(Some(task)) = view.task(written.id)
+                && let Ok(compiled) = self.plans.get(&view, &task)
+                && compiled.plan.calendar_change().is_some()
+            {
+                written.next = next_firing(&self.plans, &view, &task).map(NextView::from);
+            }
+        }
+    }
+
+    /// Like [`Self::show_next_firings`], for a task whose definition the request does not have.
+    pub(super) async fn with_next_firing(&self, mut written: TaskWritten) -> TaskWritten {
+        if self.view().calendar_change(&written.namespace).is_ok_and(|change| change != Default::default()) {
+            self.show_next_firings(vec![&mut written]).await;
+        }
+        written
     }
 
     /// Builds the response to a change of a task, with advice on its consequences.
@@ -174,6 +242,17 @@ impl Service {
         let response = write_response(task, reply);
         TaskWritten { warnings: advice.warnings, fired: advice.fired, live_runs: advice.live_runs, ..response }
     }
+}
+
+/// Returns the next occurrence of a task that its calendars do not exclude.
+pub(super) fn next_firing(plans: &PlanCache, view: &View, task: &TaskState) -> Option<Next> {
+    plans.get(view, task).map_or(task.next, |compiled| compiled.plan.next_firing(undecided_after(task, &compiled.plan)))
+}
+
+/// Returns the instant after which a task's remaining occurrences lie.
+pub(super) fn undecided_after(task: &TaskState, plan: &Plan) -> Timestamp {
+    let next = rearm_item(task, plan).map_or(task.next, |item| item.next);
+    next.map_or(Timestamp::LAST, |next| next.scheduled_at.saturating_sub(Millis(1)))
 }
 
 pub fn batch_too_long() -> ServiceError {

@@ -120,7 +120,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                     format!("an attempt failed{error}; the next one is due later, or can be started with retry-now");
                 (Why::Retrying, detail, run.retry_at)
             }
-            RunState::Pending if run.retry_at.is_some() && run.returns() > 0 => {
+            RunState::Pending if run.retry_at.is_some() && has_come_back(run) => {
                 (Why::Retrying, "it can be claimed again after a delay".into(), run.retry_at)
             }
             RunState::Pending if run.retry_at.is_some() => {
@@ -442,6 +442,13 @@ fn describe_no_workers(
         None if queue == EXEC_QUEUE => format!("no node{with} runs commands (exec_allow), or it is busy"),
         None => format!("no worker{with} that claims from this queue has been seen recently"),
     }))
+}
+
+/// Returns whether a worker has released the run, or has claimed it and sent no heartbeat. A run that has its rate slot
+/// has a delay for another reason.
+fn has_come_back(run: &Run) -> bool {
+    let is_paced = run.flow.as_ref().is_some_and(|flow| flow.is_paced);
+    run.returns() > 0 || (!is_paced && run.work.as_ref().is_some_and(|work| work.released.is_some()))
 }
 
 #[cfg(test)]

@@ -359,7 +359,10 @@ fn completion_item(run: CompleteRun) -> CompleteItem {
             prepared: None,
         },
         WorkResult::Decline => Completion::Declined,
-        WorkResult::Release => Completion::Released,
+        WorkResult::Release => match run.retry {
+            Some(RetryAsked::After(delay)) if delay > Millis(0) => Completion::Postponed(delay),
+            _ => Completion::Released,
+        },
     };
     CompleteItem { run: run.run, token: run.token, result }
 }
@@ -376,9 +379,12 @@ fn check_blob_size(field: &str, json: Option<&Json>) -> ServiceResult<()> {
 fn check_completion(run: &CompleteRun) -> ServiceResult<()> {
     check_blob_size("output", run.output.as_ref())?;
     let invalid = |field, message: &str| Err(ServiceError::field(Code::InvalidField, field, message));
+    let is_delayed_release = run.result == WorkResult::Release && matches!(run.retry, Some(RetryAsked::After(_)));
     match run.result {
         result if result != WorkResult::Fail && run.error.is_some() => invalid("error", "only with `fail`"),
-        result if result != WorkResult::Fail && run.retry.is_some() => invalid("retry", "only with `fail`"),
+        result if result != WorkResult::Fail && run.retry.is_some() && !is_delayed_release => {
+            invalid("retry", "only with `fail`, or as a delay with `release`")
+        }
         result if result != WorkResult::Succeed && run.output.is_some() => invalid("output", "only with `succeed`"),
         _ => match run.retry {
             Some(RetryAsked::After(after)) if after > MAX_RETRY_DELAY => Err(ServiceError::field(

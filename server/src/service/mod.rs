@@ -4,16 +4,21 @@
 //! the caller's permission and rate limits, then validates its input, and then proposes a command or reads the state.
 //! It never decides what the log decides.
 
+mod activity;
 mod admission;
 mod advice;
 mod auth;
+mod backfills;
+mod calendars;
 pub(crate) mod claims;
 mod cluster;
 mod dead_letters;
 mod definitions;
+mod dry_run;
 mod events;
 mod explain;
 mod explain_workflow;
+mod history;
 mod leases;
 mod local_worker;
 mod logs;
@@ -54,7 +59,7 @@ use claims::probation::Probation;
 use claims::waiters::Waiters;
 pub(crate) use cluster::{TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
 pub use dead_letters::DeadLetterFilter;
-pub use definitions::{BatchItem, PutRequest, batch_too_long};
+pub use definitions::{BatchItem, BatchMode, PutRequest, batch_too_long};
 pub use events::EventQuery;
 use leases::Renewals;
 pub use leases::rejected_completion;
@@ -62,6 +67,7 @@ pub use local_worker::LocalRun;
 pub use logs::read_local_output;
 use operations as op;
 use partitioning::{PARTITIONS, partition_of};
+pub use queues::check_queue_settings;
 use rate_limit::RateLimiter;
 pub use read::Consistency;
 pub use runs::run_view;

@@ -89,10 +89,30 @@ operations! {
     RESUME_TASK = new("resume_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/resume", Permission(Write));
     TRIGGER_TASK = new("trigger_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/trigger", Permission(Run));
     PREVIEW_TASK = new("preview_task", "GET", "/v1/namespaces/{ns}/tasks/{name}/preview", Permission(Read));
+    LIST_VERSIONS = new("list_versions", "GET", "/v1/namespaces/{ns}/tasks/{name}/versions", Permission(Read));
+    GET_VERSION = new("get_version", "GET", "/v1/namespaces/{ns}/tasks/{name}/versions/{version}", Permission(Read));
+    ROLLBACK_TASK = new("rollback_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/rollback", Permission(Write));
+    LIST_PAUSES = new("list_pauses", "GET", "/v1/namespaces/{ns}/tasks/{name}/pauses", Permission(Read));
+    LIST_BACKFILLS = new("list_backfills", "GET", "/v1/namespaces/{ns}/tasks/{name}/backfills", Permission(Read));
+    START_BACKFILL = new("start_backfill", "POST", "/v1/namespaces/{ns}/tasks/{name}/backfills", Permission(Run));
+    PREVIEW_BACKFILL =
+        new("preview_backfill", "POST", "/v1/namespaces/{ns}/tasks/{name}/backfills/preview", Permission(Read));
+    CANCEL_BACKFILL =
+        new("cancel_backfill", "POST", "/v1/namespaces/{ns}/tasks/{name}/backfills/{backfill}/cancel", Permission(Run))
+            .class(Control);
     LIST_RUNS = new("list_runs", "GET", "/v1/namespaces/{ns}/tasks/{name}/runs", Permission(Read));
     GET_LEDGER = new("get_ledger", "GET", "/v1/namespaces/{ns}/tasks/{name}/ledger", Permission(Read));
     PREVIEW = new("preview", "POST", "/v1/namespaces/{ns}/preview", Permission(Read))
         .body_bytes(limits::WORKFLOW_BYTES);
+    LIST_CALENDARS = new("list_calendars", "GET", "/v1/namespaces/{ns}/calendars", Permission(Read));
+    GET_CALENDAR = new("get_calendar", "GET", "/v1/namespaces/{ns}/calendars/{name}", Permission(Read));
+    PUT_CALENDAR = new("put_calendar", "PUT", "/v1/namespaces/{ns}/calendars/{name}", Permission(Write));
+    DELETE_CALENDAR = new("delete_calendar", "DELETE", "/v1/namespaces/{ns}/calendars/{name}", Permission(Write))
+        .class(Control);
+    FORECAST = new("forecast", "GET", "/v1/namespaces/{ns}/forecast", Permission(Read));
+    LIST_OUTAGES = new("list_outages", "GET", "/v1/namespaces/{ns}/outages", Permission(Read));
+    FIND_RUNS = new("find_runs", "GET", "/v1/namespaces/{ns}/runs", Permission(Read));
+    COUNT_RUNS = new("count_runs", "GET", "/v1/namespaces/{ns}/run-counts", Permission(Read));
     RUN_EVENTS = new("run_events", "GET", "/v1/namespaces/{ns}/events", Permission(Read));
     GET_RUN = new("get_run", "GET", "/v1/namespaces/{ns}/runs/{id}", Permission(Read));
     RUN_PARTS = new("run_parts", "GET", "/v1/namespaces/{ns}/runs/{id}/parts", Permission(Read));

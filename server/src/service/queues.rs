@@ -68,38 +68,15 @@ impl Service {
         namespace: String,
         queue: String,
         settings: QueueSettings,
+        set: Option<String>,
     ) -> ServiceResult<QueueView> {
         self.authorize(&op::PUT_QUEUE, by, Some(&namespace)).await?;
-        // Commands and handlers wait in internal queues, which can be limited and paused like any other.
-        let is_internal = queue == EXEC_QUEUE || queue.starts_with(HANDLER_QUEUE) || queue == HTTP_QUEUE;
-        check_queue_name("queue", queue.strip_prefix('@').filter(|_| is_internal).unwrap_or(&queue))?;
-        if queue == HTTP_QUEUE && settings != (QueueSettings { retention: settings.retention, ..Default::default() }) {
-            let message = "webhooks do not wait in a queue: only the retention of their dead letters can be set";
-            return Err(ServiceError::field(Code::InvalidField, "queue", message));
+        check_queue_settings(&queue, &settings)?;
+        set.iter().try_for_each(|set| crate::definition::check_name_in("set", set))?;
+        self.write(by, Command::PutQueue { namespace: namespace.clone(), queue: queue.clone(), settings }).await?;
+        if let Some(set) = set {
+            self.write(by, Command::AddQueueToSet { namespace: namespace.clone(), queue: queue.clone(), set }).await?;
         }
-        if settings.concurrency == Some(0) {
-            let message = "concurrency must be at least 1; to hold a queue back, pause it";
-            return Err(ServiceError::field(Code::InvalidField, "concurrency", message));
-        }
-        let leases = limits::LEASE_MIN..=limits::LEASE_MAX;
-        for (field, span) in [("lost_after", settings.lost_after), ("weak_after", settings.weak_after)] {
-            if let Some(span) = span.filter(|span| !leases.contains(span)) {
-                let message = format!("{span} is not between {} and {}", leases.start(), leases.end());
-                return Err(ServiceError::field(Code::LimitExceeded, field, message));
-            }
-        }
-        let lost_after = settings.lost_after();
-        if let Some(weak_after) = settings.weak_after.filter(|weak_after| *weak_after >= lost_after) {
-            let message = format!("weak_after is {weak_after}, which is not less than lost_after, {lost_after}");
-            return Err(ServiceError::field(Code::InvalidField, "weak_after", message));
-        }
-        let retention_range = limits::DEAD_KEPT_MIN..=limits::DEAD_KEPT_MAX;
-        if let Some(span) = settings.retention.filter(|span| !retention_range.contains(span)) {
-            let message = format!("{span} is not between {} and {}", retention_range.start(), retention_range.end());
-            return Err(ServiceError::field(Code::LimitExceeded, "retention", message));
-        }
-        let put = Command::PutQueue { namespace: namespace.clone(), queue: queue.clone(), settings };
-        self.write(by, put).await?;
         self.get_queue(&Principal::cluster(), &namespace, &queue, Consistency::Linearizable).await
     }
 
@@ -107,4 +84,36 @@ impl Service {
         self.authorize(&op::DELETE_QUEUE, by, Some(&namespace)).await?;
         self.write(by, Command::DeleteQueue { namespace, queue }).await.map(drop)
     }
+}
+
+pub fn check_queue_settings(queue: &str, settings: &QueueSettings) -> ServiceResult<()> {
+    // Commands and handlers wait in internal queues, which can be limited and paused like any other.
+    let is_internal = queue == EXEC_QUEUE || queue.starts_with(HANDLER_QUEUE) || queue == HTTP_QUEUE;
+    check_queue_name("queue", queue.strip_prefix('@').filter(|_| is_internal).unwrap_or(queue))?;
+    if queue == HTTP_QUEUE && *settings != (QueueSettings { retention: settings.retention, ..Default::default() }) {
+        let message = "webhooks do not wait in a queue: only the retention of their dead letters can be set";
+        return Err(ServiceError::field(Code::InvalidField, "queue", message));
+    }
+    if settings.concurrency == Some(0) {
+        let message = "concurrency must be at least 1; to hold a queue back, pause it";
+        return Err(ServiceError::field(Code::InvalidField, "concurrency", message));
+    }
+    let leases = limits::LEASE_MIN..=limits::LEASE_MAX;
+    for (field, span) in [("lost_after", settings.lost_after), ("weak_after", settings.weak_after)] {
+        if let Some(span) = span.filter(|span| !leases.contains(span)) {
+            let message = format!("{span} is not between {} and {}", leases.start(), leases.end());
+            return Err(ServiceError::field(Code::LimitExceeded, field, message));
+        }
+    }
+    let lost_after = settings.lost_after();
+    if let Some(weak_after) = settings.weak_after.filter(|weak_after| *weak_after >= lost_after) {
+        let message = format!("weak_after is {weak_after}, which is not less than lost_after, {lost_after}");
+        return Err(ServiceError::field(Code::InvalidField, "weak_after", message));
+    }
+    let retention_range = limits::DEAD_KEPT_MIN..=limits::DEAD_KEPT_MAX;
+    if let Some(span) = settings.retention.filter(|span| !retention_range.contains(span)) {
+        let message = format!("{span} is not between {} and {}", retention_range.start(), retention_range.end());
+        return Err(ServiceError::field(Code::LimitExceeded, "retention", message));
+    }
+    Ok(())
 }

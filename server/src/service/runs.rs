@@ -182,7 +182,7 @@ fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
 }
 
 /// Builds a run's view without its payload and output.
-fn summary(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
+pub(super) fn summary(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
     let workflow = if run.is_workflow() { view.workflow_run(run.id)? } else { None };
     let summary = RunView::new(run, Some(task));
     let Some(workflow) = workflow else { return Ok(summary) };
@@ -243,6 +243,7 @@ fn ledger_entry_view(view: &View, task: TaskId, entry: LedgerRecord) -> ServiceR
         kind: reason.map_or(entry.kind, Reason::kind),
         reason,
         origin: entry.origin.into(),
+        backfill: run.as_ref().is_some_and(Run::is_backfill),
         scheduled_at: entry.scheduled_at,
         last: entry.last,
         count: entry.count,

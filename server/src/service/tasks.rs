@@ -2,9 +2,8 @@
 
 use campanile_model::api::{NextView, Preview, TaskView, TaskWritten, Triggered};
 use campanile_model::{
-    Code, Command, DeleteTask, Idempotency, Json, Level, Millis, Overlap, PauseTask, Reply, ResumeTask, Run,
-    RunContext, RunSource, RunState, StartRun, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp,
-    TriggerTask, limits,
+    Code, Command, DeleteTask, Idempotency, Json, Millis, Overlap, PauseTask, Reply, ResumeTask, Run, RunContext,
+    RunSource, RunState, StartRun, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, TriggerTask, limits,
 };
 use campanile_raft::Lane;
 use campanile_seam::{knob, planted, sometimes};
@@ -12,9 +11,10 @@ use campanile_store::{RunQuery, TaskQuery, View};
 use campanile_timer::{Anchors, Plan};
 
 use super::admission::check_page_size;
-use super::definitions::{expect_task, write_response};
+use super::definitions::{expect_task, next_firing, write_response};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 use crate::definition::Definition;
+use crate::definition::plan_cache::PlanCache;
 use crate::definition::plan_cache::PlanError;
 use crate::error::unexpected_reply;
 use crate::secrets::redact;
@@ -27,7 +27,14 @@ const COMPACT_BATCH: u32 = 1000;
 pub type Listed<T> = (Vec<T>, Option<Vec<u8>>);
 
 impl Service {
-    pub async fn get_task(&self, by: &Principal, task: &TaskName, consistency: Consistency) -> ServiceResult<TaskView> {
+    /// Reads a task. `with_status` adds how its latest runs ended.
+    pub async fn get_task(
+        &self,
+        by: &Principal,
+        task: &TaskName,
+        with_status: bool,
+        consistency: Consistency,
+    ) -> ServiceResult<TaskView> {
         self.authorize(&op::GET_TASK, by, Some(&task.namespace)).await?;
         self.barrier(consistency).await?;
         let view = self.view();
@@ -38,7 +45,7 @@ impl Service {
             Err(error) => Some(error.to_string()),
             Ok(_) => auto_pause_reason(&state),
         };
-        Ok(TaskView { problem, ..task_view(state, spec, view.level())? })
+        Ok(TaskView { problem, ..task_view(&self.plans, &view, state, spec, with_status)? })
     }
 
     /// Lists tasks by name. The page ends early if their definitions reach the size limit.
@@ -46,13 +53,15 @@ impl Service {
         &self,
         by: &Principal,
         query: TaskQuery,
+        with_status: bool,
         consistency: Consistency,
     ) -> ServiceResult<Listed<TaskView>> {
         self.authorize(&op::LIST_TASKS, by, Some(&query.namespace)).await?;
         check_page_size(query.max)?;
         let consistency = if planted!(ListIsStale) { Consistency::Stale } else { consistency };
         self.barrier(consistency).await?;
-        self.read(&query.namespace.clone(), move |view| task_page(view, query)).await
+        let plans = self.plans.clone();
+        self.read(&query.namespace.clone(), move |view| task_page(&plans, view, query, with_status)).await
     }
 
     /// Deletes a task. Once this returns, the task never fires again.
@@ -126,7 +135,7 @@ impl Service {
         self.authorize(&op::PAUSE_TASK, by, Some(&pause.task.namespace)).await?;
         let task = pause.task.clone();
         let reply = expect_task(self.write(by, Command::PauseTask(pause)).await?)?;
-        Ok(self.advised_response(&task, reply, None).await)
+        Ok(self.with_next_firing(self.advised_response(&task, reply, None).await).await)
     }
 
     /// Resumes a task. With `skip`, a one-time task that came due during the pause is recorded as paused instead of
@@ -135,7 +144,7 @@ impl Service {
         self.authorize(&op::RESUME_TASK, by, Some(&resume.task.namespace)).await?;
         let task = resume.task.clone();
         let command = if skip { Command::ResumeSkipping(resume) } else { Command::ResumeTask(resume) };
-        Ok(write_response(&task, expect_task(self.write(by, command).await?)?))
+        Ok(self.with_next_firing(write_response(&task, expect_task(self.write(by, command).await?)?)).await)
     }
 
     /// Fires a task now, regardless of its schedules and even if it is paused, with an optional payload and trace
@@ -201,8 +210,13 @@ impl Service {
         let spec = definition.into_spec();
         let (namespace, now) = (task.namespace.clone(), self.clock.now());
         self.check_namespace(&namespace).await?;
-        let preview = self.read(&namespace, move |_| {
+        if !spec.calendars().is_empty() {
+            self.barrier(Consistency::Linearizable).await?;
+        }
+        let plans = self.plans.clone();
+        let preview = self.read(&namespace, move |view| {
             let plan = Plan::compile(&spec, Anchors::new(now, crate::prepare::spread_of(&task)))?;
+            let plan = plans.with_calendars(view, &task.namespace, &spec, plan)??.require_firing()?;
             Ok(occurrences(&plan, after.unwrap_or(Timestamp::MIN), count, spec.remaining))
         });
         preview.await
@@ -229,10 +243,18 @@ pub(super) fn triggered(reply: Reply, operation: &str) -> ServiceResult<Triggere
 }
 
 /// Builds the view of a task from its current definition, with secrets redacted.
-fn task_view(state: TaskState, spec: Option<TaskSpec>, level: Level) -> ServiceResult<TaskView> {
+fn task_view(
+    plans: &PlanCache,
+    view: &View,
+    state: TaskState,
+    spec: Option<TaskSpec>,
+    with_status: bool,
+) -> ServiceResult<TaskView> {
     let missing = || ServiceError::new(Code::Internal, format!("task {} has no version {}", state.id, state.version));
     let mut spec = spec.ok_or_else(missing)?;
-    redact::redact(&mut spec, level);
+    redact::redact(&mut spec, view.level());
+    let next = if spec.calendars().is_empty() { state.next } else { next_firing(plans, view, &state) };
+    let status = if with_status { Some(view.results(&state)?.into()) } else { None };
     Ok(TaskView {
         id: state.id,
         name: state.display_name(),
@@ -241,7 +263,8 @@ fn task_view(state: TaskState, spec: Option<TaskSpec>, level: Level) -> ServiceR
         state: state.status,
         created_at: state.created_at,
         updated_at: state.version_at,
-        next: state.next.map(NextView::from),
+        next: next.map(NextView::from),
+        status,
         decided_until: (state.decided_until > Timestamp::MIN).then_some(state.decided_until),
         remaining_fires: state.remaining,
         tally: state.tally,
@@ -268,7 +291,7 @@ fn excess_ledger_entries(view: &View, task: TaskId) -> ServiceResult<Option<(Tim
     Ok(last.map(|last| (last.saturating_add(Millis(1)), excess)))
 }
 
-fn task_page(view: &View, query: TaskQuery) -> ServiceResult<Listed<TaskView>> {
+fn task_page(plans: &PlanCache, view: &View, query: TaskQuery, with_status: bool) -> ServiceResult<Listed<TaskView>> {
     /// Definitions read at a time.
     const READ_BATCH: usize = 16;
     check_namespace(view, &query.namespace)?;
@@ -278,7 +301,7 @@ fn task_page(view: &View, query: TaskQuery) -> ServiceResult<Listed<TaskView>> {
     'page: for states in page.items.chunks(READ_BATCH) {
         let versions: Vec<_> = states.iter().map(|state| (state.id, state.version)).collect();
         for (state, spec) in states.iter().zip(view.specs(&versions)?) {
-            let task = task_view(state.clone(), spec, view.level())?;
+            let task = task_view(plans, view, state.clone(), spec, with_status)?;
             bytes += task.spec.bytes();
             items.push(task);
             if bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
@@ -296,10 +319,7 @@ fn task_page(view: &View, query: TaskQuery) -> ServiceResult<Listed<TaskView>> {
 /// Returns up to `count` occurrences, and no more than the remaining fires if those are limited.
 fn occurrences(plan: &Plan, after: Timestamp, count: usize, left: Option<u32>) -> Preview {
     let count = left.map_or(count, |left| count.min(left as usize));
-    let first = plan.next(after);
-    let items = std::iter::successors(first, |next| plan.next(next.scheduled_at))
-        .map(|next| NextView { scheduled_at: next.scheduled_at, due_at: next.due_at });
-    Preview { items: items.take(count).collect() }
+    Preview { items: plan.firings(after).take(count).map(NextView::from).collect() }
 }
 
 pub fn check_payload(payload: Option<&Json>) -> ServiceResult<()> {
@@ -329,7 +349,8 @@ mod tests {
         }
         let (view, mut after, mut pages) = (node.replica.store().view(), None, Vec::new());
         loop {
-            let (items, next) = task_page(&view, TaskQuery { after, ..TaskQuery::default() }).unwrap();
+            let (items, next) =
+                task_page(&PlanCache::default(), &view, TaskQuery { after, ..TaskQuery::default() }, false).unwrap();
             pages.push(items.len());
             if next.is_none() {
                 break;

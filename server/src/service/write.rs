@@ -65,6 +65,7 @@ impl Service {
             return Err(ServiceError::new(Code::NoLeader, message));
         }
         commands.iter_mut().for_each(|command| self.vault.seal_command(command, level));
+        commands.iter_mut().filter(|_| level >= Level::V16).for_each(|command| set_author(command, by));
         if !self.auth.is_enabled() {
             return Ok(self.replica.propose(lane, commands).await?);
         }
@@ -82,6 +83,23 @@ impl Service {
     }
 }
 
+/// Names the caller in a command that a task's history records. A new one-shot has no history unless a reason is given.
+fn set_author(command: &mut Command, by: &Principal) {
+    let author = match command {
+        Command::PutTask(put) => {
+            let is_new = put.task.name.is_empty() || put.mode == campanile_model::PutMode::Create;
+            if is_new && put.spec.is_one_shot() && by.actor().reason.is_none() {
+                return;
+            }
+            &mut put.author
+        }
+        Command::PauseTask(pause) => &mut pause.author,
+        Command::ResumeTask(resume) | Command::ResumeSkipping(resume) => &mut resume.author,
+        _ => return,
+    };
+    *author = Some(Box::new(by.author()));
+}
+
 /// Returns whether a command adds data or work. Only these are rejected while the disk is nearly full: the others free
 /// space, stop growth, remove access or change a few small rows.
 fn adds_data(command: &Command) -> bool {
@@ -94,6 +112,8 @@ fn adds_data(command: &Command) -> bool {
         | Command::StartRun(_)
         | Command::RetryRun(_)
         | Command::ResumeSkipping(_)
+        | Command::PutCalendar { .. }
+        | Command::StartBackfill(_)
         | Command::CreateToken { .. } => true,
         Command::PauseTask(_)
         | Command::DeleteTask(_)
@@ -118,6 +138,9 @@ fn adds_data(command: &Command) -> bool {
         | Command::SetNetworks { .. }
         | Command::RetryNow { .. }
         | Command::ReplaceFileToken { .. }
+        | Command::DeleteCalendar { .. }
+        | Command::CancelBackfill { .. }
+        | Command::AddQueueToSet { .. }
         | node_commands!() => false,
     }
 }

@@ -50,6 +50,16 @@ impl<'a> Apply<'a> {
             Command::RetryNow { namespace, run } => self.retry_now(namespace, *run),
             Command::Workflow(command) => self.handle_workflow_command(command),
             Command::Evaluations { items } => self.handle_evaluations(items),
+            Command::PutCalendar { namespace, name, calendar } => self.put_calendar(namespace, name, calendar),
+            Command::DeleteCalendar { namespace, name } => self.delete_calendar(namespace, name),
+            Command::RearmTasks { namespace, calendar, revision, items, after } => {
+                self.rearm_tasks((namespace, calendar), *revision, items, *after)
+            }
+            Command::StartBackfill(start) => self.start_backfill(start),
+            Command::CancelBackfill { task, id } => self.cancel_backfill(task, *id),
+            Command::AdvanceBackfill { task } => self.advance_backfill(*task),
+            Command::IndexRuns { max_runs } => self.index_runs(*max_runs),
+            Command::AddQueueToSet { namespace, queue, set } => self.add_queue_to_set(namespace, queue, set),
             Command::By(request) => return self.apply_authenticated(request),
             Command::CreateToken { name, token } => self.create_token(name, token),
             Command::ReplaceFileToken { name, retired, current } => self.replace_file_token(name, **retired, **current),

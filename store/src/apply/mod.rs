@@ -28,6 +28,8 @@ mod tests;
 mod work;
 mod workflows;
 
+pub use tasks::backfills::backfill_waits;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use work::queues;
@@ -99,6 +101,8 @@ struct CachedNamespace {
     changed: bool,
     /// How many of the namespace's counted keys are dedup and rate keys.
     run_keys: RunKeyCounts,
+    /// The latest minute in which runs ended, if that was since the last commit.
+    run_counts: Option<campanile_model::MinuteCounts>,
 }
 
 impl PendingBatch {
@@ -108,7 +112,7 @@ impl PendingBatch {
         let mut namespaces = BTreeMap::new();
         for (name, row) in schema::namespaces(read, &globals)? {
             let run_keys = RunKeyCounts::load(read, partition, &name)?;
-            namespaces.insert(name, CachedNamespace { row, changed: false, run_keys });
+            namespaces.insert(name, CachedNamespace { row, changed: false, run_keys, run_counts: None });
         }
         let cached = StateCache {
             globals,
@@ -155,6 +159,7 @@ impl Applier {
         let mut apply = Apply::new(database, overlay, cached, effects, index, entry.time);
         #[cfg(madsim)]
         campanile_seam::sim::begin_entry(index);
+        apply.record_outage(before)?;
         let apply_command = |command| {
             let reply = apply.command(command);
             #[cfg(madsim)]
@@ -191,6 +196,9 @@ impl Applier {
             for (name, namespace) in batch.cached.namespaces.iter_mut().filter(|(_, namespace)| namespace.changed) {
                 schema::put_namespace(&mut overlay, partition, name, &namespace.row);
                 namespace.changed = false;
+                if let Some(counts) = namespace.run_counts.take() {
+                    schema::put_minute_counts(&mut overlay, partition, name, &counts);
+                }
             }
         }
         for key in std::mem::take(&mut batch.cached.changed_queues) {

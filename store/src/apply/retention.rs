@@ -81,6 +81,9 @@ impl Apply<'_> {
                     task.folded.not_started += u64::from(run.state == RunState::Missed);
                     self.remove_run(&run, &task.namespace);
                     task.folded.fired += 1;
+                    if self.level() >= campanile_model::Level::V16 {
+                        task.history.compacted_until = task.history.compacted_until.max(Some(entry_key.scheduled_at));
+                    }
                     task.folded.triggered += u64::from(entry_key.origin != Origin::Schedule);
                     (entry_key, version)
                 }
@@ -144,13 +147,16 @@ impl Apply<'_> {
             let run = schema::required_finished_run(&self.read(), run)?;
             self.remove_run(&run, &task.namespace);
         }
-        self.remove_task(&task)?;
+        self.remove_task(&mut task)?;
         Ok(Reply::Done)
     }
 
     /// Removes a finished run and the rows that belong to it.
     pub fn remove_run(&mut self, run: &Run, namespace: &str) {
         schema::delete_finished_run(self.overlay, run.id);
+        if self.is_indexed(run) {
+            schema::delete_indexed_run(self.overlay, run, namespace);
+        }
         if self.remove_dead_letter(run, namespace) {
             schema::delete_run_blob(self.overlay, run.id, RunBlob::Replay);
         }
@@ -165,9 +171,12 @@ impl Apply<'_> {
         }
     }
 
-    fn remove_task(&mut self, task: &TaskState) -> ApplyResult<()> {
-        // Superseded versions were deleted with their last ledger entry.
+    fn remove_task(&mut self, task: &mut TaskState) -> ApplyResult<()> {
+        self.release_calendars(task)?;
+        self.stop_backfill(task)?;
+        // Superseded versions were deleted with their last ledger entry, or are deleted with the history.
         self.delete_current_version(task)?;
+        self.delete_history(task)?;
         sometimes!(DeletedTaskRemoved, task.status == TaskStatus::Deleted);
         sometimes!(FinishedTaskRemoved, task.status == TaskStatus::Finished);
         if task.status != TaskStatus::Deleted {

@@ -148,9 +148,26 @@ impl Machine {
             [Schedule::Every(period)] => Some(period),
             _ => None,
         };
-        let prepared = PreparedPut { expected, unchanged: false, since: self.now, next, period, spread: 7 };
+        let prepared = PreparedPut {
+            expected,
+            unchanged: false,
+            since: self.now,
+            next,
+            period,
+            spread: 7,
+            calendars: Default::default(),
+        };
         let begins = TaskStatus::Active;
-        PutTask { task, spec, mode, begins, idempotency: None, prepared: Some(prepared) }
+        PutTask {
+            task,
+            spec,
+            mode,
+            begins,
+            idempotency: None,
+            prepared: Some(prepared),
+            author: None,
+            rollback_of: None,
+        }
     }
 
     pub fn put(&mut self, name: &str, spec: TaskSpec, next: Option<Next>) -> Reply {
@@ -177,7 +194,14 @@ impl Machine {
     pub fn fire_item(&self, id: TaskId, decision: Decision, next_occurrence: Option<Next>) -> FireItem {
         let task = self.task(id);
         let scheduled_at = task.next.expect("the task has a next occurrence").scheduled_at;
-        FireItem { task: id, version: task.version, scheduled_at, decision, next: next_occurrence }
+        FireItem {
+            task: id,
+            version: task.version,
+            scheduled_at,
+            decision,
+            next: next_occurrence,
+            calendars: Default::default(),
+        }
     }
 
     /// Advances the clock to the task's next occurrence and fires it. Returns the run, if one was created.
@@ -247,11 +271,11 @@ impl Machine {
     }
 
     pub fn pause(&mut self, name: &str) -> Reply {
-        self.run(Command::PauseTask(PauseTask { task: named(name), if_version: None }))
+        self.run(Command::PauseTask(PauseTask { task: named(name), if_version: None, author: None }))
     }
 
     pub fn resume(&mut self, name: &str) -> Reply {
-        self.run(Command::ResumeTask(ResumeTask { task: named(name), if_version: None }))
+        self.run(Command::ResumeTask(ResumeTask { task: named(name), if_version: None, author: None }))
     }
 
     pub fn delete(&mut self, name: &str, cancel_runs: bool) -> Reply {

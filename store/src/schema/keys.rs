@@ -39,6 +39,11 @@ pub fn namespaced_key(partition: Partition, namespace: &str, name: &str) -> Vec<
     key
 }
 
+/// Like [`namespaced_key`], in a family with several kinds of rows: the kind follows the partition.
+pub(super) fn kind_key(partition: Partition, kind: u8, namespace: &str, rest: &[u8]) -> Vec<u8> {
+    [&[partition.0, kind], namespace.as_bytes(), &[0], rest].concat()
+}
+
 /// Returns the namespace of a key from [`namespaced_key`]. Does not work for the key of an unnamed task.
 pub fn parse_key_namespace(key: &[u8]) -> Option<&str> {
     let end = key.iter().skip(1).position(|byte| *byte == 0)?;

@@ -11,7 +11,10 @@
 
 mod access;
 mod audit;
+mod backfills;
+mod calendars;
 mod graphs;
+mod history;
 mod idempotency;
 mod keys;
 mod ledger;
@@ -21,6 +24,7 @@ mod namespaces;
 mod nodes;
 mod queues;
 mod rows;
+mod run_index;
 mod runs;
 mod specs;
 mod steps;
@@ -34,7 +38,10 @@ mod workers;
 
 pub(crate) use access::*;
 pub use audit::*;
+pub use backfills::*;
+pub use calendars::*;
 pub use graphs::*;
+pub use history::*;
 pub use idempotency::*;
 pub use keys::*;
 pub use ledger::*;
@@ -44,6 +51,7 @@ pub use namespaces::*;
 pub use nodes::*;
 pub use queues::*;
 pub(crate) use rows::*;
+pub use run_index::*;
 pub use runs::*;
 pub use specs::*;
 pub use steps::*;
@@ -56,7 +64,7 @@ pub use workers::*;
 use crate::engine::Family;
 
 /// Every family of the state database, in the order in which the digest reads them.
-pub const FAMILIES: [Family; 17] = [
+pub const FAMILIES: [Family; 21] = [
     META,
     NAMES,
     TASKS,
@@ -74,4 +82,8 @@ pub const FAMILIES: [Family; 17] = [
     GRAPHS,
     STEPS,
     EVALUATIONS,
+    HISTORY,
+    CALENDARS,
+    BACKFILLS,
+    RUN_INDEX,
 ];

@@ -4,13 +4,11 @@
 //! |---|---|
 //! | namespace, 0, name; or namespace, 1, id | `TaskId` |
 
-use std::ops::Bound;
-
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
 use campanile_model::{Partition, TaskId, TaskName, TaskState, TaskStatus};
 
-use super::keys::{namespaced_key, prefix_end};
+use super::keys::namespaced_key;
 use super::rows::{decode, get, put};
 use super::tasks::{required_task, task, task_key};
 use crate::engine::{Family, Read, Rows};
@@ -126,9 +124,7 @@ pub(crate) fn decode_name_row(value: &[u8]) -> StoreResult<TaskId> {
 
 /// Scans the rows of `names` whose keys start with `prefix`.
 pub(crate) fn scan_names<'a>(read: &'a dyn Read, prefix: &[u8]) -> Rows<'a> {
-    let end = prefix_end(prefix);
-    let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-    read.scan(NAMES, Bound::Included(prefix), upper, false)
+    super::scan_prefix(read, NAMES, prefix, None)
 }
 
 /// Returns a task's key in `names`. Unnamed tasks have a row there too, so that listings find them.

@@ -2,7 +2,9 @@
 
 use campanile_model::codec::{self, Versioned};
 
-use crate::engine::{Family, Read};
+use std::ops::Bound;
+
+use crate::engine::{Family, Read, Rows};
 use crate::error::{StoreError, StoreResult};
 use crate::overlay::Overlay;
 
@@ -41,6 +43,19 @@ pub(super) fn overlaid<T: Versioned>(
 
 pub(super) fn put<T: Versioned>(overlay: &mut Overlay, family: Family, key: Vec<u8>, row: &T) {
     overlay.put(family, key, codec::encode(row, overlay.level));
+}
+
+/// Scans the rows whose keys start with `prefix` and, if it is given, come after `after`.
+pub(crate) fn scan_prefix<'a>(read: &'a dyn Read, family: Family, prefix: &[u8], after: Option<&[u8]>) -> Rows<'a> {
+    let end = super::prefix_end(prefix);
+    let lower = after.filter(|after| after.starts_with(prefix)).map_or(Bound::Included(prefix), Bound::Excluded);
+    read.scan(family, lower, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded), false)
+}
+
+/// Deletes the rows whose keys start with `prefix`.
+pub(super) fn delete_prefix(overlay: &mut Overlay, family: Family, prefix: Vec<u8>) {
+    let end = super::prefix_end(&prefix).expect("a prefix has a byte below 255");
+    overlay.delete_range(family, prefix, end);
 }
 
 /// A JSON value that has a row of its own, such as a run's checkpoint or a step's output.

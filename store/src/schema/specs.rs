@@ -96,8 +96,11 @@ pub(crate) fn put_version_refs(overlay: &mut Overlay, id: TaskId, version: u32, 
     put(overlay, VERSIONS, version_key(id, version), &VersionRow { entries });
 }
 
-/// Deletes a superseded version, with its definition, once nothing refers to it.
-pub(crate) fn delete_version(overlay: &mut Overlay, id: TaskId, version: u32) {
+pub(crate) fn delete_version_refs(overlay: &mut Overlay, id: TaskId, version: u32) {
     overlay.delete(VERSIONS, version_key(id, version));
-    delete_spec(overlay, id, version);
+}
+
+/// Returns whether any ledger entry uses a superseded version.
+pub(crate) fn has_version_refs(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<bool> {
+    Ok(read.get(VERSIONS, &version_key(id, version))?.is_some())
 }

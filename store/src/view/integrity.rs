@@ -4,6 +4,7 @@
 //!
 //! Reads every row. Compiled only for tests and the simulator.
 
+mod history;
 mod work;
 mod workflows;
 
@@ -59,6 +60,9 @@ impl View {
             self.check_task(task, &rows, &mut violations);
             check_ledger(task, &rows, &mut violations);
             versions.insert(schema::version_key(task.id, task.version));
+            let kept = (task.history.oldest_version..task.version).filter(|version| task.history.keeps(*version));
+            versions
+                .extend(kept.take(limits::VERSIONS_MAX as usize).map(|version| schema::version_key(task.id, version)));
             for (version, entries) in rows.entries_by_version(task) {
                 versions.insert(schema::version_key(task.id, version));
                 if version == task.version {
@@ -90,6 +94,7 @@ impl View {
         self.check_wait_queues(&rows, &mut violations)?;
         self.check_audit(&mut violations)?;
         self.check_workflows(&rows, &mut violations)?;
+        self.check_history(&rows, &mut violations)?;
         let counts = self.counts()?;
         let visible = rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted).count() as u64;
         violations.require(counts.tasks == visible, || {
@@ -229,7 +234,8 @@ impl View {
         });
         let may_have_retry_at = run.state == RunState::Retrying
             || (run.state == RunState::Pending && run.flow.as_ref().is_some_and(|flow| flow.is_paced));
-        let may_have_retry_at = may_have_retry_at || (run.state == RunState::Pending && run.returns() > 0);
+        let came_back = run.returns() > 0 || run.work.as_ref().is_some_and(|work| work.released.is_some());
+        let may_have_retry_at = may_have_retry_at || (run.state == RunState::Pending && came_back);
         let has_retry_at = run.retry_at.is_some();
         violations.require(
             if run.state == RunState::Retrying { has_retry_at } else { !has_retry_at || may_have_retry_at },

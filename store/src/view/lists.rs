@@ -41,8 +41,12 @@ pub struct TaskQuery {
     pub due_from: Option<Timestamp>,
     /// The next occurrence is due before this instant.
     pub due_until: Option<Timestamp>,
-    /// The current version has this label key and value.
-    pub label: Option<(String, String)>,
+    /// The current version has all these label keys and values.
+    pub labels: Vec<(String, String)>,
+    /// A part of the task's display name, in lower case. Empty matches all tasks.
+    pub name_part: String,
+    /// A run has failed, and none has succeeded since.
+    pub failing: bool,
     /// Excludes the parts of fan-outs. A single run may have a thousand.
     pub exclude_parts: bool,
     pub after: Option<Vec<u8>>,
@@ -57,7 +61,9 @@ impl Default for TaskQuery {
             status: None,
             due_from: None,
             due_until: None,
-            label: None,
+            labels: Vec::new(),
+            name_part: String::new(),
+            failing: false,
             exclude_parts: false,
             after: None,
             max: knob!(PageItems, limits::PAGE_ITEMS_DEFAULT),
@@ -170,6 +176,11 @@ fn matches_task_row(query: &TaskQuery, task: &TaskState) -> bool {
         && query.due_from.is_none_or(|from| due.is_some_and(|due| due >= from))
         && query.due_until.is_none_or(|until| due.is_some_and(|due| due < until))
         && (query.name_prefix.is_empty() || task.display_name().starts_with(&query.name_prefix))
+        && (query.name_part.is_empty() || task.display_name().to_ascii_lowercase().contains(&query.name_part))
+}
+
+pub(super) fn has_labels(spec: &campanile_model::TaskSpec, labels: &[(String, String)]) -> bool {
+    labels.iter().all(|(key, value)| spec.labels.get(key) == Some(value))
 }
 
 impl View {
@@ -214,13 +225,17 @@ impl View {
     fn matching(&self, query: &TaskQuery, tasks: Vec<TaskState>) -> StoreResult<Vec<Option<TaskState>>> {
         let mut matched: Vec<Option<TaskState>> =
             tasks.into_iter().map(|task| matches_task_row(query, &task).then_some(task)).collect();
-        if let Some((key, value)) = &query.label {
+        for task in matched.iter_mut().filter(|_| query.failing) {
+            if task.as_ref().map(|task| self.results(task)).transpose()?.is_some_and(|results| results.failures == 0) {
+                *task = None;
+            }
+        }
+        if !query.labels.is_empty() {
             for chunk in matched.chunks_mut(SPEC_BATCH_SIZE) {
                 let versions: Vec<_> = chunk.iter().flatten().map(|task| (task.id, task.version)).collect();
                 let mut specs = schema::required_specs(self.read(), &versions)?.into_iter();
                 for task in chunk {
-                    let has_label =
-                        task.is_some() && specs.next().is_some_and(|spec| spec.labels.get(key) == Some(value));
+                    let has_label = task.is_some() && specs.next().is_some_and(|spec| has_labels(&spec, &query.labels));
                     *task = task.take().filter(|_| has_label);
                 }
             }

@@ -57,8 +57,10 @@ fn tasks_are_filtered() {
     assert_eq!(names(&m, 1, TaskQuery { status, ..all() }), ["b"]);
     assert_eq!(names(&m, 1, TaskQuery { due_from: Some(at(61)), ..all() }), ["b"]);
     assert_eq!(names(&m, 1, TaskQuery { due_until: Some(at(70)), ..all() }), ["a"]);
-    let label = Some(("team".to_string(), "x".to_string()));
-    assert_eq!(names(&m, 1, TaskQuery { label, ..all() }), ["a"]);
+    let mut labels = vec![("team".to_string(), "x".to_string())];
+    assert_eq!(names(&m, 1, TaskQuery { labels: labels.clone(), ..all() }), ["a"]);
+    labels.push(("tier".into(), "1".into()));
+    assert_eq!(names(&m, 1, TaskQuery { labels, ..all() }), [""; 0], "every label must match");
 }
 
 #[test]

@@ -6,11 +6,12 @@
 //! in `0 0 */2 * 1` both must match.
 //!
 //! [`syntax`] rewrites the text for croner, [`pattern`] stores croner's result and searches local times, and [`dst`]
-//! converts those to instants.
+//! converts those to instants. [`words`] describes an expression.
 
 mod dst;
 mod pattern;
 mod syntax;
+mod words;
 
 use campanile_model::{Code, Dst, Rejection, Schedule, Timestamp};
 use jiff::tz::TimeZone;
@@ -18,6 +19,7 @@ use jiff::tz::TimeZone;
 use crate::zone;
 use pattern::Pattern;
 use syntax::{DAY, WEEKDAY};
+pub(crate) use words::{describe, join};
 
 /// A compiled cron schedule.
 #[derive(Clone, Debug)]
@@ -100,7 +102,7 @@ pub fn zone_in(expression: &str) -> Option<&str> {
 /// Moves a cron expression's zone prefix into the schedule's `time_zone`. Leaves an unknown or conflicting zone as it
 /// is, so that the schedule is still rejected.
 pub fn unify_zone(schedule: &mut Schedule) {
-    if let Schedule::Cron { expression, time_zone, .. } = schedule
+    if let Schedule::Cron { expression, time_zone, .. } = schedule.base_mut()
         && split_zone(expression, time_zone).is_ok()
         && let (Some(zone), rest) = syntax::split_zone(expression)
     {

@@ -22,10 +22,11 @@ struct FieldRule {
 }
 
 // Indexes into [`FIELDS`].
-const SECOND: usize = 0;
+pub(super) const SECOND: usize = 0;
 pub(super) const MINUTE: usize = 1;
 pub(super) const HOUR: usize = 2;
 pub(super) const DAY: usize = 3;
+pub(super) const MONTH: usize = 4;
 pub(super) const WEEKDAY: usize = 5;
 pub(super) const YEAR: usize = 6;
 
@@ -242,7 +243,7 @@ fn expand_step(index: usize, item: String) -> String {
 }
 
 /// Returns the range of all values of a field.
-fn full_range(index: usize) -> String {
+pub(super) fn full_range(index: usize) -> String {
     let rule = &FIELDS[index];
     format!("{}-{}", rule.min, if index == WEEKDAY { 6 } else { rule.max })
 }

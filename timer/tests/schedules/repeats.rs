@@ -94,3 +94,36 @@ fn distant_occurrences_are_found_without_iterating() {
     let end = instant("9999-12-30T21:59:59.95Z");
     assert_eq!(plan.next_after(end), Some(Timestamp::LAST));
 }
+
+#[test]
+fn an_interval_with_an_end_repeats_by_its_exact_length() {
+    let after = "2026-01-01T00:00:00Z";
+    check("2026-06-01T08:00:00Z/2026-06-01T09:30:00Z", after, &["2026-06-01T08:00:00Z"], false);
+    check("2026-06-01T08:00:00Z/PT1H", after, &["2026-06-01T08:00:00Z"], false);
+    check(
+        "R3/2026-06-01T08:00:00+02:00/2026-06-01T07:30:00.5Z",
+        after,
+        &["2026-06-01T08:00:00+02:00", "2026-06-01T09:30:00.500+02:00", "2026-06-01T11:00:01+02:00"],
+        false,
+    );
+    // The first day has 23 hours, and so has every period.
+    check(
+        "R/2026-03-28T12:00:00+01:00[Europe/Berlin]/2026-03-29T12:00:00+02:00[Europe/Berlin]",
+        after,
+        &["2026-03-28T12:00:00+01:00", "2026-03-29T12:00:00+02:00", "2026-03-30T11:00:00+02:00"],
+        true,
+    );
+}
+
+#[test]
+fn an_invalid_interval_is_rejected_with_its_reason() {
+    for (text, reason) in [
+        ("2026-06-01T08:00:00Z/2026-06-01T08:00:00Z", "is not after its start"),
+        ("R/2026-06-02T08:00:00Z/2026-06-01T08:00:00Z", "is not after its start"),
+        ("2026-06-01/2026-06-02", "is not an RFC 3339 instant"),
+        ("R/2026-06-01T08:00:00Z", "is not of the form"),
+    ] {
+        let rejection = campanile_timer::parse_expression(text, "UTC", Default::default()).unwrap_err();
+        assert!(rejection.message.contains(reason), "{text}: {rejection}");
+    }
+}

@@ -1,9 +1,12 @@
 //! Helpers for the table-driven tests: compile one schedule, and list its next times in its own zone.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use campanile_model::{Dst, HttpMethod, HttpTarget, Rejection, Schedule, Target, TaskSpec, Timestamp};
-use campanile_timer::{Anchors, Plan, render};
+use campanile_model::{
+    CalendarRules, CalendarSpec, Dst, HttpMethod, HttpTarget, Rejection, Schedule, Shift, Target, TaskSpec, Timestamp,
+};
+use campanile_timer::{Anchors, Calendar, Calendars, Plan, render};
 
 pub fn instant(text: &str) -> Timestamp {
     text.parse().unwrap_or_else(|error| panic!("{error}"))
@@ -33,6 +36,39 @@ pub fn anchors(at: &str) -> Anchors {
 
 pub fn compile(schedule: Schedule, at: &str) -> Result<Plan, Rejection> {
     Plan::of(&[schedule], anchors(at))
+}
+
+/// Builds a calendar from words such as `weekdays=mon-fri hours=09:00-17:00`.
+pub fn calendar(text: &str) -> Result<Calendar, Rejection> {
+    let mut spec = CalendarSpec::default();
+    for word in text.split_whitespace() {
+        match word.split_once('=').unwrap() {
+            ("time_zone", zone) => spec.time_zone = Some(zone.into()),
+            ("weekdays", days) => spec.weekdays.push(days.into()),
+            ("dates", days) => spec.dates.push(days.into()),
+            ("except_dates", days) => spec.except_dates.push(days.into()),
+            ("hours", hours) => spec.hours.push(hours.into()),
+            ("window", window) => {
+                let (from, until) = window.split_once('/').unwrap();
+                spec.windows.push(campanile_model::TimeWindow { from: instant(from), until: instant(until) });
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+    Calendar::compile(&spec)
+}
+
+/// Limits a schedule by calendars, each named by the text that [`calendar`] builds it from.
+pub fn limited(schedule: Schedule, only_in: &[&str], except_in: &[&str], shift: Option<Shift>) -> Schedule {
+    let names = |texts: &[&str]| -> Vec<String> { texts.iter().map(|text| text.to_string()).collect() };
+    schedule.with_calendars(CalendarRules::new(names(only_in), names(except_in), shift))
+}
+
+/// Compiles a definition whose schedules come from [`limited`].
+pub fn with_calendars(spec: &TaskSpec, created_at: &str) -> Plan {
+    let compiled = |text: &str| (text.to_owned(), Arc::new(calendar(text).unwrap()));
+    let calendars = Calendars { by_name: spec.calendars().into_iter().map(compiled).collect(), ..Calendars::default() };
+    Plan::compile(spec, anchors(created_at)).unwrap().with_calendars(&spec.schedules, &calendars).unwrap()
 }
 
 /// Returns the first `count` occurrences after an instant, as text.

@@ -6,7 +6,7 @@ use crate::{Millis, Next, Reason, RunId, TaskId, Timestamp, Token};
 
 /// A decision about a task's next occurrence. The item is a no-op unless the task is live, has this version, and its
 /// next occurrence is `scheduled_at`.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FireItem {
     pub task: TaskId,
     pub version: u32,
@@ -14,7 +14,11 @@ pub struct FireItem {
     pub decision: Decision,
     /// The following occurrence (after `last`, for a range). `None` finishes the task.
     pub next: Option<Next>,
+    /// For a task that uses calendars: the [`crate::CalendarChange::revision`] that the decision was made from.
+    pub calendars: crate::LogPosition,
 }
+
+crate::internal::codec::extended_layout! { FireItem, [task, version, scheduled_at, decision, next], [calendars] }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Decision {
@@ -26,6 +30,8 @@ pub enum Decision {
         count: u64,
         reason: Reason,
     },
+    /// Nothing is decided. A calendar has changed, and the item's `next` replaces the task's next occurrence.
+    Rearm,
 }
 
 /// The outcome of an attempt. Rejected unless the attempt is the run's current one, is still running, and has this

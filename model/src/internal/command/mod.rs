@@ -8,6 +8,7 @@
 //!
 //! [`Code::Conflict`]: crate::Code::Conflict
 
+mod backfill;
 mod items;
 mod reply;
 mod task;
@@ -22,6 +23,7 @@ use crate::{
     RunId, Secret, ShardId, TaskId, Timestamp, WorkerName, WorkerOrder,
 };
 
+pub use backfill::*;
 pub use items::*;
 pub use reply::*;
 pub use task::*;
@@ -263,6 +265,46 @@ pub enum Command {
     Evaluations {
         items: Vec<(RunId, crate::Evaluation)>,
     },
+    /// Creates or replaces a calendar. The reply counts its versions, and is 0 if nothing changed.
+    PutCalendar {
+        namespace: String,
+        name: String,
+        calendar: Box<crate::CalendarSpec>,
+    },
+    /// Deletes a calendar that no task uses.
+    DeleteCalendar {
+        namespace: String,
+        name: String,
+    },
+    /// Gives some tasks of a changed calendar their new next occurrence. `after` is the last task that was checked, or
+    /// `None` if no task is left. A no-op unless the namespace's calendars are still at `revision`.
+    RearmTasks {
+        namespace: String,
+        calendar: String,
+        revision: crate::LogPosition,
+        items: Vec<FireItem>,
+        after: Option<TaskId>,
+    },
+    /// Starts a backfill. The reply is its id.
+    StartBackfill(Box<StartBackfill>),
+    CancelBackfill {
+        task: TaskName,
+        id: u32,
+    },
+    /// Starts those runs of a task's backfill that its rate allows.
+    AdvanceBackfill {
+        task: TaskId,
+    },
+    /// Adds at most `max_runs` of the runs that finished before level 16 to the run index.
+    IndexRuns {
+        max_runs: u32,
+    },
+    /// Records which set of definition files a queue belongs to.
+    AddQueueToSet {
+        namespace: String,
+        queue: String,
+        set: String,
+    },
 }
 
 impl Command {
@@ -284,6 +326,13 @@ impl Command {
             Self::RaiseLevel { .. } => Level::FIRST,
             Self::ResumeSkipping(_) | Self::ReplaceFileToken { .. } => Level::V16,
             Self::Workflow(_) | Self::Evaluations { .. } => Level::V16,
+            Self::PutCalendar { .. } | Self::DeleteCalendar { .. } | Self::RearmTasks { .. } => Level::V16,
+            Self::StartBackfill(_) | Self::CancelBackfill { .. } | Self::AdvanceBackfill { .. } => Level::V16,
+            Self::IndexRuns { .. } | Self::AddQueueToSet { .. } => Level::V16,
+            Self::PutTask(put) if put.author.is_some() || put.rollback_of.is_some() => Level::V16,
+            Self::PauseTask(PauseTask { author: Some(_), .. }) => Level::V16,
+            Self::ResumeTask(ResumeTask { author: Some(_), .. }) => Level::V16,
+            Self::Complete(complete) if complete.lines.iter().any(|item| item.result.delay().is_some()) => Level::V16,
             Self::PutRole { role, .. } if role.tokens_expire_with_maker => Level::V16,
             Self::PutRole { role, .. } if role.rights.iter().any(|right| right.since() == Level::V16) => Level::V16,
             Self::PutSecret { secret, .. } if !secret.hosts.is_empty() => Level::V16,
@@ -371,6 +420,9 @@ impl Command {
             Self::UseTokens { names } => 2 + names.len(),
             Self::Audit { rows } => 2 + rows.len(),
             Self::TrimAudit { max_rows, .. } => 2 + *max_rows as usize,
+            Self::RearmTasks { items, .. } => 2 + items.len(),
+            Self::AdvanceBackfill { .. } => 4 * crate::BACKFILL_STEP,
+            Self::IndexRuns { max_runs } => 2 + *max_runs as usize,
             Self::PutTask(_)
             | Self::PauseTask(_)
             | Self::ResumeTask(_)
@@ -403,6 +455,11 @@ impl Command {
             | Self::SealTask { .. }
             | Self::RetryNow { .. }
             | Self::ResumeSkipping(_)
+            | Self::PutCalendar { .. }
+            | Self::DeleteCalendar { .. }
+            | Self::StartBackfill(_)
+            | Self::CancelBackfill { .. }
+            | Self::AddQueueToSet { .. }
             | Self::Workflow(_)
             | Self::ReplaceFileToken { .. } => 2,
         }

@@ -2,6 +2,9 @@
 
 use bincode::{Decode, Encode};
 
+use crate::Author;
+use crate::internal::codec::extended_layout;
+
 use crate::{Millis, Next, TaskId, TaskSpec, TaskStatus, Timestamp};
 
 /// A client's reference to a task. A name that parses as a [`TaskId`] is treated as an id.
@@ -18,7 +21,7 @@ pub struct Idempotency {
     pub fingerprint: u128,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PutTask {
     /// An empty name creates a task whose name is its id.
     pub task: TaskName,
@@ -30,7 +33,12 @@ pub struct PutTask {
     pub idempotency: Option<Idempotency>,
     /// Filled in by the leader. For a restored task, the leader receives [`PreparedPut::restored`] here.
     pub prepared: Option<PreparedPut>,
+    pub author: Option<Box<Author>>,
+    /// The earlier version that `spec` was read from.
+    pub rollback_of: Option<u32>,
 }
+
+extended_layout! { PutTask, [task, spec, mode, begins, idempotency, prepared], [author, rollback_of] }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PutMode {
@@ -44,7 +52,7 @@ pub enum PutMode {
     Update,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PreparedPut {
     /// The task and version that had the name when the put was prepared, if any. The put is a conflict if that has
     /// changed.
@@ -60,27 +68,37 @@ pub struct PreparedPut {
     pub period: Option<Millis>,
     /// See [`crate::TaskState::spread`]; an update keeps the task's.
     pub spread: u64,
+    /// See [`crate::FireItem::calendars`].
+    pub calendars: crate::LogPosition,
 }
+
+extended_layout! { PreparedPut, [expected, unchanged, since, next, period, spread], [calendars] }
 
 impl PreparedPut {
     /// Returns the placeholder that passes a restored task's watermark to the leader. If the put creates the task,
     /// occurrences at or before `decided_until` count as already decided.
     pub fn restored(decided_until: Timestamp) -> Self {
-        Self { expected: None, unchanged: false, since: decided_until, next: None, period: None, spread: 0 }
+        Self { since: decided_until, ..Self::default() }
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PauseTask {
     pub task: TaskName,
     pub if_version: Option<u32>,
+    pub author: Option<Box<Author>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+extended_layout! { PauseTask, [task, if_version], [author] }
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResumeTask {
     pub task: TaskName,
     pub if_version: Option<u32>,
+    pub author: Option<Box<Author>>,
 }
+
+extended_layout! { ResumeTask, [task, if_version], [author] }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct DeleteTask {

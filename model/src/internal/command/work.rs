@@ -101,11 +101,18 @@ pub enum Completion {
     Released,
     /// Like `Released`, for a run that the worker has not started even though it sent a heartbeat for it.
     Declined,
+    /// Like `Released`, but the run can be claimed again only after this delay.
+    Postponed(Millis),
 }
 
 impl Completion {
     /// Returns whether the worker released or declined the run.
     pub fn gives_back(&self) -> bool {
-        matches!(self, Self::Released | Self::Declined)
+        matches!(self, Self::Released | Self::Declined | Self::Postponed(_))
+    }
+
+    /// Returns how long a released run must wait.
+    pub fn delay(&self) -> Option<Millis> {
+        if let Self::Postponed(delay) = self { Some(*delay) } else { None }
     }
 }

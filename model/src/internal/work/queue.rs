@@ -18,6 +18,8 @@ use crate::{Millis, Timestamp};
 pub struct Queue {
     pub created_at: Timestamp,
     pub settings: QueueSettings,
+    /// The set of definition files that the queue belongs to.
+    pub set: crate::codec::Marked<Option<String>>,
     /// The number of waiting runs.
     pub waiting: u64,
     /// The number of runs that workers hold.
@@ -45,7 +47,16 @@ impl Versioned for Queue {
 impl Queue {
     pub fn new(now: Timestamp, settings: QueueSettings) -> Self {
         let (bucket, turns) = (Bucket { millionths: 0, at: Timestamp::MIN }, BTreeMap::new());
-        Self { created_at: now, settings, waiting: 0, leased: 0, bucket, turns, wanted: Trailing(None) }
+        Self {
+            created_at: now,
+            settings,
+            set: Default::default(),
+            waiting: 0,
+            leased: 0,
+            bucket,
+            turns,
+            wanted: Trailing(None),
+        }
     }
 
     /// Returns this private queue with the settings and limit state of its shared queue.

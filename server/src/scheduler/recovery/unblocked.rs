@@ -68,7 +68,8 @@ mod tests {
     /// Updates the task `a`, then runs recovery.
     async fn update_and_recover(node: &OneNode, spec: TaskSpec) {
         let (task, mode, begins) = (named("a"), PutMode::Upsert, TaskStatus::Active);
-        let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
+        let put =
+            PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
         node.write(Command::PutTask(Box::new(put))).await;
         recover_runs(&leader_context(node)).await.unwrap();
     }

@@ -103,7 +103,8 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
             return error.into_response();
         }
     };
-    parts.extensions.insert(caller.with_request_info(info.reason.clone(), info.request_id.clone()));
+    let user = audit_header(&parts.headers, USER);
+    parts.extensions.insert(caller.with_request_info(info.reason.clone(), info.request_id.clone(), user));
     let started = api.service.clock.instant();
     let response = next.run(Request::from_parts(parts, body)).await;
     let error_code = response.extensions().get::<Code>().copied();
@@ -225,6 +226,7 @@ impl RequestInfo {
 
 const REASON: &str = "campanile-reason";
 const REQUEST_ID: &str = "x-request-id";
+const USER: &str = "campanile-user";
 
 /// Returns the bearer token (RFC 6750, section 2.1). The scheme is case-insensitive. Two `Authorization` headers give
 /// an empty, invalid token, because a proxy may have checked the other one.

@@ -11,7 +11,7 @@ use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue};
 
 use super::admission;
-use super::extract::{Empty, Params, Segments, body, fingerprint, idempotency_key, reject_conditions};
+use super::extract::{Params, Segments, body, fingerprint, idempotency_key, reject_conditions};
 use super::problem;
 use super::tasks::trace;
 use super::{Api, ServiceResult};
@@ -24,17 +24,25 @@ use crate::service::{BatchItem, Principal, ServiceError, batch_too_long};
 const RESULT_LINE_BYTES: usize = 256;
 const NDJSON: &str = "application/x-ndjson";
 
-/// Creates one task per line. A line is rejected if its name is taken.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BatchParams {
+    #[serde(default)]
+    mode: crate::service::BatchMode,
+}
+
+/// Writes one task per line. By default, a line is rejected if its name is taken.
 #[utoipa::path(post, path = op::CREATE_BATCH.route, operation_id = op::CREATE_BATCH.name, tag = "tasks",
     request_body(content = String, content_type = "application/x-ndjson", description = "One definition per line, with an optional name"),
     params(("ns" = String, Path, description = "Namespace"),
+        ("mode" = Option<String>, Query, description = "`create`; `upsert`, which updates existing tasks too; or `dry_run`, which reports what `upsert` would do"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes the batch safe to retry for 10 minutes: accepted lines are not applied again")),
     responses((status = 200, body = BatchLine, content_type = "application/x-ndjson", description = "One result per line, in order")))]
 pub async fn post(
     State(api): State<Api>,
     caller: Principal,
     Segments(ns): Segments<String>,
-    Params(Empty {}): Params<Empty>,
+    Params(BatchParams { mode }): Params<BatchParams>,
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<Response> {
@@ -46,7 +54,7 @@ pub async fn post(
     let now = api.service.clock.now();
     let namespace = ns.clone();
     let (numbers, items) = api.batches.compute(move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
-    let results = api.service.create_tasks(&caller, &ns, items, trace(&api, &headers)).await?;
+    let results = api.service.create_tasks(&caller, &ns, items, mode, trace(&api, &headers)).await?;
     let results: Vec<_> = numbers.into_iter().zip(results).collect();
     if let Some(rejection) = common_server_error(&results) {
         return Err(ServiceError(rejection.clone()));

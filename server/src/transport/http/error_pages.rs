@@ -16,6 +16,11 @@ macro_rules! pages {
 
 pages! {
     RateLimited => "rate_limited",
+    VersionNotFound => "version_not_found",
+    CalendarNotFound => "calendar_not_found",
+    CalendarInUse => "calendar_in_use",
+    BackfillNotFound => "backfill_not_found",
+    BackfillRunning => "backfill_running",
     SecretNotFound => "secret_not_found",
     SecretsUnavailable => "secrets_unavailable",
     Unauthenticated => "unauthenticated",

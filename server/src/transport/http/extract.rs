@@ -91,13 +91,25 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
     type Rejection = ServiceError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
-        if !decodes_to_utf8(parts.uri.query().unwrap_or_default()) {
+        Self::from_uri(&parts.uri)
+    }
+}
+
+impl<T: DeserializeOwned> Params<T> {
+    /// Parses some of the parameters of a request's query.
+    pub fn parse(query: &str) -> Result<Self, ServiceError> {
+        let uri = format!("/?{query}").parse();
+        Self::from_uri(&uri.map_err(|_| ServiceError::new(Code::InvalidField, "the query is malformed"))?)
+    }
+
+    fn from_uri(uri: &http::Uri) -> Result<Self, ServiceError> {
+        if !decodes_to_utf8(uri.query().unwrap_or_default()) {
             return Err(ServiceError::new(
                 Code::InvalidField,
                 "in the query: the percent-encoded bytes are not valid UTF-8",
             ));
         }
-        let Query(params) = Query::try_from_uri(&parts.uri).map_err(|error| {
+        let Query(params) = Query::try_from_uri(uri).map_err(|error| {
             let message = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
             let message = humanize(&message);
             let code = if message.contains("unknown field") { Code::UnknownField } else { Code::InvalidField };
@@ -115,7 +127,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
                 reason => reason.strip_suffix(", there are no fields").unwrap_or(reason),
             };
             // An unescaped `+` in a UTC offset is decoded as a space.
-            let has_plus = reason.contains("RFC 3339") && parts.uri.query().is_some_and(|query| query.contains('+'));
+            let has_plus = reason.contains("RFC 3339") && uri.query().is_some_and(|query| query.contains('+'));
             let hint = if has_plus { "; in a URL, + is written %2B" } else { "" };
             let rejection = Rejection::new(code, format!("in the query: {reason}{hint}"));
             ServiceError(match field {

@@ -4,17 +4,22 @@
 //! A handler only parses the request, calls the [`Service`] and builds the response.
 
 mod access;
+mod activity;
 mod admission;
 pub mod auth_layer;
+mod backfills;
 mod batch;
 mod batch_items;
+mod calendars;
 mod cluster;
 mod csrf;
 mod error_pages;
 mod events;
 mod extract;
+mod filters;
 mod forwarded;
 mod health;
+mod history;
 mod logs;
 mod namespaces;
 pub mod openapi;

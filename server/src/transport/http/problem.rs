@@ -60,6 +60,9 @@ pub fn status(code: Code) -> StatusCode {
         | Code::RoleNotFound
         | Code::SecretNotFound
         | Code::StepNotFound
+        | Code::VersionNotFound
+        | Code::CalendarNotFound
+        | Code::BackfillNotFound
         | Code::LogNotFound => StatusCode::NOT_FOUND,
         Code::EventsGone => StatusCode::GONE,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -82,6 +85,8 @@ pub fn status(code: Code) -> StatusCode {
         | Code::RunLive
         | Code::NotAWorkflow
         | Code::SignalRefused
+        | Code::CalendarInUse
+        | Code::BackfillRunning
         | Code::NoDeadLetter
         | Code::Deduplicated => StatusCode::CONFLICT,
         Code::VersionMismatch => StatusCode::PRECONDITION_FAILED,
@@ -145,6 +150,11 @@ fn title(code: Code) -> &'static str {
         Code::RunLive => "The run has not finished",
         Code::NotAWorkflow => "The run is not a workflow run",
         Code::StepNotFound => "No such step",
+        Code::VersionNotFound => "The task's history does not have the version",
+        Code::CalendarNotFound => "The calendar does not exist",
+        Code::CalendarInUse => "A task still uses the calendar",
+        Code::BackfillNotFound => "The backfill does not exist",
+        Code::BackfillRunning => "The task already has a running backfill",
         Code::SignalRefused => "The step does not take this signal",
         Code::NoDeadLetter => "The run is not a dead letter",
         Code::Deduplicated => "Another run holds the dedup key",

@@ -6,7 +6,10 @@ use axum::handler::Handler;
 use axum::routing::{MethodFilter, on};
 use http::Method;
 
-use super::{Api, access, batch, cluster, events, health, logs, namespaces, runs, secrets, tasks, work, workflows};
+use super::{
+    Api, access, activity, backfills, batch, calendars, cluster, events, health, history, logs, namespaces, runs,
+    secrets, tasks, work, workflows,
+};
 use crate::service::operations::{self as op, Operation};
 
 macro_rules! handlers {
@@ -44,9 +47,25 @@ handlers! {
         RESUME_TASK => tasks::resume,
         TRIGGER_TASK => tasks::trigger,
         PREVIEW_TASK => tasks::preview,
+        LIST_VERSIONS => history::versions,
+        GET_VERSION => history::version,
+        ROLLBACK_TASK => history::rollback,
+        LIST_PAUSES => history::pauses,
+        LIST_BACKFILLS => backfills::list,
+        START_BACKFILL => backfills::start,
+        PREVIEW_BACKFILL => backfills::preview,
+        CANCEL_BACKFILL => backfills::cancel,
         LIST_RUNS => runs::list,
         GET_LEDGER => runs::ledger,
         PREVIEW => tasks::preview_definition,
+        LIST_CALENDARS => calendars::list,
+        GET_CALENDAR => calendars::get,
+        PUT_CALENDAR => calendars::put,
+        DELETE_CALENDAR => calendars::delete,
+        FORECAST => activity::forecast,
+        LIST_OUTAGES => activity::outages,
+        FIND_RUNS => activity::runs,
+        COUNT_RUNS => activity::counts,
         RUN_EVENTS => events::follow,
         GET_RUN => runs::get,
         RUN_PARTS => runs::parts,

@@ -12,9 +12,10 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Deserialize;
 
 use super::extract::{
-    self, Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, if_match, page_position,
-    page_size, page_token, put_mode, read_json, reject_conditions,
+    self, Empty, NoBody, Params, ResourcePath, Segments, body, idempotency, if_match, page_position, page_size,
+    page_token, put_mode, read_json, reject_conditions,
 };
+use super::filters::Labelled;
 use super::{Api, ServiceResult};
 use crate::definition::{self};
 use crate::service::operations as op;
@@ -38,8 +39,12 @@ pub async fn put(
     let task = path.task();
     let mode = put_mode(&headers, if_version(&api, &task, &headers).await?)?;
     let definition = read_definition(&api, body(request, op::PUT_TASK.body_bytes).await?).await?;
-    write_task(&api, &caller, PutRequest { task, definition, mode, idempotency: None, trace: trace(&api, &headers) })
-        .await
+    write_task(
+        &api,
+        &caller,
+        PutRequest { task, definition, mode, idempotency: None, trace: trace(&api, &headers), rollback_of: None },
+    )
+    .await
 }
 
 /// Creates a task. A task without a name is addressed by its id.
@@ -64,7 +69,7 @@ pub async fn post(
     definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
     let task = TaskName { namespace: ns, name: definition.name.clone().unwrap_or_default() };
     let (mode, trace) = (PutMode::Create, trace(&api, &headers));
-    write_task(&api, &caller, PutRequest { task, definition, mode, idempotency, trace }).await
+    write_task(&api, &caller, PutRequest { task, definition, mode, idempotency, trace, rollback_of: None }).await
 }
 
 /// Parses a definition. A large one, such as a workflow of many steps, is parsed off the threads that serve requests.
@@ -80,7 +85,7 @@ async fn read_definition(api: &Api, bytes: bytes::Bytes) -> ServiceResult<defini
 
 /// Returns the version that a write is conditional on. If `If-Match` lists several, picks the task's current version
 /// when it is among them, and otherwise the first.
-async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> ServiceResult<Option<u32>> {
+pub(super) async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> ServiceResult<Option<u32>> {
     let allowed = if_match(headers)?;
     if allowed.len() > 1 {
         api.service.barrier(Consistency::Linearizable).await?;
@@ -119,18 +124,34 @@ fn set_etag(response: &mut Response, version: u32) {
     }
 }
 
+/// The extra that a response may have. It is left out by default, because earlier clients reject unknown fields.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Include {
+    Status,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GetParams {
+    include: Option<Include>,
+    #[serde(default)]
+    consistency: Consistency,
+}
+
 /// Reads a task.
 #[utoipa::path(get, path = op::GET_TASK.route, operation_id = op::GET_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
+        ("include" = Option<String>, Query, description = "`status` adds the last result, the last success and the consecutive failures"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = TaskView), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<ResourcePath>,
-    Params(params): Params<ReadParams>,
+    Params(params): Params<GetParams>,
 ) -> ServiceResult<Response> {
-    let task = api.service.get_task(&caller, &path.task(), params.consistency).await?;
+    let task = api.service.get_task(&caller, &path.task(), params.include.is_some(), params.consistency).await?;
     let version = task.version;
     let mut response = Json(task).into_response();
     set_etag(&mut response, version);
@@ -144,7 +165,10 @@ pub struct ListParams {
     state: Option<StateFilter>,
     due_after: Option<Timestamp>,
     due_before: Option<Timestamp>,
-    label: Option<String>,
+    search: Option<String>,
+    #[serde(default)]
+    failing: bool,
+    include: Option<Include>,
     limit: Option<usize>,
     page_token: Option<String>,
     #[serde(default)]
@@ -177,43 +201,46 @@ impl From<StateFilter> for TaskStatus {
         ("state" = Option<String>, Query, description = "active, paused or finished"),
         ("due_after" = Option<String>, Query, description = "Next occurrence due at or after this time"),
         ("due_before" = Option<String>, Query, description = "Next occurrence due before this time"),
-        ("label" = Option<String>, Query, description = "key=value. The tasks of fanned-out parts are listed only with a label or prefix filter"),
+        ("search" = Option<String>, Query, description = "Names that contain this, in any case"),
+        ("failing" = Option<bool>, Query, description = "Only tasks with a failed run and no success since"),
+        ("label" = Option<String>, Query, description = "key=value. If it is repeated, all must match. The tasks of fanned-out parts are listed only with a label or prefix filter"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
+        ("include" = Option<String>, Query, description = "`status` adds the last result, the last success and the consecutive failures"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Page<TaskView>)))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
     Segments(ns): Segments<String>,
-    Params(params): Params<ListParams>,
+    Labelled(params, labels): Labelled<ListParams>,
 ) -> ServiceResult<Json<Page<TaskView>>> {
-    let label = params
-        .label
-        .as_deref()
-        .map(|label| {
-            label
-                .split_once('=')
-                .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .ok_or_else(|| ServiceError::field(Code::InvalidField, "label", "a label filter must be key=value"))
-        })
-        .transpose()?;
-    let list = format!(
+    // Newer filters only append to this text, so that nodes of the last release accept this build's page tokens.
+    let mut texts = labels.iter().map(|(key, value)| format!("{key}={value}"));
+    let mut list = format!(
         "tasks/{ns}?{:?}{:?}{:?}{:?}{:?}",
-        params.prefix, params.state, params.due_after, params.due_before, params.label
+        params.prefix,
+        params.state,
+        params.due_after,
+        params.due_before,
+        texts.next()
     );
+    list.extend(texts.chain(params.search.clone()).map(|text| format!("{text:?}")));
+    list.push_str(if params.failing { "failing" } else { "" });
     let query = TaskQuery {
-        exclude_parts: label.is_none() && params.prefix.is_none(),
+        name_part: params.search.unwrap_or_default().to_ascii_lowercase(),
+        failing: params.failing,
+        exclude_parts: labels.is_empty() && params.prefix.is_none(),
         name_prefix: params.prefix.unwrap_or_default(),
         status: params.state.map(TaskStatus::from),
         due_from: params.due_after,
         due_until: params.due_before,
-        label,
+        labels,
         max: page_size(params.limit),
         after: page_position(&list, params.page_token.as_deref())?,
         namespace: ns,
     };
-    let (items, next) = api.service.list_tasks(&caller, query, params.consistency).await?;
+    let (items, next) = api.service.list_tasks(&caller, query, params.include.is_some(), params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
@@ -269,7 +296,7 @@ pub async fn pause(
 ) -> ServiceResult<Json<TaskWritten>> {
     reject_conditions(&headers, &["If-None-Match"])?;
     let task = path.task();
-    let pause = PauseTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await? };
+    let pause = PauseTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await?, author: None };
     api.service.pause_task(&caller, pause).await.map(Json)
 }
 
@@ -296,7 +323,7 @@ pub async fn resume(
 ) -> ServiceResult<Json<TaskWritten>> {
     reject_conditions(&headers, &["If-None-Match"])?;
     let task = path.task();
-    let resume = ResumeTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await? };
+    let resume = ResumeTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await?, author: None };
     api.service.resume_task(&caller, resume, skip).await.map(Json)
 }
 

@@ -136,19 +136,26 @@ pub async fn get_queue(
     api.service.get_queue(&caller, &ns, &name, params.consistency).await.map(Json)
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PutQueueParams {
+    set: Option<String>,
+}
+
 /// Creates a queue or replaces its settings. Omitted settings take their defaults.
 #[utoipa::path(put, path = op::PUT_QUEUE.route, operation_id = op::PUT_QUEUE.name, tag = "work", request_body = QueueSettings,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
+        ("set" = Option<String>, Query, description = "Adds the queue to this set of definition files")),
     responses((status = 200, body = QueueView)))]
 pub async fn put_queue(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<ResourcePath>,
-    Params(Empty {}): Params<Empty>,
+    Params(PutQueueParams { set }): Params<PutQueueParams>,
     request: Body,
 ) -> ServiceResult<Json<QueueView>> {
     let (ns, name) = path.parts();
-    api.service.put_queue(&caller, ns, name, json(request, &QUEUE_READ_ONLY_FIELDS).await?).await.map(Json)
+    api.service.put_queue(&caller, ns, name, json(request, &QUEUE_READ_ONLY_FIELDS).await?, set).await.map(Json)
 }
 
 /// Deletes a queue that has no waiting or leased runs.

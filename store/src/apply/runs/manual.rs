@@ -50,7 +50,8 @@ impl Apply<'_> {
         }
         task.triggers += 1;
         let now = self.time;
-        let started = self.start_run(&mut task, now, now, origin, start == OverlapDecision::Buffer, input)?;
+        let scheduled_at = input.scheduled_at.unwrap_or(now);
+        let started = self.start_run(&mut task, scheduled_at, now, origin, start == OverlapDecision::Buffer, input)?;
         self.save_task(&task);
         Ok(Reply::Run(started))
     }

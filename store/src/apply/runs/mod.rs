@@ -6,6 +6,7 @@
 
 pub(crate) mod attempts;
 mod dead_letters;
+mod index;
 pub(crate) mod manual;
 mod on_end;
 mod outcomes;
@@ -49,6 +50,8 @@ pub(super) struct RunInput {
     /// For a workflow: the version to run and its policy, instead of the task's current ones.
     pub version: Option<(u32, Box<RunPolicy>)>,
     pub workflow: WorkflowStart,
+    /// For a backfill: the past occurrence that the run is for.
+    pub scheduled_at: Option<Timestamp>,
 }
 
 /// What distinguishes one new run from another. See [`Apply::new_run`].
@@ -72,6 +75,13 @@ impl RunInput {
         }
         flow.filter(|flow| *flow != RunPolicy::default())
     }
+}
+
+/// The reason of a pause that a receiver has caused. Like the other reason, it is stored.
+const GONE: &str = "the receiver answered 410 Gone";
+
+fn paused_by_cluster(reason: String) -> campanile_model::Author {
+    campanile_model::Author { name: "cluster".into(), from: None, reason: Some(reason) }
 }
 
 /// Whether another run may be added to the task's list of live runs. Only `allow` and `skip` need a cap: the other
@@ -298,6 +308,7 @@ impl Apply<'_> {
             self.restore_dead_letter(&run, namespace)?;
         }
         schema::move_finished_run(self.overlay, &run);
+        self.index_ended_run(&run, namespace)?;
         self.update_counts(namespace, |counts| counts.live_runs -= 1);
         self.emit_run_changed(&run);
         self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });
@@ -354,12 +365,15 @@ impl Apply<'_> {
         if run.state == RunState::Missed {
             sometimes!(RunMissed);
             task.tally.add(Reason::NotStarted, 1);
-            self.save_task(&task);
         }
+        let is_recorded = self.record_result(&mut task, run);
         if gone {
             self.pause_parent_task(run)?;
         }
         if !task.tracks_runs() && !gone {
+            if is_recorded || run.state == RunState::Missed {
+                self.save_task(&task);
+            }
             return Ok(());
         }
         task.live.retain(|id| *id != run.id);
@@ -386,7 +400,8 @@ impl Apply<'_> {
         }
         let limit_met = task.pause_on_failure.is_some_and(|limit| task.failures >= limit);
         if task.status == TaskStatus::Active && (gone || limit_met) {
-            self.set_paused(task)?;
+            let reason = if gone { GONE.into() } else { format!("{} runs in a row have failed", task.failures) };
+            self.set_paused(task, Some(&paused_by_cluster(reason)))?;
         }
         Ok(())
     }

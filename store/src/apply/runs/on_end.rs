@@ -124,9 +124,17 @@ impl Apply<'_> {
         let task = TaskName { namespace: namespace.to_owned(), name: String::new() };
         let (mode, begins) = (PutMode::Create, TaskStatus::Active);
         let next = Some(Next { scheduled_at: self.time, due_at: self.time });
-        let prepared =
-            PreparedPut { expected: None, unchanged: false, since: self.time, next, period: None, spread: 0 };
-        let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
+        let prepared = PreparedPut {
+            expected: None,
+            unchanged: false,
+            since: self.time,
+            next,
+            period: None,
+            spread: 0,
+            calendars: Default::default(),
+        };
+        let put =
+            PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
         self.create_task(&put, &prepared).id
     }
 

@@ -158,7 +158,7 @@ impl Apply<'_> {
         if id != part.task
             && let Some(mut task) = schema::task(&self.read(), id)?.filter(is_current)
         {
-            self.set_paused(&mut task)?;
+            self.set_paused(&mut task, Some(&super::paused_by_cluster(super::GONE.into())))?;
             self.save_task(&task);
         }
         Ok(())
@@ -200,10 +200,26 @@ impl Apply<'_> {
             return Ok(task);
         }
         let name = TaskName { namespace: task.namespace.clone(), name: String::new() };
-        let put =
-            PutTask { task: name, spec, mode: PutMode::Update, begins: task.status, idempotency: None, prepared: None };
+        let put = PutTask {
+            task: name,
+            spec,
+            mode: PutMode::Update,
+            begins: task.status,
+            idempotency: None,
+            prepared: None,
+            author: None,
+            rollback_of: None,
+        };
         let TaskState { since, spread, .. } = task;
-        let prepared = PreparedPut { expected: None, unchanged: false, since, next: None, period: None, spread };
+        let prepared = PreparedPut {
+            expected: None,
+            unchanged: false,
+            since,
+            next: None,
+            period: None,
+            spread,
+            calendars: Default::default(),
+        };
         self.update_task(&mut task, &put, &prepared)?;
         Ok(task)
     }

@@ -35,7 +35,13 @@ impl Apply<'_> {
             sometimes!(FireWasNoOp);
             return Ok(false);
         };
-        if next.due_at > self.time && !planted!(EarlyFire) {
+        if !self.has_calendar_revision(&task.namespace, item.calendars)? {
+            // A calendar has changed since the decision, so the leader must decide again.
+            sometimes!(CalendarChangedMeanwhile);
+            self.arm_task_timer(&task);
+            return Ok(false);
+        }
+        if next.due_at > self.time && item.decision != Decision::Rearm && !planted!(EarlyFire) {
             // The leader's clock was ahead of log time. The timer's row is still in the time index.
             let timer = TaskTimer::of(&task, next);
             self.emit(Effect::TaskArmed { task: task.id, wake_at: next.due_at, timer });
@@ -53,8 +59,11 @@ impl Apply<'_> {
             Decision::Lapse { last, count, reason } => {
                 self.record_skipped(&mut task, scheduled_at, last, count, reason)?;
             }
+            Decision::Rearm => {
+                sometimes!(TaskRearmed);
+            }
         }
-        task.decided_until = last_decided(item);
+        task.decided_until = last_decided(item, &task);
         task.next = item.next.filter(|_| task.remaining != Some(0));
         match task.next {
             Some(_) => self.arm_task_timer(&task),
@@ -82,9 +91,10 @@ impl Apply<'_> {
     }
 }
 
-/// Returns the last occurrence that the item decides.
-fn last_decided(item: &FireItem) -> Timestamp {
+/// Returns the last occurrence that is decided after the item.
+fn last_decided(item: &FireItem, task: &TaskState) -> Timestamp {
     match item.decision {
+        Decision::Rearm => task.decided_until,
         Decision::Fire => item.scheduled_at,
         Decision::Lapse { last, .. } => last,
     }
@@ -94,14 +104,15 @@ fn last_decided(item: &FireItem) -> Timestamp {
 fn is_applicable(item: &FireItem, task: &TaskState, next: Next) -> bool {
     let status = match item.decision {
         Decision::Lapse { reason: Reason::Paused, .. } => TaskStatus::Paused,
+        Decision::Rearm => task.status,
         _ if planted!(PausedFires) => task.status,
         _ => TaskStatus::Active,
     };
-    let last = last_decided(item);
+    let last = last_decided(item, task);
     let is_nonempty = !matches!(item.decision, Decision::Lapse { count: 0, .. });
     (task.status, next.scheduled_at) == (status, item.scheduled_at)
         && task.version == item.version
-        && last >= item.scheduled_at
+        && (last >= item.scheduled_at || item.decision == Decision::Rearm)
         && is_nonempty
         && item.next.is_none_or(|next| next.scheduled_at > last)
 }

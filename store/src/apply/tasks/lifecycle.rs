@@ -20,14 +20,15 @@ impl Apply<'_> {
             TaskStatus::Active | TaskStatus::Deleted => {}
         }
         self.check_nothing_due(&task)?;
-        let cancelled = self.set_paused(&mut task)?;
+        let cancelled = self.set_paused(&mut task, pause.author.as_deref())?;
         self.save_task(&task);
         Ok(self.task_reply(&task, TaskChange::Paused, cancelled))
     }
 
     /// Pauses the task: from now on its occurrences are skipped, or held if it is a one-shot. Cancels its buffered runs
     /// and returns their number.
-    pub fn set_paused(&mut self, task: &mut TaskState) -> ApplyResult<u32> {
+    pub fn set_paused(&mut self, task: &mut TaskState, author: Option<&campanile_model::Author>) -> ApplyResult<u32> {
+        self.record_pause(task, author)?;
         let cancelled = self.cancel_buffered_runs(task)?;
         task.status = TaskStatus::Paused;
         task.open_line = None;
@@ -59,6 +60,7 @@ impl Apply<'_> {
         } else if let Some(held) = task.overdue_held(self.level(), self.time) {
             task.next = Some(Next { due_at: self.time, ..held });
         }
+        self.record_resume(&task, resume.author.as_deref())?;
         task.status = TaskStatus::Active;
         task.open_line = None;
         task.failures = 0;
@@ -91,6 +93,8 @@ impl Apply<'_> {
             cancelled = self.cancel_buffered_runs(&mut task)?;
         }
         schema::delete_task_name(self.overlay, &task);
+        self.release_calendars(&task)?;
+        self.stop_backfill(&task)?;
         self.update_counts(&task.namespace, |counts| counts.tasks -= 1);
         task.status = TaskStatus::Deleted;
         task.next = None;
@@ -204,8 +208,8 @@ mod tests {
         let id = m.create("a", recurring(), next(60));
         let commands = |if_version: Option<u32>| {
             [
-                Command::PauseTask(PauseTask { task: named("a"), if_version }),
-                Command::ResumeTask(ResumeTask { task: named("a"), if_version }),
+                Command::PauseTask(PauseTask { task: named("a"), if_version, author: None }),
+                Command::ResumeTask(ResumeTask { task: named("a"), if_version, author: None }),
                 Command::DeleteTask(DeleteTask { task: named("a"), if_version, cancel_runs: false }),
             ]
         };

@@ -1,6 +1,9 @@
 //! Commands on tasks: definitions and their versions, fires, the ledger and operators' actions.
 
+pub(crate) mod backfills;
+mod calendars;
 mod fire;
+mod history;
 pub(crate) mod idempotency;
 mod ledger;
 pub(crate) mod lifecycle;

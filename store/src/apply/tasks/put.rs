@@ -33,7 +33,8 @@ impl Apply<'_> {
         let Some(prepared) = &put.prepared else {
             return reject(Code::Conflict, "the leader did not prepare the write; try again");
         };
-        let is_current = prepared.expected == current.as_ref().map(|task| (task.id, task.version));
+        let is_current = prepared.expected == current.as_ref().map(|task| (task.id, task.version))
+            && self.has_calendar_revision(namespace, prepared.calendars)?;
         if !is_current {
             return reject(
                 Code::Conflict,
@@ -104,6 +105,7 @@ impl Apply<'_> {
             last_ended: self.time,
             one_shot_run: None,
             open_line: None,
+            history: Default::default(),
             lines: 0,
             version_lines: 0,
             tally: Tally::default(),
@@ -113,6 +115,7 @@ impl Apply<'_> {
         };
         schema::put_task_name(self.overlay, &task);
         self.update_counts(&task.namespace, |counts| counts.tasks += 1);
+        self.record_version(&mut task, put);
         self.set_version(&mut task, put, prepared);
         task
     }
@@ -139,7 +142,11 @@ impl Apply<'_> {
         }
         let cancelled = self.cancel_buffered_runs(task)?;
         self.move_one_shot_to_ledger(task);
+        self.release_calendars(task)?;
+        self.record_version(task, put);
         self.supersede_version(task)?;
+        let kept = put.spec.keep_versions.unwrap_or(limits::VERSIONS_DEFAULT).max(1);
+        self.drop_versions(task, (task.version + 2).saturating_sub(kept))?;
         if put.spec.tracks_runs() && !task.tracks_runs() {
             // Track the runs that are already live, whichever version fired them.
             task.live = self.find_live_runs(task, knob!(TrackedRuns, limits::TRACKED_RUNS))?;
@@ -173,6 +180,7 @@ impl Apply<'_> {
             task.live.clear();
         }
         schema::put_spec(self.overlay, task.id, task.version, spec);
+        self.set_calendar_user(task, spec, true);
 
         // The schedules have no occurrence left. A task without schedules stays active for manual runs.
         let exhausted = task.next.is_none() && !spec.schedules.is_empty();

@@ -1,5 +1,6 @@
 //! Reference counting of task definitions. A version is kept while it is current or while a ledger entry refers to it,
-//! because a run finishes under the definition that fired it.
+//! because a run finishes under the definition that fired it. The task's history may keep the definition for longer,
+//! but not its compiled workflow.
 //!
 //! Ledger entries are counted per version, so that nothing has to be scanned. The count of the current version is in
 //! the task's row, which a fire writes anyway. The count of a superseded version has a row of its own.
@@ -22,7 +23,9 @@ impl Apply<'_> {
     }
 
     pub fn delete_current_version(&mut self, task: &TaskState) -> StoreResult<()> {
-        schema::delete_spec(self.overlay, task.id, task.version);
+        if !task.history.keeps(task.version) {
+            schema::delete_spec(self.overlay, task.id, task.version);
+        }
         if task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
             schema::delete_graph(self.base, self.overlay, (task.id, task.version))?;
         }
@@ -48,7 +51,10 @@ impl Apply<'_> {
         }
         match schema::required_version_refs(&self.read(), task.id, version)? - 1 {
             0 => {
-                schema::delete_version(self.overlay, task.id, version);
+                schema::delete_version_refs(self.overlay, task.id, version);
+                if !task.history.keeps(version) {
+                    schema::delete_spec(self.overlay, task.id, version);
+                }
                 schema::delete_graph(self.base, self.overlay, (task.id, version))?;
             }
             entries => schema::put_version_refs(self.overlay, task.id, version, entries),
@@ -63,6 +69,10 @@ mod tests {
 
     use crate::apply::testing::*;
 
+    fn without_history(spec: TaskSpec) -> TaskSpec {
+        TaskSpec { keep_versions: Some(1), ..spec }
+    }
+
     /// Returns the versions of a task that are still stored.
     fn stored_versions(m: &Machine, id: TaskId) -> Vec<u32> {
         let newest = m.view().task(id).unwrap().map_or(99, |task| task.version);
@@ -72,9 +82,9 @@ mod tests {
     #[test]
     fn unreferenced_version_is_deleted_on_update() {
         let mut m = Machine::new();
-        let id = m.create("a", recurring(), next(60));
+        let id = m.create("a", without_history(recurring()), next(60));
         for secs in 61..90 {
-            m.put("a", recurring(), next(secs));
+            m.put("a", without_history(recurring()), next(secs));
         }
         assert_eq!(stored_versions(&m, id), [30]);
     }
@@ -82,14 +92,14 @@ mod tests {
     #[test]
     fn version_is_kept_while_a_ledger_entry_refers_to_it() {
         let mut m = Machine::new();
-        let id = m.create("a", recurring(), next(60));
+        let id = m.create("a", without_history(recurring()), next(60));
         let first = m.fire(id, next(120)).unwrap();
-        m.put("a", recurring(), next(121));
+        m.put("a", without_history(recurring()), next(121));
         m.decide(id, Decision::Lapse { last: at(121), count: 1, reason: Reason::PolicySkip }, next(180));
         m.decide(id, Decision::Lapse { last: at(180), count: 1, reason: Reason::PolicySkip }, next(240));
-        m.put("a", recurring(), next(241));
+        m.put("a", without_history(recurring()), next(241));
         let trigger = m.trigger("a");
-        m.put("a", recurring(), next(242));
+        m.put("a", without_history(recurring()), next(242));
         assert_eq!(stored_versions(&m, id), [1, 2, 3, 4]);
         let trim = |max_lines| Command::TrimLedger { task: id, before: at(9999), max_lines };
         m.run(trim(9));
@@ -109,13 +119,13 @@ mod tests {
     #[test]
     fn a_one_shot_keeps_the_version_that_fired_it() {
         let mut m = Machine::new();
-        let id = m.create("a", one_shot(10), next(10));
+        let id = m.create("a", without_history(one_shot(10)), next(10));
         let first = m.fire(id, None).unwrap();
         m.outcome(first, Outcome::Succeeded);
-        m.put("a", one_shot(20), next(20));
+        m.put("a", without_history(one_shot(20)), next(20));
         assert_eq!(stored_versions(&m, id), [1, 2]);
         let second = m.fire(id, None).unwrap();
-        m.put("a", recurring(), next(60));
+        m.put("a", without_history(recurring()), next(60));
         assert_eq!(stored_versions(&m, id), [1, 2, 3]);
         m.outcome(second, Outcome::Succeeded);
         m.run(Command::TrimLedger { task: id, before: at(9999), max_lines: 9 });

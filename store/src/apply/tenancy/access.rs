@@ -26,6 +26,7 @@ fn is_worth_auditing(command: &Command, reply: &Reply) -> bool {
         Reply::Namespace(change) => {
             *change != NamespaceChange::Unchanged && !matches!(command, Command::FinishNamespace { .. })
         }
+        Reply::Lines { done: 0 } => !matches!(command, Command::PutCalendar { .. }),
         _ => true,
     }
 }
@@ -336,7 +337,11 @@ impl Apply<'_> {
             }
         }
         if done > 0 {
-            self.recompile_workflow((task, version), &spec)?;
+            // A version that only the history keeps has no compiled workflow.
+            let is_current = schema::task(&self.read(), task)?.is_some_and(|task| task.version == version);
+            if is_current || schema::has_version_refs(&self.read(), task, version)? {
+                self.recompile_workflow((task, version), &spec)?;
+            }
             schema::put_spec(self.overlay, task, version, &spec);
         }
         Ok(Reply::Lines { done })

@@ -35,7 +35,7 @@ fn audit(m: &Machine) -> Vec<(String, String, String, Option<Code>)> {
 fn audit_records_callers_changes_and_rejections() {
     let mut m = Machine::new();
     m.create("a", manual_task(), None);
-    let pause = |name: &str| Command::PauseTask(PauseTask { task: named(name), if_version: None });
+    let pause = |name: &str| Command::PauseTask(PauseTask { task: named(name), if_version: None, author: None });
     m.run(as_actor("token:ci", pause("a")));
     m.run(as_actor("token:ci", pause("a")));
     m.run(as_actor("token:ci", pause("b")));
@@ -74,7 +74,7 @@ fn repeated_request_is_audited_once() {
 fn no_ops_are_not_audited() {
     let mut m = Machine::new();
     m.create("a", manual_task(), None);
-    let pause = || Command::PauseTask(PauseTask { task: named("a"), if_version: None });
+    let pause = || Command::PauseTask(PauseTask { task: named("a"), if_version: None, author: None });
     m.run_all(vec![as_actor("token:ci", pause()), as_actor("token:ci", pause())]);
     assert_eq!(audit(&m).len(), 1);
 }

@@ -113,7 +113,7 @@ impl Apply<'_> {
         }
         let position = Some(self.next_log_position());
         let row = Namespace { place: position, ..Namespace::new(self.time, Counts::default()) };
-        let namespace = CachedNamespace { row, changed: true, run_keys: RunKeyCounts::default() };
+        let namespace = CachedNamespace { row, changed: true, run_counts: None, run_keys: RunKeyCounts::default() };
         self.cached.namespaces.insert(name.to_owned(), namespace);
         Ok(Reply::Namespace(NamespaceChange::Created))
     }
@@ -159,6 +159,10 @@ impl Apply<'_> {
         self.delete_namespace_queues(name);
         self.remove_namespace_grants(name)?;
         self.delete_namespace_secrets(name)?;
+        if self.level() >= Level::V16 {
+            schema::delete_namespace_calendars(self.overlay, self.partition, name);
+            schema::delete_minute_counts(self.overlay, self.partition, name);
+        }
         self.cached.namespaces.remove(name);
         schema::delete_namespace(self.overlay, self.partition, name);
         Ok(Reply::Namespace(NamespaceChange::Deleted))
@@ -194,6 +198,9 @@ impl Apply<'_> {
         }
         self.cached.globals.level = to;
         self.overlay.level = to;
+        if to == Level::V16 {
+            self.start_indexing()?;
+        }
         Ok(Reply::Lines { done: 1 })
     }
 }
@@ -254,8 +261,8 @@ mod tests {
         let task = || TaskName { namespace: namespace(), name: "a".into() };
         let by = || WorkerName { namespace: namespace(), name: "w".into() };
         let commands = [
-            Command::PauseTask(PauseTask { task: task(), if_version: None }),
-            Command::ResumeTask(ResumeTask { task: task(), if_version: None }),
+            Command::PauseTask(PauseTask { task: task(), if_version: None, author: None }),
+            Command::ResumeTask(ResumeTask { task: task(), if_version: None, author: None }),
             Command::DeleteTask(DeleteTask { task: task(), if_version: None, cancel_runs: false }),
             Command::TriggerTask(TriggerTask { task: task(), idempotency: idempotency() }),
             Command::StartRun(Box::new(StartRun {

@@ -25,7 +25,18 @@ fn recode<T: Versioned>(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Every versioned type of this crate and of the model.
-const TYPES: [Recode; 31] = [
+const TYPES: [Recode; 42] = [
+    recode::<campanile_model::VersionRecord>,
+    recode::<campanile_model::Pauses>,
+    recode::<campanile_model::Outages>,
+    recode::<campanile_model::MinuteCounts>,
+    recode::<campanile_model::CalendarRow>,
+    recode::<campanile_model::CalendarChange>,
+    recode::<campanile_model::Backfills>,
+    recode::<schema::BackfillTimer>,
+    recode::<schema::BackfillTimes>,
+    recode::<schema::RearmCursor>,
+    recode::<schema::IndexCursor>,
     recode::<campanile_model::GraphHeader>,
     recode::<campanile_model::CompiledStep>,
     recode::<campanile_model::Edges>,
@@ -97,6 +108,12 @@ fn recoder_for(family: Family, key: &[u8]) -> Recode {
         (schema::IDEM, _) => recode::<IdempotencyRow>,
         (schema::IDEM_EXPIRY, _) => |bytes| Some(bytes.to_vec()),
         (schema::TOKEN_REPLACEMENTS, _) => recode::<campanile_model::Replacement>,
+        (schema::HISTORY, [_]) => recode::<campanile_model::Outages>,
+        (schema::HISTORY, key) if key.len() == 8 => recode::<campanile_model::Pauses>,
+        (schema::HISTORY, _) => recode::<campanile_model::VersionRecord>,
+        (schema::RUN_INDEX, [_, 0]) => recode::<schema::IndexCursor>,
+        (schema::RUN_INDEX, [_, 1, ..]) => recode::<campanile_model::MinuteCounts>,
+        (schema::RUN_INDEX, _) => |bytes| Some(bytes.to_vec()),
         (schema::NODES, _) => recode::<NodeState>,
         (schema::NAMESPACES, _) => recode::<Namespace>,
         (family, _) => panic!("no decoder for column family {}", family.name),

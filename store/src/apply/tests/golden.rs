@@ -100,6 +100,11 @@ impl Transcript {
                     schema::IDEM => (escaped(&key), row_text::<IdempotencyRow>(&value)),
                     schema::TOKEN_REPLACEMENTS => (escaped(&key), row_text::<campanile_model::Replacement>(&value)),
                     schema::IDEM_EXPIRY => (hex(&key), String::new()),
+                    schema::HISTORY if key.len() == 1 => (hex(&key), row_text::<Outages>(&value)),
+                    schema::HISTORY if key.len() == 8 => (hex(&key), row_text::<Pauses>(&value)),
+                    schema::HISTORY => (hex(&key), row_text::<VersionRecord>(&value)),
+                    schema::RUN_INDEX if key[1] == 1 => (escaped(&key), row_text::<MinuteCounts>(&value)),
+                    schema::RUN_INDEX => (hex(&key), hex(&value)),
                     schema::NAMESPACES => (escaped(&key), row_text::<Namespace>(&value)),
                     _ => (hex(&key), row_text::<NodeState>(&value)),
                 };
@@ -217,7 +222,7 @@ fn record_transcript() -> Transcript {
     t.step(
         "A pause conflicts with an occurrence that is due",
         5001,
-        vec![Command::PauseTask(PauseTask { task: named("every"), if_version: None })],
+        vec![Command::PauseTask(PauseTask { task: named("every"), if_version: None, author: None })],
     );
     let item =
         t.m.fire_item(every, Decision::Lapse { last: at(4982), count: 75, reason: Reason::BeyondWindow }, next(5042));
@@ -226,7 +231,7 @@ fn record_transcript() -> Transcript {
         5002,
         vec![
             Command::Fire { lines: vec![item] },
-            Command::PauseTask(PauseTask { task: named("every"), if_version: Some(1) }),
+            Command::PauseTask(PauseTask { task: named("every"), if_version: Some(1), author: None }),
         ],
     );
     let skip = Decision::Lapse { last: at(5042), count: 1, reason: Reason::Paused };
@@ -263,7 +268,7 @@ fn record_transcript() -> Transcript {
         5070,
         vec![
             Command::CancelRun { namespace: "default".into(), run },
-            Command::ResumeTask(ResumeTask { task: named("once"), if_version: None }),
+            Command::ResumeTask(ResumeTask { task: named("once"), if_version: None, author: None }),
             Command::NodeRemoved { node: NodeId(1) },
         ],
     );
@@ -480,7 +485,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
     let replace = Command::ReplaceFileToken { name: "admin".into(), retired: [1; 32].into(), current: [2; 32].into() };
     t.step("A file token is replaced", 5059, vec![replace]);
     let task = campanile_model::TaskName { namespace: "default".into(), name: "more".into() };
-    let resume = Command::ResumeSkipping(campanile_model::ResumeTask { task, if_version: None });
+    let resume = Command::ResumeSkipping(campanile_model::ResumeTask { task, if_version: None, author: None });
     t.step("A task that does not exist is resumed", 5059, vec![resume]);
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 1, max_rows: 9 };
     t.step("The audit log is trimmed to its last row", 5059, vec![trim]);
@@ -495,7 +500,9 @@ fn every_stored_format_still_decodes() {
     let mut commands = BTreeSet::new();
     let workflows = super::workflow_formats::script_workflows();
     add_rows(&mut all, &workflows);
-    for (_, entry) in machine.log.iter().chain(&workflows.log) {
+    let history = super::history_formats::script_history();
+    add_rows(&mut all, &history);
+    for (_, entry) in machine.log.iter().chain(&workflows.log).chain(&history.log) {
         all.add(entry);
         commands.extend(entry.commands.iter().map(<&str>::from));
     }
@@ -573,6 +580,17 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
             6 => add::<schema::StepNumberRow>(all, value),
             _ => add::<schema::RunBlobRow>(all, value),
         },
+        schema::HISTORY if key.len() == 1 => add::<Outages>(all, value),
+        schema::HISTORY if key.len() == 8 => add::<Pauses>(all, value),
+        schema::HISTORY => add::<VersionRecord>(all, value),
+        schema::CALENDARS if key[1] == 0 => add::<CalendarChange>(all, value),
+        schema::CALENDARS if key[1] == 1 => add::<CalendarRow>(all, value),
+        schema::CALENDARS if key[1] == 3 => add::<schema::RearmCursor>(all, value),
+        schema::BACKFILLS if key[1] == 0 => add::<Backfills>(all, value),
+        schema::BACKFILLS if key[1] == 1 => add::<schema::BackfillTimes>(all, value),
+        schema::BACKFILLS => add::<schema::BackfillTimer>(all, value),
+        schema::RUN_INDEX if key[1] == 0 => add::<schema::IndexCursor>(all, value),
+        schema::RUN_INDEX if key[1] == 1 => add::<MinuteCounts>(all, value),
         schema::STEPS if key[8] == 0 => add::<campanile_model::WorkflowRun>(all, value),
         schema::STEPS if key[8] == 1 => add::<campanile_model::StepRow>(all, value),
         _ => {}

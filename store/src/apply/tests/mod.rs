@@ -1,9 +1,14 @@
 //! Tests of the state machine as a whole.
 
+mod backfills;
+mod calendars;
 mod effects;
 mod encoding;
 mod golden;
+mod history;
+mod history_formats;
 mod level_1;
 mod properties;
 mod queue_model;
+mod run_index;
 mod workflow_formats;

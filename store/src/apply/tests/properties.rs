@@ -254,8 +254,12 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                     [usize::from(overlap)];
             Command::PutTask(Box::new(m.prepared(task_name(number), spec, PutMode::Upsert, next)))
         }
-        Step::Pause(number) => Command::PauseTask(PauseTask { task: task_name(number), if_version: None }),
-        Step::Resume(number) => Command::ResumeTask(ResumeTask { task: task_name(number), if_version: None }),
+        Step::Pause(number) => {
+            Command::PauseTask(PauseTask { task: task_name(number), if_version: None, author: None })
+        }
+        Step::Resume(number) => {
+            Command::ResumeTask(ResumeTask { task: task_name(number), if_version: None, author: None })
+        }
         Step::Delete { name: number, cancel } => {
             Command::DeleteTask(DeleteTask { task: task_name(number), if_version: None, cancel_runs: cancel })
         }
@@ -274,8 +278,14 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let scheduled_at = task.next?.scheduled_at;
             let next_occurrence = (!task.one_shot).then(|| seconds_after(scheduled_at, gap));
             let version = task.version - u32::from(stale);
-            let item =
-                FireItem { task: task.id, version, scheduled_at, decision: Decision::Fire, next: next_occurrence };
+            let item = FireItem {
+                task: task.id,
+                version,
+                scheduled_at,
+                decision: Decision::Fire,
+                next: next_occurrence,
+                calendars: Default::default(),
+            };
             // The first item makes the second one stale.
             Command::Fire { lines: vec![item.clone(), item] }
         }
@@ -288,7 +298,14 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let last = seconds_after(scheduled_at, count.saturating_sub(1)).scheduled_at;
             let decision = Decision::Lapse { last, count: u64::from(count), reason };
             let next_occurrence = (!task.one_shot).then(|| seconds_after(last, gap));
-            let item = FireItem { task: task.id, version: task.version, scheduled_at, decision, next: next_occurrence };
+            let item = FireItem {
+                task: task.id,
+                version: task.version,
+                scheduled_at,
+                decision,
+                next: next_occurrence,
+                calendars: Default::default(),
+            };
             Command::Fire { lines: vec![item] }
         }
         Step::Outcome { pick: number, result, stale } => {

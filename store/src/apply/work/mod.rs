@@ -295,7 +295,7 @@ impl Apply<'_> {
             run.work.iter_mut().for_each(|work| work.released = released);
         }
         let state = match &item.result {
-            Completion::Released | Completion::Declined
+            Completion::Released | Completion::Declined | Completion::Postponed(_)
                 if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) =>
             {
                 let task = schema::required_task(&self.read(), run.task)?;
@@ -303,14 +303,16 @@ impl Apply<'_> {
                 self.on_run_ended(task, &run, false)?;
                 run.state
             }
-            Completion::Released if self.is_started_at_most_once(&run)? => {
+            Completion::Released | Completion::Postponed(_) if self.is_started_at_most_once(&run)? => {
                 let error = self.error_text(AttemptError::ReleasedAfterStart);
                 self.finish_attempt(run, task, Outcome::Failed, None, error)?
             }
-            Completion::Released | Completion::Declined => {
-                let has_started = item.result == Completion::Released && self.has_worker_started(&run);
+            Completion::Released | Completion::Declined | Completion::Postponed(_) => {
+                let has_started = item.result != Completion::Declined && self.has_worker_started(&run);
                 run.work.iter_mut().for_each(|work| work.begun |= has_started);
-                self.requeue(run)?;
+                // A run that cannot start again by its deadline ends just after it.
+                let left = run.ends_by().map_or(Millis(u64::MAX), |deadline| Millis(deadline.since(self.time).0 + 1));
+                self.requeue_after(run, item.result.delay().unwrap_or_default().min(left))?;
                 RunState::Pending
             }
             Completion::Succeeded { output } => {
@@ -377,11 +379,16 @@ impl Apply<'_> {
         let Some(work) = run.work.as_mut().filter(|_| self.level() >= Level::V16) else { return self.requeue(run) };
         work.returns = work.returns.saturating_add(1);
         let delay = work.return_delay();
+        self.requeue_after(run, delay)
+    }
+
+    /// Like [`Self::requeue`], but the run can be claimed only after a delay.
+    fn requeue_after(&mut self, mut run: Run, delay: Millis) -> StoreResult<()> {
         if delay == Millis(0) {
             return self.requeue(run);
         }
         self.undo_attempt(&mut run)?;
-        // `start_by` counts again, because the run has not begun.
+        // `start_by` counts again if the run has not begun.
         self.arm_deadline(&run);
         self.wait_for_attempt(run, RunState::Pending, delay)
     }

@@ -452,7 +452,7 @@ fn caller_identity_does_not_leak_to_the_next_command() {
     let run = m.trigger("handler");
     let queues = vec![format!("{HANDLER_QUEUE}h")];
     let token = m.claim(Claim { queues, ..claim_of("node-1", None, 1) })[0].token;
-    let command = Command::PauseTask(PauseTask { task: named("none"), if_version: None });
+    let command = Command::PauseTask(PauseTask { task: named("none"), if_version: None, author: None });
     let acting = Authenticated { by: Actor { name: "token:x".into(), ..Actor::default() }, command };
     let complete = Complete { worker: worker("node-1"), lines: vec![CompleteItem { run, token, result: SUCCEEDED }] };
     let replies = m.run_all(vec![Command::By(Box::new(acting)), Command::Complete(Box::new(complete))]);

@@ -14,7 +14,10 @@ impl View {
         let prefixes = |family, length: usize| -> StoreResult<BTreeSet<Vec<u8>>> {
             self.scan_all(family).map(|row| Ok(row?.0[..length].to_vec())).collect()
         };
-        let workflows = rows.specs.iter().filter(|(_, spec)| spec.target.workflow().is_some());
+        let is_current = |(id, version)| rows.tasks.get(&id).is_some_and(|task| task.version == version);
+        let may_run =
+            |key: &[u8]| rows.versions.contains_key(key) || schema::parse_version_key(key).is_some_and(is_current);
+        let workflows = rows.specs.iter().filter(|(key, spec)| spec.target.workflow().is_some() && may_run(key));
         violations.require(
             prefixes(schema::GRAPHS, 12)?.iter().eq(workflows.map(|(key, _)| key)),
             || "the compiled graphs are not those of the stored workflows",

@@ -195,6 +195,9 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         ("TaskSpec", "deadline", with_example(duration_between(Millis(1), Millis::from_days(365)), "2h")),
         ("TaskSpec", "start_by", with_example(duration_between(Millis(1), Millis::from_days(365)), "10m")),
         ("TaskSpec", "remaining", at_least(1)),
+        ("TaskSpec", "keep_versions", between(1, limits::VERSIONS_MAX.into())),
+        ("CalendarSpec", "", json!({"examples": [{"weekdays": ["mon-fri"], "except_dates": ["12-25"]}]})),
+        ("CalendarSpec", "hours", json!({ "maxItems": limits::CALENDAR_HOURS })),
         ("TaskSpec", "pause_on_failure", at_least(1)),
         ("TaskSpec", "shards", between(1, limits::SHARDS.into())),
         ("TaskSpec", "success_ratio", between(0, 1)),
@@ -275,7 +278,8 @@ pub fn add_constraints(schemas: &mut Value) {
 }
 
 /// The request bodies that accept the result of a `GET` unchanged, with the read-only fields that they ignore.
-const ROUND_TRIP_BODIES: [(&str, &[&str]); 4] = [
+const ROUND_TRIP_BODIES: [(&str, &[&str]); 5] = [
+    ("CalendarSpec", campanile_model::api::CALENDAR_READ_ONLY_FIELDS),
     ("TaskSpec", &READ_ONLY_FIELDS),
     ("QueueSettings", &QUEUE_READ_ONLY_FIELDS),
     ("PutNamespace", &NAMESPACE_READ_ONLY_FIELDS),
@@ -297,6 +301,7 @@ pub fn add_request_schemas(schemas: &mut Value) {
         }
         schemas[format!("{name}SentBack")] = schema;
     }
+    schemas["CompleteRun"]["properties"]["delay"] = schemas["CompleteRun"]["properties"]["retry"].clone();
     // Only a replay takes a payload.
     let mut purge = schemas["DeadRequest"].clone();
     if let Some(fields) = purge["properties"].as_object_mut() {

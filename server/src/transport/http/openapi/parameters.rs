@@ -26,7 +26,15 @@ fn schema(operation: &str, location: &str, name: &str) -> Option<Value> {
         ("query", "consistency") => one_of(&["linearizable", "stale"]),
         ("query", "runs") => one_of(&["keep", "cancel"]),
         ("query", "state") if operation == "list_tasks" => one_of(&["active", "paused", "finished"]),
+        ("query", "state") if operation == "find_runs" => matching(&format!("^({0})(,({0}))*$", RUN_STATES.join("|"))),
         ("query", "state") => one_of(&RUN_STATES),
+        ("query", "include") => one_of(&["status"]),
+        ("query", "mode") => one_of(&["create", "upsert", "dry_run"]),
+        ("query", "set") => json!({"type": "string", "pattern": NAME, "maxLength": limits::NAME_BYTES}),
+        ("query", "since" | "until") => {
+            matching(&format!("{INSTANT}|{}", duration_pattern(Millis(0), Millis::from_days(36_500))))
+        }
+        ("query", "within") => matching(&duration_pattern(Millis(0), limits::FORECAST_MAX)),
         ("query", "limit") => up_to(limits::PAGE_ITEMS),
         ("query", "count") => up_to(limits::PREVIEW_COUNT),
         ("query", "after") if operation == "run_events" => matching(r"^\d{1,18}(-\d{1,9})?$"),
@@ -43,7 +51,7 @@ fn schema(operation: &str, location: &str, name: &str) -> Option<Value> {
         ("header", "Idempotency-Key") => {
             json!({"type": "string", "pattern": "^[ -~]+$", "maxLength": limits::IDEMPOTENCY_KEY_BYTES})
         }
-        ("path", "name") if operation == "put_task" => {
+        ("path", "name") if matches!(operation, "put_task" | "put_calendar") => {
             json!({"type": "string", "pattern": NAME, "maxLength": limits::NAME_BYTES})
         }
         ("path", "name") if operation == "put_queue" => {

@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use campanile_model::{FairnessBucket, Timestamp, effective_wait_start};
 
-use super::{CachedQueue, RankHead, WaitingRun};
+use super::cache::{CachedQueue, RankHead, WaitingRun};
 use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::schema::{QueuePosition, Rank};

@@ -1,0 +1,45 @@
+//! Client methods for calendars.
+
+use campanile_model::api::{CalendarView, CalendarWritten, Page};
+use campanile_model::{CalendarSpec, limits};
+use http::Method;
+
+use crate::call::{Call, Idempotency};
+use crate::client::Client;
+use crate::error::Result;
+
+impl Client {
+    fn calendar_path(&self, name: &str) -> String {
+        self.namespace_path().literal("/calendars").segment(name).finish()
+    }
+
+    /// Returns all calendars of the namespace, by name.
+    pub async fn list_calendars(&self) -> Result<Vec<CalendarView>> {
+        let (mut calendars, mut page_token) = (Vec::new(), None);
+        loop {
+            let target = self.namespace_path().literal("/calendars").query("limit", Some(limits::CALENDARS));
+            let page: Page<_> = self.send(Call::get(target.query("page_token", page_token).finish())).await?.json()?;
+            calendars.extend(page.items);
+            page_token = page.next_page_token;
+            if page_token.is_none() {
+                return Ok(calendars);
+            }
+        }
+    }
+
+    /// Returns a calendar.
+    pub async fn get_calendar(&self, name: &str) -> Result<CalendarView> {
+        self.send(Call::get(self.calendar_path(name))).await?.json()
+    }
+
+    /// Creates or replaces a calendar. Writing a definition that equals the current one changes nothing.
+    pub async fn put_calendar(&self, name: &str, spec: &CalendarSpec) -> Result<CalendarWritten> {
+        self.send(Call::new(Method::PUT, self.calendar_path(name), Idempotency::Idempotent).json(spec)?).await?.json()
+    }
+
+    /// Deletes a calendar that no task uses. If a response is lost and the call is retried, it may fail with
+    /// `calendar_not_found` because the first try succeeded.
+    pub async fn delete_calendar(&self, name: &str) -> Result<()> {
+        self.send(Call::new(Method::DELETE, self.calendar_path(name), Idempotency::Idempotent)).await.map(drop)
+    }
+}

@@ -1,0 +1,94 @@
+//! Handlers for calendars.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use campanile_model::CalendarSpec;
+use campanile_model::api::{CALENDAR_READ_ONLY_FIELDS, CalendarView, CalendarWritten, Change, Page, Problem};
+use http::{HeaderMap, StatusCode};
+use serde::Deserialize;
+
+use super::extract::{
+    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json, page_position, page_size, page_token,
+    reject_conditions,
+};
+use super::{Api, ServiceResult};
+use crate::service::operations as op;
+use crate::service::{Consistency, Principal};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListParams {
+    limit: Option<usize>,
+    page_token: Option<String>,
+    #[serde(default)]
+    consistency: Consistency,
+}
+
+/// Lists calendars by name.
+#[utoipa::path(get, path = op::LIST_CALENDARS.route, operation_id = op::LIST_CALENDARS.name, tag = "calendars",
+    params(("ns" = String, Path, description = "Namespace"),
+        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
+    responses((status = 200, body = Page<CalendarView>)))]
+pub async fn list(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(params): Params<ListParams>,
+) -> ServiceResult<Json<Page<CalendarView>>> {
+    let list = format!("calendars/{ns}");
+    let (max, after) = (page_size(params.limit), page_position(&list, params.page_token.as_deref())?);
+    let (items, next) = api.service.list_calendars(&caller, ns, max, after, params.consistency).await?;
+    Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
+}
+
+/// Reads a calendar.
+#[utoipa::path(get, path = op::GET_CALENDAR.route, operation_id = op::GET_CALENDAR.name, tag = "calendars",
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar")),
+    responses((status = 200, body = CalendarView), (status = 404, body = Problem)))]
+pub async fn get(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(params): Params<ReadParams>,
+) -> ServiceResult<Json<CalendarView>> {
+    let (ns, name) = path.parts();
+    api.service.get_calendar(&caller, &ns, name, params.consistency).await.map(Json)
+}
+
+/// Creates or replaces a calendar. After the response, every occurrence is decided by the new definition.
+#[utoipa::path(put, path = op::PUT_CALENDAR.route, operation_id = op::PUT_CALENDAR.name, tag = "calendars", request_body = CalendarSpec,
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar")),
+    responses((status = 201, body = CalendarWritten), (status = 200, body = CalendarWritten)))]
+pub async fn put(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    headers: HeaderMap,
+    request: Body,
+) -> ServiceResult<(StatusCode, Json<CalendarWritten>)> {
+    reject_conditions(&headers, &["If-Match", "If-None-Match"])?;
+    let (ns, name) = path.parts();
+    let written = api.service.put_calendar(&caller, ns, name, json(request, CALENDAR_READ_ONLY_FIELDS).await?).await?;
+    Ok((if written.change == Change::Created { StatusCode::CREATED } else { StatusCode::OK }, Json(written)))
+}
+
+/// Deletes a calendar that no task uses.
+#[utoipa::path(delete, path = op::DELETE_CALENDAR.route, operation_id = op::DELETE_CALENDAR.name, tag = "calendars",
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar")),
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
+        (status = 409, description = "A task uses the calendar", body = Problem)))]
+pub async fn delete(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    headers: HeaderMap,
+    _: NoBody,
+) -> ServiceResult<StatusCode> {
+    reject_conditions(&headers, &["If-Match", "If-None-Match"])?;
+    let (ns, name) = path.parts();
+    api.service.delete_calendar(&caller, ns, name).await.map(|()| StatusCode::NO_CONTENT)
+}

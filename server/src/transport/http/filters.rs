@@ -1,0 +1,79 @@
+//! Extracts the filters of lists: labels, states, and times that may be relative to now.
+
+use axum::extract::FromRequestParts;
+use campanile_model::{Code, Millis, RunState, Timestamp, limits};
+use http::request::Parts;
+use serde::de::{DeserializeOwned, IntoDeserializer};
+use serde::{Deserialize, Deserializer};
+
+use super::extract::Params;
+use crate::service::ServiceError;
+
+/// Like [`Params`], for a query that may also have several `label` parameters.
+pub struct Labelled<T>(pub T, pub Vec<(String, String)>);
+
+#[derive(Deserialize)]
+struct LabelParam {
+    label: String,
+}
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Labelled<T> {
+    type Rejection = ServiceError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
+        let pairs = parts.uri.query().unwrap_or_default().split('&');
+        let (labels, others): (Vec<_>, Vec<_>) = pairs.partition(|pair| pair.split('=').next() == Some("label"));
+        let invalid = |code, message: &str| ServiceError::field(code, "label", message);
+        if labels.len() > limits::LABELS {
+            return Err(invalid(Code::LimitExceeded, &format!("a filter may have at most {} labels", limits::LABELS)));
+        }
+        let parse = |pair| {
+            let Params(LabelParam { label }) = Params::parse(pair)?;
+            let (key, value) =
+                label.split_once('=').ok_or_else(|| invalid(Code::InvalidField, "a label filter must be key=value"))?;
+            Ok((key.to_owned(), value.to_owned()))
+        };
+        Ok(Self(
+            Params::parse(&others.join("&"))?.0,
+            labels.into_iter().map(parse).collect::<Result<_, ServiceError>>()?,
+        ))
+    }
+}
+
+/// States of runs, separated by commas.
+#[derive(Clone, Debug, Default)]
+pub struct States(pub Vec<RunState>);
+
+impl<'de> Deserialize<'de> for States {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        text.split(',')
+            .map(|state| RunState::deserialize(state.into_deserializer()))
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+}
+
+/// An instant, or a duration before now.
+#[derive(Clone, Copy, Debug)]
+pub enum PastTime {
+    At(Timestamp),
+    Ago(Millis),
+}
+
+impl PastTime {
+    pub fn resolve(self, now: Timestamp) -> Timestamp {
+        match self {
+            Self::At(at) => at,
+            Self::Ago(span) => now.saturating_sub(span),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for PastTime {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let time = text.parse().map(Self::Ago).or_else(|_| text.parse().map(Self::At));
+        time.map_err(|error| serde::de::Error::custom(format!("{error}; a duration such as 1h is accepted too")))
+    }
+}

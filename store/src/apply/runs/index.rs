@@ -1,0 +1,81 @@
+//! Maintains what lists across tasks read: the index of finished runs, their counts by minute, and each task's latest
+//! results. Nothing is written below level 16.
+
+use std::ops::Bound;
+
+use campanile_model::{Level, Reply, Results, Run, RunId, TaskState};
+
+use crate::apply::context::{Apply, ApplyResult};
+use crate::effect::Effect;
+use crate::engine::Read;
+use crate::error::{StoreError, StoreResult};
+use crate::schema;
+
+impl Apply<'_> {
+    pub fn is_indexed(&self, run: &Run) -> bool {
+        self.level() >= Level::V16 && run.is_listed()
+    }
+
+    /// Indexes and counts a run that has just ended. The counts are written once, with the batch.
+    pub fn index_ended_run(&mut self, run: &Run, namespace: &str) -> StoreResult<()> {
+        if !self.is_indexed(run) {
+            return Ok(());
+        }
+        schema::put_indexed_run(self.overlay, run, namespace);
+        let minute = self.time.minute();
+        let mut counts = match self.cached.namespaces[namespace].run_counts {
+            Some(counts) if counts.minute == minute => counts,
+            earlier => {
+                earlier
+                    .iter()
+                    .for_each(|counts| schema::put_minute_counts(self.overlay, self.partition, namespace, counts));
+                schema::minute_counts(&self.read(), self.partition, namespace, minute)?
+            }
+        };
+        let count = &mut counts.counts[schema::state_number(run.state)];
+        *count = count.saturating_add(1);
+        self.cached.namespaces.get_mut(namespace).into_iter().for_each(|cached| cached.run_counts = Some(counts));
+        Ok(())
+    }
+
+    /// Adds an ended run to its task's results, and returns whether it did. A one-shot's only run is left out, so that
+    /// the task's row need not be written: readers find that run through the ledger.
+    pub fn record_result(&self, task: &mut TaskState, run: &Run) -> bool {
+        let is_only_run =
+            task.one_shot_run.is_some_and(|(_, id)| id == run.id) && task.history.results == Results::default();
+        let is_recorded = self.level() >= Level::V16 && !is_only_run;
+        if is_recorded {
+            task.history.results.record(run.id, run.state, self.time);
+        }
+        is_recorded
+    }
+
+    /// Has the leader index the finished runs of a cluster that has just reached level 16, if there are any.
+    pub fn start_indexing(&mut self) -> StoreResult<()> {
+        if self.read().scan(schema::RUNS, Bound::Unbounded, Bound::Unbounded, false).next().transpose()?.is_some() {
+            schema::set_index_cursor(self.overlay, self.partition, Some(RunId::default()));
+            self.emit(Effect::BackgroundWork);
+        }
+        Ok(())
+    }
+
+    /// Indexes the next finished runs, and replies with their number. Indexing a run again changes nothing.
+    pub fn index_runs(&mut self, max_runs: u32) -> ApplyResult {
+        let Some(after) = schema::index_cursor(&self.read(), self.partition)? else {
+            return Ok(Reply::Lines { done: 0 });
+        };
+        let (after, read) = (schema::run_key(after), self.read());
+        // Longer keys are run blobs.
+        let rows = read.scan(schema::RUNS, Bound::Excluded(&after), Bound::Unbounded, false);
+        let rows = rows.filter(|row| row.as_ref().map_or(true, |(key, _)| key.len() == after.len()));
+        let runs = rows.take(max_runs as usize).map(|row| schema::decode::<Run>(&row.map_err(StoreError::from)?.1));
+        let runs = runs.collect::<StoreResult<Vec<_>>>()?;
+        for run in runs.iter().filter(|run| run.is_listed()) {
+            let task = schema::required_task(&self.read(), run.task)?;
+            schema::put_indexed_run(self.overlay, run, &task.namespace);
+        }
+        let after = runs.last().filter(|_| runs.len() == max_runs as usize).map(|run| run.id);
+        schema::set_index_cursor(self.overlay, self.partition, after);
+        Ok(Reply::Lines { done: runs.len() as u32 })
+    }
+}

@@ -1,0 +1,87 @@
+//! Tests of the list of runs across tasks, and of the counts by minute.
+
+use campanile_model::*;
+
+use crate::RunFilter;
+use crate::apply::testing::*;
+
+/// Lists runs with a page for each, so that every cursor is used.
+fn list(m: &Machine, filter: RunFilter) -> Vec<RunId> {
+    let (mut filter, mut runs) = (RunFilter { namespace: "default".into(), max: 1, ..filter }, Vec::new());
+    loop {
+        let page = m.view().list_runs(&filter).unwrap();
+        runs.extend(page.items.into_iter().map(|(run, _)| run.id));
+        filter.after = page.next;
+        if filter.after.is_none() {
+            return runs;
+        }
+    }
+}
+
+#[test]
+fn runs_are_listed_newest_first_by_their_last_time() {
+    let mut m = Machine::new();
+    let labels = [("team".to_owned(), "x".to_owned())];
+    let id = m.create("a", TaskSpec { labels: labels.clone().into(), ..manual_task() }, None);
+    m.create("b", manual_task(), None);
+    let [slow, old_live, fast, new_live] = [(1, "a"), (2, "b"), (3, "b"), (5, "a")].map(|(secs, name)| {
+        m.now = at(secs);
+        let run = m.trigger(name);
+        if secs == 3 {
+            m.outcome(run, Outcome::Succeeded);
+        }
+        run
+    });
+    m.now = at(70);
+    m.outcome(slow, Outcome::Failed);
+
+    let all = RunFilter::default;
+    assert_eq!(list(&m, all()), [slow, new_live, fast, old_live]);
+    assert_eq!(list(&m, RunFilter { states: vec![RunState::Failed, RunState::Succeeded], ..all() }), [slow, fast]);
+    assert_eq!(list(&m, RunFilter { states: vec![RunState::Running], ..all() }), [new_live, old_live]);
+    assert_eq!(list(&m, RunFilter { since: Some(at(3)), until: Some(at(5)), ..all() }), [fast]);
+    assert_eq!(list(&m, RunFilter { since: Some(at(9)), until: Some(at(1)), ..all() }), []);
+    assert_eq!(list(&m, RunFilter { labels: labels.into(), ..all() }), [slow, new_live]);
+
+    m.run(Command::TrimLedger { task: id, before: at(2), max_lines: 9 });
+    assert_eq!(list(&m, all()), [new_live, fast, old_live]);
+    let counts = m.view().run_counts("default", at(0)).unwrap();
+    let expected = [(at(0), [1, 0, 0, 0, 0]), (at(60), [0, 1, 0, 0, 0])];
+    assert_eq!(counts, expected.map(|(minute, counts)| MinuteCounts { minute, counts }), "counts outlive their runs");
+}
+
+#[test]
+fn counts_do_not_depend_on_how_entries_are_batched() {
+    let mut m = Machine::new();
+    m.create("a", manual_task(), None);
+    // The last minute reuses the slot of the first.
+    for secs in [0, 1, 61, 1441 * 60] {
+        m.now = at(secs);
+        let run = m.trigger("a");
+        m.outcome(run, Outcome::Succeeded);
+    }
+    let mut lagging = Machine::blank();
+    m.log.iter().for_each(|(index, entry)| drop(lagging.applier.apply(*index, entry).unwrap()));
+    lagging.applier.commit(m.index, b"mark").unwrap();
+    assert_eq!(lagging.view().digest().unwrap(), m.view().digest().unwrap());
+    let counts = m.view().run_counts("default", at(0)).unwrap();
+    assert_eq!(
+        counts.iter().map(|counts| (counts.minute, counts.counts[0])).collect::<Vec<_>>(),
+        [(at(60), 1), (m.now, 1)]
+    );
+}
+
+#[test]
+fn runs_from_before_level_16_are_indexed_in_steps() {
+    let mut m = Machine::at_level(Level::BASELINE).with_node();
+    m.create("a", manual_task(), None);
+    let runs = [(); 3].map(|()| m.trigger("a"));
+    runs.iter().for_each(|run| assert!(m.outcome(*run, Outcome::Failed)));
+    m.run(Command::RaiseLevel { to: Level::V16 });
+    for done in [2, 1] {
+        assert!(m.view().has_runs_to_index().unwrap());
+        assert_eq!(m.run(Command::IndexRuns { max_runs: 2 }), Reply::Lines { done });
+    }
+    assert_eq!(list(&m, RunFilter::default()), [runs[2], runs[1], runs[0]]);
+    assert_eq!((m.view().has_runs_to_index().unwrap(), m.view().check_integrity().unwrap()), (false, Vec::new()));
+}

@@ -1,0 +1,160 @@
+//! Applies calendars to one schedule: which instants they allow, and where `shift` moves an excluded occurrence.
+//!
+//! A working day is a day that the calendars allow at least in part. An occurrence on any other day stays an
+//! occurrence, which does not fire. With `shift`, it also adds an occurrence on the nearest working day.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use campanile_model::{CalendarChange, CalendarRules, Code, Millis, Rejection, Shift, Timestamp, limits};
+use jiff::civil::{Date, Time};
+use jiff::tz::TimeZone;
+
+use crate::calendar::Calendar;
+
+/// No clock change is larger than this.
+const CLOCK_CHANGE_MAX: Millis = Millis::from_hours(2);
+
+/// The calendars that a definition names, as they were after one change.
+#[derive(Clone, Debug, Default)]
+pub struct Calendars {
+    pub by_name: BTreeMap<String, Arc<Calendar>>,
+    pub change: CalendarChange,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Filter {
+    only_in: Vec<Arc<Calendar>>,
+    except_in: Vec<Arc<Calendar>>,
+    shift: Option<Shift>,
+    /// The schedule's zone.
+    zone: TimeZone,
+    /// The zone of the days that `shift` counts: that of the first calendar that has one, or else the schedule's.
+    day_zone: TimeZone,
+}
+
+impl Filter {
+    pub fn new(rules: &CalendarRules, zone: TimeZone, calendars: &Calendars) -> Result<Self, Rejection> {
+        let find = |field: &str, names: &[String]| {
+            let find = |name: &String| {
+                let message = || format!("there is no calendar {name:?}; create it first");
+                let missing = || Rejection::new(Code::InvalidSchedule, message()).with_field(field);
+                calendars.by_name.get(name).cloned().ok_or_else(missing)
+            };
+            names.iter().map(find).collect::<Result<Vec<_>, _>>()
+        };
+        let (only_in, except_in) = (find("only_in", &rules.only_in)?, find("except_in", &rules.except_in)?);
+        let day_zone = only_in.iter().chain(&except_in).find_map(|calendar| calendar.zone()).unwrap_or(&zone).clone();
+        Ok(Self { only_in, except_in, shift: rules.shift, zone, day_zone })
+    }
+
+    pub fn allows(&self, at: Timestamp) -> bool {
+        let contains = |calendar: &Arc<Calendar>| calendar.contains(at, &self.zone);
+        (self.only_in.is_empty() || self.only_in.iter().any(contains)) && !self.except_in.iter().any(contains)
+    }
+
+    /// Returns an instant after `at` before which [`Self::allows`] does not change.
+    pub fn next_boundary(&self, at: Timestamp) -> Timestamp {
+        let boundaries =
+            self.only_in.iter().chain(&self.except_in).map(|calendar| calendar.next_boundary(at, &self.zone));
+        boundaries.min().unwrap_or(Timestamp::LAST)
+    }
+
+    /// Returns the first occurrence after `after`, whether it is the schedule's own or a shifted one. `own` returns
+    /// the schedule's first occurrence after an instant.
+    pub fn next_after(&self, after: Timestamp, own: impl Fn(Timestamp) -> Option<Timestamp>) -> Option<Timestamp> {
+        let next_own = own(after);
+        let shifted = self.shift.and_then(|shift| self.next_shifted(shift, after, next_own, &own));
+        next_own.into_iter().chain(shifted).min()
+    }
+
+    /// Returns the first shifted occurrence after `after`, unless it comes after `next_own` anyway.
+    ///
+    /// Only one working day can have such an occurrence. One that moved forwards came before `after`, so it is on the
+    /// first working day from then. One that moved backwards came at or after `next_own`, so it is on the last working
+    /// day up to then.
+    fn next_shifted(
+        &self,
+        shift: Shift,
+        after: Timestamp,
+        next_own: Option<Timestamp>,
+        own: &impl Fn(Timestamp) -> Option<Timestamp>,
+    ) -> Option<Timestamp> {
+        let today = self.local(after)?.0;
+        let own_day = next_own.and_then(|at| self.local(at)).map(|(day, _)| day);
+        let (search_from, opposite) = match shift {
+            Shift::Next => (today, Shift::Previous),
+            Shift::Previous => (own_day?, Shift::Next),
+        };
+        let is_between = |day: &Date| *day >= today && own_day.is_none_or(|own_day| *day <= own_day);
+        let target = days_from(search_from, shift).take_while(is_between).find(|day| self.is_working_day(*day))?;
+        let days_off = days_from(target, opposite).skip(1).take_while(|day| !self.is_working_day(*day));
+        days_off.filter_map(|day| self.first_moved(day, target, after, own)).min()
+    }
+
+    /// Returns the first instant after `after` that an occurrence on `day` has when it moves to `target`.
+    fn first_moved(
+        &self,
+        day: Date,
+        target: Date,
+        after: Timestamp,
+        own: &impl Fn(Timestamp) -> Option<Timestamp>,
+    ) -> Option<Timestamp> {
+        let ((start, end), (target_start, target_end)) = (self.span(day)?, self.span(target)?);
+        // When a clock changes on either day, moving does not keep the order of nearby occurrences.
+        let is_plain = [end.since(start), target_end.since(target_start)] == [Millis::from_days(1); 2];
+        let margin = if is_plain { Millis(0) } else { CLOCK_CHANGE_MAX };
+        let from = if after < target_start { start } else { start.saturating_add(after.since(target_start)) };
+        let mut first: Option<Timestamp> = None;
+        // A calendar in another zone may allow a part of the day. An occurrence in that part fires, and does not move.
+        let next_excluded = |mut after: Timestamp| -> Option<Timestamp> {
+            loop {
+                let at = own(after).filter(|at| *at < end)?;
+                if !self.allows(at) {
+                    return Some(at);
+                }
+                after = just_before(self.next_boundary(at));
+            }
+        };
+        let earliest = next_excluded(just_before(from.saturating_sub(margin).max(start)));
+        for at in std::iter::successors(earliest, |at| next_excluded(*at)) {
+            let moved = self.instant(target, self.local(at)?.1)?;
+            first = first.into_iter().chain(Some(moved).filter(|moved| *moved > after)).min();
+            if first.is_some_and(|first| moved >= first.saturating_add(margin)) {
+                break;
+            }
+        }
+        first
+    }
+
+    fn is_working_day(&self, day: Date) -> bool {
+        self.span(day).is_some_and(|span| {
+            (self.only_in.is_empty() || self.only_in.iter().any(|calendar| calendar.touches(day, span)))
+                && !self.except_in.iter().any(|calendar| calendar.covers(day, span))
+        })
+    }
+
+    fn span(&self, day: Date) -> Option<(Timestamp, Timestamp)> {
+        self.instant(day, Time::midnight()).zip(self.instant(day.tomorrow().ok()?, Time::midnight()))
+    }
+
+    fn local(&self, at: Timestamp) -> Option<(Date, Time)> {
+        let local = self.day_zone.to_datetime(at.to_jiff()?);
+        Some((local.date(), local.time()))
+    }
+
+    /// Converts a local time. One in a gap moves by the length of the gap, and one in a fold is the first pass.
+    fn instant(&self, day: Date, time: Time) -> Option<Timestamp> {
+        self.day_zone.to_timestamp(day.to_datetime(time)).ok().map(Timestamp::from_jiff)
+    }
+}
+
+/// Returns `day`, and then the days after or before it that a shift may reach.
+fn days_from(day: Date, direction: Shift) -> impl Iterator<Item = Date> {
+    let step = move |day: &Date| if direction == Shift::Next { day.tomorrow().ok() } else { day.yesterday().ok() };
+    std::iter::successors(Some(day), step).take(limits::SHIFT_DAYS + 1)
+}
+
+pub(crate) fn just_before(instant: Timestamp) -> Timestamp {
+    instant.saturating_sub(Millis(1))
+}

@@ -1,0 +1,117 @@
+//! Compares shifted schedules with an oracle that moves every occurrence one by one, around clock changes.
+
+use std::collections::BTreeMap;
+
+use campanile_model::{Dst, Millis, Schedule, Shift, Timestamp};
+use campanile_timer::{Plan, zone};
+use jiff::ToSpan;
+use jiff::civil::Date;
+use proptest::prelude::*;
+
+use super::support::{anchors, cron, instant, limited, spec, with_calendars};
+
+/// Zones, each with a day that is a week before one of its clock changes.
+const CHANGES: [(&str, &str); 7] = [
+    ("UTC", "2026-03-22"),
+    ("Europe/Berlin", "2026-03-22"),
+    ("Europe/Berlin", "2026-10-18"),
+    ("America/Havana", "2026-03-01"),
+    ("America/Havana", "2026-10-25"),
+    ("America/Santiago", "2026-03-29"),
+    ("Australia/Lord_Howe", "2026-09-27"),
+];
+const EXPRESSIONS: [&str; 7] = [
+    "30 2 * * *",
+    "0 0 * * sun",
+    "30 23 * * sat",
+    "10,40 0-3 * * *",
+    "20 2,3 * * fri,mon",
+    "15 * * * sun",
+    "0 9 L * *",
+];
+const CREATED: &str = "2026-01-01T00:00:00Z";
+
+/// A schedule and the days that its calendars allow.
+#[derive(Debug)]
+struct Case {
+    zone: &'static str,
+    first_day: Date,
+    base: Schedule,
+    /// Bit 0 is Monday.
+    weekdays: u8,
+    holidays: Vec<Date>,
+    shift: Option<Shift>,
+}
+
+impl Case {
+    fn is_working(&self, day: Date) -> bool {
+        (self.weekdays >> day.weekday().to_monday_zero_offset()) & 1 == 1 && !self.holidays.contains(&day)
+    }
+
+    fn plan(&self) -> Plan {
+        let names = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+        let weekdays = (0..7_usize).filter(|day| (self.weekdays >> *day) & 1 == 1).map(|day| names[day]);
+        let weekdays: String = weekdays.map(|name| format!(" weekdays={name}")).collect();
+        let holidays: String = self.holidays.iter().map(|day| format!(" dates={day}")).collect();
+        let [only_in, except_in] = [weekdays, holidays].map(|days| format!("time_zone={}{days}", self.zone));
+        let schedule = limited(self.base.clone(), &[only_in.as_str()], &[except_in.as_str()], self.shift);
+        with_calendars(&spec(vec![schedule]), CREATED)
+    }
+
+    /// Returns the occurrences after `from` and before `until`, each with whether it fires.
+    fn oracle(&self, from: Timestamp, until: Timestamp) -> Vec<(Timestamp, bool)> {
+        let zone = zone::find(self.zone).unwrap();
+        let plan = Plan::of(std::slice::from_ref(&self.base), anchors(CREATED)).unwrap();
+        let reach = Millis::from_days(40);
+        let mut all = BTreeMap::new();
+        for at in occurrences(&plan, from.saturating_sub(reach), until.saturating_add(reach)) {
+            let local = zone.to_datetime(at.to_jiff().unwrap());
+            all.insert(at, self.is_working(local.date()));
+            if let Some(shift) = self.shift {
+                let step = if shift == Shift::Next { 1_i64.day() } else { (-1_i64).day() };
+                let day = local.date().series(step).find(|day| self.is_working(*day)).unwrap();
+                if day != local.date() {
+                    all.insert(Timestamp::from_jiff(zone.to_timestamp(day.to_datetime(local.time())).unwrap()), true);
+                }
+            }
+        }
+        all.into_iter().filter(|(at, _)| from < *at && *at < until).collect()
+    }
+}
+
+fn occurrences(plan: &Plan, after: Timestamp, until: Timestamp) -> Vec<Timestamp> {
+    std::iter::successors(plan.next_after(after), |at| plan.next_after(*at)).take_while(|at| *at < until).collect()
+}
+
+fn cases() -> impl Strategy<Value = Case> {
+    let shifts = prop::sample::select(vec![None, Some(Shift::Next), Some(Shift::Previous)]);
+    let holidays = prop::collection::vec(0..14_i64, 1..6);
+    let parts = (0..CHANGES.len(), 0..EXPRESSIONS.len() + 2, 1..128_u8, holidays, shifts);
+    parts.prop_map(|(change, schedule, weekdays, holidays, shift)| {
+        let (zone, first_day) = (CHANGES[change].0, CHANGES[change].1.parse::<Date>().unwrap());
+        let base = match EXPRESSIONS.get(schedule) {
+            Some(expression) => cron(expression, zone, Dst::Twice),
+            None if schedule == EXPRESSIONS.len() => Schedule::Every(Millis::from_mins(217)),
+            None => Schedule::Repeat("R20/2026-01-04T01:30:00Z/P1W".into()),
+        };
+        let holidays = holidays.into_iter().map(|days| first_day + days.days()).collect();
+        Case { zone, first_day, base, weekdays, holidays, shift }
+    })
+}
+
+proptest! {
+    #[test]
+    fn a_plan_agrees_with_the_oracle(case in cases(), minutes in 0..14 * 1440_u64) {
+        let from = instant(&format!("{}T00:00:00Z", case.first_day));
+        let until = from.saturating_add(Millis::from_days(14));
+        let (plan, expected) = (case.plan(), case.oracle(from, until));
+
+        let actual: Vec<_> = occurrences(&plan, from, until).into_iter().map(|at| (at, !plan.excludes(at))).collect();
+        prop_assert_eq!(&actual, &expected);
+
+        let after = from.saturating_add(Millis::from_mins(minutes));
+        let firings: Vec<_> = plan.firings(after).map(|next| next.scheduled_at).take_while(|at| *at < until).collect();
+        let fired: Vec<_> = expected.iter().filter(|(at, fires)| *fires && *at > after).map(|(at, _)| *at).collect();
+        prop_assert_eq!(firings, fired);
+    }
+}
