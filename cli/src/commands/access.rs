@@ -6,12 +6,13 @@ use campanile_client::{AuditQuery, Client};
 use campanile_model::api::{
     AuditPage, AuditView, CreateToken, PutRole, RoleBody, RoleView, TokenCreated, TokenView, Whoami,
 };
-use campanile_model::{Grant, Millis, Right, Timestamp};
+use campanile_model::{Grant, Millis, Right};
 use clap::{Args, Subcommand};
 
 use super::examples;
 use super::failure::Failure;
 use super::output::{Output, key_values, or_dash, table};
+use super::times::{Clock, When};
 use super::{definition, init};
 
 #[derive(Debug, Subcommand)]
@@ -229,12 +230,12 @@ pub struct Audit {
     /// Only actions on this task, run, queue or token
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
-    /// Only actions at or after this instant
-    #[arg(long, value_name = "INSTANT")]
-    after: Option<Timestamp>,
-    /// Only actions before this instant
-    #[arg(long, value_name = "INSTANT")]
-    before: Option<Timestamp>,
+    /// Only actions at or after this time
+    #[arg(long, value_name = "TIME")]
+    after: Option<When>,
+    /// Only actions before this time
+    #[arg(long, value_name = "TIME")]
+    before: Option<When>,
     /// Only denied requests
     #[arg(long)]
     refused: bool,
@@ -249,6 +250,7 @@ pub struct Audit {
 impl Audit {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let Self { by, namespace, to, after, before, refused: refused_only, limit, export } = self;
+        let [after, before] = [after, before].map(|at| at.map(|at| Clock::utc().past(at)));
         let query = AuditQuery { by, namespace, to, after, before, refused_only, ..AuditQuery::default() };
         let (mut all, mut page_token) = (Vec::new(), None);
         while export || all.len() < limit {

@@ -11,6 +11,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use rand::Rng;
 
 use super::failure::Failure;
+use super::terminal::sanitize;
 
 /// How long a request is retried. An election takes a few seconds, so after this the user is told that there is no
 /// leader.
@@ -45,7 +46,7 @@ pub struct Connection {
         value_parser = OsStringValueParser::new().map(PathBuf::from))]
     ca: Option<PathBuf>,
 
-    /// Reason to record in the audit log
+    /// Reason to record in the audit log and in the task's history
     #[arg(long, global = true, env = "CAMPANILE_REASON", value_name = "TEXT")]
     reason: Option<String>,
 }
@@ -85,8 +86,22 @@ impl Connection {
         }
         // All requests of one command share an id, so that they can be correlated.
         static ID: LazyLock<String> = LazyLock::new(|| format!("cli-{:016x}", seam::secure_rng().next_u64()));
-        Ok(builder.request_id(&ID)?.build()?)
+        Ok(builder.user(&user_at_host())?.request_id(&ID)?.build()?)
     }
+}
+
+/// Returns the name that a task's history records while authentication is off.
+fn user_at_host() -> String {
+    let from_variable =
+        ["USER", "LOGNAME"].into_iter().filter_map(|name| std::env::var(name).ok()).find(|user| !user.is_empty());
+    // Containers often set neither variable.
+    let user = from_variable.unwrap_or_else(|| {
+        let uid = rustix::process::getuid().as_raw().to_string();
+        let accounts = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+        let account = accounts.lines().find(|line| line.split(':').nth(2) == Some(uid.as_str()));
+        account.and_then(|line| line.split(':').next()).unwrap_or(&uid).to_owned()
+    });
+    sanitize(&format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy()), false)
 }
 
 /// Expands bare ports: `http://a:1,2,b:3` becomes `http://a:1`, `http://a:2` and `b:3`.

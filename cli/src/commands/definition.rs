@@ -7,8 +7,8 @@ use campanile_client::NamedTask;
 use campanile_model::json::InvalidJson;
 use campanile_model::secrets::has_only_references;
 use campanile_model::{
-    CatchUpPolicy, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Schedule, Target, TaskSpec, Timestamp,
-    Workflow,
+    CalendarRules, CatchUpPolicy, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Schedule, Target, TaskSpec,
+    Timestamp, Workflow,
 };
 use campanile_timer::{unify_zone, zone_in};
 use clap::Args;
@@ -17,10 +17,12 @@ use serde::Serialize;
 use super::failure::Failure;
 use super::words::{self, words};
 
+mod calendars;
 mod file;
 mod flow;
 mod target;
 
+use calendars::CalendarFlags;
 pub use file::{FileTask, read_tasks};
 use flow::FlowFlags;
 use target::TargetFlags;
@@ -64,9 +66,11 @@ struct Flags {
     /// Fire at this interval
     #[arg(long, value_name = "SPAN", help_heading = "Schedule")]
     every: Vec<Millis>,
-    /// Fire on this ISO 8601 repeating interval, such as R3/2026-01-31T09:00:00+08:00/P1M
+    /// Fire on this ISO 8601 interval, such as R3/2026-01-31T09:00:00+08:00/P1M, R/START/END or START/END
     #[arg(long, value_name = "ISO8601", help_heading = "Schedule")]
     repeat: Vec<String>,
+    #[command(flatten)]
+    calendars: CalendarFlags,
     #[command(flatten)]
     target: TargetFlags,
     /// JSON payload of each run
@@ -118,10 +122,13 @@ struct Flags {
     pause_on_failure: Option<u32>,
     #[command(flatten)]
     flow: FlowFlags,
-    /// Remove a field: cron, at, delay, every, repeat, payload, label.KEY, header.NAME, signing-secret,
-    /// follow-redirects, allow-denied-networks, capture, fair-key, worker-label.KEY, arg, env.NAME, cwd, user,
-    /// deadline, start-at, end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by, shards,
-    /// broadcast, success-ratio, on-success, on-failure, on-end or callback; repeatable
+    /// How many versions the task's history keeps, from 1 to 100 [default: 20]
+    #[arg(long, value_name = "COUNT")]
+    keep_versions: Option<u32>,
+    /// Remove a field: cron, at, delay, every, repeat, only-in, except-in, shift, payload, label.KEY, header.NAME,
+    /// signing-secret, follow-redirects, allow-denied-networks, capture, fair-key, worker-label.KEY, arg, env.NAME,
+    /// cwd, user, deadline, start-at, end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by,
+    /// shards, broadcast, success-ratio, on-success, on-failure, on-end, callback or keep-versions; repeatable
     #[arg(long, value_name = "FIELD")]
     remove: Vec<String>,
     /// What to do with the task after its last occurrence [default: keep]
@@ -202,19 +209,27 @@ impl Definition {
 
 impl Flags {
     fn apply_to(self, mut spec: TaskSpec) -> Result<TaskSpec, Failure> {
-        for part in &self.remove {
-            remove(part, &mut spec)?;
-        }
+        // Schedules are removed last, so that a schedule of another kind can take over their remaining calendars.
+        let (kinds, fields): (Vec<&str>, Vec<&str>) = self
+            .remove
+            .iter()
+            .map(String::as_str)
+            .partition(|part| spec.schedules.iter().any(|one| kind(one) == *part));
+        fields.into_iter().try_for_each(|field| remove(field, &mut spec))?;
+        let calendars = spec.schedules.iter().filter(|one| kinds.contains(&kind(one))).find_map(Schedule::calendars);
+        let calendars = calendars.cloned().unwrap_or_default();
+        kinds.into_iter().try_for_each(|field| remove(field, &mut spec))?;
         let cron = |expression: String| {
             let time_zone = zone_in(&expression).unwrap_or("UTC").to_owned();
             Schedule::Cron { expression, time_zone, dst: Dst::default() }
         };
-        replace(&mut spec.schedules, "cron", self.cron.into_iter().map(cron).collect());
-        replace(&mut spec.schedules, "at", self.at.into_iter().map(Schedule::At).collect());
-        replace(&mut spec.schedules, "delay", self.delay.into_iter().map(Schedule::Delay).collect());
-        replace(&mut spec.schedules, "every", self.every.into_iter().map(Schedule::Every).collect());
-        replace(&mut spec.schedules, "repeat", self.repeat.into_iter().map(Schedule::Repeat).collect());
+        replace(&mut spec.schedules, self.cron.into_iter().map(cron).collect(), &calendars);
+        replace(&mut spec.schedules, self.at.into_iter().map(Schedule::At).collect(), &calendars);
+        replace(&mut spec.schedules, self.delay.into_iter().map(Schedule::Delay).collect(), &calendars);
+        replace(&mut spec.schedules, self.every.into_iter().map(Schedule::Every).collect(), &calendars);
+        replace(&mut spec.schedules, self.repeat.into_iter().map(Schedule::Repeat).collect(), &calendars);
         set_cron_options(&mut spec.schedules, self.tz, self.dst)?;
+        self.calendars.apply_to(&mut spec.schedules)?;
 
         self.target.apply_to(&mut spec)?;
         if spec.target.workflow().is_some() && (self.timeout.is_some() || self.max_attempts.is_some()) {
@@ -241,6 +256,7 @@ impl Flags {
         set_optional(&mut spec.remaining, self.remaining);
         set_optional(&mut spec.pause_on_failure, self.pause_on_failure);
         set(&mut spec.on_finish, self.on_finish);
+        set_optional(&mut spec.keep_versions, self.keep_versions);
         self.flow.apply_to(&mut spec)?;
         Ok(spec)
     }
@@ -274,22 +290,27 @@ fn kind(schedule: &Schedule) -> &'static str {
         Schedule::Delay(_) => "delay",
         Schedule::Every(_) => "every",
         Schedule::Repeat(_) => "repeat",
+        Schedule::OnCalendars(base, _) => kind(base),
     }
 }
 
 /// Replaces all schedules of one kind with `new`, unless `new` is empty. A cron expression inherits `dst` from the one
-/// it replaces, and also the time zone unless it starts with its own.
-fn replace(schedules: &mut Vec<Schedule>, replaced_kind: &str, mut new: Vec<Schedule>) {
-    if new.is_empty() {
-        return;
-    }
+/// it replaces, and also the time zone unless it starts with its own. A recurring schedule inherits the calendars of
+/// the one it replaces, or else gets `calendars`.
+fn replace(schedules: &mut Vec<Schedule>, mut new: Vec<Schedule>, calendars: &CalendarRules) {
+    let Some(replaced_kind) = new.first().map(kind) else { return };
     let index = schedules.iter().position(|schedule| kind(schedule) == replaced_kind).unwrap_or(schedules.len());
     let old: Vec<Schedule> = schedules.extract_if(.., |schedule| kind(schedule) == replaced_kind).collect();
     for (position, schedule) in new.iter_mut().enumerate() {
+        let replaced = old.get(position).or(old.last());
         if let Schedule::Cron { expression, time_zone, dst } = schedule
-            && let Some(Schedule::Cron { time_zone: zone, dst: policy, .. }) = old.get(position).or(old.last())
+            && let Some(Schedule::Cron { time_zone: zone, dst: policy, .. }) = replaced.map(Schedule::base)
         {
             (*time_zone, *dst) = (zone_in(expression).unwrap_or(zone).to_owned(), *policy);
+        }
+        if !schedule.is_once() {
+            let rules = replaced.map_or(Some(calendars), Schedule::calendars);
+            *schedule = schedule.clone().with_calendars(rules.cloned().unwrap_or_default());
         }
     }
     schedules.splice(index..index, new);
@@ -305,6 +326,7 @@ fn remove(field: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
             let field = field.replace('_', "-");
             target::remove(&field, &mut spec.target)
                 || flow::remove(&field, spec)
+                || calendars::remove(&field, &mut spec.schedules)
                 || remove_optional(&field, spec)
                 || spec.schedules.extract_if(.., |schedule| kind(schedule) == field).count() > 0
         }
@@ -325,6 +347,7 @@ fn remove_optional(field: &str, spec: &mut TaskSpec) -> bool {
         "end-at" => spec.end_at.take().is_some(),
         "remaining" => spec.remaining.take().is_some(),
         "pause-on-failure" => spec.pause_on_failure.take().is_some(),
+        "keep-versions" => spec.keep_versions.take().is_some(),
         _ => false,
     }
 }
@@ -432,7 +455,7 @@ pub fn parse_json(name: &str, text: &str) -> Result<Json, Failure> {
 fn set_cron_options(schedules: &mut [Schedule], tz: Option<String>, new_dst: Option<Dst>) -> Result<(), Failure> {
     let mut crons = 0;
     for schedule in schedules {
-        if let Schedule::Cron { time_zone, dst, .. } = schedule {
+        if let Schedule::Cron { time_zone, dst, .. } = schedule.base_mut() {
             set(time_zone, tz.clone());
             set(dst, new_dst);
             crons += 1;

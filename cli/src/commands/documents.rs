@@ -1,6 +1,7 @@
 //! Reads YAML, JSON and TOML files as lists of JSON documents, and finds the line and column of any field in them.
 //!
-//! The JSON keeps the order of fields and the digits of numbers. This module does not know what a document defines.
+//! The JSON keeps the order of fields and the digits of numbers. [`to_yaml`] writes it back. This module does not know
+//! what a document defines.
 
 use std::io::Read;
 use std::ops::Range;
@@ -10,6 +11,7 @@ use std::rc::Rc;
 use campanile_model::json::{self, InvalidJson, Text};
 use campanile_model::text::without_bom;
 use campanile_model::{Code, Rejection};
+use serde::de::IgnoredAny;
 
 use super::failure::Failure;
 
@@ -18,6 +20,9 @@ mod from_yaml;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod yaml_writer;
+
+pub use yaml_writer::to_yaml;
 
 /// A document of a file, or a value inside one.
 #[derive(Clone, Debug)]
@@ -54,9 +59,17 @@ pub fn read(file: &str) -> Result<Vec<Document>, Failure> {
     parse(file, read_text(file)?)
 }
 
-/// Parses a file in the format that its extension names. Any other file is JSON if it starts with a bracket, and
-/// otherwise YAML.
 fn parse(name: &str, text: String) -> Result<Vec<Document>, Failure> {
+    let documents = parse_all(name, text)?;
+    if documents.is_empty() {
+        return Err(Failure::rejected(Code::InvalidField, "the file is empty").at(name));
+    }
+    Ok(documents)
+}
+
+/// Parses a file, which may be empty, in the format that its extension names. Any other file is JSON if it starts with
+/// a bracket, and otherwise YAML.
+pub fn parse_all(name: &str, text: String) -> Result<Vec<Document>, Failure> {
     let mut file = File { name: name.to_owned(), line_starts: line_starts(&text), text, converted: None };
     let extension = Path::new(name).extension().unwrap_or_default().to_ascii_lowercase();
     let (parsed, format) = match extension.to_str() {
@@ -79,10 +92,7 @@ fn parse(name: &str, text: String) -> Result<Vec<Document>, Failure> {
             ranges.extend(roots.iter().map(|root| converted.append(root)));
             file.converted = Some(converted);
         }
-        None => ranges.extend((!file.text.trim().is_empty()).then_some(0..file.text.len())),
-    }
-    if ranges.is_empty() {
-        return Err(Failure::rejected(Code::InvalidField, "the file is empty").at(name));
+        None => ranges = split_json(&file.text).map_err(|error| invalid(&file, file.json_error(&error.to_string())))?,
     }
     let file = Rc::new(file);
     let check = |range: Range<usize>| {
@@ -97,6 +107,23 @@ fn parse(name: &str, text: String) -> Result<Vec<Document>, Failure> {
         }
     };
     ranges.into_iter().map(check).collect()
+}
+
+/// Returns the places of the JSON values that follow each other in a text.
+fn split_json(text: &str) -> serde_json::Result<Vec<Range<usize>>> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
+    let (mut ranges, mut start) = (Vec::new(), 0);
+    while let Some(value) = values.next() {
+        if value.is_err() && start == 0 {
+            // The full check of the text has a more precise message.
+            ranges.push(0..text.len());
+            break;
+        }
+        value?;
+        ranges.push(start..values.byte_offset());
+        start = values.byte_offset();
+    }
+    Ok(ranges)
 }
 
 /// Returns the offset of each line. A line ends with LF, CRLF or CR.
@@ -131,6 +158,10 @@ impl File {
 }
 
 impl Document {
+    pub fn file_name(&self) -> &str {
+        &self.file.name
+    }
+
     pub fn json(&self) -> Text<'_> {
         Text::of(&self.file.json()[self.range.clone()])
     }
@@ -186,14 +217,19 @@ pub fn read_text(file: &str) -> Result<String, Failure> {
         path => std::fs::read(path).map(|content| bytes = content),
     };
     result.map_err(|error| Failure::unreadable(file, &error))?;
+    decode(file, &bytes)
+}
+
+/// Returns the text of a UTF-8 file, without its byte order mark.
+pub fn decode(file: &str, bytes: &[u8]) -> Result<String, Failure> {
     let wrong_encoding = |why: String, encoding: &str| {
         Failure::unreadable(file, &std::io::Error::other(why))
             .with_hint(format!("convert the file, for example with `iconv -f {encoding} -t utf-8`"))
     };
-    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] | [1..=0x7f, 0, ..]) {
+    if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] | [1..=0x7f, 0, ..]) {
         return Err(wrong_encoding("it is saved as UTF-16; save it as UTF-8".into(), "utf-16"));
     }
-    let text = str::from_utf8(&bytes).map_err(|error| {
+    let text = str::from_utf8(bytes).map_err(|error| {
         let line = bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
         wrong_encoding(format!("line {line} is not valid UTF-8"), "latin1")
     })?;

@@ -40,7 +40,8 @@ pub const TASK_CREATE: &str = "Examples:
 
 pub const TASK_LIST: &str = "Examples:
   campanile task list --state paused
-  campanile task list --label team=billing --all --json";
+  campanile task list --label team=billing --all --json
+  campanile task list --failing --search report";
 
 pub const TASK_UPDATE: &str = "Examples:
   campanile task update report --cron '0 3 * * *' --max-attempts 6
@@ -48,10 +49,12 @@ pub const TASK_UPDATE: &str = "Examples:
 
 pub const TASK_DELETE: &str = "Examples:
   campanile task delete report
-  campanile task delete report --cancel-runs";
+  campanile task delete report --cancel-runs
+  campanile task delete --label env=test --dry-run";
 
 pub const TASK_PAUSE: &str = "Examples:
-  campanile task pause report --reason 'database upgrade'";
+  campanile task pause report --reason 'database upgrade'
+  campanile task pause --label team=billing --label env=prod --yes";
 
 pub const TASK_TRIGGER: &str = r#"Examples:
   campanile task trigger report
@@ -117,7 +120,8 @@ pub const SECRET_SET: &str = "Examples:
 
 pub const IMPORT_CRONTAB: &str = "Examples:
   campanile import crontab jobs.cron --tz Europe/Berlin --dry-run
-  campanile import crontab /etc/crontab --exec --system --prune";
+  campanile import crontab /etc/crontab --exec --system --prune
+  campanile import crontab jobs.cron --tz Europe/Berlin --output tasks";
 
 pub const CLUSTER_STATUS: &str = "Examples:
   campanile cluster status --endpoint https://10.0.0.1:7701";
@@ -164,3 +168,52 @@ mod tests {
         assert!(blocks > 20, "only {blocks} commands have examples");
     }
 }
+
+pub const APPLY: &str = "Examples:
+  campanile apply -f report.yaml
+  campanile apply -f definitions --set billing --prune --reason 'release 1.4'
+  campanile apply -f definitions --watch";
+
+pub const DIFF: &str = "Examples:
+  campanile diff -f definitions --set billing --prune
+  campanile diff -f definitions --rehearse 400d";
+
+pub const VALIDATE: &str = "Examples:
+  campanile validate -f definitions";
+
+pub const EXPORT: &str = "Examples:
+  campanile export
+  campanile export --output definitions --set billing";
+
+pub const TASK_WHY: &str = "Examples:
+  campanile task why report --since 12h
+  campanile task why report --since 2026-03-01 --until 2026-03-02";
+
+pub const TASK_DIFF: &str = "Examples:
+  campanile task diff report 3 7
+  campanile task diff report 3";
+
+pub const TASK_ROLLBACK: &str = "Examples:
+  campanile task rollback report 3 --reason 'version 4 has the wrong URL'";
+
+pub const TASK_BACKFILL: &str = "Examples:
+  campanile task backfill report --from 2026-03-01 --to 2026-03-31 --preview
+  campanile task backfill report --from 7d --again --rate 5/m --wait
+  campanile task backfill report --cancel";
+
+pub const RUN_LIST: &str = "Examples:
+  campanile run list --state failed,timed_out --since 1h
+  campanile run list --label team=billing --since 2026-03-01 --until 2026-03-01 --all";
+
+pub const FORECAST: &str = "Examples:
+  campanile forecast --within 12h --label team=billing";
+
+pub const CALENDAR: &str = "Examples:
+  campanile calendar put workdays --weekdays mon-fri --except-dates 12-25,01-01
+  campanile calendar put holidays --ical holidays.ics
+  campanile calendar put freeze --window 2027-03-01T18:00:00Z/2027-03-02T06:00:00Z
+  campanile task create payroll --cron '0 9 25 * *' --only-in workdays --shift previous --queue payroll";
+
+pub const IMPORT_CRONJOB: &str = "Examples:
+  campanile import cronjob cronjobs.yaml --output tasks
+  campanile import cronjob cronjobs.yaml --queue jobs --tz Europe/Berlin";

@@ -190,6 +190,9 @@ fn hint(code: &str) -> Option<&'static str> {
         "namespace_not_found" => {
             "`campanile namespace list` shows the namespaces, and `campanile namespace create` creates one"
         }
+        "version_not_found" => "`campanile task history NAME` lists the versions that are kept",
+        "backfill_running" => "wait for it with `campanile task backfill NAME --wait`, or stop it with --cancel",
+        "backfill_not_found" => "`campanile task backfill NAME --list` lists the task's backfills",
         "queue_not_found" => "`campanile queue list` shows the queues of the namespace",
         "queue_not_empty" => "let workers finish its runs, or cancel them",
         "version_mismatch" | "conflict" => "another request changed it: read it again, then retry",

@@ -2,6 +2,8 @@
 //!
 //! The whole file is validated by the API's rules before anything is written. Each task gets the crontab's name as a
 //! label, so that a later import can find the tasks whose lines were removed.
+//!
+//! It can also translate a crontab or Kubernetes CronJobs ([`cronjob`]) into definition files ([`files`]).
 
 use std::collections::BTreeSet;
 
@@ -11,7 +13,7 @@ use campanile_model::{
     Code, Counts, Dst, ExecTarget, Json, Retry, Target, TaskId, TaskName, TaskSpec, Timestamp, limits,
 };
 use campanile_server::{check_definition, hide_secrets, spread_of, unify_urls};
-use campanile_timer::crontab::{self, Entry, Job};
+use campanile_timer::crontab::{self, Entry, Job, LineError};
 use campanile_timer::{Anchors, Plan};
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -24,18 +26,28 @@ use super::failure::{Exit, Failure};
 use super::output::{Output, json_name, or_dash, table};
 use super::words::{DST, words};
 
+mod cronjob;
+mod files;
+
+use files::{Destination, Translation};
+
 #[derive(Debug, Subcommand)]
 pub enum Import {
     /// Create a task from each line of a crontab: five fields or a nickname such as @daily, then [METHOD] URL or a
     /// command
     #[command(after_help = examples::IMPORT_CRONTAB)]
     Crontab(Crontab),
+    /// Translate Kubernetes CronJobs into definition files for `apply`; needs no cluster
+    #[command(visible_alias = "kubernetes", aliases = ["cronjobs", "k8s"], after_help = examples::IMPORT_CRONJOB)]
+    Cronjob(cronjob::CronJobs),
 }
 
 impl Import {
     pub fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         match self {
+            Self::Crontab(crontab) if crontab.destination.is_given() => crontab.write_files(output),
             Self::Crontab(crontab) => crontab.run(connection, output),
+            Self::Cronjob(cronjobs) => cronjobs.run(output),
         }
     }
 }
@@ -50,7 +62,7 @@ pub struct Crontab {
     /// How to treat a time that a clock change skips or repeats
     #[arg(long, value_name = "POLICY", default_value = "vixie", value_parser = words::<Dst>(DST))]
     dst: Dst,
-    /// Also import shell commands, which nodes run with --exec-shell; without this flag they are errors
+    /// Also import shell commands, which nodes run with --exec-shell; without this flag or --output they are errors
     #[arg(long)]
     exec: bool,
     /// Run the commands as this user, who must be in the nodes' --exec-users [default: the first user listed there]
@@ -61,18 +73,20 @@ pub struct Crontab {
     system: bool,
     /// Check the file and show what each line would do, without writing. If no cluster is reachable, only check the
     /// file
-    #[arg(long)]
+    #[arg(long, conflicts_with = "output")]
     dry_run: bool,
     /// Name of the crontab; its tasks get the label crontab=NAME [default: the path as given, or --user for standard
     /// input]
     #[arg(long, value_name = "NAME")]
     source: Option<String>,
     /// Delete tasks from an earlier import of this crontab whose lines were removed
-    #[arg(long)]
+    #[arg(long, conflicts_with = "output")]
     prune: bool,
     /// Overwrite existing tasks of the same name that are not from this crontab, and label them as part of it
-    #[arg(long)]
+    #[arg(long, conflicts_with = "output")]
     take_over: bool,
+    #[command(flatten)]
+    destination: Destination,
 }
 
 /// The label that names the crontab that a task was imported from.
@@ -148,7 +162,9 @@ impl Crontab {
     fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let now = Timestamp::from_jiff(jiff::Timestamp::now());
         let source = self.source()?;
-        let entries = self.read_entries(&source, now)?;
+        let (entries, errors) = self.read_entries(&source, now)?;
+        let errors: Vec<String> = errors.iter().map(LineError::to_string).collect();
+        self.fail_on_errors(Code::InvalidSchedule, &errors)?;
         for entry in &entries {
             entry.warnings.iter().for_each(|warning| output.note(&format!("warning: line {}: {warning}", entry.line)));
         }
@@ -179,6 +195,22 @@ impl Crontab {
                 Err(worst.with_hint("the lines that were written are kept; run the import again to write the rest"))
             }
         }
+    }
+
+    /// Writes a definition for each valid line, and reports the others.
+    fn write_files(self, output: &mut Output) -> Result<(), Failure> {
+        // Piped input needs no name here, because nothing is pruned by it.
+        let source = self.source().unwrap_or_else(|_| "-".into());
+        let (entries, errors) = self.read_entries(&source, Timestamp::from_jiff(jiff::Timestamp::now()))?;
+        let mut translation = Translation::default();
+        for entry in entries {
+            let spec = build_spec(&entry, None, &source);
+            translation.add(format!("{}:{}", self.file, entry.line), entry.name, &spec, false, entry.warnings);
+        }
+        for error in errors {
+            translation.leave_out(format!("{}:{}", self.file, error.line), error.message);
+        }
+        self.destination.write(translation, output)
     }
 
     /// Writes the task of each line, or in a dry run only determines what would change.
@@ -255,8 +287,8 @@ impl Crontab {
         })
     }
 
-    /// Parses and validates all lines. If any are invalid, the error names all of them and nothing is imported.
-    fn read_entries(&self, source: &str, now: Timestamp) -> Result<Vec<Entry>, Failure> {
+    /// Parses and validates all lines. Returns the valid ones, and an error for each of the others.
+    fn read_entries(&self, source: &str, now: Timestamp) -> Result<(Vec<Entry>, Vec<LineError>), Failure> {
         let tz = self.tz.as_deref().unwrap_or("UTC");
         campanile_timer::zone::find(tz)?;
         let text = read_text(&self.file)?;
@@ -265,18 +297,17 @@ impl Crontab {
         let lines = match &self.user {
             Some(user) => crontab::parse_for_user(user, &text, tz, self.dst),
             None if self.system => crontab::parse_system(&text, tz, self.dst),
-            None => crontab::parse(&text, tz, self.dst, self.exec),
+            None => crontab::parse(&text, tz, self.dst, self.exec || self.destination.is_given()),
         };
         for parsed in lines {
             match parsed {
                 Ok(entry) => match check_definition(&entry.name, &build_spec(&entry, None, source), now) {
                     Ok(()) => entries.push(entry),
-                    Err(rejection) => errors.push(format!("line {}: {}", entry.line, rejection.message)),
+                    Err(rejection) => errors.push(LineError { line: entry.line, message: rejection.message }),
                 },
-                Err(error) => errors.push(error.to_string()),
+                Err(error) => errors.push(error),
             }
         }
-        self.fail_on_errors(Code::InvalidSchedule, &errors)?;
         if self.tz.is_none()
             && let Some(first) = entries.iter_mut().find(|entry| !entry.has_own_zone)
         {
@@ -284,7 +315,7 @@ impl Crontab {
                  --tz";
             first.warnings.push(warning.into());
         }
-        Ok(entries)
+        Ok((entries, errors))
     }
 
     fn fail_on_errors(&self, code: Code, errors: &[String]) -> Result<(), Failure> {

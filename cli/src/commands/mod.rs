@@ -5,7 +5,9 @@
 //! cluster's response or a closed pipe, and must never write anything that the user did not ask for.
 
 mod access;
+mod apply;
 mod bench;
+mod calendar;
 mod cluster;
 mod connection;
 mod definition;
@@ -15,7 +17,9 @@ mod doctor;
 mod documents;
 mod examples;
 mod failure;
+mod forecast;
 mod graph;
+mod ical;
 mod import;
 mod init;
 mod namespace;
@@ -30,6 +34,7 @@ mod serve;
 mod steps;
 mod task;
 mod terminal;
+mod times;
 mod words;
 mod worker;
 mod workflow;
@@ -78,9 +83,29 @@ enum Command {
     /// Create, show, update and trigger tasks
     #[command(subcommand)]
     Task(Box<task::Task>),
-    /// Inspect, retry and cancel runs
+    /// List, inspect, retry and cancel runs
     #[command(subcommand)]
     Run(run::Run),
+    /// List the occurrences that are due in the next hours
+    #[command(after_help = examples::FORECAST)]
+    Forecast(forecast::Forecast),
+    /// Create and update tasks, queues and calendars from files
+    #[command(after_help = examples::APPLY)]
+    Apply(apply::Apply),
+    /// Show what `apply` would change; exit status 0 if nothing, 1 if something, 2 after an error
+    #[command(after_help = examples::DIFF)]
+    Diff(apply::Diff),
+    /// Check definition files; needs no cluster
+    #[command(after_help = examples::VALIDATE)]
+    Validate(apply::Validate),
+    /// Write the namespace's tasks, queues and calendars as files for `apply`
+    #[command(after_help = examples::EXPORT)]
+    Export(apply::Export),
+    /// Print the JSON Schema of definition files, for editors
+    Schema,
+    /// Manage calendars: the days and windows that schedules keep to or avoid
+    #[command(subcommand, after_help = examples::CALENDAR)]
+    Calendar(calendar::Calendar),
     /// Check, draw and run workflows, and steer their runs
     #[command(subcommand)]
     Workflow(workflow::Workflow),
@@ -111,10 +136,10 @@ enum Command {
     Audit(access::Audit),
     /// Show your identity and roles
     Whoami,
-    /// Import tasks from a crontab
+    /// Import a crontab, or translate crontabs and Kubernetes CronJobs into definition files
     #[command(subcommand)]
     Import(import::Import),
-    /// Show the next occurrences of a schedule expression; needs no cluster
+    /// Show a schedule expression in words, and its next occurrences; needs no cluster
     #[command(after_help = examples::NEXT)]
     Next(next::Next),
     /// Run commands on behalf of a node; started by the node itself
@@ -170,6 +195,13 @@ impl Command {
             }
             Self::Task(task) => connection.block_on(async |client| task.run(client, output).await),
             Self::Run(run) => connection.block_on(async |client| run.run(client, output).await),
+            Self::Forecast(forecast) => connection.block_on(async |client| forecast.run(client, output).await),
+            Self::Apply(apply) => apply.run(connection, output),
+            Self::Diff(diff) => diff.run(connection, output),
+            Self::Validate(validate) => validate.run(output),
+            Self::Export(export) => connection.block_on(async |client| export.run(client, output).await),
+            Self::Schema => apply::print_schema(output),
+            Self::Calendar(calendar) => connection.block_on(async |client| calendar.run(client, output).await),
             Self::Workflow(workflow) => workflow.run(connection, output),
             Self::Queue(queue) => connection.block_on(async |client| queue.run(client, output).await),
             Self::Worker(worker) => connection.block_on(async |client| worker.run(client, output).await),

@@ -1,7 +1,7 @@
 //! The `next` command: computes the next occurrences of an expression locally, with the same code that the nodes use.
 
 use campanile_model::{Dst, Schedule, TaskSpec, Timestamp};
-use campanile_timer::{Anchors, Plan, cron_warnings, parse_expression, render};
+use campanile_timer::{Anchors, Plan, cron_warnings, describe, parse_expression, render};
 use clap::Args;
 use serde::Serialize;
 
@@ -12,7 +12,7 @@ use super::words::{DST, words};
 #[derive(Debug, Args)]
 pub struct Next {
     /// A cron expression of 5, 6 (seconds first) or 7 (year last) fields, a nickname such as @daily, or an ISO 8601
-    /// repeating interval such as R3/2026-01-31T09:00:00+08:00/P1M
+    /// interval such as R3/2026-01-31T09:00:00+08:00/P1M, R/START/END or START/END
     #[arg(value_name = "EXPR")]
     expression: String,
 
@@ -50,6 +50,8 @@ impl Next {
         }
         let occurrences = upcoming(&schedule, after, usize::from(self.count))?;
         cron_warnings(&self.expression).iter().for_each(|warning| output.note(&format!("warning: {warning}")));
+        // Standard output has only the times, for programs.
+        output.note(&describe(&schedule));
         output.print(&occurrences, |occurrences| {
             occurrences.iter().map(|occurrence| format!("{}\n", occurrence.at)).collect()
         })?;

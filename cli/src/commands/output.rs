@@ -25,6 +25,10 @@ impl Output {
         Self { writer: BufWriter::new(io::stdout()), json, drawn_lines: 0 }
     }
 
+    pub fn is_json(&self) -> bool {
+        self.json
+    }
+
     /// Prints `document` as JSON under `--json`, and otherwise as formatted by `to_text`.
     pub fn print<T: Serialize + ?Sized>(
         &mut self,

@@ -1,12 +1,10 @@
-//! The `run` command, which acts on single runs. `task runs` lists them.
-
-use std::time::Duration;
+//! The `run` command, which lists the runs of all tasks and acts on single runs.
 
 use campanile_client::{Client, EventQuery};
 use campanile_model::api::{
-    EventId, Page, PartsView, RetryFrom, RetryRequest, RetryVersion, RunLog, RunView, StepContext, Triggered, WhyView,
+    EventId, Page, PartsView, RetryFrom, RetryRequest, RetryVersion, RunView, StepContext, Triggered, WhyView,
 };
-use campanile_model::{EXEC_QUEUE, Millis, RunId, RunState};
+use campanile_model::{Millis, RunId, RunState, Timestamp};
 use clap::Subcommand;
 
 use super::definition;
@@ -14,18 +12,23 @@ use super::examples;
 use super::failure::Failure;
 use super::output::{Output, excerpt, json_name, key_values, or_dash, table};
 use super::steps::{self, describe_state};
-use super::task::{executed_by, print_triggered, random_key};
+use super::task::logs::{self, LONG_POLL_WAIT};
+use super::task::{executed_by, origin, print_triggered, random_key};
+use super::times::Clock;
 use super::words::{self, words};
 
-/// How often `run logs --follow` polls for a run's next attempt.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a long poll waits. Kept short, because an unresponsive node is noticed only after this time.
-const LONG_POLL_WAIT: Millis = Millis::from_secs(2);
+mod list;
+
 /// The value of `--from` that names no step besides those that did not succeed.
 pub const FROM_FAILED: &str = "failed";
 
 #[derive(Debug, Subcommand)]
 pub enum Run {
+    /// List the runs of all tasks, newest first
+    #[command(after_help = examples::RUN_LIST)]
+    List(list::List),
+    /// Count the runs of the last day by how they ended
+    Counts(list::Counts),
     /// Show a run and its attempts
     #[command(alias = "show", after_help = examples::RUN_GET)]
     Get {
@@ -116,6 +119,8 @@ pub enum Run {
 impl Run {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let run = match self {
+            Self::List(list) => return list.run(client, output).await,
+            Self::Counts(counts) => return counts.run(client, output).await,
             Self::Why { id, step: None } => return output.print(&client.why(id).await?, describe_why),
             Self::Why { id, step: Some(step) } => return steps::explain(client, id, &step, output).await,
             Self::Retry { id, payload, from, latest } => {
@@ -146,10 +151,14 @@ impl Run {
                     query.after = Some(page.next);
                 }
             }
-            Self::Logs { id, follow: true, attempt } => return follow_logs(client, id, attempt, output).await,
-            Self::Logs { id, follow: false, attempt } => return logs(client, id, attempt, output).await,
+            Self::Logs { id, follow: true, attempt } => return logs::follow(client, id, attempt, output).await,
+            Self::Logs { id, follow: false, attempt } => return logs::print_attempt(client, id, attempt, output).await,
             Self::Parts { id } => return print_parts(client, id, output).await,
-            Self::Get { id } => client.get_run(id).await?,
+            Self::Get { id } => {
+                let run = client.get_run(id).await?;
+                let clock = Clock::of_task(client, &run.task_id.to_string()).await?;
+                return output.print(&run, |run| describe_in(run, &clock));
+            }
             Self::RetryNow { id } => client.retry_run_now(id).await?,
             Self::Cancel { id, force: true, .. } => client.force_cancel_run(id).await?,
             Self::Cancel { id, grace, force: false } => client.cancel_run_within(id, grace).await?,
@@ -175,65 +184,6 @@ pub async fn retry(
     let payload = payload.as_deref().map(definition::parse_payload).transpose()?;
     let request = RetryRequest { payload, from, version: latest.then_some(RetryVersion::Latest) };
     Ok(client.retry_run(id, &request, Some(&random_key())).await?)
-}
-
-/// Prints the output of one attempt. The command's standard error goes to standard error.
-async fn logs(client: &Client, id: RunId, attempt: Option<u32>, output: &mut Output) -> Result<(), Failure> {
-    let log = client.attempt_logs(id, attempt, 0, Millis(0)).await?;
-    if log.items.is_empty() {
-        output.note(&format!("run {id} has printed nothing{}", if log.ended { "" } else { " yet" }));
-    }
-    print_lines(&log, 0, output)
-}
-
-/// Prints every attempt from `first` on, until the run has ended.
-async fn follow_logs(client: &Client, id: RunId, first: Option<u32>, output: &mut Output) -> Result<(), Failure> {
-    let mut run = client.get_run(id).await?;
-    let mut attempt = first.or(run.attempts.first().map(|oldest| oldest.number)).unwrap_or(1);
-    let (mut next, mut has_no_output) = (0, true);
-    while attempt <= run.attempt || !run.state.is_finished() {
-        let is_past = attempt < run.attempt || run.state.is_finished();
-        match client.attempt_logs(id, Some(attempt), next, LONG_POLL_WAIT).await {
-            Ok(log) => {
-                if next == 0 && attempt > 1 && !log.items.is_empty() {
-                    output.note(&format!("--- attempt {attempt}"));
-                }
-                print_lines(&log, next, output)?;
-                (next, has_no_output) = (log.next, has_no_output && log.items.is_empty());
-                if !log.ended {
-                    continue;
-                }
-                (attempt, next) = (attempt + 1, 0);
-            }
-            Err(error) if run.queue.as_deref() != Some(EXEC_QUEUE) => return Err(error.into()),
-            // The attempt's node is down or gone.
-            Err(error) if is_past && (error.code() == Some("log_not_found") || error.is_retryable()) => {
-                output.note(&format!("--- attempt {attempt} cannot be shown: {}", error.message()));
-                (attempt, next, has_no_output) = (attempt + 1, 0, false);
-            }
-            Err(error) if error.code() == Some("log_not_found") || error.is_retryable() => {
-                tokio::time::sleep(POLL_INTERVAL).await
-            }
-            Err(error) => return Err(error.into()),
-        }
-        run = client.get_run(id).await?;
-    }
-    if has_no_output {
-        output.note(&format!("run {id} has printed nothing"));
-    }
-    Ok(())
-}
-
-/// Prints a page of output that was requested from line `next`, and marks any gaps.
-fn print_lines(log: &RunLog, mut next: u64, output: &mut Output) -> Result<(), Failure> {
-    for line in &log.items {
-        if line.number > next {
-            output.gap()?;
-        }
-        output.log(line)?;
-        next = line.number + 1;
-    }
-    Ok(())
 }
 
 /// Prints all parts of a run, from every page. A run has at most a thousand parts.
@@ -288,6 +238,11 @@ fn describe_step(context: &StepContext) -> String {
 }
 
 pub fn describe(run: &RunView) -> String {
+    describe_in(run, &Clock::utc())
+}
+
+fn describe_in(run: &RunView, clock: &Clock) -> String {
+    let optional = |at: Option<Timestamp>| at.map(|at| clock.show(at)).unwrap_or_default();
     // A run has no node if a worker executes it, or if it is split into parts.
     let node = if run.node.0 > 0 { format!(" on node {}", run.node) } else { String::new() };
     let mut text = key_values(vec![
@@ -295,16 +250,16 @@ pub fn describe(run: &RunView) -> String {
         ("task", run.task.clone().unwrap_or_else(|| run.task_id.to_string())),
         ("occurrence", run.occurrence_id.to_string()),
         ("version", run.version.to_string()),
-        ("origin", json_name(run.origin)),
+        ("origin", origin(run)),
         ("state", describe_state(run)),
         ("steps", run.steps.map(steps::describe_counts).unwrap_or_default()),
         ("workflow", run.workflow.as_ref().map(describe_step).unwrap_or_default()),
-        ("scheduled at", run.scheduled_at.to_string()),
-        ("due at", run.due_at.to_string()),
-        ("fired at", run.fired_at.to_string()),
-        ("retry at", run.retry_at.map(|at| at.to_string()).unwrap_or_default()),
-        ("finished at", run.finished_at.map(|at| at.to_string()).unwrap_or_default()),
-        ("ends by", run.cancelled_by.map(|at| at.to_string()).unwrap_or_default()),
+        ("scheduled at", clock.show(run.scheduled_at)),
+        ("due at", clock.show(run.due_at)),
+        ("fired at", clock.show(run.fired_at)),
+        ("retry at", optional(run.retry_at)),
+        ("finished at", optional(run.finished_at)),
+        ("ends by", optional(run.cancelled_by)),
         ("queue", run.queue.clone().unwrap_or_default()),
         ("priority", run.priority.map(|priority| priority.to_string()).unwrap_or_default()),
         ("worker", run.worker.clone().unwrap_or_default()),
@@ -330,7 +285,7 @@ pub fn describe(run: &RunView) -> String {
                 json_name(attempt.result),
                 or_dash(attempt.status),
                 or_dash(Some(attempt.node).filter(|node| node.0 > 0)),
-                attempt.ended_at.to_string(),
+                clock.local(attempt.ended_at),
                 attempt.error.clone(),
             ]
         });

@@ -1,18 +1,28 @@
-//! The `task` command: manages tasks, and lists their runs and ledgers.
+//! The `task` command: manages tasks, and shows their runs, ledgers and history.
 
-use campanile_client::{Client, Condition, DeleteTask, LedgerQuery, NamedTask, RunQuery, RunsOnDelete, TaskQuery};
-use campanile_model::api::{BatchLine, LedgerView, Problem, RunView, TaskView, TaskWritten, TriggerRequest, Triggered};
-use campanile_model::{Kind, RunState, TaskStatus, Timestamp, limits};
+use std::collections::BTreeMap;
+
+use campanile_client::{Client, Condition, DeleteTask, LedgerQuery, NamedTask, RunQuery, RunsOnDelete};
+use campanile_model::api::{BatchLine, LedgerView, OriginView, Problem, RunView, TaskWritten, Triggered};
+use campanile_model::{Kind, RunId, RunState, limits};
 use clap::{Args, Subcommand};
 
 use super::definition::{self, Definition};
 use super::examples;
 use super::failure::{Exit, Failure};
 use super::output::{Output, json_name, or_dash, table};
+use super::times::{Clock, When};
 use super::words::{self, words};
+use bulk::{Action, Selection};
 
+mod backfill;
 mod batch;
+mod bulk;
+mod history;
+mod list;
+pub mod logs;
 pub mod show;
+mod why;
 
 #[derive(Debug, Subcommand)]
 pub enum Task {
@@ -33,10 +43,13 @@ pub enum Task {
     Get {
         /// Task name or id
         name: String,
+        /// With --json, include the results of the latest runs
+        #[arg(long)]
+        status: bool,
     },
-    /// List tasks, sorted by name
+    /// List tasks with their latest results, sorted by name
     #[command(after_help = examples::TASK_LIST)]
-    List(List),
+    List(list::List),
     /// Update single fields of a task with flags, or replace its definition with a file
     #[command(after_help = examples::TASK_UPDATE)]
     Update {
@@ -51,25 +64,25 @@ pub enum Task {
     /// Delete a task; its live runs finish unless they are cancelled
     #[command(after_help = examples::TASK_DELETE)]
     Delete {
-        /// Task name or id
-        name: String,
+        #[command(flatten)]
+        tasks: Selection,
         /// Cancel its live runs
         #[arg(long)]
         cancel_runs: bool,
         /// Only if the task is at this version
-        #[arg(long, value_name = "NUMBER")]
+        #[arg(long, value_name = "NUMBER", conflicts_with = "label")]
         version: Option<u32>,
     },
     /// Stop firing a task until it is resumed; a one-time task is held until then
     #[command(after_help = examples::TASK_PAUSE)]
     Pause {
-        /// Task name or id
-        name: String,
+        #[command(flatten)]
+        tasks: Selection,
     },
     /// Resume a paused task
     Resume {
-        /// Task name or id
-        name: String,
+        #[command(flatten)]
+        tasks: Selection,
         /// If a one-time occurrence came due during the pause, record it as paused instead of firing it
         #[arg(long)]
         skip: bool,
@@ -77,8 +90,8 @@ pub enum Task {
     /// Start a run of a task now, in addition to its schedules
     #[command(after_help = examples::TASK_TRIGGER)]
     Trigger {
-        /// Task name or id
-        name: String,
+        #[command(flatten)]
+        tasks: Selection,
         /// Use this JSON instead of the task's payload
         #[arg(long, value_name = "JSON")]
         payload: Option<String>,
@@ -94,6 +107,49 @@ pub enum Task {
     /// Show the outcome of each occurrence of a task, oldest first
     #[command(after_help = examples::TASK_LEDGER)]
     Ledger(Ledger),
+    /// Explain why a task ran or did not run
+    #[command(after_help = examples::TASK_WHY)]
+    Why(why::Why),
+    /// Print the output of a task's latest run
+    Logs {
+        /// Task name or id
+        name: String,
+        /// If the run is a command, print all its attempts, and keep printing until it ends
+        #[arg(short, long)]
+        follow: bool,
+    },
+    /// List a task's versions with who wrote them, when and why, or show one version
+    History {
+        /// Task name or id
+        name: String,
+        /// Show the definition of this version
+        version: Option<u32>,
+    },
+    /// Compare two versions of a task, field by field
+    #[command(after_help = examples::TASK_DIFF)]
+    Diff {
+        /// Task name or id
+        name: String,
+        /// The old version [default: the previous one]
+        from: Option<u32>,
+        /// The new version [default: the current one]
+        to: Option<u32>,
+    },
+    /// Restore the definition of an earlier version, as a new version
+    #[command(after_help = examples::TASK_ROLLBACK)]
+    Rollback {
+        /// Task name or id
+        name: String,
+        /// The version to restore
+        #[arg(value_name = "VERSION")]
+        to: u32,
+        /// Only if the task is at this version
+        #[arg(long = "if-version", value_name = "NUMBER")]
+        version: Option<u32>,
+    },
+    /// Run a task's past occurrences
+    #[command(after_help = examples::TASK_BACKFILL)]
+    Backfill(backfill::Backfill),
 }
 
 /// The pagination flags of a list.
@@ -111,30 +167,6 @@ pub struct Paging {
 }
 
 #[derive(Debug, Args)]
-pub struct List {
-    /// Only tasks whose name starts with this
-    #[arg(long)]
-    prefix: Option<String>,
-    /// Only tasks in this state
-    #[arg(long, value_parser = words::<TaskStatus>(words::TASK_STATES))]
-    state: Option<TaskStatus>,
-    /// Only tasks due at or after this instant
-    #[arg(long, value_name = "INSTANT")]
-    due_after: Option<Timestamp>,
-    /// Only tasks due before this instant
-    #[arg(long, value_name = "INSTANT")]
-    due_before: Option<Timestamp>,
-    /// Only tasks with this label
-    #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
-    label: Option<(String, String)>,
-    /// Read from any node, and accept a slightly stale result
-    #[arg(long)]
-    stale: bool,
-    #[command(flatten)]
-    paging: Paging,
-}
-
-#[derive(Debug, Args)]
 pub struct Preview {
     /// Task name or id, previewed with the given changes; omit it to preview a new definition
     #[arg(required_unless_present_any = ["file", "url", "queue", "exec", "shell", "handler"])]
@@ -142,9 +174,9 @@ pub struct Preview {
     /// How many occurrences to show
     #[arg(long, value_name = "N", default_value_t = 5)]
     count: usize,
-    /// Show occurrences after this instant [default: now]
-    #[arg(long, value_name = "INSTANT")]
-    after: Option<Timestamp>,
+    /// Show occurrences after this time: a duration from now, a date in the task's zone, or an instant [default: now]
+    #[arg(long, value_name = "TIME")]
+    after: Option<When>,
     #[command(flatten)]
     definition: Definition,
 }
@@ -164,12 +196,12 @@ pub struct Runs {
 pub struct Ledger {
     /// Task name or id
     name: String,
-    /// Only occurrences at or after this instant
-    #[arg(long, value_name = "INSTANT")]
-    after: Option<Timestamp>,
-    /// Only occurrences before this instant
-    #[arg(long, value_name = "INSTANT")]
-    before: Option<Timestamp>,
+    /// Only occurrences at or after this time: a duration before now, a date in the task's zone, or an instant
+    #[arg(long, visible_alias = "since", value_name = "TIME")]
+    after: Option<When>,
+    /// Only occurrences before this time
+    #[arg(long, value_name = "TIME")]
+    before: Option<When>,
     #[command(flatten)]
     paging: Paging,
 }
@@ -192,25 +224,31 @@ impl Task {
                 output.notes(&definition::diff_specs(&current.spec, &task.spec));
                 print_written(output, &written)
             }
-            Self::Get { name } => output.print(&client.get_task(&name).await?, show::task),
+            Self::Get { name, status } if status || !output.is_json() => {
+                output.print(&list::get_with_status(client, &name).await?, show::task)
+            }
+            Self::Get { name, .. } => output.print(&client.get_task(&name).await?, show::task),
             Self::List(list) => list.run(client, output).await,
-            Self::Delete { name, cancel_runs, version } => {
+            Self::Delete { tasks, cancel_runs, version } => {
                 let runs = if cancel_runs { RunsOnDelete::Cancel } else { RunsOnDelete::Keep };
-                print_written(output, &client.delete_task(&name, DeleteTask { runs, version }).await?)
+                tasks.apply(Action::Delete(DeleteTask { runs, version }), client, output).await
             }
-            Self::Pause { name } => print_written(output, &client.pause_task(&name, None).await?),
-            Self::Resume { name, skip: false } => print_written(output, &client.resume_task(&name, None).await?),
-            Self::Resume { name, skip: true } => {
-                print_written(output, &client.resume_task_skipping(&name, None).await?)
-            }
-            Self::Trigger { name, payload, idempotency_key } => {
+            Self::Pause { tasks } => tasks.apply(Action::Pause, client, output).await,
+            Self::Resume { tasks, skip } => tasks.apply(Action::Resume { skip }, client, output).await,
+            Self::Trigger { tasks, payload, idempotency_key } => {
                 let key = idempotency_key.unwrap_or_else(random_key);
-                let triggered = match payload.as_deref().map(definition::parse_payload).transpose()? {
-                    None => client.trigger_task(&name, Some(&key)).await?,
-                    payload => client.trigger_task_with(&name, &TriggerRequest { payload }, Some(&key)).await?,
-                };
-                print_triggered(output, &triggered)
+                let payload = payload.as_deref().map(definition::parse_payload).transpose()?;
+                tasks.apply(Action::Trigger { payload, key }, client, output).await
             }
+            Self::History { name, version: None } => history::list(client, &name, output).await,
+            Self::History { name, version: Some(version) } => history::show(client, &name, version, output).await,
+            Self::Diff { name, from, to } => history::diff(client, &name, from, to, output).await,
+            Self::Rollback { name, to, version } => {
+                print_written(output, &client.rollback_task(&name, to, version).await?)
+            }
+            Self::Why(why) => why.run(client, output).await,
+            Self::Logs { name, follow } => logs::print_latest(client, &name, follow, output).await,
+            Self::Backfill(backfill) => backfill.run(client, output).await,
             Self::Preview(preview) => preview.run(client, output).await,
             Self::Runs(runs) => runs.run(client, output).await,
             Self::Ledger(ledger) => ledger.run(client, output).await,
@@ -303,42 +341,6 @@ pub fn note_warnings(output: &mut Output, written: &TaskWritten) {
     }
 }
 
-impl List {
-    async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let mut query = TaskQuery {
-            prefix: self.prefix,
-            state: self.state,
-            due_after: self.due_after,
-            due_before: self.due_before,
-            label: self.label,
-            limit: self.paging.limit,
-            page_token: self.paging.page_token,
-            stale: self.stale,
-        };
-        let mut page = client.list_tasks(&query).await?;
-        while self.paging.all && page.next_page_token.is_some() {
-            query.page_token = page.next_page_token.take();
-            let next = client.list_tasks(&query).await?;
-            page.items.extend(next.items);
-            page.next_page_token = next.next_page_token;
-        }
-        note_more(output, page.next_page_token.as_deref());
-        let row = |task: &TaskView| {
-            vec![
-                task.name.clone(),
-                json_name(task.state),
-                show::schedules(&task.spec),
-                or_dash(task.next.map(|next| next.scheduled_at)),
-                show::target(&task.spec),
-                task.version.to_string(),
-            ]
-        };
-        output.print(&page, |page| {
-            table(&["NAME", "STATE", "SCHEDULE", "NEXT", "TARGET", "VERSION"], page.items.iter().map(row))
-        })
-    }
-}
-
 /// Tells the user how to get the next page, if there is one.
 pub fn note_more(output: &mut Output, token: Option<&str>) {
     if let Some(token) = token {
@@ -348,36 +350,37 @@ pub fn note_more(output: &mut Output, token: Option<&str>) {
 
 impl Preview {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let preview = match &self.name {
+        let (name, spec, is_saved) = match &self.name {
             Some(name) => {
                 let task = client.get_task(name).await?;
                 let spec = self.definition.update(&task.name, task.spec.clone())?;
-                if spec == task.spec {
-                    client.preview_task(name, self.count, self.after).await?
-                } else {
-                    let changed = NamedTask { name: Some(task.name), state: None, decided_until: None, spec };
-                    self.preview(client, changed).await?
-                }
+                let is_saved = spec == task.spec;
+                (Some(task.name), spec, is_saved)
             }
-            None => {
-                let spec = self.definition.new_spec()?;
-                self.preview(client, NamedTask { name: None, state: None, decided_until: None, spec }).await?
+            None => (None, self.definition.new_spec()?, false),
+        };
+        let clock = Clock::of(&spec);
+        let after = self.after.map(|after| clock.future(after));
+        let task = NamedTask { name, state: None, decided_until: None, spec };
+        let preview = match &self.name {
+            Some(name) if is_saved => client.preview_task(name, self.count, after).await?,
+            _ => {
+                let preview = client.preview_named(&task, self.count, after).await;
+                preview.map_err(|error| self.definition.locate(0, &task, error))?
             }
         };
         output.print(&preview, |preview| {
-            let rows = preview.items.iter().map(|next| vec![next.scheduled_at.to_string(), next.due_at.to_string()]);
-            table(&["SCHEDULED", "DUE"], rows)
+            let rows = preview.items.iter().map(|next| {
+                vec![clock.local(next.scheduled_at), clock.local(next.due_at), clock.relative(next.due_at)]
+            });
+            table(&["SCHEDULED", "DUE", "WHEN"], rows)
         })
-    }
-
-    async fn preview(&self, client: &Client, task: NamedTask) -> Result<campanile_model::api::Preview, Failure> {
-        let preview = client.preview_named(&task, self.count, self.after).await;
-        preview.map_err(|error| self.definition.locate(0, &task, error))
     }
 }
 
 impl Runs {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let clock = Clock::of_task(client, &self.name).await?;
         let mut query = RunQuery { state: self.state, limit: self.paging.limit, page_token: self.paging.page_token };
         let mut page = client.list_runs(&self.name, &query).await?;
         while self.paging.all && page.next_page_token.is_some() {
@@ -391,16 +394,30 @@ impl Runs {
             let rows = page.items.iter().map(|run| {
                 vec![
                     run.id.to_string(),
-                    run.scheduled_at.to_string(),
-                    json_name(run.origin),
+                    clock.local(run.scheduled_at),
+                    origin(run),
                     run.state.as_str().into(),
                     run.attempt.to_string(),
                     format!("{} ms", run.fired_at.millis_from(run.due_at)),
                     executed_by(run),
+                    clock.relative(run.scheduled_at),
                 ]
             });
-            table(&["RUN", "SCHEDULED", "ORIGIN", "STATE", "ATTEMPT", "LATE", "BY"], rows)
+            table(&["RUN", "SCHEDULED", "ORIGIN", "STATE", "ATTEMPT", "LATE", "BY", "WHEN"], rows)
         })
+    }
+}
+
+/// Returns what started a run.
+pub fn origin(run: &RunView) -> String {
+    describe_origin(run.origin, run.backfill, run.caused_by)
+}
+
+fn describe_origin(origin: OriginView, backfill: bool, caused_by: Option<RunId>) -> String {
+    match caused_by {
+        _ if backfill => "backfill".into(),
+        Some(cause) => format!("after:{cause}"),
+        None => json_name(origin),
     }
 }
 
@@ -415,9 +432,10 @@ pub fn executed_by(run: &RunView) -> String {
 
 impl Ledger {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let clock = Clock::of_task(client, &self.name).await?;
         let mut query = LedgerQuery {
-            after: self.after,
-            before: self.before,
+            after: self.after.map(|after| clock.past(after)),
+            before: self.before.map(|before| clock.past(before)),
             limit: self.paging.limit,
             page_token: self.paging.page_token,
         };
@@ -430,15 +448,32 @@ impl Ledger {
             ledger = LedgerView { items, ..next };
         }
         note_more(output, ledger.next_page_token.as_deref());
-        output.print(&ledger, describe_ledger)
+        let causes = if output.is_json() { BTreeMap::new() } else { causes(client, &self.name, &ledger).await? };
+        output.print(&ledger, |ledger| describe_ledger(ledger, &causes, &clock))
     }
 }
 
-fn describe_ledger(ledger: &LedgerView) -> String {
+/// Finds the successors among a ledger's runs, and the run that caused each. The ledger lists them as manual.
+async fn causes(client: &Client, name: &str, ledger: &LedgerView) -> Result<BTreeMap<RunId, RunId>, Failure> {
+    let mut causes = BTreeMap::new();
+    let oldest = ledger.items.iter().find(|entry| entry.origin == OriginView::Manual && !entry.backfill);
+    let Some(oldest) = oldest else { return Ok(causes) };
+    let mut query = RunQuery { limit: Some(limits::PAGE_ITEMS), ..RunQuery::default() };
+    loop {
+        let page = client.list_runs(name, &query).await?;
+        causes.extend(page.items.iter().filter_map(|run| Some((run.id, run.caused_by?))));
+        query.page_token = page.next_page_token;
+        if query.page_token.is_none() || page.items.last().is_some_and(|run| run.scheduled_at < oldest.scheduled_at) {
+            return Ok(causes);
+        }
+    }
+}
+
+fn describe_ledger(ledger: &LedgerView, causes: &BTreeMap<RunId, RunId>, clock: &Clock) -> String {
     let rows = ledger.items.iter().map(|entry| {
         vec![
-            entry.scheduled_at.to_string(),
-            if entry.last == entry.scheduled_at { String::new() } else { entry.last.to_string() },
+            clock.local(entry.scheduled_at),
+            if entry.last == entry.scheduled_at { String::new() } else { clock.local(entry.last) },
             entry.count.to_string(),
             json_name(entry.kind),
             match (entry.kind, entry.reason) {
@@ -446,10 +481,13 @@ fn describe_ledger(ledger: &LedgerView) -> String {
                 (_, Some(reason)) => json_name(reason),
             },
             or_dash(entry.run),
+            describe_origin(entry.origin, entry.backfill, entry.run.and_then(|run| causes.get(&run).copied())),
+            clock.relative(entry.scheduled_at),
         ]
     });
-    let mut text = table(&["SCHEDULED", "UNTIL", "COUNT", "KIND", "REASON", "RUN"], rows);
-    text.push_str(&format!("\n{}; decided until {}", show::tally(&ledger.tally), or_dash(ledger.decided_until)));
+    let mut text = table(&["SCHEDULED", "UNTIL", "COUNT", "KIND", "REASON", "RUN", "ORIGIN", "WHEN"], rows);
+    let decided_until = or_dash(ledger.decided_until.map(|at| clock.local(at)));
+    text.push_str(&format!("\n{}; decided until {decided_until}", show::tally(&ledger.tally)));
     if ledger.folded.total() > 0 {
         text.push_str(&format!("\nof these, compacted into totals: {}", show::tally(&ledger.folded)));
     }

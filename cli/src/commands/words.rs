@@ -27,6 +27,11 @@ pub fn header(text: &str) -> Result<(String, String), String> {
     Ok((name.trim().into(), value.trim().into()))
 }
 
+/// Formats a count with a regular noun, such as `1 task` or `2 tasks`.
+pub fn plural(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 pub const DST: &[&str] = &["vixie", "skip", "twice"];
 pub const METHODS: &[&str] = &["POST", "GET", "PUT", "PATCH", "DELETE"];
 pub const OVERLAP: &[&str] = &["allow", "skip", "buffer_one", "buffer_all", "cancel_other"];

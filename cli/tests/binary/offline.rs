@@ -150,7 +150,7 @@ fn next_reads_iso_8601_and_ends_where_the_repeat_ends() {
     assert!(output.status.success());
     assert_eq!(stdout(&output).lines().count(), 3, "{}", stdout(&output));
     assert!(stdout(&output).starts_with("2026-01-31T09:00:00+08:00\n2026-02-28T09:00:00+08:00\n"));
-    assert_eq!(stderr(&output), "no further occurrences\n");
+    assert_eq!(stderr(&output), "every month from 2026-01-31T09:00:00+08:00, 3 times\nno further occurrences\n");
 }
 
 #[test]

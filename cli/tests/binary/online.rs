@@ -736,7 +736,13 @@ fn task_ledger_and_cluster_are_printed_as_text() {
     for (node, answers) in [(0, true), (1, false)] {
         (leaderless["nodes"][node]["up"], leaderless["nodes"][node]["answers"]) = (json!(false), json!(answers));
     }
-    let api = MockApi::start(vec![(200, task_view("a", 1)), (200, cluster), (200, ledger), (200, leaderless)]);
+    let api = MockApi::start(vec![
+        (200, task_view("a", 1)),
+        (200, cluster),
+        (200, task_view("a", 1)),
+        (200, ledger),
+        (200, leaderless),
+    ]);
     let task = api.succeeds(&["task", "get", "a"]);
     for text in ["* * * * * UTC", "2 fired, 1 skipped by overlap", "GET http://127.0.0.1:9000/a", r#"{"kept":true}"#] {
         assert!(task.contains(text), "{task}");

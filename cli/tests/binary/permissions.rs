@@ -26,6 +26,22 @@ const COMMANDS: &[(&str, &str)] = &[
     ("task list", ""),
     ("task update", "a --label a=b"),
     ("task preview", "a"),
+    ("task why", "a"),
+    ("task logs", "a"),
+    ("task history", "a"),
+    ("task diff", "a"),
+    ("task rollback", "a 1"),
+    ("task backfill", "a --from 1h"),
+    ("run list", ""),
+    ("run counts", ""),
+    ("forecast", ""),
+    ("calendar put", "a --weekdays mon"),
+    ("calendar get", "a"),
+    ("calendar list", ""),
+    ("calendar delete", "a"),
+    ("apply", "-f ../examples/definitions"),
+    ("diff", "-f ../examples/definitions"),
+    ("export", ""),
     ("task pause", "a"),
     ("task resume", "a"),
     ("task trigger", "a"),
@@ -91,8 +107,20 @@ const COMMANDS: &[(&str, &str)] = &[
 ];
 
 /// The commands that call no cluster.
-const OFFLINE: [&str; 9] =
-    ["serve", "init", "dev", "demo", "bench", "next", "runner", "completions", "workflow validate"];
+const OFFLINE: [&str; 12] = [
+    "validate",
+    "schema",
+    "import cronjob",
+    "serve",
+    "init",
+    "dev",
+    "demo",
+    "bench",
+    "next",
+    "runner",
+    "completions",
+    "workflow validate",
+];
 
 /// Runs a command with this token, and returns everything that it printed.
 fn run_as(url: &str, ca: &str, token: &str, command: &str, args: &str) -> String {

@@ -155,3 +155,26 @@ fn byte_order_marks_are_dropped_or_named() {
         assert!(read_bytes(bytes).unwrap_err().detail().contains("UTF-16"), "{bytes:?}");
     }
 }
+
+#[test]
+fn json_values_may_follow_each_other() {
+    assert_eq!(to_json("a.json", "{\"a\":1}\n{\"b\":2}\n"), "{\"a\":1}\n{\"b\":2}");
+    assert_eq!(documents("a.json", "{}\n{\"b\": 2}")[1].position("b"), "a.json:2:7");
+    assert_rejects("a.json", "{}\n{}\n{\"b\" 2}", "3:", "invalid JSON");
+}
+
+#[test]
+fn written_yaml_reads_back_unchanged() {
+    for json in [
+        r#"{"z":[1.50,1E+2,-0,18446744073709551617,null,true],"a":{},"m":[],"n":[[1,[]],{"a":{"b":1},"c":[2]}]}"#,
+        r#"{"s":["","no","Y","null","~","027","1e3",".5","02:30","a: b","a #b","a:","- a"," a","a ","*","@a","/a b"]}"#,
+        r#"{"<<":"\"\\\n\t\u0000","1":"é","on":"{{ a }}","":"---"}"#,
+        "{\"a\":\"\u{7f}\u{85}\u{a0}\u{2028}\u{feff}\"}",
+        &format!(r#"{{"{}":{{"a":1}}}}"#, "k".repeat(2000)),
+    ] {
+        let yaml = to_yaml(&json.parse().unwrap());
+        assert_eq!(to_json("a.yaml", &yaml), json, "{yaml}");
+    }
+    let json = r#"{"a":[{"every":"5m","b":"no"}],"url":"http://a/b?c=1"}"#.parse().unwrap();
+    assert_eq!(to_yaml(&json), "a:\n  - every: 5m\n    b: \"no\"\nurl: http://a/b?c=1\n");
+}

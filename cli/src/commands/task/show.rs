@@ -5,6 +5,7 @@ use campanile_model::{Broadcast, Ratio, Schedule, Tally, Target, TaskSpec, TaskS
 
 use super::super::graph::{Drawing, Format, count_steps, target_of};
 use super::super::output::{json_name, key_values, or_dash, pairs};
+use super::super::times::Clock;
 
 /// The most steps of a workflow that are shown with its task.
 const MAX_STEPS_SHOWN: usize = 50;
@@ -52,20 +53,30 @@ pub fn task(task: &TaskView) -> String {
     let worker_labels = spec.target.labels().map(|labels| pairs(labels, "=")).unwrap_or_default();
     let exec = if let Target::Exec(exec) = &spec.target { Some(exec) } else { None };
     let workflow = spec.target.workflow();
+    let clock = Clock::of(spec);
+    let status = task.status.clone().unwrap_or_default();
+    let last = status.last_result.zip(status.last_run).zip(status.last_finished_at);
+    let failures = status.consecutive_failures;
     let fields = key_values(vec![
         ("name", task.name.clone()),
         ("id", task.id.to_string()),
         ("namespace", task.namespace.clone()),
         ("state", json_name(task.state)),
         ("problem", optional(task.problem.clone())),
-        ("version", format!("{}, written {}", task.version, task.updated_at)),
-        ("created", task.created_at.to_string()),
+        ("version", format!("{}, written {}", task.version, clock.show(task.updated_at))),
+        ("created", clock.show(task.created_at)),
         ("schedule", schedules(spec)),
-        ("next", or_dash(task.next.map(|next| next.scheduled_at))),
-        ("due", optional(task.next.filter(|next| next.due_at != next.scheduled_at).map(|n| n.due_at.to_string()))),
-        ("decided until", or_dash(task.decided_until)),
+        ("next", or_dash(task.next.map(|next| clock.show(next.scheduled_at)))),
+        ("due", optional(task.next.filter(|next| next.due_at != next.scheduled_at).map(|n| clock.show(n.due_at)))),
+        ("decided until", or_dash(task.decided_until.map(|at| clock.local(at)))),
         ("fires left", optional(task.remaining_fires.map(|left| left.to_string()))),
         ("occurrences", tally(&task.tally)),
+        (
+            "last result",
+            optional(last.map(|((state, run), at)| format!("{}, run {run}, {}", state.as_str(), clock.show(at)))),
+        ),
+        ("last success", optional(status.last_success.map(|at| clock.show(at)))),
+        ("failures", unless_default(failures > 0, format!("{failures} in a row"))),
         ("target", target(spec)),
         ("parallel", optional(workflow.and_then(|workflow| workflow.parallel).map(|max| format!("{max} at a time")))),
         ("fail fast", unless_default(workflow.is_some_and(|workflow| workflow.fail_fast), "yes".into())),
@@ -87,8 +98,8 @@ pub fn task(task: &TaskView) -> String {
         ("attempts", unless_default(workflow.is_none(), format!("up to {}", spec.retry.max_attempts))),
         ("delivery", unless_default(spec.delivery != defaults.delivery, json_name(spec.delivery))),
         ("jitter", unless_default(spec.jitter != defaults.jitter, spec.jitter.to_string())),
-        ("starts", optional(spec.start_at.map(|at| at.to_string()))),
-        ("ends", optional(spec.end_at.map(|at| at.to_string()))),
+        ("starts", optional(spec.start_at.map(|at| clock.show(at)))),
+        ("ends", optional(spec.end_at.map(|at| clock.show(at)))),
         ("pauses after", optional(spec.pause_on_failure.map(|runs| format!("{runs} failed runs in a row")))),
         (
             "concurrency",
@@ -134,13 +145,21 @@ pub fn schedules(spec: &TaskSpec) -> String {
     spec.schedules.iter().map(schedule).collect::<Vec<_>>().join("; ")
 }
 
-fn schedule(schedule: &Schedule) -> String {
-    match schedule {
+fn schedule(given: &Schedule) -> String {
+    match given {
         Schedule::At(at) => format!("at {at}"),
         Schedule::Delay(span) => format!("after {span}"),
         Schedule::Every(span) => format!("every {span}"),
         Schedule::Cron { expression, time_zone, .. } => format!("{expression} {time_zone}"),
         Schedule::Repeat(repeat) => repeat.clone(),
+        Schedule::OnCalendars(base, rules) => {
+            let clause = |words: &str, names: &[String]| {
+                if names.is_empty() { String::new() } else { format!(", {words} {}", names.join(" or ")) }
+            };
+            let (only, except) = (clause("only in", &rules.only_in), clause("except in", &rules.except_in));
+            let shift = rules.shift.map(|shift| format!(", shift {}", json_name(shift))).unwrap_or_default();
+            format!("{}{only}{except}{shift}", schedule(base))
+        }
     }
 }
 
@@ -154,6 +173,7 @@ pub fn tally(tally: &Tally) -> String {
         (tally.fired, "fired"),
         (tally.overlap, "skipped by overlap"),
         (tally.buffer_full, "skipped with a full buffer"),
+        (tally.calendar, "excluded by a calendar"),
         (tally.beyond_window, "missed beyond the window"),
         (tally.policy_skip, "missed by policy"),
         (tally.coalesced, "coalesced into a later one"),

@@ -1,0 +1,61 @@
+//! Definitions as files: the commands `apply`, `diff`, `validate`, `export` and `schema`.
+//!
+//! `sources` reads the files, `definitions` parses them, `current` reads the cluster, and `plan` compares the two. Only
+//! `execute` changes the cluster, and only with a plan that has no fault.
+
+pub mod changes;
+mod checks;
+mod current;
+mod definitions;
+mod diff;
+mod execute;
+mod export;
+mod faults;
+mod plan;
+mod rehearsal;
+mod schema;
+mod sources;
+mod validate;
+mod watch;
+mod writes;
+
+use clap::Args;
+
+use super::connection::Connection;
+use super::failure::Failure;
+use super::output::Output;
+use definitions::Definitions;
+pub use diff::Diff;
+pub use export::Export;
+use plan::SetOptions;
+pub use schema::print_schema;
+use sources::Sources;
+pub use validate::Validate;
+
+#[derive(Debug, Args)]
+pub struct Apply {
+    #[command(flatten)]
+    sources: Sources,
+
+    #[command(flatten)]
+    options: SetOptions,
+
+    /// Keep running, and apply the files whenever they change
+    #[arg(long)]
+    watch: bool,
+}
+
+impl Apply {
+    pub fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        if self.watch && self.sources.has_stdin() {
+            return Err(Failure::usage("--watch needs files or directories, not standard input"));
+        }
+        connection.block_on(async |client| {
+            if self.watch {
+                return watch::run(client, &self.sources, &self.options, output).await;
+            }
+            let definitions = Definitions::parse(&self.sources.read());
+            execute::apply(client, definitions, &self.options, output, false).await
+        })
+    }
+}

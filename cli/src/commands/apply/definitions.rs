@@ -1,0 +1,297 @@
+//! Parses files as tasks, queues and calendars, and validates each definition on its own.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+
+use campanile_client::NamedTask;
+use campanile_model::api::{CALENDAR_READ_ONLY_FIELDS, QUEUE_READ_ONLY_FIELDS};
+use campanile_model::json::{Fields, Text, object};
+use campanile_model::{CalendarSpec, Code, QueueSettings, Rejection, TaskSpec, Timestamp};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::super::documents::{self, Document};
+use super::super::ical;
+use super::faults::Faults;
+use super::sources::File;
+
+/// The label that names the set of a task or a calendar.
+pub const SET_LABEL: &str = "campanile/set";
+
+/// The fields of a calendar that name iCalendar files, each with whether its days are taken out.
+pub const ICAL_FIELDS: [(&str, bool); 2] = [("ical", false), ("except_ical", true)];
+
+/// The most faults to report for one definition.
+const MAX_FAULTS: usize = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    Task,
+    Queue,
+    Calendar,
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Task => "task",
+            Self::Queue => "queue",
+            Self::Calendar => "calendar",
+        })
+    }
+}
+
+/// A valid definition, and the document that it came from.
+pub struct Defined<T> {
+    pub value: T,
+    pub document: Document,
+}
+
+pub struct Queue {
+    pub settings: QueueSettings,
+    /// Unless the file has `paused`, a paused queue stays paused.
+    pub has_paused: bool,
+}
+
+/// The content of all files, by name.
+#[derive(Default)]
+pub struct Definitions {
+    pub tasks: BTreeMap<String, Defined<NamedTask>>,
+    pub queues: BTreeMap<String, Defined<Queue>>,
+    pub calendars: BTreeMap<String, Defined<CalendarSpec>>,
+    /// The iCalendar files that were read.
+    pub included: Vec<File>,
+    pub faults: Faults,
+    /// A fault may be hiding a calendar that tasks name.
+    pub may_lack_calendars: bool,
+    /// Where each name first appears, whether its definition is valid or not.
+    names: BTreeMap<(Kind, String), Document>,
+}
+
+pub fn now() -> Timestamp {
+    Timestamp::from_jiff(jiff::Timestamp::now())
+}
+
+impl Definitions {
+    pub fn parse(files: &[File]) -> Self {
+        let mut all = Self::default();
+        for file in files {
+            let name = file.path.to_string_lossy();
+            match text_of(file).and_then(|text| documents::parse_all(&name, text).map_err(|error| error.summary())) {
+                Ok(documents) => documents.iter().for_each(|document| all.add_all(document)),
+                Err(fault) => {
+                    all.faults.push(&fault);
+                    all.may_lack_calendars = true;
+                }
+            }
+        }
+        if all.names.is_empty() && all.faults.is_empty() {
+            all.faults.push("no definitions were found; in a directory, only .yaml, .yml, .json and .toml files count");
+        }
+        all
+    }
+
+    /// Adds a definition, a list of them, or an object that has the list as `items`.
+    fn add_all(&mut self, document: &Document) {
+        if let Some(items) = document.json().items() {
+            return items.into_iter().for_each(|item| self.add_all(&document.part(item)));
+        }
+        let Some(mut fields) = document.json().fields() else {
+            let message = "a definition must be an object with a `name`";
+            return self.faults.add(document, Rejection::new(Code::InvalidField, message));
+        };
+        // These hold YAML anchors, and the schema for an editor.
+        fields.retain(|name, _| !name.starts_with("x-") && name != "$schema");
+        let Some(items) = fields.remove("items") else {
+            if !fields.is_empty() {
+                self.add(document, fields);
+            }
+            return;
+        };
+        for (name, value) in fields {
+            if name != "next_page_token" {
+                self.faults.add_field(document, &name, "a document with `items` has no other fields");
+            } else if value.as_str() != "null" {
+                self.faults.add_field(document, &name, "this is only one page of a list; use `campanile export`");
+            }
+        }
+        self.add_all(&document.part(items));
+    }
+
+    fn add(&mut self, document: &Document, mut fields: Fields<'_>) {
+        let kind = match self.take::<String>(document, &mut fields, "kind").as_deref() {
+            None | Some("task") => Kind::Task,
+            Some("queue") => Kind::Queue,
+            Some("calendar") => Kind::Calendar,
+            Some(other) => {
+                self.may_lack_calendars = true;
+                let message = format!("unknown kind {other:?}: expected task, queue or calendar");
+                return self.faults.add_field(document, "kind", message);
+            }
+        };
+        if fields.get("name").is_none_or(|name| name.as_str() == "null") {
+            self.faults.add_field(document, "name", format!("the {kind} has no `name`"));
+        }
+        let name = self.take::<String>(document, &mut fields, "name");
+        if let Some(name) = &name {
+            self.claim_name(kind, name, document);
+        }
+        // Only a task that was read back from a cluster has an `id`.
+        if fields.remove("namespace").is_some() && !fields.contains_key("id") {
+            self.faults.add_field(document, "namespace", "a file cannot choose the namespace; use --namespace");
+        }
+        // A definition without a name is still checked, under a valid one.
+        let checked_name = name.as_deref().unwrap_or("unnamed");
+        match kind {
+            Kind::Task => {
+                let task = self.task(document, checked_name, fields);
+                insert(&mut self.tasks, name.zip(task), document);
+            }
+            Kind::Queue => {
+                let queue = self.queue(document, checked_name, fields);
+                insert(&mut self.queues, name.zip(queue), document);
+            }
+            Kind::Calendar => {
+                let calendar = self.calendar(document, checked_name, fields);
+                self.may_lack_calendars |= calendar.is_none();
+                insert(&mut self.calendars, name.zip(calendar), document);
+            }
+        }
+    }
+
+    fn claim_name(&mut self, kind: Kind, name: &str, document: &Document) {
+        let key = (kind, name.to_owned());
+        if let Some(first) = self.names.get(&key) {
+            let message = format!("{kind} {name:?} is defined twice; it is also at {}", first.position("name"));
+            return self.faults.add_field(document, "name", message);
+        }
+        self.names.insert(key, document.clone());
+    }
+
+    /// Removes and parses an optional field.
+    fn take<T: DeserializeOwned>(&mut self, document: &Document, fields: &mut Fields<'_>, name: &str) -> Option<T> {
+        fields.remove(name)?.read::<Option<T>>().unwrap_or_else(|error| {
+            self.faults.add_field(document, name, campanile_server::humanize(&error.to_string()));
+            None
+        })
+    }
+
+    fn task(&mut self, document: &Document, name: &str, mut fields: Fields<'_>) -> Option<NamedTask> {
+        let quoted_name = serde_json::Value::from(name).to_string();
+        let decided_until = self.take(document, &mut fields, "decided_until");
+        let state = fields.get("state").and_then(|state| state.read().ok());
+        // The id of a task that was read back would allow a name that has the form of an id.
+        fields.remove("id");
+        let mut fields: Fields<'_> = fields;
+        fields.insert("name".into(), Text::of(&quoted_name));
+        let spec = self.validate(document, fields, |fields| -> Result<TaskSpec, Rejection> {
+            campanile_server::read_definition(to_object(fields).as_bytes(), now())
+        })?;
+        Some(NamedTask { name: Some(name.to_owned()), state, decided_until, spec })
+    }
+
+    fn queue(&mut self, document: &Document, name: &str, mut fields: Fields<'_>) -> Option<Queue> {
+        fields.retain(|field, _| !QUEUE_READ_ONLY_FIELDS.contains(&field.as_str()));
+        let has_paused = fields.contains_key("paused");
+        self.validate(document, fields, |fields| {
+            let settings: QueueSettings = deserialize(fields)?;
+            campanile_server::check_queue(name, &settings).map_err(|rejection| match rejection.field.as_deref() {
+                Some("queue") => rejection.with_field("name"),
+                _ => rejection,
+            })?;
+            Ok(Queue { settings, has_paused })
+        })
+    }
+
+    fn calendar(&mut self, document: &Document, name: &str, mut fields: Fields<'_>) -> Option<CalendarSpec> {
+        fields.retain(|field, _| !CALENDAR_READ_ONLY_FIELDS.contains(&field.as_str()));
+        let paths = ICAL_FIELDS.map(|(field, _)| self.take::<String>(document, &mut fields, field));
+        let mut spec: CalendarSpec = self.validate(document, fields, deserialize)?;
+        let directory = Path::new(document.file_name()).parent().unwrap_or(Path::new(""));
+        for ((field, is_except), path) in ICAL_FIELDS.into_iter().zip(paths) {
+            let Some(path) = path else { continue };
+            let file = File::read(&directory.join(path));
+            let in_file = |message: String| format!("{}: {message}", file.path.display());
+            let result = text_of(&file).and_then(|text| ical::expand(&mut spec, &text, is_except).map_err(in_file));
+            self.included.push(file);
+            result.map_err(|message| self.faults.add_field(document, field, message)).ok()?;
+        }
+        campanile_server::check_calendar(name, &spec).map_err(|rejection| self.faults.add(document, rejection)).ok()?;
+        Some(spec)
+    }
+
+    /// Parses a definition with `parse`, which stops at the first fault. To find the others, it is called again with
+    /// the faulty field left out, or replaced by a valid one.
+    fn validate<T>(
+        &mut self,
+        document: &Document,
+        fields: Fields<'_>,
+        parse: impl Fn(&Fields<'_>) -> Result<T, Rejection>,
+    ) -> Option<T> {
+        let mut rejection = match parse(&fields) {
+            Ok(value) => return Some(value),
+            Err(rejection) => rejection,
+        };
+        let mut rest: BTreeMap<String, String> =
+            fields.into_iter().map(|(name, value)| (name, value.as_str().to_owned())).collect();
+        for _ in 0..MAX_FAULTS {
+            let path = rejection.field.clone().unwrap_or_default();
+            self.faults.add(document, rejection);
+            let before = rest.clone();
+            replace_faulty(&mut rest, &path);
+            if rest == before {
+                break;
+            }
+            rejection = parse(&rest.iter().map(|(name, value)| (name.clone(), Text::of(value))).collect()).err()?;
+        }
+        None
+    }
+}
+
+/// Takes the field at `path` out of a definition, together with those that depend on it.
+fn replace_faulty(fields: &mut BTreeMap<String, String>, path: &str) {
+    let name = path.split(['.', '[']).next().unwrap_or_default();
+    let index = path.strip_prefix("schedules[").and_then(|rest| rest.split(']').next()?.parse::<usize>().ok());
+    let schedules = fields.get("schedules").and_then(|schedules| Text::of(schedules).items());
+    if let (Some(index), Some(schedules)) = (index, schedules) {
+        let kept = schedules.into_iter().enumerate();
+        let kept: Vec<_> =
+            kept.map(|(at, item)| if at == index { r#"{"every":"1h"}"# } else { item.as_str() }).collect();
+        let list = format!("[{}]", kept.join(","));
+        fields.insert(name.into(), list);
+    } else if name == "name" && fields.contains_key(name) {
+        fields.insert(name.into(), r#""unnamed""#.into());
+    } else if name == "target" && fields.contains_key("name") {
+        fields.insert(name.into(), r#"{"queue":{"name":"q"}}"#.into());
+    } else if fields.remove(name).is_some() && matches!(name, "shards" | "broadcast") {
+        fields.remove("success_ratio");
+    }
+}
+
+fn insert<T>(all: &mut BTreeMap<String, Defined<T>>, named: Option<(String, T)>, document: &Document) {
+    if let Some((name, value)) = named {
+        all.entry(name).or_insert_with(|| Defined { value, document: document.clone() });
+    }
+}
+
+fn text_of(file: &File) -> Result<String, String> {
+    let name = file.path.to_string_lossy();
+    let bytes = file.content.as_ref().map_err(|error| format!("{name}: {error}"))?;
+    documents::decode(&name, bytes).map_err(|error| error.summary())
+}
+
+/// Joins fields to the text of a JSON object.
+pub fn to_object<'a, 'b: 'a>(fields: impl IntoIterator<Item = (&'a String, &'a Text<'b>)>) -> String {
+    let field =
+        |(name, value): (&String, &Text<'_>)| format!("{}:{}", serde_json::Value::from(&**name), value.as_str());
+    format!("{{{}}}", fields.into_iter().map(field).collect::<Vec<_>>().join(","))
+}
+
+fn deserialize<T: DeserializeOwned>(fields: &Fields<'_>) -> Result<T, Rejection> {
+    serde_path_to_error::deserialize(object(fields.clone())).map_err(|error| {
+        let message = campanile_server::humanize(&error.inner().to_string());
+        Rejection::new(Code::InvalidField, message).with_field(error.path().to_string())
+    })
+}

@@ -1,0 +1,169 @@
+//! Carries out a plan, and reports what was changed. Every step can be repeated, so an interrupted run can be too.
+
+use std::collections::BTreeMap;
+
+use campanile_client::{BatchMode, Client, Condition, DeleteTask, NamedTask};
+use campanile_model::Code;
+use campanile_model::api::{Change, TaskWritten};
+use futures::{StreamExt, stream};
+use serde::Serialize;
+
+use super::super::failure::Failure;
+use super::super::output::{Output, json_name};
+use super::definitions::{Defined, Definitions, Kind};
+use super::faults::Faults;
+use super::plan::{Action, Plan, Purpose, SetOptions, Step};
+use super::writes;
+
+const CONCURRENT_DELETES: usize = 16;
+
+#[derive(Default, Serialize)]
+struct Report {
+    changes: Vec<Step>,
+    created: usize,
+    updated: usize,
+    deleted: usize,
+    unchanged: usize,
+    warnings: Vec<String>,
+}
+
+impl Report {
+    fn add(&mut self, step: Step) {
+        *match step.action {
+            Action::Create => &mut self.created,
+            Action::Update => &mut self.updated,
+            Action::Delete => &mut self.deleted,
+        } += 1;
+        self.changes.push(step);
+    }
+
+    fn add_task(&mut self, task: &Defined<NamedTask>, written: TaskWritten) {
+        let action = match written.change {
+            Change::Created => Action::Create,
+            Change::Updated => Action::Update,
+            _ => {
+                self.unchanged += 1;
+                return;
+            }
+        };
+        for warning in written.warnings {
+            let position = task.document.position(warning.field.as_deref().unwrap_or_default());
+            self.warnings.push(format!("{position}: {}: {}", warning.code, warning.message));
+        }
+        self.add(Step { action, kind: Kind::Task, name: written.name });
+    }
+
+    fn text(&self) -> String {
+        let line = |Step { action, kind, name }: &Step| format!("{}d {kind} {name}\n", json_name(action));
+        let Self { created, updated, deleted, unchanged, .. } = self;
+        let lines: String = self.changes.iter().map(line).collect();
+        format!("{lines}{created} created, {updated} updated, {deleted} deleted, {unchanged} unchanged\n")
+    }
+}
+
+/// Plans and applies. Prints the changes that were made, also if a later one fails.
+pub async fn apply(
+    client: &Client,
+    definitions: Definitions,
+    options: &SetOptions,
+    output: &mut Output,
+    is_stream: bool,
+) -> Result<(), Failure> {
+    let mut plan = Plan::make(client, definitions, options, Purpose::Apply).await?;
+    let warnings = std::mem::take(&mut plan.warnings);
+    let mut report = Report { unchanged: plan.unchanged, warnings, ..Report::default() };
+    let result = execute(client, &plan, options, &mut report).await;
+    if result.is_ok() || !report.changes.is_empty() {
+        report.warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
+        if is_stream && output.is_json() { output.json_line(&report) } else { output.print(&report, Report::text) }?;
+        output.flush()?;
+    }
+    result
+}
+
+async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report: &mut Report) -> Result<(), Failure> {
+    let Definitions { queues, calendars, tasks, .. } = &plan.definitions;
+    let (deletions, writes): (Vec<&Step>, Vec<&Step>) =
+        plan.steps.iter().partition(|step| step.action == Action::Delete);
+    // A task is written after those that it triggers, so that no state in between has a cycle.
+    let (graph, mut by_rank) = (plan.trigger_graph(), BTreeMap::<usize, Vec<&Defined<NamedTask>>>::new());
+    for step in writes {
+        let name = &step.name;
+        match step.kind {
+            // Queues come first, because the plan cannot check the permission that they need.
+            Kind::Queue => {
+                let Defined { value, document } = &queues[name];
+                let result = match &options.set {
+                    Some(set) => client.put_queue_in_set(name, &value.settings, set).await,
+                    None => client.put_queue(name, &value.settings).await,
+                };
+                result.map_err(|error| document.locate(error))?;
+            }
+            Kind::Calendar => {
+                let Defined { value, document } = &calendars[name];
+                client.put_calendar(name, value).await.map_err(|error| document.locate(error))?;
+            }
+            Kind::Task => {
+                by_rank.entry(graph.rank(name)).or_default().push(&tasks[name]);
+                continue;
+            }
+        }
+        report.add(step.clone());
+    }
+    for batch in by_rank.values().flat_map(|tasks| tasks.chunks(writes::BATCH_TASKS)) {
+        write_tasks(client, plan, batch, report).await?;
+    }
+    // A calendar can be deleted only after its tasks.
+    for steps in deletions.chunk_by(|left, right| left.kind == right.kind) {
+        delete_all(client, steps, report).await?;
+    }
+    Ok(())
+}
+
+async fn write_tasks(
+    client: &Client,
+    plan: &Plan,
+    tasks: &[&Defined<NamedTask>],
+    report: &mut Report,
+) -> Result<(), Failure> {
+    let values: Vec<&NamedTask> = tasks.iter().map(|task| &task.value).collect();
+    let mut faults = Faults::default();
+    for (task, outcome) in tasks.iter().zip(writes::send(client, &values, BatchMode::Upsert).await?) {
+        let name = task.value.name.as_deref().unwrap_or_default();
+        let result = match outcome {
+            Some(result) => result.map_err(Failure::from),
+            None if plan.current.tasks.contains_key(name) => {
+                client.put_task(name, &task.value.spec, Condition::None).await.map_err(Failure::from)
+            }
+            None => client.create_task(&task.value, None).await.map_err(Failure::from),
+        };
+        match result {
+            Ok(written) => report.add_task(task, written),
+            Err(failure) => faults.add(&task.document, failure),
+        }
+    }
+    if faults.is_empty() { Ok(()) } else { Err(faults.into_failure(" while writing; the apply is incomplete")) }
+}
+
+async fn delete_all(client: &Client, steps: &[&Step], report: &mut Report) -> Result<(), Failure> {
+    let mut results = stream::iter(steps).map(|step| delete(client, step)).buffered(CONCURRENT_DELETES);
+    while let Some(step) = results.next().await {
+        report.add(step?);
+    }
+    Ok(())
+}
+
+async fn delete(client: &Client, step: &Step) -> Result<Step, Failure> {
+    let Step { kind, name, .. } = step;
+    let (result, missing) = match kind {
+        Kind::Task => (client.delete_task(name, DeleteTask::default()).await.map(drop), Code::TaskNotFound),
+        Kind::Queue => (client.delete_queue(name).await, Code::QueueNotFound),
+        Kind::Calendar => (client.delete_calendar(name).await, Code::CalendarNotFound),
+    };
+    match result {
+        Err(error) if error.code() != Some(missing.as_str()) => {
+            Err(Failure::from(error).at(&format!("pruning {kind} {name:?}")))
+        }
+        _ => Ok(step.clone()),
+    }
+}

@@ -1,0 +1,54 @@
+//! Collects the faults of all files, so that one error can list them.
+
+use campanile_model::{Code, Rejection};
+
+use super::super::documents::Document;
+use super::super::failure::Failure;
+use super::super::terminal::sanitize;
+
+#[derive(Debug, Default)]
+pub struct Faults(Vec<String>);
+
+impl Faults {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds a fault that has its position already, or has none.
+    pub fn push(&mut self, text: &str) {
+        self.0.push(sanitize(text, false));
+    }
+
+    /// Adds a fault at the position of its field.
+    pub fn add(&mut self, document: &Document, error: impl Into<Failure>) {
+        let failure: Failure = error.into();
+        let field = failure.field().unwrap_or_default();
+        let position = document.position(field);
+        let may_be_secret = [".env", ".headers", ".signing_secret"].iter().any(|name| field.contains(name));
+        let summary = match failure.detail().split_once(", expected ") {
+            // The first half quotes the value.
+            Some((found, expected)) if may_be_secret && found.starts_with("invalid type") => {
+                format!("invalid type, expected {expected} (field: {field})")
+            }
+            _ => failure.summary(),
+        };
+        // YAML reads an unquoted `8080` or `true` as a number or a boolean.
+        let advice = if failure.detail().contains("`, expected a string") { "; put the value in quotes" } else { "" };
+        self.push(&format!("{position}: {summary}{advice}"));
+    }
+
+    pub fn add_field(&mut self, document: &Document, field: &str, message: impl Into<String>) {
+        self.add(document, Rejection::new(Code::InvalidField, message).with_field(field));
+    }
+
+    /// Returns the error that lists the faults. `consequence` ends its first line.
+    pub fn into_failure(self, consequence: &str) -> Failure {
+        let count = counted(self.0.len(), "fault");
+        Failure::rejected(Code::InvalidField, format!("{count}{consequence}\n  {}", self.0.join("\n  ")))
+    }
+}
+
+/// Formats a count with its noun, such as `1 task` or `2 tasks`.
+pub fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

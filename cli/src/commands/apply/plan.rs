@@ -1,0 +1,398 @@
+//! Compares the files with the cluster, and finds every fault that can be known beforehand. Changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use campanile_client::{BatchMode, Client, NamedTask};
+use campanile_model::api::{Change, TaskView};
+use campanile_model::{
+    CalendarRules, Code, Json, Labels, Millis, OnFinish, QueueSettings, Schedule, TaskName, TaskSpec, TaskStatus,
+    Timestamp, limits,
+};
+use campanile_timer::{Anchors, Calendars};
+use clap::Args;
+use serde::Serialize;
+
+use super::super::documents::{Document, to_yaml};
+use super::super::failure::Failure;
+use super::checks::{TriggerGraph, check_fires, check_keys, compile_calendars};
+use super::current::Current;
+use super::definitions::{Defined, Definitions, Kind, SET_LABEL, now};
+use super::faults::Faults;
+use super::writes;
+
+/// How long to wait for the faults that only the cluster knows, when the files have others.
+const FURTHER_FAULTS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the cluster keeps a one-time task that has finished.
+const FINISHED_TASK_KEPT: Millis = Millis::from_days(1);
+
+#[derive(Debug, Args)]
+pub struct SetOptions {
+    /// Record that the definitions belong to this set
+    #[arg(long, value_name = "NAME", value_parser = set_name)]
+    pub set: Option<String>,
+
+    /// Delete what belongs to the set and is no longer in the files
+    #[arg(long, requires = "set")]
+    pub prune: bool,
+
+    /// Allow pruning more than a third of the set, and taking over definitions from another set
+    #[arg(long)]
+    pub force: bool,
+}
+
+fn set_name(name: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-:/".contains(c);
+    let is_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_allowed);
+    if !is_valid || name.len() > limits::LABEL_BYTES {
+        let max = limits::LABEL_BYTES;
+        return Err(format!("use up to {max} letters, digits and . _ - : / and start with a letter or digit"));
+    }
+    Ok(name.to_owned())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Create,
+    Update,
+    Delete,
+}
+
+impl Action {
+    fn write(exists: bool) -> Self {
+        if exists { Self::Update } else { Self::Create }
+    }
+}
+
+/// A change of one definition.
+#[derive(Clone, Debug, Serialize)]
+pub struct Step {
+    pub action: Action,
+    pub kind: Kind,
+    pub name: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Apply,
+    /// The caller may lack the permission to write.
+    Diff,
+    /// Like `Diff`, and reads the tasks that only a changed calendar affects.
+    Rehearse,
+}
+
+pub struct Plan {
+    /// The definitions as they will be written, with their set.
+    pub definitions: Definitions,
+    pub current: Current,
+    /// In the order of their execution: queues, calendars, tasks, and then deletions.
+    pub steps: Vec<Step>,
+    pub unchanged: usize,
+    pub warnings: Vec<String>,
+}
+
+impl Plan {
+    /// Fails with all faults, if there is one.
+    pub async fn make(
+        client: &Client,
+        mut definitions: Definitions,
+        options: &SetOptions,
+        purpose: Purpose,
+    ) -> Result<Self, Failure> {
+        let mut faults = std::mem::take(&mut definitions.faults);
+        let consequence = if purpose == Purpose::Apply { ", so nothing was changed" } else { "" };
+        if !faults.is_empty() {
+            if !definitions.tasks.is_empty() {
+                // What is missing because of a fault must not count as pruned.
+                let options = SetOptions { set: options.set.clone(), prune: false, force: options.force };
+                let compare = Self::compare(client, definitions, &options, purpose, &mut faults);
+                // The known faults matter more than a cluster that does not answer.
+                drop(tokio::time::timeout(FURTHER_FAULTS_TIMEOUT, compare).await);
+            }
+            return Err(faults.into_failure(consequence));
+        }
+        let plan = Self::compare(client, definitions, options, purpose, &mut faults).await?;
+        if faults.is_empty() { Ok(plan) } else { Err(faults.into_failure(consequence)) }
+    }
+
+    async fn compare(
+        client: &Client,
+        definitions: Definitions,
+        options: &SetOptions,
+        purpose: Purpose,
+        faults: &mut Faults,
+    ) -> Result<Self, Failure> {
+        let needs_all = options.prune || (purpose == Purpose::Rehearse && !definitions.calendars.is_empty());
+        let current = Current::read(client, &definitions, needs_all).await?;
+        let mut plan = Self { definitions, current, steps: Vec::new(), unchanged: 0, warnings: Vec::new() };
+        plan.compare_queues(options, faults);
+        plan.compare_calendars(options, faults);
+        plan.leave_out_passed_tasks();
+        for (name, Defined { value, document }) in &mut plan.definitions.tasks {
+            let old = plan.current.tasks.get(name).map(|task| &task.spec.labels);
+            options.label(&mut value.spec.labels, old, document, faults);
+        }
+        plan.trigger_graph().check(&plan.definitions.tasks, faults);
+        plan.compare_tasks(client, purpose, faults).await?;
+        if let Some(set) = options.set.as_ref().filter(|_| options.prune) {
+            let excess = plan.prune(set, faults).filter(|_| !options.force);
+            match excess {
+                Some(message) if purpose == Purpose::Apply => faults.push(&message),
+                message => plan.warnings.extend(message),
+            }
+        }
+        Ok(plan)
+    }
+
+    pub fn trigger_graph(&self) -> TriggerGraph<'_> {
+        let old = self.current.tasks.iter().map(|(name, task)| (name, &task.spec));
+        TriggerGraph::new(old.chain(self.definitions.tasks.iter().map(|(name, task)| (name, &task.value.spec))))
+    }
+
+    /// Returns the calendars as they will be.
+    pub fn new_calendars(&self) -> Calendars {
+        let new = self.definitions.calendars.iter().map(|(name, calendar)| (name, &calendar.value));
+        compile_calendars(self.current.calendars.iter().chain(new))
+    }
+
+    /// Returns the names of the calendars that are created, updated or deleted.
+    pub fn changed_calendars(&self) -> BTreeSet<&str> {
+        self.steps.iter().filter(|step| step.kind == Kind::Calendar).map(|step| step.name.as_str()).collect()
+    }
+
+    fn compare_queues(&mut self, options: &SetOptions, faults: &mut Faults) {
+        let mut count = self.current.queues.len();
+        for (name, Defined { value, document }) in &mut self.definitions.queues {
+            let old = self.current.queues.get(name);
+            let old_set = old.and_then(|old| old.set.as_ref());
+            options.check_owner(options.set.as_ref(), old_set, document, faults);
+            if !value.has_paused {
+                value.settings = QueueSettings { paused: old.is_some_and(|old| old.paused), ..value.settings };
+            }
+            count += usize::from(old.is_none());
+            if old.is_none() && count > limits::QUEUES {
+                faults.add_field(document, "name", format!("a namespace has at most {} queues", limits::QUEUES));
+            }
+            let keeps_set = options.set.is_none() || options.set.as_ref() == old_set;
+            if keeps_set && old.is_some_and(|old| old.settings() == value.settings) {
+                self.unchanged += 1;
+            } else {
+                self.steps.push(Step { action: Action::write(old.is_some()), kind: Kind::Queue, name: name.clone() });
+            }
+        }
+    }
+
+    fn compare_calendars(&mut self, options: &SetOptions, faults: &mut Faults) {
+        let mut count = self.current.calendars.len();
+        for (name, Defined { value, document }) in &mut self.definitions.calendars {
+            let old = self.current.calendars.get(name);
+            options.label(&mut value.labels, old.map(|old| &old.labels), document, faults);
+            count += usize::from(old.is_none());
+            if old.is_none() && count > limits::CALENDARS {
+                faults.add_field(document, "name", format!("a namespace has at most {} calendars", limits::CALENDARS));
+            }
+            if old == Some(&*value) {
+                self.unchanged += 1;
+            } else {
+                let action = Action::write(old.is_some());
+                self.steps.push(Step { action, kind: Kind::Calendar, name: name.clone() });
+            }
+        }
+    }
+
+    /// Keeps a one-time task from firing again after the cluster has removed it.
+    fn leave_out_passed_tasks(&mut self) {
+        let now = now();
+        self.definitions.tasks.retain(|name, Defined { value, document }| {
+            let is_new = !self.current.tasks.contains_key(name) && value.state != Some(TaskStatus::Finished);
+            let has_passed = is_new && may_have_been_removed(&value.spec, now);
+            if has_passed {
+                let why = "is left out: its time has passed, and it may have fired and been removed";
+                self.warnings.push(format!("{}: task {name:?} {why}", document.position("schedules")));
+            }
+            !has_passed
+        });
+    }
+
+    /// Finds the tasks that change, and has the cluster check them.
+    async fn compare_tasks(&mut self, client: &Client, purpose: Purpose, faults: &mut Faults) -> Result<(), Failure> {
+        let (calendars, changed_calendars) = (self.new_calendars(), self.changed_calendars());
+        let (mut candidates, mut unchanged) = (Vec::new(), 0);
+        for (name, defined) in &self.definitions.tasks {
+            let (spec, old) = (&defined.value.spec, self.current.tasks.get(name));
+            let mut shown = spec.clone();
+            campanile_server::hide_secrets(&mut shown);
+            let looks_same = old.is_some_and(|old| is_same(&old.spec, &shown));
+            let names = spec.calendars();
+            if looks_same && shown == *spec {
+                unchanged += 1;
+            } else if names.is_empty() || !self.definitions.may_lack_calendars {
+                let has_new_schedules = old.is_none_or(|old| old.spec.schedules != spec.schedules);
+                let needs_new_calendars = has_new_schedules && !names.is_disjoint(&changed_calendars);
+                let stand_in = needs_new_calendars.then(|| without_calendars(&defined.value));
+                candidates.push(Candidate { name, defined, old, looks_same, has_new_schedules, stand_in });
+            }
+        }
+        let sent: Vec<&NamedTask> =
+            candidates.iter().map(|task| task.stand_in.as_ref().unwrap_or(&task.defined.value)).collect();
+        let outcomes = match writes::send(client, &sent, BatchMode::DryRun).await {
+            Err(failure) if purpose != Purpose::Apply && failure.has_code(Code::Forbidden) => vec![None; sent.len()],
+            outcomes => outcomes?,
+        };
+        let (mut steps, mut unverified) = (Vec::new(), 0);
+        for (task, outcome) in candidates.iter().zip(outcomes) {
+            let change = match outcome {
+                Some(Ok(written)) => Some(written.change).filter(|_| task.stand_in.is_none()),
+                Some(Err(problem)) if purpose == Purpose::Apply || problem.code != Code::Forbidden.as_str() => {
+                    faults.add(&task.defined.document, problem);
+                    continue;
+                }
+                _ => None,
+            };
+            if change.is_none() {
+                task.check_locally(client.namespace(), &calendars, faults);
+            }
+            let is_assumed_same = change.is_none() && task.looks_same && purpose != Purpose::Apply;
+            unverified += usize::from(is_assumed_same);
+            if is_assumed_same || change == Some(Change::Unchanged) {
+                unchanged += 1;
+            } else {
+                steps.push(Step {
+                    action: Action::write(task.old.is_some()),
+                    kind: Kind::Task,
+                    name: task.name.into(),
+                });
+            }
+        }
+        if unverified > 0 {
+            let why = "only a caller that may write a task can compare its secrets";
+            self.warnings.push(format!("the secrets of {unverified} of the tasks were not compared: {why}"));
+        }
+        self.unchanged += unchanged;
+        self.steps.append(&mut steps);
+        Ok(())
+    }
+
+    /// Adds the deletions. Returns an objection if they are more than a third of the set.
+    fn prune(&mut self, set: &String, faults: &mut Faults) -> Option<String> {
+        let Self { definitions, current, steps, warnings, .. } = self;
+        let is_member = |labels: &Labels| labels.get(SET_LABEL) == Some(set);
+        let mut members: Vec<(Kind, &String, bool)> = Vec::new();
+        for (name, _) in current.tasks.iter().filter(|(_, task)| is_member(&task.spec.labels)) {
+            members.push((Kind::Task, name, definitions.tasks.contains_key(name)));
+        }
+        for (name, _) in current.calendars.iter().filter(|(_, calendar)| is_member(&calendar.labels)) {
+            members.push((Kind::Calendar, name, definitions.calendars.contains_key(name)));
+        }
+        for (name, queue) in current.queues.iter().filter(|(_, queue)| queue.set.as_ref() == Some(set)) {
+            let (is_defined, has_runs) = (definitions.queues.contains_key(name), queue.waiting + queue.leased > 0);
+            if !is_defined && has_runs {
+                warnings.push(format!("queue {name:?} is not pruned yet, because it still has runs"));
+            }
+            members.push((Kind::Queue, name, is_defined || has_runs));
+        }
+        let mut users: BTreeMap<&str, &String> = BTreeMap::new();
+        for (name, task) in &current.tasks {
+            if !is_member(&task.spec.labels) && !definitions.tasks.contains_key(name) {
+                users.extend(task.spec.calendars().into_iter().map(|calendar| (calendar, name)));
+            }
+        }
+        for (name, task) in &definitions.tasks {
+            users.extend(task.value.spec.calendars().into_iter().map(|calendar| (calendar, name)));
+        }
+        let (total, before) = (members.len(), steps.len());
+        for (kind, name, _) in members.into_iter().filter(|(.., stays)| !stays) {
+            if let Some(user) = users.get(name.as_str()).filter(|_| kind == Kind::Calendar) {
+                let message = format!("calendar {name:?} would be pruned, but task {user:?} uses it");
+                match definitions.tasks.get(*user) {
+                    Some(task) => faults.add_field(&task.document, "schedules", message),
+                    None => faults.push(&message),
+                }
+            }
+            steps.push(Step { action: Action::Delete, kind, name: name.clone() });
+        }
+        let count = steps.len() - before;
+        let why = "more than a third needs --force";
+        (3 * count > total).then(|| format!("--prune would delete {count} of {total} in set {set:?}; {why}"))
+    }
+}
+
+impl SetOptions {
+    /// Adds the set's label. Without `--set`, a definition stays in the set that it is in.
+    fn label(&self, labels: &mut Labels, old: Option<&Labels>, document: &Document, faults: &mut Faults) {
+        let (own, old) = (labels.get(SET_LABEL), old.and_then(|labels| labels.get(SET_LABEL)));
+        if let Some((own, set)) = own.zip(self.set.as_ref()).filter(|(own, set)| own != set) {
+            let message = format!("the label names set {own:?}, but --set names {set:?}; remove the label");
+            faults.add_field(document, &format!("labels.{SET_LABEL}"), message);
+        }
+        let Some(set) = self.set.as_ref().or(own).or(old).cloned() else { return };
+        self.check_owner(Some(&set), old, document, faults);
+        labels.insert(SET_LABEL.into(), set);
+        if labels.len() > limits::LABELS {
+            let message = format!("the set needs a label, and the limit is {} labels", limits::LABELS);
+            faults.add_field(document, "labels", message);
+        }
+    }
+
+    fn check_owner(&self, new: Option<&String>, old: Option<&String>, document: &Document, faults: &mut Faults) {
+        if let Some((new, old)) = new.zip(old).filter(|(new, old)| new != old && !self.force) {
+            faults.add_field(document, "name", format!("this belongs to set {old:?}; --force moves it to set {new:?}"));
+        }
+    }
+}
+
+/// A task that differs from the cluster's, or whose secrets may.
+struct Candidate<'a> {
+    name: &'a str,
+    defined: &'a Defined<NamedTask>,
+    old: Option<&'a TaskView>,
+    /// Apart from its secrets, the task is unchanged.
+    looks_same: bool,
+    has_new_schedules: bool,
+    /// What the cluster checks instead of a task whose calendars are yet to be written.
+    stand_in: Option<NamedTask>,
+}
+
+impl Candidate<'_> {
+    fn check_locally(&self, namespace: &str, calendars: &Calendars, faults: &mut Faults) {
+        let NamedTask { spec, state, .. } = &self.defined.value;
+        let (task, now) = (TaskName { namespace: namespace.into(), name: self.name.into() }, now());
+        let created_at = self.old.map_or(now, |old| old.created_at);
+        let anchors = Anchors { created_at, ..Anchors::new(now, campanile_server::spread_of(&task)) };
+        let is_created_finished = self.old.is_none() && *state == Some(TaskStatus::Finished);
+        let must_fire = self.has_new_schedules && !is_created_finished;
+        let fires = if must_fire { check_fires(spec, anchors, calendars) } else { Ok(()) };
+        if let Err(rejection) = fires.and_then(|()| check_keys(spec, &task)) {
+            faults.add(&self.defined.document, rejection);
+        }
+    }
+}
+
+fn without_calendars(task: &NamedTask) -> NamedTask {
+    let mut task = task.clone();
+    for schedule in &mut task.spec.schedules {
+        *schedule = schedule.clone().with_calendars(CalendarRules::default());
+    }
+    task
+}
+
+/// Returns whether two definitions differ at most in how their strings are escaped, which YAML does not keep.
+fn is_same(old: &TaskSpec, new: &TaskSpec) -> bool {
+    let has_json = old.payload.is_some() || old.target.workflow().is_some();
+    let has_same_text = || match (Json::of(old), Json::of(new)) {
+        (Ok(old), Ok(new)) => {
+            [&old, &new].iter().any(|json| json.as_str().contains('\\')) && to_yaml(&old) == to_yaml(&new)
+        }
+        _ => false,
+    };
+    old == new || (has_json && has_same_text())
+}
+
+/// Returns whether a task with only `at` schedules would be gone by now, had it been applied in time.
+fn may_have_been_removed(spec: &TaskSpec, now: Timestamp) -> bool {
+    let kept = if spec.on_finish == OnFinish::Delete { Millis(0) } else { FINISHED_TASK_KEPT };
+    let has_passed = |schedule: &Schedule| matches!(schedule, Schedule::At(at) if at.saturating_add(kept) < now);
+    !spec.schedules.is_empty() && spec.schedules.iter().all(has_passed)
+}

@@ -1,0 +1,71 @@
+//! Applies the files whenever their content changes. It polls by path, so renames and swapped links need no special
+//! handling. No error ends it: the cluster keeps the last good state.
+
+use std::time::Duration;
+
+use campanile_client::Client;
+use campanile_model::Code;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::Instant;
+
+use super::super::failure::Failure;
+use super::super::output::Output;
+use super::definitions::Definitions;
+use super::execute;
+use super::plan::SetOptions;
+use super::sources::{File, Sources};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long the files must stay the same before a prune. An editor may remove a file briefly while it saves.
+const PRUNE_DELAY: Duration = Duration::from_millis(900);
+
+/// When to try the same files again, after an error of the cluster and after a fault.
+const RETRY_AFTER_ERROR: Duration = Duration::from_secs(1);
+const RETRY_AFTER_FAULT: Duration = Duration::from_secs(10);
+
+/// Runs until SIGINT or SIGTERM.
+pub async fn run(client: &Client, sources: &Sources, options: &SetOptions, output: &mut Output) -> Result<(), Failure> {
+    let listen = |kind| signal(kind).map_err(|error| Failure::failed(format!("cannot handle signals: {error}")));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    output.note("watching for changes; press Ctrl-C to stop");
+    tokio::select! {
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+        () = watch(client, sources, options, output) => {}
+    }
+    Ok(())
+}
+
+async fn watch(client: &Client, sources: &Sources, options: &SetOptions, output: &mut Output) {
+    let delay = if options.prune { PRUNE_DELAY } else { POLL_INTERVAL / 2 };
+    let (mut files, mut included) = (sources.read(), Vec::<File>::new());
+    let mut due = Some(Instant::now() + delay);
+    let mut last_error = String::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let latest = (sources.read(), included.iter().map(|file| File::read(&file.path)).collect::<Vec<_>>());
+        if latest.0 != files || latest.1 != included {
+            (files, included) = latest;
+            due = Some(Instant::now() + delay);
+            last_error.clear();
+            continue;
+        }
+        if due.is_none_or(|due| Instant::now() < due) {
+            continue;
+        }
+        let mut definitions = Definitions::parse(&files);
+        included = std::mem::take(&mut definitions.included);
+        // Such a file is probably being written, and its definitions would be deleted.
+        for file in files.iter().filter(|file| options.prune && file.content.as_ref().is_ok_and(Vec::is_empty)) {
+            definitions.faults.push(&format!("{}: the file is empty; remove it to prune", file.path.display()));
+        }
+        due = execute::apply(client, definitions, options, output, true).await.err().map(|failure| {
+            if failure.detail() != last_error {
+                failure.report(output.is_json());
+                last_error = failure.detail().to_owned();
+            }
+            Instant::now() + if failure.has_code(Code::InvalidField) { RETRY_AFTER_FAULT } else { RETRY_AFTER_ERROR }
+        });
+    }
+}

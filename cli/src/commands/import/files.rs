@@ -1,0 +1,148 @@
+//! Writes translated tasks as definition files, and reports what was not translated.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use campanile_model::{Code, Json, TaskSpec};
+use clap::Args;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::super::documents::to_yaml;
+use super::super::failure::Failure;
+use super::super::output::Output;
+use super::super::terminal::sanitize;
+
+#[derive(Debug, Args)]
+pub struct Destination {
+    /// Write definitions for `apply`, without calling a cluster: to one .yaml file, to a directory with a file for each
+    /// task, or to standard output (-)
+    #[arg(short, long, alias = "out", value_name = "PATH")]
+    output: Option<PathBuf>,
+    /// Overwrite files that exist with other content
+    #[arg(long, requires = "output")]
+    force: bool,
+}
+
+/// The result of translating some files.
+#[derive(Debug, Default, Serialize)]
+pub struct Translation {
+    tasks: Vec<Task>,
+    left_out: Vec<LeftOut>,
+    /// The files that were written.
+    files: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Task {
+    name: String,
+    /// The position in the input.
+    source: String,
+    /// What the definition lacks, or does differently.
+    warnings: Vec<String>,
+    definition: Value,
+}
+
+/// A crontab line or a CronJob that has no definition.
+#[derive(Debug, Serialize)]
+struct LeftOut {
+    source: String,
+    reason: String,
+}
+
+impl Translation {
+    pub fn add(&mut self, source: String, name: String, spec: &TaskSpec, is_paused: bool, warnings: Vec<String>) {
+        let mut definition = json!({"name": name});
+        if is_paused {
+            definition["state"] = "paused".into();
+        }
+        let mut defaults = json!(TaskSpec::new(Vec::new(), spec.target.clone()));
+        defaults["target"] = Value::Null;
+        let mut fields = json!(spec);
+        remove_defaults(&mut fields, &defaults);
+        for (field, value) in fields.as_object().into_iter().flatten() {
+            definition[field.as_str()] = value.clone();
+        }
+        self.tasks.push(Task { name, source, warnings, definition });
+    }
+
+    pub fn leave_out(&mut self, source: String, reason: String) {
+        self.left_out.push(LeftOut { source, reason });
+    }
+}
+
+fn remove_defaults(value: &mut Value, defaults: &Value) {
+    if let (Value::Object(fields), Value::Object(defaults)) = (value, defaults) {
+        fields.retain(|name, field| defaults.get(name) != Some(&*field));
+        for (name, field) in fields.iter_mut() {
+            remove_defaults(field, defaults.get(name).unwrap_or(&Value::Null));
+        }
+    }
+}
+
+/// Returns the tasks as YAML documents, each after its warnings as comments.
+fn documents<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> String {
+    let document = |task: &Task| {
+        let comments: String = task.warnings.iter().map(|text| format!("# {}\n", sanitize(text, false))).collect();
+        let yaml = to_yaml(&Json::from_value(&task.definition));
+        format!("{comments}{yaml}{}", if yaml.ends_with('\n') { "" } else { "\n" })
+    };
+    tasks.into_iter().map(document).collect::<Vec<_>>().join("---\n")
+}
+
+impl Destination {
+    pub fn is_given(&self) -> bool {
+        self.output.is_some()
+    }
+
+    /// Writes the tasks, and then fails if anything was left out. Without `--output`, writes to standard output.
+    pub fn write(&self, mut translation: Translation, output: &mut Output) -> Result<(), Failure> {
+        for task in &translation.tasks {
+            for warning in &task.warnings {
+                output.note(&format!("warning: {}: {}: {warning}", task.source, task.name));
+            }
+        }
+        match self.output.as_deref().filter(|path| *path != Path::new("-")) {
+            Some(path) => {
+                translation.files = self.write_files(path, &translation.tasks)?;
+                output.print(&translation, |all| all.files.iter().map(|file| format!("wrote {file}\n")).collect())?;
+            }
+            None => output.print(&translation, |all| documents(&all.tasks))?,
+        }
+        if translation.left_out.is_empty() {
+            return Ok(());
+        }
+        output.flush()?;
+        let (left_out, count) = (&translation.left_out, translation.left_out.len());
+        let line = |entry: &LeftOut| format!("\n  {}: {}", entry.source, sanitize(&entry.reason, false));
+        let lines: String = left_out.iter().map(line).collect();
+        let why = format!("{count} of {} could not be translated{lines}", count + translation.tasks.len());
+        Err(Failure::rejected(Code::InvalidField, why))
+    }
+
+    fn write_files(&self, path: &Path, tasks: &[Task]) -> Result<Vec<String>, Failure> {
+        let is_yaml =
+            path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"));
+        let mut by_file: BTreeMap<PathBuf, Vec<&Task>> = BTreeMap::new();
+        for task in tasks {
+            // Names that some file systems cannot tell apart share a file.
+            let name = format!("{}.yaml", task.name.to_ascii_lowercase().replace(['/', ':'], "_"));
+            by_file.entry(if is_yaml { path.to_owned() } else { path.join(name) }).or_default().push(task);
+        }
+        let files: Vec<(PathBuf, String)> = by_file.into_iter().map(|(file, tasks)| (file, documents(tasks))).collect();
+        for (file, text) in &files {
+            if !self.force && std::fs::read(file).is_ok_and(|old| old != text.as_bytes()) {
+                let why = format!("{} exists with other content, so nothing was written", file.display());
+                return Err(Failure::failed(why).with_hint("--force overwrites it"));
+            }
+        }
+        let mut written = Vec::new();
+        for (file, text) in files {
+            let name = file.display().to_string();
+            let directory = file.parent().map_or(Ok(()), std::fs::create_dir_all);
+            directory.and_then(|()| std::fs::write(&file, text)).map_err(|error| Failure::unreadable(&name, &error))?;
+            written.push(name);
+        }
+        Ok(written)
+    }
+}

@@ -1,0 +1,132 @@
+//! The commands that look at the runs of all tasks: `run list` and `run counts`.
+
+use std::collections::BTreeMap;
+
+use campanile_client::{Client, RunFilter};
+use campanile_model::api::{Page, RunCounts, RunView};
+use campanile_model::{Millis, RunState, Timestamp, limits};
+use clap::Args;
+
+use super::super::failure::Failure;
+use super::super::output::{Output, excerpt, table};
+use super::super::task::{note_more, origin};
+use super::super::times::{Clock, Clocks, When};
+use super::super::words::{self, words};
+
+#[derive(Debug, Args)]
+pub struct List {
+    /// Only runs in one of these states, separated by commas
+    #[arg(long, value_delimiter = ',', value_parser = words::<RunState>(words::RUN_STATES))]
+    state: Vec<RunState>,
+    /// Only runs that ended (if live: fired) since this time: a duration before now, a date (UTC) or an instant
+    #[arg(long, value_name = "TIME")]
+    since: Option<When>,
+    /// Only runs that ended before this time; a date includes that whole day
+    #[arg(long, value_name = "TIME")]
+    until: Option<When>,
+    /// Only runs of tasks with this label; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
+    label: Vec<(String, String)>,
+    /// Maximum number of runs
+    #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// List all matching runs
+    #[arg(long, conflicts_with = "limit")]
+    all: bool,
+    /// Continue a previous listing from this token
+    #[arg(long, value_name = "TOKEN")]
+    page_token: Option<String>,
+}
+
+impl List {
+    pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let clock = Clock::utc();
+        let mut filter = RunFilter::default();
+        (filter.states, filter.labels, filter.page_token) = (self.state, self.label, self.page_token);
+        filter.since = self.since.map(|since| clock.past(since));
+        filter.until = self.until.map(|until| clock.past(clock.end_of(until)));
+        if filter.since.zip(filter.until).is_some_and(|(since, until)| since > until) {
+            return Err(Failure::usage("--since is after --until"));
+        }
+        let wanted = if self.all { usize::MAX } else { self.limit as usize };
+        let mut items = Vec::new();
+        // A node ends a page after a bounded scan, so a page may be short or empty.
+        loop {
+            filter.limit = Some((wanted - items.len()).min(limits::PAGE_ITEMS));
+            let page = client.find_runs(&filter).await?;
+            items.extend(page.items);
+            filter.page_token = page.next_page_token;
+            if filter.page_token.is_none() || items.len() >= wanted {
+                break;
+            }
+        }
+        let page = Page { items, next_page_token: filter.page_token };
+        note_more(output, page.next_page_token.as_deref());
+        let is_text = !output.is_json();
+        let tasks = page.items.iter().filter(|_| is_text).filter_map(|run| run.task.as_deref());
+        let clocks = Clocks::read(client, tasks).await;
+        output.print(&page, |page| {
+            let rows = page.items.iter().map(|run| row(run, &clocks));
+            table(&["RUN", "TASK", "STATE", "SCHEDULED", "ORIGIN", "ATTEMPT", "WHEN", "ERROR"], rows)
+        })
+    }
+}
+
+fn row(run: &RunView, clocks: &Clocks) -> Vec<String> {
+    let task = run.task.clone().unwrap_or_else(|| run.task_id.to_string());
+    let clock = clocks.of(&task);
+    vec![
+        run.id.to_string(),
+        task,
+        run.state.as_str().into(),
+        clock.local(run.scheduled_at),
+        origin(run),
+        run.attempt.to_string(),
+        clock.relative(run.finished_at.unwrap_or(run.fired_at)),
+        run.attempts.last().map(|attempt| excerpt(&attempt.error)).unwrap_or_default(),
+    ]
+}
+
+#[derive(Debug, Args)]
+pub struct Counts {
+    /// Start at this time, at most a day ago: a duration before now, a date (UTC) or an instant
+    #[arg(long, value_name = "TIME", default_value = "24h")]
+    since: When,
+    /// The time that one row covers, in whole minutes; --json always lists minutes
+    #[arg(long, value_name = "SPAN", default_value = "1h")]
+    by: Millis,
+}
+
+impl Counts {
+    pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let (minute, day) = (Millis::from_mins(1), Millis::from_days(1));
+        if !(minute..=day).contains(&self.by) || !self.by.0.is_multiple_of(minute.0) {
+            return Err(Failure::usage("--by must be a whole number of minutes, from 1m to 1d"));
+        }
+        let clock = Clock::utc();
+        let since = clock.past(self.since);
+        if clock.now.since(since) > day {
+            output.note("counts are kept for one day only");
+        }
+        let page = Page { items: client.count_runs(Some(since.minute())).await?, next_page_token: None };
+        output.print(&page, |page| describe_counts(&page.items, self.by, &clock))
+    }
+}
+
+fn describe_counts(minutes: &[RunCounts], by: Millis, clock: &Clock) -> String {
+    let (mut periods, mut total) = (BTreeMap::<Timestamp, [u64; 5]>::new(), [0; 5]);
+    for minute in minutes {
+        let start = minute.minute.saturating_sub(Millis(minute.minute.as_millis().unsigned_abs() % by.0));
+        let period = periods.entry(start).or_default();
+        let counts = [minute.succeeded, minute.failed, minute.timed_out, minute.missed, minute.cancelled];
+        for (column, count) in counts.into_iter().enumerate() {
+            period[column] += u64::from(count);
+            total[column] += u64::from(count);
+        }
+    }
+    let labelled = periods.into_iter().map(|(start, counts)| (clock.show(start), counts));
+    let rows = labelled
+        .chain([("total".to_owned(), total)])
+        .map(|(label, counts)| std::iter::once(label).chain(counts.map(|count| count.to_string())).collect::<Vec<_>>());
+    table(&["FROM", "SUCCEEDED", "FAILED", "TIMED OUT", "MISSED", "CANCELLED"], rows)
+}

@@ -1,0 +1,220 @@
+//! Pauses, resumes, triggers or deletes one task, or all tasks with some labels.
+//!
+//! Only the tasks in the preview are changed: they are addressed by id, and deleted only at the version that was shown.
+
+use std::cell::Cell;
+use std::io::{self, IsTerminal};
+
+use campanile_client::{Client, DeleteTask, Error, ErrorKind, TaskFilter, TaskQuery};
+use campanile_model::api::{TaskView, TriggerRequest};
+use campanile_model::{Json, RunId, TaskId, TaskStatus, limits};
+use clap::Args;
+use futures::{StreamExt, stream};
+use serde::Serialize;
+
+use super::super::failure::Failure;
+use super::super::output::{Output, json_name, table};
+use super::super::terminal::{Progress, confirm};
+use super::super::words::{self, plural};
+use super::{print_triggered, print_written, show};
+
+const CONCURRENT_REQUESTS: usize = 16;
+/// The most tasks that a confirmation or an error lists.
+const MAX_LISTED: usize = 20;
+
+/// The tasks that a command acts on.
+#[derive(Debug, Args)]
+pub struct Selection {
+    /// Task name or id
+    #[arg(required_unless_present = "label", conflicts_with_all = ["label", "dry_run"])]
+    name: Option<String>,
+    /// Act on all tasks with this label, after a preview and a confirmation; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
+    label: Vec<(String, String)>,
+    /// With --label, do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// With --label, list the tasks and change nothing
+    #[arg(long, visible_alias = "preview")]
+    dry_run: bool,
+}
+
+pub enum Action {
+    Pause,
+    Resume { skip: bool },
+    Trigger { payload: Option<Json>, key: String },
+    Delete(DeleteTask),
+}
+
+/// A selected task, and what became of it.
+#[derive(Serialize)]
+struct Item {
+    name: String,
+    id: TaskId,
+    version: u32,
+    /// The state before the action.
+    state: TaskStatus,
+    #[serde(skip)]
+    schedule: String,
+    done: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run: Option<RunId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<Failure>,
+}
+
+impl From<TaskView> for Item {
+    fn from(TaskView { name, id, version, state, spec, .. }: TaskView) -> Self {
+        Self { name, id, version, state, schedule: show::schedules(&spec), done: false, run: None, error: None }
+    }
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    items: &'a [Item],
+}
+
+impl Selection {
+    pub async fn apply(self, action: Action, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        if let Some(name) = &self.name {
+            return action.apply_to_named(client, name, output).await;
+        }
+        let (verb, past) = action.verbs();
+        let mut items = select(client, self.label, action.required_state()).await?;
+        let count = plural(items.len() as u64, "task");
+        if items.is_empty() {
+            let state = action.required_state().map(|state| json_name(state) + " ").unwrap_or_default();
+            return output.print(&Report { items: &items }, |_| format!("no {state}task has these labels"));
+        }
+        if self.dry_run {
+            return output.print(&Report { items: &items }, |_| format!("{}\nwould {verb} {count}", preview(&items)));
+        }
+        if !self.yes {
+            if !io::stdin().is_terminal() {
+                let failure = Failure::usage(format!("this would {verb} {count}, and there is no terminal to ask on"));
+                return Err(failure.with_hint("list them with --dry-run, and confirm with --yes"));
+            }
+            let (listed, rest) = items.split_at(items.len().min(MAX_LISTED));
+            let more = if rest.is_empty() { String::new() } else { format!("and {} more\n", rest.len()) };
+            if !confirm(&format!("{}{more}\n{verb} {count}?", preview(listed))) {
+                return Err(Failure::failed("not confirmed; nothing was changed"));
+            }
+        }
+        action.apply_to_all(client, &mut items).await;
+        let done = items.iter().filter(|item| item.done).count();
+        output.print(&Report { items: &items }, |_| format!("{past} {done} of {count}"))?;
+        output.flush()?;
+        if done == items.len() { Ok(()) } else { Err(action.failure(&items)) }
+    }
+}
+
+async fn select(client: &Client, labels: Vec<(String, String)>, state: Option<TaskStatus>) -> Result<Vec<Item>, Error> {
+    let mut query = TaskQuery { state, limit: Some(limits::PAGE_ITEMS), ..TaskQuery::default() };
+    let mut filter = TaskFilter::default();
+    filter.labels = labels;
+    let mut items = Vec::new();
+    loop {
+        let page = client.find_tasks(&query, &filter).await?;
+        items.extend(page.items.into_iter().map(Item::from));
+        query.page_token = page.next_page_token;
+        if query.page_token.is_none() {
+            return Ok(items);
+        }
+    }
+}
+
+fn preview(items: &[Item]) -> String {
+    let rows = items.iter().map(|item| vec![item.name.clone(), json_name(item.state), item.schedule.clone()]);
+    table(&["NAME", "STATE", "SCHEDULE"], rows)
+}
+
+impl Action {
+    fn verbs(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::Pause => ("pause", "paused"),
+            Self::Resume { .. } => ("resume", "resumed"),
+            Self::Trigger { .. } => ("trigger", "triggered"),
+            Self::Delete(_) => ("delete", "deleted"),
+        }
+    }
+
+    /// Returns the state of the tasks that the action changes, unless it applies to all.
+    fn required_state(&self) -> Option<TaskStatus> {
+        match self {
+            Self::Pause => Some(TaskStatus::Active),
+            Self::Resume { .. } => Some(TaskStatus::Paused),
+            Self::Trigger { .. } | Self::Delete(_) => None,
+        }
+    }
+
+    async fn apply_to_named(self, client: &Client, name: &str, output: &mut Output) -> Result<(), Failure> {
+        let written = match self {
+            Self::Pause => client.pause_task(name, None).await?,
+            Self::Resume { skip: false } => client.resume_task(name, None).await?,
+            Self::Resume { skip: true } => client.resume_task_skipping(name, None).await?,
+            Self::Delete(options) => client.delete_task(name, options).await?,
+            Self::Trigger { payload: None, key } => {
+                return print_triggered(output, &client.trigger_task(name, Some(&key)).await?);
+            }
+            Self::Trigger { payload, key } => {
+                let triggered = client.trigger_task_with(name, &TriggerRequest { payload }, Some(&key)).await?;
+                return print_triggered(output, &triggered);
+            }
+        };
+        print_written(output, &written)
+    }
+
+    /// Records each outcome in its item. Sends no more requests once the cluster is unreachable.
+    async fn apply_to_all(&self, client: &Client, items: &mut [Item]) {
+        let total = items.len();
+        let is_reachable = &Cell::new(true);
+        let requests = items.iter_mut().take_while(|_| is_reachable.get()).map(|item| async move {
+            match self.apply_to_item(client, item.id, item.version).await {
+                Ok(run) => (item.done, item.run) = (true, run),
+                Err(error) => {
+                    is_reachable.set(is_reachable.get() && error.kind() != ErrorKind::Unreachable);
+                    item.error = Some(error.into());
+                }
+            }
+        });
+        let mut answered = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).enumerate();
+        let mut progress = Progress::default();
+        while let Some((index, ())) = answered.next().await {
+            progress.show(index + 1, total, "tasks");
+        }
+    }
+
+    async fn apply_to_item(&self, client: &Client, id: TaskId, version: u32) -> Result<Option<RunId>, Error> {
+        let id = id.to_string();
+        let written = match self {
+            Self::Pause => client.pause_task(&id, None).await,
+            Self::Resume { skip: false } => client.resume_task(&id, None).await,
+            Self::Resume { skip: true } => client.resume_task_skipping(&id, None).await,
+            Self::Delete(options) => client.delete_task(&id, DeleteTask { version: Some(version), ..*options }).await,
+            Self::Trigger { payload, key } => {
+                let request = TriggerRequest { payload: payload.clone() };
+                return Ok(Some(client.trigger_task_with(&id, &request, Some(&format!("{key}-{id}"))).await?.run));
+            }
+        };
+        written.map(|_| None)
+    }
+
+    /// Describes the tasks that the action did not change.
+    fn failure(&self, items: &[Item]) -> Failure {
+        let left = items.iter().filter(|item| !item.done).count();
+        let errors =
+            items.iter().filter_map(|item| Some(format!("\n  {}: {}", item.name, item.error.as_ref()?.summary())));
+        let listed: Vec<_> = errors.take(MAX_LISTED).collect();
+        let more = if left > listed.len() { format!("\n  and {} more", left - listed.len()) } else { String::new() };
+        let total = plural(items.len() as u64, "task");
+        let failure =
+            Failure::failed(format!("could not {} {left} of {total}{}{more}", self.verbs().0, listed.concat()));
+        failure.with_hint(match self {
+            Self::Trigger { key, .. } => {
+                let ttl = limits::IDEMPOTENCY_TTL;
+                format!("within {ttl}, repeat the command with --idempotency-key {key} to trigger only the rest")
+            }
+            _ => "repeat the command to try the rest again".to_owned(),
+        })
+    }
+}
