@@ -190,11 +190,12 @@ impl Plan {
 
     fn next_of_rule(&self, index: usize, after: Timestamp) -> Option<Timestamp> {
         let rule = &self.rules[index];
-        match self.filter(index) {
-            // An occurrence from before this version may shift to a time after it.
-            Some(filter) => filter.next_after(after.max(self.since), |at| rule.next_after(at, Timestamp::MIN)),
-            None => rule.next_after(after, self.since),
-        }
+        let Some(filter) = self.filter(index) else { return rule.next_after(after, self.since) };
+        // An occurrence from before this version may shift to a time after it, but none from outside the task's bounds.
+        let own = |after: Timestamp| {
+            rule.next_after(after.max(just_before(self.start_at)), Timestamp::MIN).filter(|at| *at < self.end_at)
+        };
+        filter.next_after(after.max(self.since), own)
     }
 
     /// Returns whether calendars exclude an occurrence.
@@ -378,8 +379,8 @@ fn too_late(field: &str) -> Rejection {
 pub fn parse_expression(text: &str, time_zone: &str, dst: Dst) -> Result<Schedule, Rejection> {
     let text = text.trim();
     check_length("expression", text)?;
-    let starts_with_date = text.get(..10).is_some_and(|start| start.parse::<jiff::civil::Date>().is_ok());
-    if (text.starts_with('R') || starts_with_date) && text.contains('/') {
+    let is_date = |length: usize| text.get(..length).is_some_and(|start| start.parse::<jiff::civil::Date>().is_ok());
+    if (text.starts_with('R') || is_date("2026-12-25".len()) || is_date("20261225".len())) && text.contains('/') {
         Repeat::compile(text)?;
         return Ok(Schedule::Repeat(text.into()));
     }

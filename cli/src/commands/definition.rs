@@ -8,13 +8,14 @@ use campanile_model::json::InvalidJson;
 use campanile_model::secrets::has_only_references;
 use campanile_model::{
     CalendarRules, CatchUpPolicy, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Schedule, Target, TaskSpec,
-    Timestamp, Workflow,
+    Workflow,
 };
 use campanile_timer::{unify_zone, zone_in};
 use clap::Args;
 use serde::Serialize;
 
 use super::failure::Failure;
+use super::times::{Clock, When};
 use super::words::{self, words};
 
 mod calendars;
@@ -57,9 +58,10 @@ struct Flags {
     /// How cron expressions treat a time that a clock change skips or repeats [default: vixie]
     #[arg(long, value_name = "POLICY", value_parser = words::<Dst>(words::DST), help_heading = "Schedule")]
     dst: Option<Dst>,
-    /// Fire at this RFC 3339 instant
-    #[arg(long, value_name = "INSTANT", help_heading = "Schedule")]
-    at: Vec<Timestamp>,
+    /// Fire at this time: an RFC 3339 instant, a date or time in the task's zone (UTC without one), or a duration from
+    /// now
+    #[arg(long, value_name = "TIME", help_heading = "Schedule")]
+    at: Vec<When>,
     /// Fire once, this long after the definition is saved
     #[arg(long, value_name = "SPAN", help_heading = "Schedule")]
     delay: Vec<Millis>,
@@ -108,12 +110,12 @@ struct Flags {
     /// Delay each occurrence by up to this long, to spread load [default: 0s]
     #[arg(long, value_name = "SPAN", help_heading = "Schedule")]
     jitter: Option<Millis>,
-    /// No occurrence before this instant
-    #[arg(long, value_name = "INSTANT", help_heading = "Schedule")]
-    start_at: Option<Timestamp>,
-    /// No occurrence at or after this instant
-    #[arg(long, value_name = "INSTANT", help_heading = "Schedule")]
-    end_at: Option<Timestamp>,
+    /// No occurrence before this time, written like --at
+    #[arg(long, value_name = "TIME", help_heading = "Schedule")]
+    start_at: Option<When>,
+    /// No occurrence at or after this time, written like --at; a date means the end of that day
+    #[arg(long, value_name = "TIME", help_heading = "Schedule")]
+    end_at: Option<When>,
     /// Finish the task after this many fires
     #[arg(long, value_name = "COUNT", help_heading = "Schedule")]
     remaining: Option<u32>,
@@ -224,11 +226,12 @@ impl Flags {
             Schedule::Cron { expression, time_zone, dst: Dst::default() }
         };
         replace(&mut spec.schedules, self.cron.into_iter().map(cron).collect(), &calendars);
-        replace(&mut spec.schedules, self.at.into_iter().map(Schedule::At).collect(), &calendars);
+        set_cron_options(&mut spec.schedules, self.tz, self.dst)?;
+        let clock = Clock::of(&spec);
+        replace(&mut spec.schedules, self.at.iter().map(|at| Schedule::At(clock.future(*at))).collect(), &calendars);
         replace(&mut spec.schedules, self.delay.into_iter().map(Schedule::Delay).collect(), &calendars);
         replace(&mut spec.schedules, self.every.into_iter().map(Schedule::Every).collect(), &calendars);
         replace(&mut spec.schedules, self.repeat.into_iter().map(Schedule::Repeat).collect(), &calendars);
-        set_cron_options(&mut spec.schedules, self.tz, self.dst)?;
         self.calendars.apply_to(&mut spec.schedules)?;
 
         self.target.apply_to(&mut spec)?;
@@ -251,8 +254,10 @@ impl Flags {
         set(&mut spec.retry.max_attempts, self.max_attempts);
         set(&mut spec.delivery, self.delivery);
         set(&mut spec.jitter, self.jitter);
-        set_optional(&mut spec.start_at, self.start_at);
-        set_optional(&mut spec.end_at, self.end_at);
+        // --repeat may have changed the zone.
+        let clock = Clock::of(&spec);
+        set_optional(&mut spec.start_at, self.start_at.map(|start| clock.future(start)));
+        set_optional(&mut spec.end_at, self.end_at.map(|end| clock.future(clock.end_of(end))));
         set_optional(&mut spec.remaining, self.remaining);
         set_optional(&mut spec.pause_on_failure, self.pause_on_failure);
         set(&mut spec.on_finish, self.on_finish);

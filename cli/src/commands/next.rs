@@ -1,12 +1,13 @@
 //! The `next` command: computes the next occurrences of an expression locally, with the same code that the nodes use.
 
 use campanile_model::{Dst, Schedule, TaskSpec, Timestamp};
-use campanile_timer::{Anchors, Plan, cron_warnings, describe, parse_expression, render};
+use campanile_timer::{Anchors, Plan, cron_warnings, describe, parse_expression, render, zone_of};
 use clap::Args;
 use serde::Serialize;
 
 use super::failure::Failure;
 use super::output::Output;
+use super::times::{Clock, When};
 use super::words::{DST, words};
 
 #[derive(Debug, Args)]
@@ -24,9 +25,10 @@ pub struct Next {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     count: u16,
 
-    /// Show occurrences after this RFC 3339 instant [default: now]
-    #[arg(long, value_name = "INSTANT")]
-    after: Option<Timestamp>,
+    /// Show occurrences after this time: a date or time in the schedule's zone, a duration from now, or an instant
+    /// [default: now]
+    #[arg(long, value_name = "TIME")]
+    after: Option<When>,
 
     /// How to treat a time that a clock change skips or repeats
     #[arg(long, value_name = "POLICY", default_value = "vixie", value_parser = words::<Dst>(DST))]
@@ -43,8 +45,9 @@ struct Occurrence {
 
 impl Next {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
-        let after = self.after.unwrap_or_else(|| Timestamp::from_jiff(jiff::Timestamp::now()));
         let schedule = parse_expression(&self.expression, self.tz.as_deref().unwrap_or("UTC"), self.dst)?;
+        let clock = Clock::new(zone_of(&schedule));
+        let after = self.after.map_or(clock.now, |after| clock.future(after));
         if let Some(warning) = self.tz.and_then(|zone| campanile_timer::overridden_zone(&self.expression, &zone)) {
             output.note(&format!("warning: {warning}"));
         }

@@ -112,7 +112,8 @@ fn times(hours: &[u16], minutes: &[u16], seconds: &[u16]) -> String {
     if !is_all_day {
         let span = |run: &[u16]| format!("from {:02}:00 to {:02}:59", run[0], run[run.len() - 1]);
         let spans: Vec<String> = hours.chunk_by(|a, b| a + 1 == *b).map(span).collect();
-        text += &format!(" {}", join(&spans, "and"));
+        let hours = if spans.len() > 3 { format!("in {}", numbered(hours, "hour")) } else { join(&spans, "and") };
+        text += &format!(" {hours}");
     }
     text
 }

@@ -78,6 +78,18 @@ fn an_occurrence_that_fires_is_not_shifted_too() {
 }
 
 #[test]
+fn an_occurrence_outside_start_at_and_end_at_does_not_shift_inside() {
+    let first = |shift, start_at, end_at| {
+        let mut spec = spec(vec![limited(utc("0 9 * * sun"), &["weekdays=mon-fri"], &[], Some(shift))]);
+        (spec.start_at, spec.end_at) = (Some(instant(start_at)), Some(instant(end_at)));
+        with_calendars(&spec, NOW).next_firing(instant(NOW)).map(|next| next.scheduled_at)
+    };
+    let monday = Some(instant("2027-01-04T09:00:00Z"));
+    assert_eq!(first(Shift::Next, "2026-12-28T00:00:00Z", "2027-02-01T00:00:00Z"), monday);
+    assert_eq!(first(Shift::Previous, "2026-12-26T00:00:00Z", "2027-01-02T00:00:00Z"), None);
+}
+
+#[test]
 fn shift_reaches_a_limited_number_of_days() {
     let shifted = |closed| limited(utc("0 9 1 1 *"), &[], &[closed], Some(Shift::Next));
     check(shifted("dates=2027-01-01/2027-04-10"), &["04-11T09:00"]);

@@ -121,6 +121,7 @@ fn an_invalid_interval_is_rejected_with_its_reason() {
         ("2026-06-01T08:00:00Z/2026-06-01T08:00:00Z", "is not after its start"),
         ("R/2026-06-02T08:00:00Z/2026-06-01T08:00:00Z", "is not after its start"),
         ("2026-06-01/2026-06-02", "is not an RFC 3339 instant"),
+        ("20260601T080000Z/20260602T080000Z", "is not an RFC 3339 instant"),
         ("R/2026-06-01T08:00:00Z", "is not of the form"),
     ] {
         let rejection = campanile_timer::parse_expression(text, "UTC", Default::default()).unwrap_err();

@@ -14,6 +14,7 @@ fn cron_expressions_are_described() {
         ("*/10 * * * * *", "every 10 seconds"),
         ("*/15 9-17 * * 1-5", "every 15 minutes from 09:00 to 17:59 on Monday to Friday"),
         ("*/25 * * * *", "at minutes 0, 25 and 50 of every hour"),
+        ("*/5 */6 * * *", "every 5 minutes in hours 0, 6, 12 and 18"),
         ("30 */2 * * *", "every 2 hours from 00:30 to 22:30"),
         ("0 9,17 * * fri-mon", "at 09:00 and 17:00 on Monday and Friday to Sunday"),
         ("0 0 1,15 * mon", "at 00:00 on days 1 and 15 of the month, and also on Monday"),

@@ -77,10 +77,10 @@ impl CronJobs {
             let name = if is_shared { format!("{namespace}/{name}") } else { name.to_owned() };
             match self.translate(&name, &mut manifest) {
                 Ok(_) if !names.insert(name.clone()) => {
-                    translation.leave_out(manifest.source, format!("{name}: an earlier CronJob has the same name"));
+                    translation.leave_out(manifest.source, format!("{name:?}: an earlier CronJob has the same name"));
                 }
                 Ok((spec, is_paused)) => translation.add(manifest.source, name, &spec, is_paused, manifest.warnings),
-                Err(why) => translation.leave_out(manifest.source, format!("{name}: {why}")),
+                Err(why) => translation.leave_out(manifest.source, format!("{name:?}: {why}")),
             }
         }
         self.destination.write(translation, output)
@@ -115,6 +115,9 @@ impl CronJobs {
 
     /// Returns the task, and whether it is paused.
     fn translate(&self, name: &str, manifest: &mut Manifest) -> Result<(TaskSpec, bool), String> {
+        if name.is_empty() {
+            return Err("metadata.name is missing".into());
+        }
         let namespace = manifest.metadata("namespace").to_owned();
         if !matches!(namespace.as_str(), "" | "default") {
             manifest
@@ -251,8 +254,10 @@ impl Manifest {
             let name = variable["name"].as_str().ok_or("env: a variable has no name")?.to_owned();
             let reference = &variable["valueFrom"]["secretKeyRef"];
             if let (Some(secret), Some(key)) = (reference["name"].as_str(), reference["key"].as_str()) {
-                self.warnings.push(format!("{name} needs a secret: run `campanile secret set {secret}.{key}`"));
-                env.insert(name.clone(), json!({"secret": format!("{secret}.{key}")}));
+                // Kubernetes allows more characters in a key than a secret's name may have.
+                let secret = format!("{secret}.{key}").to_ascii_lowercase().replace('_', "-");
+                self.warnings.push(format!("{name} needs a secret: run `campanile secret set {secret}`"));
+                env.insert(name.clone(), json!({"secret": secret}));
                 unknown.push(name);
             } else if variable["valueFrom"].is_null() {
                 let text = serde_json::from_value::<Option<String>>(variable["value"].clone());
