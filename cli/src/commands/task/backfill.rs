@@ -83,7 +83,11 @@ impl Backfill {
         }
         output.note(&format!("waiting for backfill {}; it continues if you press Ctrl-C", backfill.id));
         let (backfill, results) = wait(client, name, backfill).await?;
-        let counts: Vec<_> = results.iter().map(|(state, count)| format!("{count} {state}")).collect();
+        let mut counts: Vec<_> = results.iter().map(|(state, count)| format!("{count} {state}")).collect();
+        let removed = backfill.started.saturating_sub(results.values().sum());
+        if removed > 0 {
+            counts.push(format!("{removed} with an unknown result, because the task's retention has removed them"));
+        }
         output.print(&backfill, |backfill| format!("{}\n{}", describe(backfill, &clock), counts.join(", ")))?;
         output.flush()?;
         if backfill.state == BackfillState::Cancelled {

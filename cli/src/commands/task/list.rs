@@ -120,7 +120,7 @@ fn row(task: &TaskView) -> Vec<String> {
         task.name.clone(),
         json_name(task.state),
         show::schedules(&task.spec),
-        or_dash(task.next.map(|next| clock.show(next.scheduled_at))),
+        show::next_time(task, &clock),
         show::target(&task.spec),
         task.version.to_string(),
         or_dash(last.map(|(state, at)| format!("{} {}", state.as_str(), clock.relative(at)))),

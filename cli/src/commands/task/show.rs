@@ -66,7 +66,7 @@ pub fn task(task: &TaskView) -> String {
         ("version", format!("{}, written {}", task.version, clock.show(task.updated_at))),
         ("created", clock.show(task.created_at)),
         ("schedule", schedules(spec)),
-        ("next", or_dash(task.next.map(|next| clock.show(next.scheduled_at)))),
+        ("next", next_time(task, &clock)),
         ("due", optional(task.next.filter(|next| next.due_at != next.scheduled_at).map(|n| clock.show(n.due_at)))),
         ("decided until", or_dash(task.decided_until.map(|at| clock.local(at)))),
         ("fires left", optional(task.remaining_fires.map(|left| left.to_string()))),
@@ -125,6 +125,12 @@ pub fn task(task: &TaskView) -> String {
         _ if workflow.is_some() => format!("{fields}\n`campanile workflow graph {}` shows the steps", task.name),
         _ => fields,
     }
+}
+
+/// Formats a task's next occurrence. That of a paused task will not fire, so it gets no countdown.
+pub fn next_time(task: &TaskView, clock: &Clock) -> String {
+    let format = if task.state == TaskStatus::Paused { Clock::local } else { Clock::show };
+    or_dash(task.next.map(|next| format(clock, next.scheduled_at)))
 }
 
 fn parts(spec: &TaskSpec) -> Option<String> {

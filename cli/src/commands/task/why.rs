@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_client::{Client, ErrorKind, LedgerQuery};
+use campanile_client::{Client, ErrorKind, LedgerQuery, RunQuery};
 use campanile_model::api::{LedgerLineView, OriginView, Outage, PauseView, TaskView, VersionInfo};
 use campanile_model::{Millis, Reason, RunId, RunState, TaskStatus, Timestamp, limits};
 use clap::Args;
@@ -17,7 +17,7 @@ use super::super::times::{Clock, When, rounded};
 use super::super::words::plural;
 use super::list::get_with_status;
 
-/// The most changes, pauses and outages that are described one by one.
+/// Beyond this many changes, pauses and outages, the oldest changes are only counted.
 const MAX_EVENTS: usize = 20;
 /// How late an occurrence must be for that to be mentioned.
 const NOTABLY_LATE: Millis = Millis::from_secs(5);
@@ -75,7 +75,6 @@ enum Outcome {
 struct Summary {
     /// In the order of their first occurrences.
     groups: Vec<(Outcome, Group)>,
-    last_fired: Option<RunId>,
     last_failed: Option<RunId>,
     first_live: Option<RunId>,
 }
@@ -97,9 +96,6 @@ impl Summary {
         (group.count, group.last) = (group.count + entry.count, entry.last);
         let Some(state) = entry.run_state else { return };
         *group.states.entry(state.as_str()).or_default() += 1;
-        if outcome == Outcome::Fired {
-            self.last_fired = entry.run;
-        }
         if matches!(state, RunState::Failed | RunState::TimedOut) {
             self.last_failed = entry.run;
         } else if !state.is_finished() {
@@ -146,7 +142,9 @@ impl Report<'_> {
         }
         // Retention compacts the oldest entries first, so an entry before the range shows that the range is complete.
         let earlier = self.client.ledger(&id, &LedgerQuery { after: None, before: Some(self.since), ..query }).await?;
-        let is_compacted = earlier.folded.total() > 0 && earlier.items.iter().all(|entry| entry.backfill);
+        let is_compacted = earlier.folded.total() > 0
+            && self.overlaps(self.task.created_at, Timestamp::LAST)
+            && earlier.items.iter().all(|entry| entry.backfill);
 
         let range = match self.until {
             Some(until) => format!("between {} and {}", self.clock.prose(self.since), self.clock.prose(until)),
@@ -169,7 +167,25 @@ impl Report<'_> {
                 plural(earlier.folded.total(), "older occurrence")
             ));
         }
+        self.add_late_runs().await?;
         self.add_runs(&summary).await;
+        Ok(())
+    }
+
+    /// Describes the late ones among the newest runs.
+    async fn add_late_runs(&mut self) -> Result<(), Failure> {
+        let query = RunQuery { limit: Some(limits::PAGE_ITEMS), ..RunQuery::default() };
+        let runs = self.client.list_runs(&self.task.id.to_string(), &query).await?.items;
+        let late: Vec<_> = runs
+            .iter()
+            .filter(|run| run.origin == OriginView::Schedule && self.overlaps(run.scheduled_at, run.scheduled_at))
+            .map(|run| (run.fired_at.since(run.due_at), run.id))
+            .filter(|(delay, _)| *delay >= NOTABLY_LATE)
+            .collect();
+        if let Some((delay, id)) = late.iter().max() {
+            let count = plural(late.len() as u64, "run");
+            self.sentences.push(format!("{count} fired late, by up to {} (run {id}).", rounded(*delay)));
+        }
         Ok(())
     }
 
@@ -218,12 +234,6 @@ impl Report<'_> {
 
     /// Describes the runs that need attention. One that retention has just removed is left out.
     async fn add_runs(&mut self, summary: &Summary) {
-        if let Some(id) = summary.last_fired
-            && let Ok(run) = self.client.get_run(id).await
-            && run.fired_at.since(run.due_at) >= NOTABLY_LATE
-        {
-            self.sentences.push(format!("Run {id} fired {} late.", rounded(run.fired_at.since(run.due_at))));
-        }
         if let Some(id) = summary.last_failed
             && let Ok(run) = self.client.get_run(id).await
         {
