@@ -275,6 +275,14 @@ impl ProcessCluster {
         Ok(self.client_builder(self.urls())?.build()?)
     }
 
+    /// Returns the `campanile` command as a client of all members, without credentials.
+    pub fn command(&self) -> Command {
+        let mut command = Command::new(&self.options.binary);
+        process::remove_inherited_settings(&mut command);
+        command.env("CAMPANILE_ENDPOINT", self.urls().join(","));
+        command
+    }
+
     /// Starts a stopped node on its existing data.
     pub fn spawn(&mut self, id: NodeId) -> Result<()> {
         let peers: Vec<String> = self.nodes.iter().map(|node| format!("{}={}", node.id, node.peer)).collect();

@@ -18,6 +18,13 @@ const LOG_TAIL_BYTES: usize = 4096;
 /// One `USER_HZ` tick, which is the same for all programs (proc(5)).
 const TICK: Duration = Duration::from_millis(10);
 
+/// Removes the `CAMPANILE_` variables. Those that are meant for another cluster would override the defaults.
+pub(super) fn remove_inherited_settings(command: &mut Command) {
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"CAMPANILE_")) {
+        command.env_remove(name);
+    }
+}
+
 #[derive(Debug)]
 pub struct NodeProcess {
     pub id: NodeId,
@@ -54,10 +61,7 @@ impl NodeProcess {
             }
             None => Command::new(binary),
         };
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"CAMPANILE_")) {
-            // An inherited variable meant for another node would override the defaults.
-            command.env_remove(name);
-        }
+        remove_inherited_settings(&mut command);
         command.arg("serve").args(["--node", &self.id.to_string()]).arg("--data").arg(&self.data);
         command.args(["--listen", &self.api, "--peer", &self.peer, "--cluster", cluster]);
         if self.joins {

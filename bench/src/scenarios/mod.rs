@@ -4,6 +4,7 @@
 //! guarantee, it fails instead of reporting a result.
 
 mod deliver;
+mod everyday;
 mod failover;
 mod fire;
 mod growth;
@@ -118,6 +119,8 @@ enum Scenario {
     WorkflowLarge,
     WorkflowFile,
     WorkflowWaiting,
+    Definitions,
+    FailedRuns,
     Pending,
     Overdue,
     Growth,
@@ -125,7 +128,7 @@ enum Scenario {
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 36] = [
+const SCENARIOS: [Scenario; 38] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
@@ -158,6 +161,8 @@ const SCENARIOS: [Scenario; 36] = [
     Scenario::WorkflowLarge,
     Scenario::WorkflowFile,
     Scenario::WorkflowWaiting,
+    Scenario::Definitions,
+    Scenario::FailedRuns,
     Scenario::Pending,
     Scenario::Overdue,
     Scenario::Growth,
@@ -207,6 +212,10 @@ impl Scenario {
             Self::WorkflowLarge => vec![workflows::LARGE.into()],
             Self::WorkflowFile => vec![workflows::FILE.into()],
             Self::WorkflowWaiting => vec![workflows::WAITING_RSS.into(), workflows::WAITING_CPU.into()],
+            Self::Definitions => {
+                [everyday::APPLY, everyday::UNCHANGED, everyday::EXPORT, everyday::REHEARSAL].map(String::from).into()
+            }
+            Self::FailedRuns => vec![everyday::FAILED_RUNS.into()],
             Self::Overdue => vec![overdue::OVERDUE.into(), overdue::RSS.into(), overdue::LATENESS.into()],
             Self::Growth => growth::names(),
             Self::Soak => {
@@ -248,6 +257,7 @@ impl Scenario {
             Self::Rebalance | Self::RebalanceNodes => baselines::APPENDS,
             Self::WorkflowChain | Self::WorkflowDiamonds | Self::WorkflowFanOut => baselines::APPENDS,
             Self::WorkflowLarge | Self::WorkflowFile | Self::WorkflowWaiting => baselines::APPENDS,
+            Self::Definitions | Self::FailedRuns => baselines::APPENDS,
             Self::Pending | Self::Overdue | Self::Growth | Self::Soak => baselines::APPENDS,
         }
     }
@@ -284,6 +294,8 @@ impl Scenario {
             Self::WorkflowLarge => workflows::large(options).await,
             Self::WorkflowFile => workflows::file(options).await,
             Self::WorkflowWaiting => workflows::waiting(options).await,
+            Self::Definitions => everyday::definitions(options).await,
+            Self::FailedRuns => everyday::failed_runs(options).await,
             Self::Overdue => overdue::measure(options).await,
             Self::Growth => growth::measure(options).await,
             Self::Soak => soak::measure(options).await,

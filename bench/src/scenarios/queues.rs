@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use campanile_client::Client;
-use campanile_model::api::{ClaimRequest, Claimed, ClaimedRun, CompleteRequest, CompleteRun, Completed, WorkResult};
+use campanile_model::api::{
+    ClaimRequest, Claimed, ClaimedRun, CompleteRequest, CompleteRun, Completed, RetryAsked, WorkResult,
+};
 use campanile_model::{Millis, QueueSettings};
 use http::StatusCode;
 use tokio::task::JoinSet;
@@ -42,12 +44,14 @@ const POLL: Duration = Duration::from_millis(50);
 struct BenchWorker {
     connection: Connection,
     name: String,
+    /// Fails the first of every so many runs of a claim, permanently.
+    fails_one_in: Option<usize>,
 }
 
 impl BenchWorker {
     async fn connect(nodes: &[String], number: usize) -> Result<Self> {
         let connection = Connection::open(&nodes[number % nodes.len()], Endpoint::Single).await?;
-        Ok(Self { connection, name: format!("hand-{number}") })
+        Ok(Self { connection, name: format!("hand-{number}"), fails_one_in: None })
     }
 
     async fn post<T: serde::de::DeserializeOwned>(
@@ -67,15 +71,19 @@ impl BenchWorker {
     }
 
     async fn complete(&mut self, runs: &[ClaimedRun]) -> Result<()> {
-        let done = |run: &ClaimedRun| CompleteRun {
-            run: run.run,
-            token: run.token,
-            result: WorkResult::Succeed,
-            output: None,
-            error: None,
-            retry: None,
+        let fails_one_in = self.fails_one_in;
+        let done = |(index, run): (usize, &ClaimedRun)| {
+            let fails = fails_one_in.is_some_and(|one_in| index.is_multiple_of(one_in));
+            CompleteRun {
+                run: run.run,
+                token: run.token,
+                result: if fails { WorkResult::Fail } else { WorkResult::Succeed },
+                output: None,
+                error: None,
+                retry: fails.then_some(RetryAsked::Never),
+            }
         };
-        let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().map(done).collect() };
+        let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().enumerate().map(done).collect() };
         let completed: Completed = self.post("/v1/namespaces/default/completions", &request).await?;
         let refused = completed.runs.iter().find(|run| run.status != 200);
         ensure!(refused.is_none(), "a completion was rejected: {refused:?}");
@@ -118,11 +126,16 @@ async fn put_queue(cluster: &ProcessCluster, settings: QueueSettings) -> Result<
 }
 
 /// Resumes the queue, and runs workers until it is empty. Returns the elapsed time and the number of completed runs.
-async fn drain_queue(cluster: &ProcessCluster, workers: usize, max: u32) -> Result<(Duration, u64)> {
+async fn drain_queue(
+    cluster: &ProcessCluster,
+    workers: usize,
+    max: u32,
+    fails_one_in: Option<usize>,
+) -> Result<(Duration, u64)> {
     let (done, nodes) = (Arc::new(AtomicU64::new(0)), cluster.endpoints());
     let mut connected = Vec::new();
     for number in 0..workers {
-        connected.push(BenchWorker::connect(&nodes, number).await?);
+        connected.push(BenchWorker { fails_one_in, ..BenchWorker::connect(&nodes, number).await? });
     }
     put_queue(cluster, QueueSettings::default()).await?;
     let started = Instant::now();
@@ -146,10 +159,18 @@ async fn drain_queue(cluster: &ProcessCluster, workers: usize, max: u32) -> Resu
     Ok((started.elapsed(), done.load(Ordering::Relaxed)))
 }
 
+/// Creates `count` one-time tasks and ends their runs, of which about one in `fails_one_in` fails.
+pub async fn finish_runs(cluster: &ProcessCluster, count: u64, fails_one_in: usize) -> Result<()> {
+    fill(cluster, count, |_| String::new()).await?;
+    let (_, done) = drain_queue(cluster, 8, 200, Some(fails_one_in)).await?;
+    ensure!(done == count, "only {done} of {count} runs were completed");
+    Ok(())
+}
+
 async fn throughput(options: &BenchOptions, name: &str, count: u64, workers: usize, max: u32) -> Result<Row> {
     let cluster = options.cluster().await?;
     fill(&cluster, count, |_| String::new()).await?;
-    let (took, done) = drain_queue(&cluster, workers, max).await?;
+    let (took, done) = drain_queue(&cluster, workers, max, None).await?;
     ensure!(done == count, "only {done} of {count} runs were completed");
     let detail = format!("{count} queued runs, {workers} workers, {max} at a time, from claim to completion");
     Ok(Row::new(name, done as f64 / took.as_secs_f64(), "runs/s").detail(detail))
