@@ -7,7 +7,19 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
-from harness import DEFAULT, HOST, KEY_ARGUMENTS, Node, create_keys, expect, free_ports, wait_for, webhook_receiver
+from harness import (
+    DEFAULT,
+    HOST,
+    KEY_ARGUMENTS,
+    Node,
+    create_keys,
+    expect,
+    free_ports,
+    highest_level,
+    run,
+    wait_for,
+    webhook_receiver,
+)
 from mixed import Report
 
 # The kinds of entry that a joining node meets: those of level 1 it replays, and those of later levels it cannot.
@@ -70,15 +82,37 @@ def upgrade_and_join(old: Path, new: Path, level: int) -> None:
             second.kill()
 
 
+def refuse_newer_level(old: Path, new: Path) -> None:
+    """Checks that the level alone stops the release: an empty cluster has no table that the release lacks."""
+    with tempfile.TemporaryDirectory(prefix="campanile-levels-") as name:
+        directory, ports, level = Path(name), free_ports(2), highest_level(new)
+        arguments = [*KEY_ARGUMENTS, "--cluster", f"1={HOST}:{ports[1]}", "--node", "1", "--data", "1"]
+        node = Node(directory, arguments, ports, create_keys(old, directory), directory / "1.log")
+        try:
+            node.start(old)
+            node.wait_until_ready()
+            node.stop()
+            node.start(new)
+            node.wait_until_ready()
+            wait_for(f"level {level}", lambda: node.get("/v1/cluster")["level"] == level)
+            node.stop()
+        finally:
+            node.kill()
+        result = run(old, node.arguments, cwd=directory)
+        expect(result.returncode != 0 and "level" in result.stderr, f"status {result.returncode}: {result.stderr}")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old", type=Path, help="the released campanile binary")
     parser.add_argument("new", type=Path, help="the binary to test")
     arguments = parser.parse_args()
-    report = Report()
+    old, new, report = arguments.old.resolve(), arguments.new.resolve(), Report()
     for level in (FIRST_LEVEL, UNRELEASED_LEVEL):
-        action = partial(upgrade_and_join, arguments.old.resolve(), arguments.new.resolve(), level)
+        action = partial(upgrade_and_join, old, new, level)
         report.check(f"a node joins a cluster that was once held at level {level}", action)
+    if highest_level(new) > highest_level(old):
+        report.check("the old binary refuses an empty cluster of the new level", partial(refuse_newer_level, old, new))
     print(f"{report.passed} passed, {report.failed} failed")
     return 1 if report.failed else 0
 

@@ -3,6 +3,7 @@
 
 import argparse
 import json
+import re
 import shlex
 import shutil
 import subprocess
@@ -35,6 +36,10 @@ from harness import (
 
 PERIOD = timedelta(seconds=1)
 SECRET = "open-sesame"
+HISTORY_LEVEL = 16
+"""The feature level of history, calendars, backfills and the run index."""
+PAST = {"from": "2020-01-01T00:00:00Z", "to": "2022-01-01T00:00:00Z"}
+YEARLY = {"schedules": [{"cron": "0 0 1 1 *"}], "target": {"queue": {"name": "yearly"}}}
 SETTINGS = (
     *KEY_ARGUMENTS,
     *("--data", "data", "--exec-allow", "/bin/echo"),
@@ -238,11 +243,38 @@ class Cluster:
         fired, completed = Counter(line["run"] for line in self.fired("job")), Counter(self.completed)
         expect(fired == completed, f"not completed: {fired - completed}; completed too often: {completed - fired}")
 
+    def check_features_wait(self) -> None:
+        """Checks that a new node refuses what an old node could not apply."""
+        node = self.nodes[3]
+        node.call("PUT", f"{DEFAULT}/tasks/yearly", YEARLY)
+        for method, path, body in (
+            ("PUT", "calendars/work", {"weekdays": ["mon-fri"]}),
+            ("PUT", "tasks/yearly", {**YEARLY, "keep_versions": 5}),
+            ("POST", "tasks/yearly/backfills", PAST),
+            ("GET", "runs", None),
+        ):
+            _, answer = node.send(method, f"{DEFAULT}/{path}", body)
+            expect(answer.get("code") == "level_too_low", f"{method} {path} answered {answer}")
+
+    def check_features_work(self) -> None:
+        """Checks history, backfill and the run index on tasks and runs from before the upgrade."""
+        node, path = self.nodes[1], f"{DEFAULT}/tasks/yearly"
+        node.call("PUT", path, YEARLY)
+        node.call("PUT", path, {**YEARLY, "payload": 2})
+        expect(node.call("POST", f"{path}/rollback", {"version": 1})["version"] == 3, "the rollback made no version")
+        node.call("POST", f"{path}/backfills", PAST, {"idempotency-key": unique()})
+        wait_for("the backfill", lambda: len(node.items(f"{path}/runs")) == 3)
+        node.call("PUT", f"{DEFAULT}/queues/yearly?set=reports", {})
+        wait_for("the run index", lambda: set(self.completed) <= {one["id"] for one in node.items(f"{DEFAULT}/runs")})
+        self.compare_digests()
+
     def check_old_binary_refuses(self) -> None:
         node = self.nodes[3]
         node.stop()
         result = run(self.old, node.arguments, cwd=node.directory)
-        expect(result.returncode != 0 and "level" in result.stderr, f"status {result.returncode}: {result.stderr}")
+        # The release opens the tables before it reads the level. `levels.py` checks its error for the level alone.
+        is_refused = result.returncode != 0 and re.search("Column families not opened: .*run_index", result.stderr)
+        expect(is_refused, f"status {result.returncode}: {result.stderr}")
         self.restart(3, self.new)
         self.compare_digests()
 
@@ -250,12 +282,14 @@ class Cluster:
 def upgrade(cluster: Cluster, report: Report) -> bool:
     """Runs the steps up to the first that fails, since each builds on those before it."""
     old, new = cluster.old, cluster.new
+    is_before_history = highest_level(old) < HISTORY_LEVEL
     steps: list[tuple[str, Callable[[], None]]] = [
         ("three old nodes form a cluster", cluster.form),
         ("no new node: work goes on", lambda: cluster.exercise(leader=1, level_of=old)),
         ("node 3 is upgraded", lambda: cluster.restart(3, new)),
         ("one new node, old leader: work goes on", lambda: cluster.exercise(leader=1, level_of=old)),
         ("one new node, new leader: work goes on", lambda: cluster.exercise(leader=3, level_of=old)),
+        *([("new features wait for the level", cluster.check_features_wait)] if is_before_history else []),
         ("node 2 is upgraded, and gets an old leader's snapshot", lambda: cluster.restart_behind(2, new, leader=1)),
         ("two new nodes, old leader: work goes on", lambda: cluster.exercise(leader=1, level_of=old)),
         ("the old node gets a new leader's snapshot", lambda: cluster.restart_behind(1, old, leader=2)),
@@ -265,6 +299,7 @@ def upgrade(cluster: Cluster, report: Report) -> bool:
         ("all nodes are old again: work goes on", lambda: cluster.exercise(leader=2, level_of=old)),
         ("all nodes are upgraded, and the level is the new build's", cluster.upgrade_all),
         ("three new nodes: work goes on", lambda: cluster.exercise(leader=1, level_of=new)),
+        ("history, backfill and the run index work on the old data", cluster.check_features_work),
     ]
     if highest_level(new) > highest_level(old):
         steps.append(("the old binary refuses data of the new level", cluster.check_old_binary_refuses))
@@ -314,6 +349,11 @@ def use_old_command_line(cluster: Cluster, report: Report) -> None:
     cli(f"run retry {webhook}")
     cli("task delete report", "deleted")
     cli("task get report", "task_not_found", status=1)
+    # This task was rolled back and backfilled, and its queue is in a set.
+    cli("task get yearly --json", "yearly")
+    cli("task runs yearly", "2020-01-01")
+    cli("task ledger yearly", "2020-01-01", "fired")
+    cli("queue show yearly", "yearly")
 
     cli("task create echo --exec /bin/echo --arg hello", "echo")
     cli("task trigger echo")

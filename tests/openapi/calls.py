@@ -6,25 +6,34 @@ depends on no other check.
 
 import io
 import json
+from calendar import SATURDAY
 from collections.abc import Callable
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import TypeVar
 
 import httpx
 from campanile_client import Client
 from campanile_client import models as m
+from campanile_client.api.backfills import cancel_backfill, list_backfills, preview_backfill, start_backfill
+from campanile_client.api.calendars import delete_calendar, get_calendar, list_calendars, put_calendar
 from campanile_client.api.cluster import get_cluster
 from campanile_client.api.namespaces import create_namespace, get_namespace
-from campanile_client.api.runs import get_ledger, get_run, list_runs, retry_run
+from campanile_client.api.runs import count_runs, find_runs, get_ledger, get_run, list_runs, retry_run
 from campanile_client.api.tasks import (
     create_batch,
     create_task,
     delete_task,
+    forecast,
     get_task,
+    get_version,
+    list_outages,
+    list_pauses,
     list_tasks,
+    list_versions,
     pause_task,
     preview_task,
     put_task,
+    rollback_task,
     trigger_task,
 )
 from campanile_client.api.work import (
@@ -182,6 +191,9 @@ def a_batch_is_sent_and_answered_as_ndjson(client: Client) -> None:
     created, refused = map(json.loads, expect(File, answer).payload)
     assert m.BatchLineTask.from_dict(created).task.name == "batch", created
     assert m.BatchLineError.from_dict(refused).error.code == "task_exists", refused
+    answer = create_batch.sync(NS, client=client, body=File(io.BytesIO(line.encode())), mode=m.CreateBatchMode.DRY_RUN)
+    [planned] = map(json.loads, expect(File, answer).payload)
+    assert m.BatchLineTask.from_dict(planned).task.change == m.Change.UNCHANGED, planned
 
 
 @check
@@ -253,6 +265,86 @@ def a_workflow_is_written_signalled_and_retried(client: Client) -> None:
 
     retry = m.RetryRequest(from_=["each"], version=m.RetryVersion.LATEST)
     assert expect(m.Triggered, retry_run.sync(NS, run, client=client, body=retry)).kept == 2
+
+
+@check
+def versions_are_read_and_rolled_back(client: Client) -> None:
+    put_and_read(client, "history", queue_task("history", payload=1, keep_versions=5))
+    expect(m.TaskWritten, put_task.sync(NS, "history", client=client, body=queue_task("history", payload=2)))
+    written = rollback_task.sync(NS, "history", client=client, body=m.RollbackRequest(version=1), if_match='"2"')
+    assert expect(m.TaskWritten, written).version == 3, written
+    versions = expect(m.PageVersionInfo, list_versions.sync(NS, "history", client=client)).items
+    assert ([one.version for one in versions], versions[0].rollback_of) == ([3, 2, 1], 1), versions
+    second = expect(m.VersionView, get_version.sync(NS, "history", 2, client=client))
+    assert (second.version, second.by, second.payload) == (2, "anonymous", 2), second
+    expect(m.TaskWritten, pause_task.sync(NS, "history", client=client))
+    [pause] = expect(m.PagePauseView, list_pauses.sync(NS, "history", client=client)).items
+    assert pause.paused_by == "anonymous", pause
+
+
+@check
+def a_calendar_is_written_used_and_deleted(client: Client) -> None:
+    window = m.TimeWindow(from_=FAR_FUTURE, until=FAR_FUTURE + timedelta(hours=1))
+    body = m.CalendarSpecSentBack(weekdays=["sat"], windows=[window])
+    assert expect(m.CalendarWritten, put_calendar.sync(NS, "days", client=client, body=body)).change == m.Change.CREATED
+    calendar = expect(m.CalendarView, get_calendar.sync(NS, "days", client=client))
+    assert (calendar.version, calendar.weekdays, calendar.windows) == (1, ["sat"], [window]), calendar
+    written = put_calendar.sync(NS, "days", client=client, body=m.CalendarSpecSentBack.from_dict(calendar.to_dict()))
+    assert expect(m.CalendarWritten, written).change == m.Change.UNCHANGED, written
+    assert [one.name for one in expect(m.PageCalendarView, list_calendars.sync(NS, client=client)).items] == ["days"]
+
+    schedule = m.ScheduleCron(cron="0 9 * * mon", only_in=["days"], shift=m.Shift.NEXT)
+    task = put_and_read(client, "shifted", queue_task("shifted", schedules=[schedule]))
+    assert (task.schedules[0].only_in, task.next_.scheduled_at.weekday()) == ("days", SATURDAY), task
+    assert expect(m.Problem, delete_calendar.sync(NS, "days", client=client)).code == "calendar_in_use"
+    expect(m.TaskWritten, delete_task.sync(NS, "shifted", client=client))
+    assert delete_calendar.sync_detailed(NS, "days", client=client).status_code == 204
+
+
+@check
+def a_backfill_is_previewed_started_and_cancelled(client: Client) -> None:
+    put_and_read(client, "backfill", queue_task("backfill", schedules=[m.ScheduleCron(cron="0 0 1 1 *")]))
+    years = [datetime(year, 1, 1, tzinfo=UTC) for year in (2020, 2021)]
+    request = m.BackfillRequest(from_=years[0], to=years[1], rate="1/h")
+    assert expect(m.BackfillPreview, preview_backfill.sync(NS, "backfill", client=client, body=request)).items == years
+    started = expect(m.BackfillView, start_backfill.sync(NS, "backfill", client=client, body=request))
+    [run] = poll("the first run", lambda: expect(m.PageRunView, list_runs.sync(NS, "backfill", client=client)).items)
+    assert (run.backfill, run.scheduled_at) == (True, years[0]), run
+    expect(m.BackfillView, cancel_backfill.sync(NS, "backfill", started.id, client=client))
+    [listed] = expect(m.PageBackfillView, list_backfills.sync(NS, "backfill", client=client)).items
+    assert (listed.state, listed.started, listed.total) == (m.BackfillState.CANCELLED, 1, 2), listed
+
+
+@check
+def a_failure_shows_in_lists_counts_and_the_status(client: Client) -> None:
+    run = trigger_and_claim(client, "failing")
+    failure = m.CompleteRun(run=run.run, token=run.token, result=m.WorkResult.FAIL, retry="never")
+    assert send_completion(client, "failing", failure).state == "failed"
+    found = expect(m.PageRunView, find_runs.sync(NS, client=client, state="failed,missed", since="1h")).items
+    assert found[0].id == run.run, found
+    assert sum(minute.failed for minute in expect(m.PageRunCounts, count_runs.sync(NS, client=client)).items) > 0
+    page = list_tasks.sync(NS, client=client, search="AILI", failing=True, include=m.ListTasksInclude.STATUS)
+    [task] = expect(m.PageTaskView, page).items
+    status = expect(m.ResultsView, task.status)
+    assert (status.last_result, status.consecutive_failures) == (m.RunState.FAILED, 1), status
+
+
+@check
+def the_forecast_and_outages_are_read(client: Client) -> None:
+    labels = m.TaskSpecSentBackLabels.from_dict({"check": "forecast"})
+    put_and_read(client, "forecast", queue_task("forecast", schedules=[m.ScheduleEvery(every="2h")], labels=labels))
+    due = expect(m.Forecast, forecast.sync(NS, client=client, within="5h", label="check=forecast", limit=1))
+    assert (due.total, [item.task for item in due.items], len(due.minutes)) == (2, ["forecast"], 2), due
+    expect(m.PageOutage, list_outages.sync(NS, client=client))
+
+
+@check
+def a_run_is_released_with_a_delay(client: Client) -> None:
+    run = trigger_and_claim(client, "later")
+    release = m.CompleteRun(run=run.run, token=run.token, result=m.WorkResult.RELEASE, delay="1h")
+    assert send_completion(client, "later", release).state == "pending"
+    request = m.ClaimRequest(worker="later", queues=["later"])
+    assert expect(m.Claimed, claim.sync(NS, client=client, body=request)).runs == []
 
 
 @check

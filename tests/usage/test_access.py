@@ -1,4 +1,4 @@
-"""Tokens that are retired or made by other tokens, and secrets that are restricted to hosts."""
+"""Tokens that are retired or made by other tokens, secrets that are restricted to hosts, and access to history."""
 
 import base64
 import json
@@ -65,6 +65,72 @@ class Access(Case):
         command = {"argv": ["true"], "shell": True, "env": {"DB": "{{ secrets.db }}"}}
         self.put("b", {"exec": command}, retry={"max_attempts": 1})
         self.assertIn("not to a command", str(self.ended("b", "failed")))
+
+
+class History(Case):
+    TASK = f"{DEFAULT}/tasks/a"
+
+    def token_of(self, role):
+        return self.node.call("POST", "/v1/tokens", {"name": role, "grants": [{"role": role}]})["secret"]
+
+    def test_a_viewer_cannot_roll_back_backfill_or_write_calendars(self):
+        self.start()
+        for payload in (1, 2):
+            self.put("a", schedules=[{"cron": "0 0 1 1 *"}], payload=payload)
+        calendar, days = f"{DEFAULT}/calendars/work", {"weekdays": ["mon-fri"]}
+        self.node.call("PUT", calendar, days)
+        viewer, submitter = self.token_of("viewer"), self.token_of("submitter")
+        past = {"from": "2020-01-01T00:00:00Z", "to": "2020-06-01T00:00:00Z"}
+        for path in (f"{self.TASK}/versions/1", f"{self.TASK}/backfills", calendar, f"{DEFAULT}/runs"):
+            self.assertEqual(self.send_as(viewer, "GET", path)[0], 200, path)
+        self.assertEqual(self.send_as(viewer, "POST", f"{self.TASK}/backfills/preview", past)[0], 200)
+        # Each status shows that the viewer's request before it changed nothing.
+        for method, path, body, status, expected in (
+            ("POST", f"{self.TASK}/rollback", {"version": 1}, 200, {"change": "updated", "version": 3}),
+            ("POST", f"{self.TASK}/backfills", past, 202, {"id": 1, "total": 1, "by": "token:submitter"}),
+            ("POST", f"{self.TASK}/backfills/1/cancel", None, 200, {"id": 1}),
+            ("PUT", calendar, {"weekdays": ["sat"]}, 200, {"change": "updated"}),
+            ("DELETE", calendar, None, 204, {}),
+        ):
+            self.assertEqual(self.send_as(viewer, method, path, body)[0], 403, path)
+            allowed, answer = self.send_as(submitter, method, path, body)
+            self.assertEqual((allowed, {key: answer.get(key) for key in expected}), (status, expected), answer)
+
+    def test_a_rollback_to_a_command_needs_exec(self):
+        self.start()
+        self.put("a", {"exec": {"argv": ["/usr/bin/true"]}})
+        self.put("a")
+        status, answer = self.send_as(self.token_of("submitter"), "POST", f"{self.TASK}/rollback", {"version": 1})
+        self.assertEqual((status, "exec" in answer["detail"]), (403, True), answer)
+        self.assertEqual(self.node.get(self.TASK)["version"], 2)
+        self.node.call("POST", f"{self.TASK}/rollback", {"version": 1})
+        self.assertIn("exec", self.node.get(self.TASK)["target"])
+
+    def test_versions_hide_secrets_and_a_rollback_restores_them(self):
+        self.start()
+        target, received = self.receiver()
+        for value in ("first-hush", "second-hush"):
+            self.put("a", {"http": {**target, "headers": {"authorization": value}}})
+        for version in (1, 2):
+            headers = self.node.get(f"{self.TASK}/versions/{version}")["target"]["http"]["headers"]
+            self.assertEqual(headers, {"authorization": "whsec_***"})
+        self.assertNotIn("hush", self.cli("task", "history", "a") + self.cli("task", "diff", "a", "1", "2"))
+        for change in ("updated", "unchanged"):
+            self.assertEqual(self.node.call("POST", f"{self.TASK}/rollback", {"version": 1})["change"], change)
+        self.ended("a", "succeeded")
+        self.assertEqual(received.get(timeout=60)["authorization"], "first-hush")
+
+    def test_history_names_the_token_and_not_the_claimed_user(self):
+        self.start()
+        self.put("a", payload=1)
+        token = self.token_of("submitter")
+        headers = {"authorization": f"Bearer {token}", "campanile-user": "anna", "campanile-reason": "a fix"}
+        self.node.call("PUT", self.TASK, {"target": QUEUE, "payload": 2}, headers)
+        self.node.call("POST", f"{self.TASK}/pause", None, headers)
+        versions = [(one["by"], one.get("reason")) for one in self.node.get(f"{self.TASK}/versions")["items"]]
+        self.assertEqual(versions, [("token:submitter", "a fix"), ("file:admin", None)])
+        [pause] = self.node.get(f"{self.TASK}/pauses")["items"]
+        self.assertEqual((pause["paused_by"], pause["reason"]), ("token:submitter", "a fix"))
 
 
 def base64url(data):

@@ -4,7 +4,7 @@ import json
 import tarfile
 from pathlib import Path
 
-from harness import DEFAULT, free_ports
+from harness import DEFAULT, ENDED, free_ports, wait_for
 
 from support import Case
 
@@ -32,8 +32,34 @@ class ReleasedData(Case):
             status, body = self.node.send("GET", expected["path"])
             answer = {"path": expected["path"], "status": status, "body": restricted(body, expected["body"])}
             self.assertEqual(answer, expected)
+        for namespace in (DEFAULT, "/v1/namespaces/billing"):
+            self.check_history(namespace, {answer["path"]: answer["body"] for answer in recorded["answers"]})
         run = self.ended("print-secret", "succeeded")
         self.assertIn("***", str(self.node.get(f"{DEFAULT}/runs/{run['id']}/logs")))
+
+    def check_history(self, namespace, recorded):
+        """The release kept no run index, results or history. After the upgrade, its runs and tasks have them."""
+        finished = {}
+        for task in self.node.get(f"{namespace}/tasks?include=status")["items"]:
+            path = f"{namespace}/tasks/{task.get('name') or task['id']}"
+            runs = [run for run in recorded[f"{path}/runs"]["items"] if run["state"] in ENDED]
+            finished |= {run["id"]: run["state"] for run in runs}
+            if runs:
+                last = max(runs, key=lambda run: run["finished_at"])
+                self.assertGreaterEqual(task["status"]["last_finished_at"], last["finished_at"], path)
+            else:
+                self.assertIsNone(task["status"]["last_success"], path)
+            [version] = self.node.get(f"{path}/versions")["items"]
+            self.assertEqual(version["version"], task["version"], path)
+            self.assertEqual(self.node.get(f"{path}/versions/{task['version']}")["target"], task["target"], path)
+        self.assertIn("failed", finished.values())
+
+        def listed():
+            return {run["id"]: run["state"] for run in self.node.items(f"{namespace}/runs")}
+
+        wait_for("the finished runs to be indexed", lambda: finished.items() <= listed().items())
+        failed = {run["id"] for run in self.node.get(f"{namespace}/runs?state=failed")["items"]}
+        self.assertEqual(failed & finished.keys(), {run for run, state in finished.items() if state == "failed"})
 
     def test_a_stopped_node_of_a1c7896(self):
         self.check("a1c7896/stopped")
