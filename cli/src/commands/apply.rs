@@ -27,7 +27,7 @@ use super::output::Output;
 use definitions::Definitions;
 pub use diff::Diff;
 pub use export::Export;
-use plan::SetOptions;
+use plan::{Plan, Purpose, SetOptions};
 pub use schema::print_schema;
 use sources::Sources;
 pub use validate::Validate;
@@ -55,7 +55,8 @@ impl Apply {
                 return watch::run(client, &self.sources, &self.options, output).await;
             }
             let definitions = Definitions::parse(&self.sources.read());
-            execute::apply(client, definitions, &self.options, output, false).await
+            let plan = Plan::make(client, definitions, &self.options, Purpose::Apply).await?;
+            execute::apply(client, plan, &self.options, output, false).await
         })
     }
 }

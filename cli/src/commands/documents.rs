@@ -60,7 +60,10 @@ pub fn read(file: &str) -> Result<Vec<Document>, Failure> {
 }
 
 fn parse(name: &str, text: String) -> Result<Vec<Document>, Failure> {
-    let documents = parse_all(name, text)?;
+    let (documents, failures) = parse_all(name, text);
+    if let Some(failure) = failures.into_iter().next() {
+        return Err(failure);
+    }
     if documents.is_empty() {
         return Err(Failure::rejected(Code::InvalidField, "the file is empty").at(name));
     }
@@ -68,32 +71,34 @@ fn parse(name: &str, text: String) -> Result<Vec<Document>, Failure> {
 }
 
 /// Parses a file, which may be empty, in the format that its extension names. Any other file is JSON if it starts with
-/// a bracket, and otherwise YAML.
-pub fn parse_all(name: &str, text: String) -> Result<Vec<Document>, Failure> {
+/// a bracket, and otherwise YAML. Returns the documents that can be read, and the errors.
+pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Failure>) {
+    let mut errors = Vec::new();
     let mut file = File { name: name.to_owned(), line_starts: line_starts(&text), text, converted: None };
     let extension = Path::new(name).extension().unwrap_or_default().to_ascii_lowercase();
     let (parsed, format) = match extension.to_str() {
         Some("toml") => (Some(from_toml::parse(&file.text)), "TOML"),
-        Some("yaml" | "yml") => (Some(from_yaml::parse(&file.text)), "YAML"),
+        Some("yaml" | "yml") => (Some(from_yaml::parse(&file.text, &mut errors)), "YAML"),
         Some("json") => (None, "JSON"),
         _ if file.text.trim_start().starts_with(['{', '[']) => {
             (None, "JSON (only files named *.toml are read as TOML)")
         }
-        _ => (Some(from_yaml::parse(&file.text)), "YAML (only files named *.toml are read as TOML)"),
+        _ => (Some(from_yaml::parse(&file.text, &mut errors)), "YAML (only files named *.toml are read as TOML)"),
     };
     let invalid = |file: &File, error: SyntaxError| {
         Failure::rejected(Code::InvalidField, format!("invalid {format}: {}", error.message))
             .at(&file.position(error.offset))
     };
-    let mut ranges = Vec::new();
-    match parsed.transpose().map_err(|error| invalid(&file, error))? {
-        Some(roots) => {
-            let mut converted = tree::Converted::default();
-            ranges.extend(roots.iter().map(|root| converted.append(root)));
-            file.converted = Some(converted);
+    let ranges: Result<Vec<Range<usize>>, SyntaxError> = match parsed {
+        Some(Ok(roots)) => {
+            let converted = file.converted.insert(tree::Converted::default());
+            Ok(roots.iter().map(|root| converted.append(root)).collect())
         }
-        None => ranges = split_json(&file.text).map_err(|error| invalid(&file, file.json_error(&error.to_string())))?,
-    }
+        Some(Err(error)) => Err(error),
+        None => split_json(&file.text).map_err(|error| file.json_error(&error.to_string())),
+    };
+    let ranges = ranges.map_err(|error| errors.push(error)).unwrap_or_default();
+    let mut failures: Vec<Failure> = errors.into_iter().map(|error| invalid(&file, error)).collect();
     let file = Rc::new(file);
     let check = |range: Range<usize>| {
         let document = Document { file: file.clone(), range: range.clone() };
@@ -106,7 +111,9 @@ pub fn parse_all(name: &str, text: String) -> Result<Vec<Document>, Failure> {
             }
         }
     };
-    ranges.into_iter().map(check).collect()
+    let checked = ranges.into_iter().filter_map(|range| check(range).map_err(|failure| failures.push(failure)).ok());
+    let documents: Vec<Document> = checked.collect();
+    (documents, failures)
 }
 
 /// Returns the places of the JSON values that follow each other in a text.
@@ -153,7 +160,13 @@ impl File {
             let start = self.line_starts.get(line.parse::<usize>().ok()?.checked_sub(1)?)?;
             Some(SyntaxError::new(start + column.parse::<usize>().ok()?.saturating_sub(1), message))
         };
-        split().unwrap_or_else(|| SyntaxError::new(0, message))
+        let error = split().unwrap_or_else(|| SyntaxError::new(0, message));
+        let advice = match self.text.as_bytes().get(error.offset..) {
+            Some([b'/', b'/' | b'*', ..] | [b'#', ..]) => "; JSON has no comments",
+            Some([b'`', b'`', b'`', ..]) => "; remove the Markdown code fence",
+            _ => "",
+        };
+        SyntaxError::new(error.offset, error.message + advice)
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use campanile_client::NamedTask;
+use campanile_model::secrets::has_only_references;
 use campanile_model::{CalendarSpec, Level, Rejection, TaskName, TaskSpec, Workflow, limits, templates};
 use campanile_timer::{Anchors, Calendar, Calendars, Plan};
 
@@ -34,6 +35,11 @@ pub fn check_keys(spec: &TaskSpec, task: &TaskName) -> Result<(), Rejection> {
         return templates::check_static_placeholders(spec, task, Level::NEWEST);
     }
     templates::keys(spec, task, None, Level::NEWEST).map(drop)
+}
+
+/// Returns whether a definition has secrets of its own, and not only references to the namespace's.
+pub fn has_secrets(spec: &mut TaskSpec) -> bool {
+    spec.secrets_mut(Level::NEWEST).iter().any(|(_, text)| !has_only_references(text))
 }
 
 /// A reference to a task that another one triggers.

@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::super::failure::Failure;
 use super::checks::triggers;
-use super::definitions::Definitions;
+use super::definitions::{Definitions, SET_LABEL};
 
 /// Up to this many tasks are read one by one, so that a small file is quick in a large namespace.
 const MAX_SINGLE_READS: usize = 100;
@@ -30,14 +30,30 @@ impl Current {
         Ok(Self { tasks: BTreeMap::new(), queues, calendars })
     }
 
-    pub async fn read(client: &Client, definitions: &Definitions, needs_all: bool) -> Result<Self, Failure> {
+    /// Reads what a plan needs. That includes the members of `pruned_set`.
+    pub async fn read(
+        client: &Client,
+        definitions: &Definitions,
+        pruned_set: Option<&String>,
+        needs_all: bool,
+    ) -> Result<Self, Failure> {
         let mut current = Self::without_tasks(client).await?;
-        if needs_all || definitions.tasks.len() > MAX_SINGLE_READS {
+        // Any task may use a calendar that is to be pruned.
+        let prunes_calendar = current.calendars.iter().any(|(name, calendar)| {
+            pruned_set.is_some()
+                && calendar.labels.get(SET_LABEL) == pruned_set
+                && !definitions.calendars.contains_key(name)
+        });
+        let needs_all = needs_all || prunes_calendar || definitions.tasks.len() > MAX_SINGLE_READS;
+        if needs_all || pruned_set.is_some() {
+            let label = pruned_set.filter(|_| !needs_all).map(|set| (SET_LABEL.to_owned(), set.clone()));
             let add = |task: TaskView| {
                 current.add(task);
                 Ok(())
             };
-            for_each_named_task(client, None, add).await?;
+            for_each_named_task(client, label, add).await?;
+        }
+        if needs_all {
             return Ok(current);
         }
         // The search for cycles also needs the tasks that those in the files trigger.

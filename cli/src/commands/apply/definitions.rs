@@ -79,13 +79,14 @@ impl Definitions {
         let mut all = Self::default();
         for file in files {
             let name = file.path.to_string_lossy();
-            match text_of(file).and_then(|text| documents::parse_all(&name, text).map_err(|error| error.summary())) {
-                Ok(documents) => documents.iter().for_each(|document| all.add_all(document)),
-                Err(fault) => {
-                    all.faults.push(&fault);
-                    all.may_lack_calendars = true;
-                }
-            }
+            let parsed = text_of(file).map(|text| documents::parse_all(&name, text));
+            let (documents, faults): (_, Vec<String>) = match parsed {
+                Ok((documents, failures)) => (documents, failures.iter().map(|failure| failure.summary()).collect()),
+                Err(fault) => (Vec::new(), vec![fault]),
+            };
+            all.may_lack_calendars |= !faults.is_empty();
+            faults.iter().for_each(|fault| all.faults.push(fault));
+            documents.iter().for_each(|document| all.add_all(document));
         }
         if all.names.is_empty() && all.faults.is_empty() {
             all.faults.push("no definitions were found; in a directory, only .yaml, .yml, .json and .toml files count");
@@ -131,10 +132,13 @@ impl Definitions {
                 return self.faults.add_field(document, "kind", message);
             }
         };
-        if fields.get("name").is_none_or(|name| name.as_str() == "null") {
+        if fields.get("name").is_none_or(|name| matches!(name.as_str(), "null" | "\"\"")) {
+            if let Some(list) = ["task", "tasks"].into_iter().find(|list| fields.contains_key(*list)) {
+                return self.faults.add_field(document, list, "list several definitions under `items`");
+            }
             self.faults.add_field(document, "name", format!("the {kind} has no `name`"));
         }
-        let name = self.take::<String>(document, &mut fields, "name");
+        let name = self.take::<String>(document, &mut fields, "name").filter(|name| !name.is_empty());
         if let Some(name) = &name {
             self.claim_name(kind, name, document);
         }

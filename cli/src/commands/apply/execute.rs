@@ -12,7 +12,7 @@ use super::super::failure::Failure;
 use super::super::output::{Output, json_name};
 use super::definitions::{Defined, Definitions, Kind};
 use super::faults::Faults;
-use super::plan::{Action, Plan, Purpose, SetOptions, Step};
+use super::plan::{Action, Plan, SetOptions, Step};
 use super::writes;
 
 const CONCURRENT_DELETES: usize = 16;
@@ -61,15 +61,14 @@ impl Report {
     }
 }
 
-/// Plans and applies. Prints the changes that were made, also if a later one fails.
+/// Prints the changes that were made, also if a later one fails. In a stream, JSON takes one line.
 pub async fn apply(
     client: &Client,
-    definitions: Definitions,
+    mut plan: Plan,
     options: &SetOptions,
     output: &mut Output,
     is_stream: bool,
 ) -> Result<(), Failure> {
-    let mut plan = Plan::make(client, definitions, options, Purpose::Apply).await?;
     let warnings = std::mem::take(&mut plan.warnings);
     let mut report = Report { unchanged: plan.unchanged, warnings, ..Report::default() };
     let result = execute(client, &plan, options, &mut report).await;

@@ -7,18 +7,17 @@ use std::path::PathBuf;
 use campanile_client::{Client, NamedTask};
 use campanile_model::api::TaskView;
 use campanile_model::json::Text;
-use campanile_model::{
-    HttpTarget, Json, Level, QueueSettings, Schedule, Target, TaskSpec, TaskStatus, secrets::has_only_references,
-};
+use campanile_model::{HttpTarget, Json, QueueSettings, Schedule, Target, TaskSpec, TaskStatus};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use super::super::documents::to_yaml;
 use super::super::failure::Failure;
 use super::super::output::Output;
+use super::super::words::plural;
+use super::checks::has_secrets;
 use super::current::{Current, for_each_named_task};
 use super::definitions::{Kind, SET_LABEL, to_object};
-use super::faults::counted;
 
 #[derive(Debug, Args)]
 pub struct Export {
@@ -73,7 +72,7 @@ impl Export {
         let (mut used_queues, mut redacted) = (BTreeSet::new(), 0);
         let write_task = |mut task: TaskView| {
             used_queues.extend(task.spec.targets().filter_map(Target::queue));
-            redacted += usize::from(has_secrets(&mut task.spec));
+            redacted += u64::from(has_secrets(&mut task.spec));
             let name = task.name.clone();
             writer.write(Kind::Task, &name, task_document(&portable(task)))
         };
@@ -97,15 +96,10 @@ impl Export {
         }
         if redacted > 0 {
             let why = "applying whsec_*** keeps a task's secret, but cannot create the task elsewhere";
-            output.note(&format!("warning: the secrets of {} are redacted: {why}", counted(redacted, "task")));
+            output.note(&format!("warning: the secrets of {} are redacted: {why}", plural(redacted, "task")));
         }
         Ok(())
     }
-}
-
-/// Returns whether a definition has secrets of its own, and not only references to the namespace's.
-pub fn has_secrets(spec: &mut TaskSpec) -> bool {
-    spec.secrets_mut(Level::NEWEST).iter().any(|(_, text)| !has_only_references(text))
 }
 
 /// Returns a task with as much of its state as keeps a copy from firing what the task would not.
@@ -140,7 +134,7 @@ struct Writer<'a> {
     directory: Option<PathBuf>,
     format: Format,
     output: &'a mut Output,
-    count: usize,
+    count: u64,
     /// The files written, in lower case, because some file systems ignore case.
     paths: BTreeSet<String>,
 }
@@ -174,7 +168,7 @@ impl Writer<'_> {
         let Self { directory, format, output, count, .. } = self;
         match (directory, format) {
             (Some(directory), _) => {
-                let text = format!("wrote {} to {}", counted(count, "file"), directory.display());
+                let text = format!("wrote {} to {}", plural(count, "file"), directory.display());
                 output.print(&serde_json::json!({ "files": count }), |_| text)?;
             }
             (None, Format::Json) => output.bytes(if count == 0 { "[]\n" } else { "\n]\n" }.as_bytes())?,

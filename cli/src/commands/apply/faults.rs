@@ -5,6 +5,7 @@ use campanile_model::{Code, Rejection};
 use super::super::documents::Document;
 use super::super::failure::Failure;
 use super::super::terminal::sanitize;
+use super::super::words::plural;
 
 #[derive(Debug, Default)]
 pub struct Faults(Vec<String>);
@@ -42,13 +43,16 @@ impl Faults {
     }
 
     /// Returns the error that lists the faults. `consequence` ends its first line.
-    pub fn into_failure(self, consequence: &str) -> Failure {
-        let count = counted(self.0.len(), "fault");
+    pub fn into_failure(mut self, consequence: &str) -> Failure {
+        self.0.sort_by_cached_key(|fault| position_of(fault));
+        let count = plural(self.0.len() as u64, "fault");
         Failure::rejected(Code::InvalidField, format!("{count}{consequence}\n  {}", self.0.join("\n  ")))
     }
 }
 
-/// Formats a count with its noun, such as `1 task` or `2 tasks`.
-pub fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+/// Returns the file, line and column that a fault starts with.
+fn position_of(fault: &str) -> (String, Vec<usize>) {
+    let mut parts = fault.split(": ").next().unwrap_or_default().split(':');
+    let file = parts.next().unwrap_or_default().to_owned();
+    (file, parts.filter_map(|number| number.parse().ok()).collect())
 }

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::super::documents::{Document, to_yaml};
 use super::super::failure::Failure;
-use super::checks::{TriggerGraph, check_fires, check_keys, compile_calendars};
+use super::checks::{TriggerGraph, check_fires, check_keys, compile_calendars, has_secrets};
 use super::current::Current;
 use super::definitions::{Defined, Definitions, Kind, SET_LABEL, now};
 use super::faults::Faults;
@@ -124,8 +124,9 @@ impl Plan {
         purpose: Purpose,
         faults: &mut Faults,
     ) -> Result<Self, Failure> {
-        let needs_all = options.prune || (purpose == Purpose::Rehearse && !definitions.calendars.is_empty());
-        let current = Current::read(client, &definitions, needs_all).await?;
+        let pruned_set = options.set.as_ref().filter(|_| options.prune);
+        let needs_all = purpose == Purpose::Rehearse && !definitions.calendars.is_empty();
+        let current = Current::read(client, &definitions, pruned_set, needs_all).await?;
         let mut plan = Self { definitions, current, steps: Vec::new(), unchanged: 0, warnings: Vec::new() };
         plan.compare_queues(options, faults);
         plan.compare_calendars(options, faults);
@@ -136,7 +137,7 @@ impl Plan {
         }
         plan.trigger_graph().check(&plan.definitions.tasks, faults);
         plan.compare_tasks(client, purpose, faults).await?;
-        if let Some(set) = options.set.as_ref().filter(|_| options.prune) {
+        if let Some(set) = pruned_set {
             let excess = plan.prune(set, faults).filter(|_| !options.force);
             match excess {
                 Some(message) if purpose == Purpose::Apply => faults.push(&message),
@@ -232,17 +233,20 @@ impl Plan {
                 let has_new_schedules = old.is_none_or(|old| old.spec.schedules != spec.schedules);
                 let needs_new_calendars = has_new_schedules && !names.is_disjoint(&changed_calendars);
                 let stand_in = needs_new_calendars.then(|| without_calendars(&defined.value));
-                candidates.push(Candidate { name, defined, old, looks_same, has_new_schedules, stand_in });
+                // A rehearsal may cover every task, and the local checks suffice for an update without secrets.
+                let is_sent = purpose != Purpose::Rehearse || old.is_none() || has_secrets(&mut shown);
+                candidates.push(Candidate { name, defined, old, looks_same, has_new_schedules, is_sent, stand_in });
             }
         }
-        let sent: Vec<&NamedTask> =
-            candidates.iter().map(|task| task.stand_in.as_ref().unwrap_or(&task.defined.value)).collect();
+        let sent = candidates.iter().filter(|task| task.is_sent);
+        let sent: Vec<&NamedTask> = sent.map(|task| task.stand_in.as_ref().unwrap_or(&task.defined.value)).collect();
         let outcomes = match writes::send(client, &sent, BatchMode::DryRun).await {
             Err(failure) if purpose != Purpose::Apply && failure.has_code(Code::Forbidden) => vec![None; sent.len()],
             outcomes => outcomes?,
         };
-        let (mut steps, mut unverified) = (Vec::new(), 0);
-        for (task, outcome) in candidates.iter().zip(outcomes) {
+        let (mut outcomes, mut steps, mut unverified) = (outcomes.into_iter(), Vec::new(), 0);
+        for task in &candidates {
+            let outcome = if task.is_sent { outcomes.next().flatten() } else { None };
             let change = match outcome {
                 Some(Ok(written)) => Some(written.change).filter(|_| task.stand_in.is_none()),
                 Some(Err(problem)) if purpose == Purpose::Apply || problem.code != Code::Forbidden.as_str() => {
@@ -351,6 +355,8 @@ struct Candidate<'a> {
     /// Apart from its secrets, the task is unchanged.
     looks_same: bool,
     has_new_schedules: bool,
+    /// The cluster is asked to check the task.
+    is_sent: bool,
     /// What the cluster checks instead of a task whose calendars are yet to be written.
     stand_in: Option<NamedTask>,
 }

@@ -247,12 +247,16 @@ impl Context {
     fn compare(&self, case: &Case) -> Outcome {
         // Look further ahead, so that an occurrence that moves past the end does not count as lost.
         let horizon = self.until.saturating_add(Millis::from_days(1));
-        let [old, new] =
+        let [mut old, mut new] =
             [(&case.old, &self.old_calendars), (&case.new, &self.new_calendars)].map(|(timing, calendars)| {
                 timing.as_ref().map(|timing| timing.firings(calendars, horizon)).unwrap_or_default()
             });
         let last_compared = [&old, &new].into_iter().filter_map(|times| times.get(MAX_OCCURRENCES - 1)).min();
         let cut_at = last_compared.copied().filter(|at| *at < self.until);
+        if let Some(cut_at) = cut_at {
+            old.retain(|at| *at <= cut_at);
+            new.retain(|at| *at <= cut_at);
+        }
         let until = cut_at.unwrap_or(self.until);
         let timing = case.new.as_ref().or(case.old.as_ref());
         let zone = timing.and_then(|timing| timing.schedules.first()).map_or(TimeZone::UTC, zone_of);

@@ -7,9 +7,9 @@ use serde::Serialize;
 
 use super::super::failure::Failure;
 use super::super::output::Output;
+use super::super::words::plural;
 use super::checks::{TriggerGraph, check_fires, check_keys, compile_calendars};
 use super::definitions::{Defined, Definitions, now};
-use super::faults::counted;
 use super::sources::Sources;
 
 #[derive(Debug, Args)]
@@ -61,8 +61,8 @@ impl Validate {
         warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
         let summary = Summary { tasks: tasks.len(), queues: queues.len(), calendars: calendars.len(), warnings };
         output.print(&summary, |Summary { tasks, queues, calendars, .. }| {
-            let counts = [counted(*tasks, "task"), counted(*queues, "queue"), counted(*calendars, "calendar")];
-            format!("valid: {}", counts.join(", "))
+            let counts = [(*tasks, "task"), (*queues, "queue"), (*calendars, "calendar")];
+            format!("valid: {}", counts.map(|(count, noun)| plural(count as u64, noun)).join(", "))
         })
     }
 }

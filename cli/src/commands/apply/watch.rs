@@ -12,13 +12,13 @@ use super::super::failure::Failure;
 use super::super::output::Output;
 use super::definitions::Definitions;
 use super::execute;
-use super::plan::SetOptions;
+use super::plan::{Action, Plan, Purpose, SetOptions};
 use super::sources::{File, Sources};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long the files must stay the same before a prune. An editor may remove a file briefly while it saves.
-const PRUNE_DELAY: Duration = Duration::from_millis(900);
+/// How long the files must stay the same before a deletion. An editor may remove a file briefly while it saves.
+const PRUNE_DELAY: Duration = Duration::from_secs(1);
 
 /// When to try the same files again, after an error of the cluster and after a fault.
 const RETRY_AFTER_ERROR: Duration = Duration::from_secs(1);
@@ -38,16 +38,17 @@ pub async fn run(client: &Client, sources: &Sources, options: &SetOptions, outpu
 }
 
 async fn watch(client: &Client, sources: &Sources, options: &SetOptions, output: &mut Output) {
-    let delay = if options.prune { PRUNE_DELAY } else { POLL_INTERVAL / 2 };
     let (mut files, mut included) = (sources.read(), Vec::<File>::new());
-    let mut due = Some(Instant::now() + delay);
+    let mut changed_at = Instant::now();
+    let mut due = Some(changed_at);
     let mut last_error = String::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let latest = (sources.read(), included.iter().map(|file| File::read(&file.path)).collect::<Vec<_>>());
         if latest.0 != files || latest.1 != included {
             (files, included) = latest;
-            due = Some(Instant::now() + delay);
+            changed_at = Instant::now();
+            due = Some(changed_at);
             last_error.clear();
             continue;
         }
@@ -60,7 +61,16 @@ async fn watch(client: &Client, sources: &Sources, options: &SetOptions, output:
         for file in files.iter().filter(|file| options.prune && file.content.as_ref().is_ok_and(Vec::is_empty)) {
             definitions.faults.push(&format!("{}: the file is empty; remove it to prune", file.path.display()));
         }
-        due = execute::apply(client, definitions, options, output, true).await.err().map(|failure| {
+        let is_settled = changed_at.elapsed() >= PRUNE_DELAY;
+        let result = match Plan::make(client, definitions, options, Purpose::Apply).await {
+            Ok(plan) if !is_settled && plan.steps.iter().any(|step| step.action == Action::Delete) => {
+                due = Some(changed_at + PRUNE_DELAY);
+                continue;
+            }
+            Ok(plan) => execute::apply(client, plan, options, output, true).await,
+            Err(failure) => Err(failure),
+        };
+        due = result.err().map(|failure| {
             if failure.detail() != last_error {
                 failure.report(output.is_json());
                 last_error = failure.detail().to_owned();

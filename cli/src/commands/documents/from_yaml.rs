@@ -16,15 +16,15 @@ const MAX_ALIAS_BYTES: usize = 16 << 20;
 
 const SPECIAL_SPACE: &str = "this is a no-break or other special space; use plain spaces";
 
-/// Parses every document that is not empty.
-pub(super) fn parse(text: &str) -> Result<Vec<Node>, SyntaxError> {
+/// Parses every document that is not empty. An ambiguous value is added to `errors`, and read as a string.
+pub(super) fn parse(text: &str, errors: &mut Vec<SyntaxError>) -> Result<Vec<Node>, SyntaxError> {
     if let Some(offset) = text.find('\0') {
         return Err(SyntaxError::new(offset, "a NUL character is not allowed"));
     }
     let mut options = Options::default();
     options.set_emit_comments(false);
     let parser = Parser::new_from_str_with_options(text, options);
-    let mut reader = Reader { text, parser, anchors: BTreeMap::new(), alias_bytes: 0 };
+    let mut reader = Reader { text, parser, anchors: BTreeMap::new(), alias_bytes: 0, errors };
     let mut documents = Vec::new();
     loop {
         match reader.next_event()? {
@@ -40,15 +40,16 @@ pub(super) fn parse(text: &str) -> Result<Vec<Node>, SyntaxError> {
     }
 }
 
-struct Reader<'a> {
+struct Reader<'a, 'e> {
     text: &'a str,
     /// It limits the nesting, and with it the recursion of [`Reader::node`].
     parser: Parser<'a, StrInput<'a>>,
     anchors: BTreeMap<usize, Node>,
     alias_bytes: usize,
+    errors: &'e mut Vec<SyntaxError>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> Reader<'a, '_> {
     /// Returns the next event and its byte offset.
     fn next_event(&mut self) -> Result<(Event<'a>, usize), SyntaxError> {
         match self.parser.next_event() {
@@ -70,7 +71,10 @@ impl<'a> Reader<'a> {
         let value = match event {
             Event::Alias { anchor_id, .. } => return self.alias(anchor_id, offset),
             Event::Scalar { value, style, tag: None, .. } if style.is_plain() => {
-                Value::Scalar(unquoted_value(&value).map_err(error)?)
+                Value::Scalar(unquoted_value(&value).unwrap_or_else(|message| {
+                    self.errors.push(error(message));
+                    quoted(&value)
+                }))
             }
             Event::Scalar { value, .. } => Value::Scalar(quoted(&value)),
             Event::SequenceStart { .. } => self.list()?,

@@ -164,6 +164,15 @@ fn json_values_may_follow_each_other() {
 }
 
 #[test]
+fn every_ambiguous_value_is_an_error_of_its_own() {
+    let (documents, failures) = parse_all("a.yaml", "a: no\n---\nb: 027\n".into());
+    let positions: Vec<_> = failures.iter().map(|failure| &failure.detail()[..10]).collect();
+    assert_eq!(positions, ["a.yaml:1:4", "a.yaml:3:4"]);
+    assert_eq!(documents.len(), 2);
+    assert_rejects("a.json", "{\n// Note\n}", "2:1", "JSON has no comments");
+}
+
+#[test]
 fn written_yaml_reads_back_unchanged() {
     for json in [
         r#"{"z":[1.50,1E+2,-0,18446744073709551617,null,true],"a":{},"m":[],"n":[[1,[]],{"a":{"b":1},"c":[2]}]}"#,
