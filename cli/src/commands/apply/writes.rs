@@ -9,7 +9,7 @@ use campanile_model::{Code, limits};
 use super::super::failure::Failure;
 
 /// The size of a batch. It is below the limits, so that a busy cluster answers within the timeout of a request.
-pub const BATCH_TASKS: usize = 2500;
+pub const BATCH_TASKS: usize = 1000;
 const BATCH_BYTES: usize = limits::BATCH_BODY_BYTES / 8;
 
 /// How many times a task is resent after a temporary rejection.
