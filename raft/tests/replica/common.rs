@@ -34,6 +34,7 @@ impl Prepare for PrepareManual {
                     next: None,
                     period: None,
                     spread: 0,
+                    calendars: Default::default(),
                 });
             }
         }
@@ -63,6 +64,8 @@ pub fn put(name: &str) -> Command {
         begins: TaskStatus::Active,
         idempotency: None,
         prepared: None,
+        author: None,
+        rollback_of: None,
     }))
 }
 
