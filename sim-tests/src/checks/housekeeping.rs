@@ -249,8 +249,10 @@ impl<'f> Expectations<'f> {
 
     /// Checks how many versions and ledger entries a stored task has.
     fn check_task_rows(&self, t: u64, id: TaskId, last: &TaskRow, stored: &TaskRows, index: u64, report: &mut Report) {
-        // The current version, a one-time task's last one, and one for each ledger entry.
-        let allowed = 2 + stored.fired + stored.ranges;
+        // The current version, a one-time task's last one, one for each ledger entry, and those of the history.
+        let kept = self.facts.spec(id, last.version).and_then(|spec| spec.keep_versions);
+        let earlier = kept.unwrap_or(limits::VERSIONS_DEFAULT).min(last.version).saturating_sub(1);
+        let allowed = 2 + stored.fired + stored.ranges + u64::from(earlier);
         report.check(stored.versions <= allowed, t, || {
             format!("task {id} has {} versions at entry {index}, but at most {allowed} can be in use", stored.versions)
         });

@@ -129,7 +129,7 @@ mod tests {
     use crate::checks::{ALL, ORACLES};
 
     /// Checkers that the final phase alone does not exercise.
-    const WITHOUT_MINIMUM: [&str; 32] = [
+    const WITHOUT_MINIMUM: [&str; 35] = [
         // Applies only after the cluster has reached its feature level.
         "postconditions",
         "caught_up_first",
@@ -162,6 +162,9 @@ mod tests {
         "catch_up_rate",
         "access_kept",
         "workflows",
+        "calendars",
+        "backfills",
+        "rollbacks",
         "idle_log",
     ];
 

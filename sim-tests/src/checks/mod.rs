@@ -19,6 +19,7 @@ mod backoff_exact;
 mod bounded_lateness;
 mod bounded_retries;
 mod bounds;
+mod calendars;
 mod catch_up;
 mod catch_up_rate;
 mod caught_up_first;
@@ -195,6 +196,9 @@ pub const ALL: &[(&str, Check)] = &[
     ("access_kept", authorization::check),
     ("events_seen", events_seen::check),
     ("workflows", workflows::check),
+    ("calendars", calendars::decisions::check),
+    ("backfills", calendars::backfills::check),
+    ("rollbacks", calendars::rollbacks::check),
 ];
 
 /// The checkers that follow each task or client through the whole history, with their own indexes.
@@ -231,8 +235,11 @@ mod tests {
     use super::*;
 
     /// Checkers that have nothing to check in a short, calm history.
-    const IDLE_WHEN_CALM: [&str; 28] = [
+    const IDLE_WHEN_CALM: [&str; 31] = [
         "workflows",
+        "calendars",
+        "backfills",
+        "rollbacks",
         "postconditions",
         "access_kept",
         "caught_up_first",

@@ -179,6 +179,7 @@ fn policy_mismatch(spec: &TaskSpec, reason: Reason) -> Option<String> {
         Reason::Coalesced => spec.catch_up.policy == CatchUpPolicy::FireOnce,
         Reason::BeyondWindow | Reason::Paused => true,
         Reason::Deduplicated => spec.dedup.is_some(),
+        Reason::Calendar => !spec.calendars().is_empty(),
         // These reasons belong to occurrences that fired, never to skipped ones.
         Reason::NotStarted | Reason::Replaced => false,
     };
@@ -308,7 +309,7 @@ impl<'h> ReasonChecker<'h> {
                     Reason::BufferFull => (live < buffered).then(|| format!("only {live} runs were live")),
                     Reason::Paused => (!self.paused.contains(&skip.task)).then(|| "the task was not paused".into()),
                     // Only the worker workload uses deduplication keys, and `shared_keys` checks them.
-                    Reason::Deduplicated | Reason::NotStarted | Reason::Replaced => None,
+                    Reason::Deduplicated | Reason::NotStarted | Reason::Replaced | Reason::Calendar => None,
                     Reason::BeyondWindow => refute_overdue(overdue, spec.catch_up.window, "window"),
                     Reason::PolicySkip => refute_overdue(overdue, spec.catch_up.grace, "grace"),
                     Reason::Coalesced => refute_overdue(overdue, spec.catch_up.grace, "grace")

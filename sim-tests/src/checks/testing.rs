@@ -198,6 +198,7 @@ pub fn view(row: &RunRow) -> RunView {
         paused: false,
         steps: None,
         workflow: None,
+        backfill: false,
     }
 }
 
@@ -355,6 +356,7 @@ impl Script {
             remaining_fires: last.remaining,
             tally: last.tally,
             problem: None,
+            status: None,
             spec: spec(),
         }
     }
@@ -561,6 +563,7 @@ impl Script {
             decided_until: None,
             remaining_fires: None,
             problem: None,
+            status: None,
             tally: Tally::default(),
             spec: spec(),
         };
@@ -612,6 +615,7 @@ impl Script {
             occurrence_id: Some(run.occurrence),
             run: Some(run.run),
             run_state: Some(RunState::Succeeded),
+            backfill: false,
         };
         let tally = Tally { fired: runs.len() as u64, ..Tally::default() };
         let (items, folded) = (runs.iter().map(entry).collect(), Tally::default());

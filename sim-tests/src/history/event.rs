@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::AuthEvent;
 use super::action::{Action, Outcome};
+use super::calendar::CalendarEvent;
 use super::operator::{ChangeOutcome, ClusterChange, Members};
 use super::rows::{RaftState, Rows, RunRow, TaskRow};
 use super::work::WorkEvent;
@@ -287,6 +288,8 @@ pub enum Event {
     Access(AuthEvent),
     /// An event of the workflow workload.
     Workflow(WorkflowEvent),
+    /// An event of the calendar workload.
+    Calendar(CalendarEvent),
     /// The entry wrote rows of another workload's tasks, or removed a task's rows. The history has neither.
     #[serde(rename = "neighbour")]
     UnrecordedRows {

@@ -12,6 +12,7 @@
 
 mod access;
 mod action;
+mod calendar;
 pub mod event;
 mod file;
 mod operator;
@@ -22,6 +23,7 @@ mod workflow;
 
 pub use access::{AuthEvent, AuthOutcome};
 pub use action::*;
+pub use calendar::{CalendarEvent, StartedBackfill};
 pub use event::*;
 pub use file::{FileError, read, write};
 pub use operator::{ChangeOutcome, ClusterChange, Members};

@@ -5,6 +5,7 @@
 //! "the next occurrence". The product must never call it. Never change it to agree with the product where the
 //! documented behavior differs.
 
+pub mod calendars;
 mod cron;
 mod repeat;
 mod zone;
@@ -86,6 +87,7 @@ pub fn occurrences(
                 times.extend(cron_occurrences(expression, time_zone, *dst, anchors.spread, after_version, until)?);
             }
             Schedule::Repeat(text) => times.extend(repeat::occurrences(text, after_version, until)?),
+            Schedule::OnCalendars(..) => return Err(ParseError("a schedule without its calendars".into())),
         }
     }
     let start = spec.start_at.map_or(i64::MIN, Timestamp::as_millis);
@@ -121,6 +123,7 @@ pub fn is_endless(schedule: &Schedule) -> bool {
         Schedule::Every(_) => true,
         Schedule::Cron { expression, .. } => cron::split_zone(expression).1.split_ascii_whitespace().count() != 7,
         Schedule::Repeat(text) => text.starts_with("R/"),
+        Schedule::OnCalendars(base, _) => is_endless(base),
     }
 }
 

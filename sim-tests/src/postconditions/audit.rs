@@ -69,6 +69,11 @@ fn expected_row(step: &Step) -> Option<AuditRow> {
         Reply::Task(reply) if reply.change == TaskChange::Unchanged => return None,
         Reply::Namespace(NamespaceChange::Unchanged) => return None,
         Reply::Namespace(_) if matches!(step.command, Command::FinishNamespace { .. }) => return None,
+        Reply::Lines { done: 0 } if matches!(step.command, Command::PutCalendar { .. }) => return None,
+        _ if matches!(step.command, Command::CancelBackfill { task, id } if !step.before.is_backfill_running(task, *id)) =>
+        {
+            return None;
+        }
         Reply::Task(reply) => (Some(reply), None),
         _ => (None, None),
     };

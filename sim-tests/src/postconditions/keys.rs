@@ -63,6 +63,7 @@ pub(super) fn idempotency_of(command: &Command) -> Option<(&str, &Idempotency)> 
         Command::TriggerTask(trigger) => (&trigger.task.namespace, &trigger.idempotency),
         Command::StartRun(start) => (&start.namespace, &start.idempotency),
         Command::RetryRun(retry) => (&retry.namespace, &retry.idempotency),
+        Command::StartBackfill(start) => (&start.task.namespace, &start.idempotency),
         Command::Workflow(command) => match &command.action {
             WorkflowAction::Retry(retry) => (&command.namespace, &retry.idempotency),
             _ => return None,

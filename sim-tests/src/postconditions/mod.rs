@@ -10,6 +10,7 @@ mod access;
 mod admission;
 mod attempts;
 mod audit;
+mod calendars;
 mod effects;
 mod keys;
 mod manual;
@@ -57,6 +58,12 @@ pub struct Tracker {
     stored: RawRows,
     /// The steps that have accepted a signal, with their workflow runs.
     signalled: BTreeSet<(RunId, String)>,
+    /// The index of the entry that last changed each namespace's calendars.
+    calendar_changes: BTreeMap<String, u64>,
+    /// For each task with a running backfill: its id, and how many occurrences it has left.
+    backfills: BTreeMap<TaskId, (u32, usize)>,
+    /// When each run that was released with a delay may be claimed again.
+    postponed: BTreeMap<RunId, Timestamp>,
 }
 
 /// The result of checking one log entry.
@@ -121,9 +128,26 @@ impl Tracker {
                 self.level = self.level.max(Some(*to));
             }
             self.signalled.extend(accepted_signal(command, reply));
+            self.track_background_work(index, command, reply, &written);
+            self.track_postponed(command, &written);
             self.merge(written);
         }
         result.into_inner()
+    }
+
+    fn find_task(&self, TaskName { namespace, name }: &TaskName) -> Option<&TaskState> {
+        let id = name.parse::<TaskId>().ok();
+        let matches = |task: &TaskState| id.map_or(!name.is_empty() && task.name == *name, |id| id == task.id);
+        let mut tasks = self.tasks.values();
+        tasks.find(|task| matches(task) && task.namespace == *namespace && task.status != TaskStatus::Deleted)
+    }
+
+    fn track_postponed(&mut self, command: &Command, written: &Writes) {
+        let Command::Complete(complete) = command else { return };
+        for item in complete.lines.iter().filter(|item| item.result.delay().is_some()) {
+            let until = written.runs.get(&item.run).and_then(|rows| rows.last()?.retry_at);
+            self.postponed.extend(until.map(|until| (item.run, until)));
+        }
     }
 
     fn merge(&mut self, written: Writes) {
@@ -198,6 +222,7 @@ impl Step<'_> {
         }
         keys::check(self);
         tasks::check(self);
+        calendars::check(self);
         runs::check(self);
         effects::check(self);
         attempts::check(self);
@@ -254,11 +279,8 @@ impl Step<'_> {
     }
 
     /// Finds the task with this name or id, as it was before the command. Deleted tasks are ignored.
-    fn find_task(&self, TaskName { namespace, name }: &TaskName) -> Option<&TaskState> {
-        let id = name.parse::<TaskId>().ok();
-        let matches = |task: &TaskState| id.map_or(!name.is_empty() && task.name == *name, |id| id == task.id);
-        let mut tasks = self.before.tasks.values();
-        tasks.find(|task| matches(task) && task.namespace == *namespace && task.status != TaskStatus::Deleted)
+    fn find_task(&self, name: &TaskName) -> Option<&TaskState> {
+        self.before.find_task(name)
     }
 
     /// Returns the runs that the command created, each as first written.

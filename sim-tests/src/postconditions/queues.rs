@@ -25,6 +25,10 @@ pub(super) fn check(step: &Step) {
                 ("the namespace is open", old.is_open(namespace)),
             ]);
         }
+        (Command::AddQueueToSet { namespace, queue, set }, _) => {
+            let is_set = new.queue(namespace, queue).is_some_and(|row| row.set.0.as_ref() == Some(set));
+            step.require_all([("the queue belongs to the set", is_set)]);
+        }
         (Command::DeleteQueue { namespace, queue }, _) => {
             let is_deleted = old.queue(namespace, queue).is_some() && new.queue(namespace, queue).is_none();
             step.require_all([(

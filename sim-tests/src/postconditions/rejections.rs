@@ -58,7 +58,9 @@ fn task_cause(step: &Step, code: Code) -> Option<bool> {
             let fits = put.prepared.as_ref().is_some_and(|prepared| {
                 let is_decided =
                     task.zip(prepared.next).is_some_and(|(current, next)| next.scheduled_at <= current.decided_until);
-                prepared.expected == task.map(|task| (task.id, task.version)) && !is_decided
+                prepared.expected == task.map(|task| (task.id, task.version))
+                    && step.before.has_calendars(&name.namespace, prepared.calendars)
+                    && !is_decided
             });
             is_due || !fits
         }

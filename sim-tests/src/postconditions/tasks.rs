@@ -20,6 +20,7 @@ pub(super) fn check(step: &Step) {
         step.require(fixed(before) == fixed(task) && is_monotonic, || {
             format!("a fixed field changed or a counter went back, from {before:?} to {task:?}")
         });
+        check_results(step, before, task);
         moved += u32::from(before.next != task.next);
     }
     for ((task, version), spec) in &step.written.specs {
@@ -28,10 +29,22 @@ pub(super) fn check(step: &Step) {
         }
     }
     check_nothing_due(step);
-    if let (Command::Fire { lines }, Reply::Lines { done }) = (step.command, step.reply) {
+    if let (Command::Fire { lines } | Command::RearmTasks { items: lines, .. }, Reply::Lines { done }) =
+        (step.command, step.reply)
+    {
         step.require(*done == moved, || format!("the reply counts {done} items, but {moved} took effect"));
         lines.iter().for_each(|item| check_fire(step, item));
     }
+}
+
+/// Checks that a task's last result changes only to that of a run which the command has ended.
+fn check_results(step: &Step, before: &TaskState, task: &TaskState) {
+    let last = task.history.results.last;
+    let Some((run, state, at)) = last.filter(|_| last != before.history.results.last) else { return };
+    let has_ended = step.written.runs.get(&run).and_then(|rows| rows.last()).is_some_and(|run| run.state == state);
+    step.require(has_ended && state.is_finished() && at == step.time, || {
+        format!("the last result of task {} is {last:?}, but the command did not end that run so", task.id)
+    });
 }
 
 /// Checks that no change of a task overtakes a due occurrence.
@@ -101,7 +114,11 @@ fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
 fn check_fire(step: &Step, item: &FireItem) {
     let Some(before) = step.before.tasks.get(&item.task) else { return };
     let is_due = before.next.is_some_and(|next| next.scheduled_at == item.scheduled_at && next.due_at <= step.time);
-    if is_due && (before.status, before.version, item.decision) == (TaskStatus::Active, item.version, Decision::Fire) {
+    let is_current = step.before.has_calendars(&before.namespace, item.calendars);
+    if is_due
+        && is_current
+        && (before.status, before.version, item.decision) == (TaskStatus::Active, item.version, Decision::Fire)
+    {
         let is_decided = step.task(item.task).is_some_and(|task| task.decided_until >= item.scheduled_at);
         step.require(is_decided, || format!("{item:?} had no effect"));
     }

@@ -150,6 +150,10 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Leas
                 route.worker.as_ref().is_none_or(|worker| *worker == claim.worker.name),
             ),
             ("the worker is neither paused nor draining", is_at_work),
+            (
+                "the delay of a release has passed",
+                step.before.postponed.get(&run.id).is_none_or(|until| *until <= step.time),
+            ),
             ("the lease is no longer than requested", lease.period <= claim.lease),
             (
                 "the attempt's timeout follows from the task's timeout and deadline",
@@ -247,14 +251,24 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
         Completion::Failed { error, prepared, .. } => {
             check_attempt_ended(step, before, prepared.unwrap_or(Outcome::Failed), (None, error));
         }
-        Completion::Released | Completion::Declined => {
-            let has_begun = item.result == Completion::Released && lease.confirmed && before.node().is_none();
+        Completion::Released | Completion::Declined | Completion::Postponed(_) => {
+            let has_begun = item.result != Completion::Declined && lease.confirmed && before.node().is_none();
             let is_once = step.spec(run.task, run.version).is_some_and(|spec| spec.delivery == Delivery::AtMostOnce);
             let condition = match (cancel_deadline(before), has_begun && is_once) {
                 (Some(_), _) => {
                     ("a released run with a pending cancellation is cancelled", run.state == RunState::Cancelled)
                 }
                 (None, true) => ("a started at-most-once run is not started again", run.state == RunState::Failed),
+                (None, false) if let Some(delay) = item.result.delay() => {
+                    let until = step.time.saturating_add(delay);
+                    let until = run.ends_by().map_or(until, |deadline| until.min(deadline.saturating_add(Millis(1))));
+                    let is_armed = step.written.effects.contains(&Hint::RunTimerArmed(run.id, run.token, until));
+                    let waits = run.state == RunState::Pending && !run.is_in_queue() && run.retry_at == Some(until);
+                    (
+                        "the run waits for its delay, and the attempt does not count",
+                        waits && is_armed && run.attempt + 1 == before.attempt,
+                    )
+                }
                 (None, false) => {
                     let is_begun = |run: &Run| run.work.as_ref().is_some_and(|work| work.begun);
                     (

@@ -151,7 +151,8 @@ fn check_workload(scenario: &Scenario) -> Result {
         && workload.operations.is_empty()
         && !workload.workers
         && !workload.auth
-        && !has_workflows;
+        && !has_workflows
+        && workload.random_calendars == 0;
     require(!is_empty, &["workload"], || {
         "the workload is empty; set `tasks`, `clients`, `operations`, `workers`, `auth` or `workflows`".into()
     })?;
@@ -160,6 +161,12 @@ fn check_workload(scenario: &Scenario) -> Result {
     })?;
     require(workload.random_workflows <= 100, &path("random_workflows"), || {
         "`random_workflows` is a percentage of the seeds; use 0 to 100".into()
+    })?;
+    require(workload.random_calendars <= 100, &path("random_calendars"), || {
+        "`random_calendars` is a percentage of the seeds; use 0 to 100".into()
+    })?;
+    require(workload.random_calendars == 0 || scenario.time_scale == TimeScale::Normal, &["time_scale"], || {
+        "calendars cannot be combined with `time_scale = \"coarse\"`, because worker timeouts are not scaled".into()
     })?;
     require(!workload.workers || scenario.time_scale == TimeScale::Normal, &path("workers"), || {
         "`workers` cannot be combined with `time_scale = \"coarse\"`, because worker timeouts are not scaled".into()
@@ -183,6 +190,9 @@ fn check_workload(scenario: &Scenario) -> Result {
         })?;
         require(spec.target.workflow().is_none(), &["workload", "tasks", name], || {
             format!("task {name:?} is a workflow; define it under [workload.workflows]")
+        })?;
+        require(spec.calendars().is_empty(), &["workload", "tasks", name], || {
+            format!("task {name:?} names a calendar, and a scenario cannot define one; see `random_calendars`")
         })?;
     }
     for (i, operation) in workload.operations.iter().enumerate() {

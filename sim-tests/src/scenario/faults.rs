@@ -89,7 +89,7 @@ pub const KINDS: &[Kind] = &[
 
 /// The names of the node components that the `panic` fault can target. A random component is chosen by its position
 /// here, so a different order changes what a seed does.
-pub const COMPONENTS: [&str; 30] = [
+pub const COMPONENTS: [&str; 31] = [
     "heartbeats",
     "log-compaction",
     "bootstrap",
@@ -120,6 +120,7 @@ pub const COMPONENTS: [&str; 30] = [
     "insecure-warning",
     "raft-monitor",
     "evaluator",
+    "background",
 ];
 
 /// The fields that every fault has.

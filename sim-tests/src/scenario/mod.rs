@@ -94,6 +94,8 @@ pub struct Workload {
     pub workflows: workflows::Scripts,
     /// The percentage of seeds that also run generated workflows.
     pub random_workflows: u32,
+    /// The percentage of seeds that also run the calendar workload. See [`crate::workload::calendars`].
+    pub random_calendars: u32,
     /// Explicit operations, written by hand or by `shrink`. If there are any, the seed generates no plan.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<PlannedOperation>,

@@ -54,6 +54,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         auth,
         workflows,
         random_workflows,
+        random_calendars,
         operations,
     } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
@@ -90,6 +91,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             auth,
             workflows,
             random_workflows,
+            random_calendars,
             operations,
         },
         faults,
@@ -143,6 +145,7 @@ struct FileWorkload {
     auth: bool,
     workflows: Scripts,
     random_workflows: u32,
+    random_calendars: u32,
     operations: Vec<PlannedOperation>,
 }
 

@@ -319,6 +319,7 @@ mod tests {
             occurrence_id: None,
             run: None,
             run_state: None,
+            backfill: false,
             version: Some(1),
         };
         let outcome = |items| {

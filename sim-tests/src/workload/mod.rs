@@ -4,6 +4,7 @@
 //! Nothing here may depend on how a node is built or how faults are injected; that belongs to `world` and `real`.
 
 pub mod auth;
+pub mod calendars;
 pub mod clients;
 pub mod final_state;
 pub mod generate;

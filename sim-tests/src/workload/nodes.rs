@@ -55,6 +55,14 @@ impl Nodes {
     }
 }
 
+/// Turns a rejection with this code into `None`.
+pub fn unless<T>(code: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.code() == Some(code) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// Returns whether the same request may succeed later, or at another node.
 pub fn is_transient(error: &Error) -> bool {
     let problem = error.problem().filter(|_| error.kind() == ErrorKind::Refused);

@@ -4,6 +4,8 @@
 //! Simulated code must never read a real clock, start a thread, open a real socket or iterate in hash order.
 
 pub mod allocator;
+mod calendar_log;
+mod calendar_machine;
 mod cluster;
 mod converge;
 mod keyring;
@@ -44,6 +46,7 @@ use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
 use crate::workload::workers::{self, ActiveWindow};
 
+use calendar_machine::CalendarMachine;
 use cluster::Cluster;
 use keyring::Keyring;
 use nemesis::Nemesis;
@@ -201,6 +204,7 @@ impl World {
         let workers = workers_rng.map(|rng| WorkerMachine::start(scenario.nodes, rng, &recorder));
         let auth = auth_rng.map(|rng| AuthMachine::start(scenario.nodes, rng, &nemesis.cluster.keyring, &recorder));
         let workflows = WorkflowMachine::start(&scenario, seed, &recorder);
+        let calendars = CalendarMachine::start(&scenario, seed, &recorder);
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;
 
@@ -215,6 +219,7 @@ impl World {
         workers.iter().for_each(|workers| workers.window.stop_producing());
         auth.iter().for_each(|auth| auth.stop.store(true, Ordering::Relaxed));
         workflows.iter().for_each(WorkflowMachine::stop);
+        calendars.iter().for_each(CalendarMachine::stop);
         let converged = converge::wait(&mut nemesis, &nodes, bound, &recorder).await;
         if let Some(churn) = churn
             && converged
@@ -226,6 +231,9 @@ impl World {
         }
         if let Some(workflows) = workflows {
             finish_workload("workflow", workflows.task, &mut nemesis, &recorder).await;
+        }
+        if let Some(calendars) = calendars {
+            finish_workload("calendar", calendars.task, &mut nemesis, &recorder).await;
         }
         // Operators retry failed membership changes for a long time. Wait for them, or the final phase could send
         // requests to a node that is then removed.

@@ -114,6 +114,7 @@ impl<'h> Facts<'h> {
             | Event::Work(_)
             | Event::Access(_)
             | Event::Workflow(_)
+            | Event::Calendar(_)
             | Event::Links { .. }
             | Event::Rows(_)
             | Event::Skipped { .. }

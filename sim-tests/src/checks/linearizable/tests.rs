@@ -58,6 +58,7 @@ fn read(task: u64, version: u32, every: &str, state: TaskStatus) -> Outcome {
         decided_until: None,
         remaining_fires: None,
         problem: None,
+        status: None,
         tally: Default::default(),
         spec: spec_every(every),
     };

@@ -350,6 +350,7 @@ fn fired_entry(row: &RunRow) -> LedgerLineView {
         occurrence_id: Some(row.occurrence),
         run: Some(row.run),
         run_state: Some(row.state),
+        backfill: false,
     }
 }
 
@@ -366,6 +367,7 @@ fn skipped_entry(first: i64, last: i64, count: u64, reason: Reason) -> LedgerLin
         occurrence_id: (count == 1).then_some(alone),
         run: None,
         run_state: None,
+        backfill: false,
     }
 }
 

@@ -311,6 +311,7 @@ fn final_state(lines: Vec<i64>, folded: u64) -> History {
         occurrence_id: None,
         run: Some(RunId(k.unsigned_abs())),
         run_state: Some(RunState::Succeeded),
+        backfill: false,
     };
     let items = lines.into_iter().map(line).collect();
     let ledger = LedgerView { task_id: TASK, decided_until, tally, folded, items, next_page_token: None };
@@ -326,6 +327,7 @@ fn final_state(lines: Vec<i64>, folded: u64) -> History {
         decided_until,
         remaining_fires: None,
         problem: None,
+        status: None,
         tally,
         spec: spec_every("1m"),
     };

@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 48] = [
+const UNPLANNED_ROUTES: [(&str, &str); 64] = [
     ("get /v1/namespaces/{ns}/secrets", "no checker needs the list"),
     ("put /v1/namespaces/{ns}/secrets/{name}", "auth workload"),
     ("delete /v1/namespaces/{ns}/secrets/{name}", "secrets are deleted with their namespace"),
@@ -65,10 +65,26 @@ const UNPLANNED_ROUTES: [(&str, &str); 48] = [
     ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/signal", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/pause", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/resume", "workflow workload"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/versions", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/versions/{version}", "tested with real processes"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/rollback", "calendar workload"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/pauses", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/backfills", "calendar workload"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/backfills", "calendar workload"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/backfills/preview", "selects the same times as the start of a backfill"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/backfills/{backfill}/cancel", "calendar workload"),
+    ("get /v1/namespaces/{ns}/calendars", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/calendars/{name}", "tested with real processes"),
+    ("put /v1/namespaces/{ns}/calendars/{name}", "calendar workload"),
+    ("delete /v1/namespaces/{ns}/calendars/{name}", "calendar workload"),
+    ("get /v1/namespaces/{ns}/forecast", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/outages", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/runs", "the `integrity` checker examines the index that it reads"),
+    ("get /v1/namespaces/{ns}/run-counts", "tested with real processes"),
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 40] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 58] = [
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "step", "workflow workload"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "limit", "workflow workload"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "page_token", "workflow workload"),
@@ -109,6 +125,24 @@ const UNPLANNED_PARAMETERS: [(&str, &str, &str); 40] = [
     ("get /v1/namespaces/{ns}/queues/{name}/dead", "task", "route not planned"),
     ("get /v1/namespaces/{ns}/queues/{name}/dead", "limit", "route not planned"),
     ("get /v1/namespaces/{ns}/queues/{name}/dead", "page_token", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs", "state", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs", "since", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs", "until", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs", "label", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs", "page_token", "route not planned"),
+    ("get /v1/namespaces/{ns}/run-counts", "since", "route not planned"),
+    ("get /v1/namespaces/{ns}/forecast", "within", "route not planned"),
+    ("get /v1/namespaces/{ns}/forecast", "label", "route not planned"),
+    ("get /v1/namespaces/{ns}/forecast", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/calendars", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/calendars", "page_token", "route not planned"),
+    ("get /v1/namespaces/{ns}/tasks", "search", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/tasks", "failing", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/tasks", "include", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/tasks/{name}", "include", "tested with real processes"),
+    ("post /v1/namespaces/{ns}/tasks:batch", "mode", "tested with real processes"),
+    ("put /v1/namespaces/{ns}/queues/{name}", "set", "calendar workload"),
 ];
 
 /// Task fields that only the worker workload uses, and other checkers verify. In a plan, runs for workers would wait
@@ -129,6 +163,10 @@ const WORKER_WORKLOAD_FIELDS: [&str; 14] = [
     "on_end",
     "callback",
 ];
+
+/// Task fields that only the calendar workload uses.
+const CALENDAR_WORKLOAD_FIELDS: [&str; 4] =
+    ["schedules.only_in", "schedules.except_in", "schedules.shift", "keep_versions"];
 
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
 const UNUSED_FIELDS: [(&str, &str); 11] = [
@@ -392,6 +430,23 @@ fn some_seeds_generate_workflows() {
 }
 
 #[test]
+fn calendar_workload_uses_every_field_of_calendars() {
+    let (document, now) = (campanile_server::openapi().unwrap(), Scenario::default().start);
+    let (mut all, mut used) = (all_fields(&document), BTreeSet::new());
+    all.retain(|field| CALENDAR_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
+    collect_schema_fields(&document, &document["components"]["schemas"]["CalendarSpec"], "", &mut all);
+    assert!(all.remove("labels"), "labels no longer exists; it was excepted because it changes no occurrence");
+    for seed in 0..SEEDS {
+        let mut generator = calendars::Generator::new(SmallRng::seed_from_u64(seed));
+        collect_value_fields(&serde_json::to_value(generator.task(now)).unwrap(), "", &mut used);
+        for name in calendars::CALENDARS {
+            collect_value_fields(&serde_json::to_value(generator.calendar(name, now)).unwrap(), "", &mut used);
+        }
+    }
+    assert_eq!(all.difference(&used).next(), None);
+}
+
+#[test]
 fn plans_cover_every_route_parameter_and_field() {
     let document = campanile_server::openapi().unwrap();
     let mut all = all_fields(&document);
@@ -400,6 +455,7 @@ fn plans_cover_every_route_parameter_and_field() {
         assert!(exists, "{feature} (with {with}) no longer exists, but the coverage mark {} refers to it", mark.name());
     }
     all.retain(|field| !WORKER_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
+    all.retain(|field| !CALENDAR_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     // Another test covers the fields of workflows.
     all.retain(|field| !field.starts_with("target.workflow"));
     for (field, why) in [

@@ -1,5 +1,6 @@
 //! Generates a plan (client operations, faults and bounds) from a seed. Simulated and real clusters use the same plans.
 
+pub mod calendars;
 #[cfg(test)]
 mod coverage_tests;
 mod faults;
@@ -123,6 +124,13 @@ pub fn workflow_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     let is_selected =
         faults::world_stream(seed, *b"undo----").random_range(0..100) < scenario.workload.random_workflows;
     is_selected.then(|| faults::variant_stream(seed, *b"graphs--"))
+}
+
+/// Returns the random stream of the calendar workload, for the share of the seeds that the scenario asks for.
+pub fn calendar_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
+    // This factor spreads the seeds evenly, and leaves out those of the corpus.
+    let is_selected = world_seed(seed) * 63 % 100 < u64::from(scenario.workload.random_calendars);
+    is_selected.then(|| faults::variant_stream(seed, *b"calendar"))
 }
 
 /// Generates the plan of a scenario under a seed, for a workload that begins at `start`.

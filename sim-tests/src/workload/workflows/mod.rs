@@ -19,7 +19,7 @@ use rand::rngs::SmallRng;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::generate;
-use super::nodes::Nodes;
+use super::nodes::{Nodes, unless};
 use super::recorder::Recorder;
 use crate::history::{Event, WorkflowEvent};
 use crate::scenario::workflows::{RunAction, Script, Scripts};
@@ -185,14 +185,6 @@ impl Driver {
             }
             sleep(POLL_INTERVAL).await;
         }
-    }
-}
-
-/// Turns a rejection with this code into `None`.
-fn unless<T>(code: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(error) if error.code() == Some(code) => Ok(None),
-        result => result.map(Some),
     }
 }
 

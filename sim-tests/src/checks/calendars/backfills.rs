@@ -1,0 +1,150 @@
+//! Checks backfills.
+//!
+//! - A backfill selects the occurrences in its range that the oracle lets fire. Without `again`, it leaves out those
+//!   that have fired, and no others unless retention has compacted that part of the ledger.
+//! - It starts each selected time exactly once, in order and no faster than its rate, and none after its cancel.
+//! - The API reports what it did.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use campanile_model::api::{BackfillRequest, BackfillState};
+use campanile_model::{Millis, TaskId, Timestamp};
+
+use super::tasks::{Definition, Task, Tasks, events};
+use crate::checks::index::Facts;
+use crate::checks::report::Report;
+use crate::history::{CalendarEvent, StartedBackfill};
+use crate::oracle::calendars::Reach;
+use crate::verdict::Finding;
+
+/// How far a backfill may fall behind its rate and still catch up, in microseconds.
+const SLACK: i64 = 100_000;
+
+/// A request, with the state of its task when it was sent.
+struct Request {
+    request: BackfillRequest,
+    /// The position of the current definition in [`Task::definitions`].
+    definition: usize,
+    decided_until: Timestamp,
+}
+
+struct Backfill<'h> {
+    selected: &'h StartedBackfill,
+    started: usize,
+    is_cancelled: bool,
+    /// The earliest time for the next run, in microseconds.
+    next_slot: i64,
+}
+
+impl Backfill<'_> {
+    /// Returns the time that the backfill must start next, if it is running.
+    fn next_time(&self) -> Option<Timestamp> {
+        self.selected.times.get(self.started).copied().filter(|_| !self.is_cancelled)
+    }
+}
+
+/// What has happened to one task.
+#[derive(Default)]
+struct Progress<'h> {
+    requests: Vec<Request>,
+    fired: BTreeSet<Timestamp>,
+    backfills: BTreeMap<u32, Backfill<'h>>,
+}
+
+pub fn check(facts: &Facts) -> Finding {
+    let (mut report, mut tasks) = (Report::new("backfills"), Tasks::default());
+    let mut all: BTreeMap<TaskId, Progress> = BTreeMap::new();
+    for (t, event) in events(facts.history) {
+        tasks.apply(event);
+        match event {
+            CalendarEvent::Decided { task, first, reason: None, .. } => {
+                all.entry(*task).or_default().fired.insert(*first);
+            }
+            CalendarEvent::BackfillRequested { task: id, request } => {
+                all.entry(*id).or_default().requests.extend(tasks.get(id).map(|task| Request {
+                    request: *request,
+                    definition: task.definitions.len() - 1,
+                    decided_until: task.decided_until,
+                }));
+            }
+            CalendarEvent::BackfillStarted(selected) => {
+                all.entry(selected.task).or_default().start(t, tasks.get(&selected.task), selected, &mut report);
+            }
+            CalendarEvent::BackfillRun { at, task, scheduled_at } => {
+                all.entry(*task).or_default().run(t, *task, *at, *scheduled_at, &mut report);
+            }
+            CalendarEvent::BackfillCancelled { task, id } => {
+                all.entry(*task).or_default().backfills.entry(*id).and_modify(|backfill| backfill.is_cancelled = true);
+            }
+            CalendarEvent::BackfillRead { task, backfill: view } => {
+                let expected = all.get(task).and_then(|progress| progress.backfills.get(&view.id)).map(|backfill| {
+                    let state = match (backfill.selected.times.len() == backfill.started, backfill.is_cancelled) {
+                        (true, _) => BackfillState::Finished,
+                        (false, true) => BackfillState::Cancelled,
+                        (false, false) => BackfillState::Running,
+                    };
+                    (state, backfill.started as u32, backfill.selected.times.len() as u32)
+                });
+                report.check(expected == Some((view.state, view.started, view.total)), t, || {
+                    format!("task {task} has {view:?}, but by the log its state, started and total are {expected:?}")
+                });
+            }
+            _ => {}
+        }
+    }
+    report.finish_if_any("backfills")
+}
+
+impl<'h> Progress<'h> {
+    fn start(&mut self, t: u64, task: Option<&Task>, selected: &'h StartedBackfill, report: &mut Report) {
+        let StartedBackfill { at, task: task_id, id, from, times, .. } = selected;
+        report.check(self.backfills.values().all(|other| other.next_time().is_none()), t, || {
+            format!("backfill {id} of task {task_id} starts while another one is running")
+        });
+        // The times were selected at some point between the request and the commit.
+        let explains = |request: &Request| {
+            let mut definitions = task.iter().flat_map(|task| &task.definitions[request.definition..]);
+            request.request.from == *from && definitions.any(|definition| self.explains(request, definition, selected))
+        };
+        report.check(self.requests.iter().any(explains), t, || {
+            let request = self.requests.iter().map(|request| request.request).rfind(|request| request.from == *from);
+            format!("backfill {id} of task {task_id} selects {times:?}, which are not the times of {request:?}")
+        });
+        let backfill = Backfill { selected, started: 0, is_cancelled: false, next_slot: at.as_millis() * 1000 };
+        self.backfills.insert(*id, backfill);
+    }
+
+    /// Returns whether a request under a definition selects these times at this rate.
+    fn explains(&self, request: &Request, definition: &Definition, selected: &StartedBackfill) -> bool {
+        let BackfillRequest { from, to, again, rate, .. } = request.request;
+        let until = to.unwrap_or(selected.at).min(selected.at);
+        let Ok(mut expected) = definition.reaching(Reach::Past, from.saturating_sub(Millis(1)), until) else {
+            return false;
+        };
+        expected.retain(|at, occurrence| occurrence.is_allowed && (again || !self.fired.contains(at)));
+        // The cluster leaves out what it has yet to decide, and the range ends at the time on the node's clock.
+        let certain_until = request.decided_until.min(selected.to);
+        let is_required = |at: &&Timestamp| **at <= certain_until && (again || Some(**at) > selected.compacted_until);
+        rate.is_none_or(|rate| rate == selected.rate)
+            && selected.times.is_sorted_by(|earlier, later| earlier < later)
+            && selected.times.iter().all(|at| expected.contains_key(at))
+            && expected.keys().filter(is_required).all(|at| selected.times.binary_search(at).is_ok())
+    }
+
+    fn run(&mut self, t: u64, task: TaskId, at: Timestamp, scheduled_at: Timestamp, report: &mut Report) {
+        self.fired.insert(scheduled_at);
+        let Some(backfill) = self.backfills.values_mut().next_back() else {
+            return report.violated(t, format!("task {task} has no backfill, but starts a run for {scheduled_at}"));
+        };
+        let (StartedBackfill { id, rate, .. }, next, now) =
+            (backfill.selected, backfill.next_time(), at.as_millis() * 1000);
+        report.check(next == Some(scheduled_at), t, || {
+            format!("backfill {id} of task {task} starts a run for {scheduled_at}, but its next time is {next:?}")
+        });
+        report.check(now >= backfill.next_slot, t, || {
+            format!("backfill {id} of task {task} starts a run at {at}, which is faster than {rate}")
+        });
+        backfill.started += 1;
+        backfill.next_slot = backfill.next_slot.max(now - SLACK) + (rate.per.0 * 1000 / u64::from(rate.count)) as i64;
+    }
+}
