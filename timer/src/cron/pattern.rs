@@ -197,6 +197,11 @@ impl DayTable {
             Weekday::Friday,
             Weekday::Saturday,
         ];
+        // Most expressions leave a day field at `*`, and asking croner is most of the cost of compiling.
+        let [every_day, every_weekday] = [DAY, WEEKDAY].map(|field| fields.texts[field] == "*");
+        if every_day && every_weekday {
+            return Self { days: [28, 29, 30, 31].map(|length| [u32::MAX >> (32 - length) << 1; 7]) };
+        }
         let mut days = [[0; 7]; 4];
         for (extra_days, (year, month)) in MONTH_OF_LENGTH.into_iter().enumerate() {
             for (first, days) in days[extra_days].iter_mut().enumerate() {
@@ -206,8 +211,8 @@ impl DayTable {
                     let day_matches =
                         |cron: &Cron| cron.pattern.day_match(year, month, day as u32, weekday).unwrap_or(false);
                     let before_last = fields.before_last.contains(&((28 + extra_days - day) as u32));
-                    let in_month = before_last || (!fields.texts[DAY].is_empty() && day_matches(day_cron));
-                    let in_week = day_matches(weekday_cron);
+                    let in_month = every_day || before_last || (!fields.texts[DAY].is_empty() && day_matches(day_cron));
+                    let in_week = every_weekday || day_matches(weekday_cron);
                     let matches = if both { in_month && in_week } else { in_month || in_week };
                     *days |= u32::from(matches) << day;
                 }
