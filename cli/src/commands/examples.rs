@@ -130,45 +130,6 @@ pub const CLUSTER_ADD: &str = "Examples:
   campanile cluster add 4 10.0.0.4:7801
   campanile cluster add 5 10.0.0.5:7801 --learner";
 
-#[cfg(test)]
-mod tests {
-    use clap::{CommandFactory, Parser};
-
-    use crate::commands::Cli;
-
-    /// Splits a line as a shell would. Supports only single quotes and a final `< FILE`.
-    fn split(line: &str) -> Vec<&str> {
-        let mut words = Vec::new();
-        for (index, part) in line.split('\'').enumerate() {
-            if index.is_multiple_of(2) {
-                words.extend(part.split_whitespace().take_while(|word| *word != "<"));
-            } else {
-                words.push(part);
-            }
-        }
-        words
-    }
-
-    #[test]
-    fn every_example_parses() {
-        let root = Cli::command();
-        let (mut commands, mut blocks) = (vec![("campanile".to_owned(), &root)], 0);
-        while let Some((path, command)) = commands.pop() {
-            commands.extend(command.get_subcommands().map(|sub| (format!("{path} {}", sub.get_name()), sub)));
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-            let Some(examples) = help.strip_prefix("Examples:\n") else { continue };
-            blocks += 1;
-            for example in examples.lines().map(str::trim) {
-                assert!(example.starts_with(&path), "{example} is not an example of {path}");
-                if let Err(error) = Cli::try_parse_from(split(example)) {
-                    panic!("{example}: {error}");
-                }
-            }
-        }
-        assert!(blocks > 20, "only {blocks} commands have examples");
-    }
-}
-
 pub const APPLY: &str = "Examples:
   campanile apply -f report.yaml
   campanile apply -f definitions --set billing --prune --reason 'release 1.4'
@@ -211,9 +172,47 @@ pub const FORECAST: &str = "Examples:
 pub const CALENDAR: &str = "Examples:
   campanile calendar put workdays --weekdays mon-fri --except-dates 12-25,01-01
   campanile calendar put holidays --ical holidays.ics
-  campanile calendar put freeze --window 2027-03-01T18:00:00Z/2027-03-02T06:00:00Z
-  campanile task create payroll --cron '0 9 25 * *' --only-in workdays --shift previous --queue payroll";
+  campanile calendar put freeze --window 2027-03-01T18:00:00Z/2027-03-02T06:00:00Z";
 
 pub const IMPORT_CRONJOB: &str = "Examples:
   campanile import cronjob cronjobs.yaml --output tasks
   campanile import cronjob cronjobs.yaml --queue jobs --tz Europe/Berlin";
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, Parser};
+
+    use crate::commands::Cli;
+
+    /// Splits a line as a shell would. Supports only single quotes and a final `< FILE`.
+    fn split(line: &str) -> Vec<&str> {
+        let mut words = Vec::new();
+        for (index, part) in line.split('\'').enumerate() {
+            if index.is_multiple_of(2) {
+                words.extend(part.split_whitespace().take_while(|word| *word != "<"));
+            } else {
+                words.push(part);
+            }
+        }
+        words
+    }
+
+    #[test]
+    fn every_example_parses() {
+        let root = Cli::command();
+        let (mut commands, mut blocks) = (vec![("campanile".to_owned(), &root)], 0);
+        while let Some((path, command)) = commands.pop() {
+            commands.extend(command.get_subcommands().map(|sub| (format!("{path} {}", sub.get_name()), sub)));
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let Some(examples) = help.strip_prefix("Examples:\n") else { continue };
+            blocks += 1;
+            for example in examples.lines().map(str::trim) {
+                assert!(example.starts_with(&path), "{example} is not an example of {path}");
+                if let Err(error) = Cli::try_parse_from(split(example)) {
+                    panic!("{example}: {error}");
+                }
+            }
+        }
+        assert!(blocks > 20, "only {blocks} commands have examples");
+    }
+}

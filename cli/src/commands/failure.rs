@@ -24,8 +24,8 @@ pub enum Exit {
 pub const EXIT_STATUS_HELP: &str = "\
 Exit status:
   0  success
-  1  rejected or failed; any changes that were made are printed
-  2  the command line or the configuration is invalid
+  1  rejected or failed; any changes that were made are printed (`diff`: there are differences)
+  2  the command line or the configuration is invalid (`diff`: any error)
   3  no node could be reached; nothing was changed
   4  the outcome is unknown: the change may have been made; check before you retry
   5  a component of the node panicked or stopped (`serve`); the log names it, and the node can be restarted";

@@ -159,12 +159,12 @@ fn invalid_repeats_are_rejected() {
         ("R-1/2026-06-01T00:00:00Z/P1D", Code::InvalidSchedule),
         ("R+1/2026-06-01T00:00:00Z/P1D", Code::InvalidSchedule),
         ("R99999999999999999999999/2026-06-01T00:00:00Z/P1D", Code::InvalidSchedule),
-        // No offset, no start, an end instead of a period.
+        // No offset, no start, an end before the start.
         ("R3/2026-06-01T00:00:00/P1D", Code::InvalidSchedule),
         ("R3/2026-06-01/P1D", Code::InvalidSchedule),
         ("R3//P1D", Code::InvalidSchedule),
         ("R3/P1D/2026-06-01T00:00:00Z", Code::InvalidSchedule),
-        ("R3/2026-06-01T00:00:00Z/2026-06-02T00:00:00Z", Code::InvalidSchedule),
+        ("R3/2026-06-02T00:00:00Z/2026-06-01T00:00:00Z", Code::InvalidSchedule),
         ("R3/2026-06-31T00:00:00Z/P1D", Code::InvalidSchedule),
         // Periods that are not positive, malformed or too short.
         ("R3/2026-06-01T00:00:00Z/P0D", Code::InvalidSchedule),
