@@ -373,7 +373,7 @@ fn closed_pipe_is_not_an_error() {
     drop(child.stdout.take());
     let mut errors = String::new();
     child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
-        assert!(child.wait().unwrap().success());
+    assert!(child.wait().unwrap().success());
     assert_eq!(errors, "every minute (UTC)\n");
 }
 
