@@ -114,6 +114,12 @@ fn all_recorded_peer_formats_still_decode() {
     let items = vec![LogLine { number: 3, error: true, text: "oh\n".into() }];
     let log = Some(RunLog { node: NodeId(2), attempt: 1, ended: true, items, next: 4 });
     fixtures.add(&RunQueryReply { log, blocked_by: Some("why".into()) });
+    let mut load = campanile_model::api::NodeLoad::default();
+    (load.node, load.disk_free_bytes, load.disk_total_bytes) = (NodeId(2), 5, 9);
+    load.samples.push(Default::default());
+    (load.samples[0].decisions, load.samples[0].webhooks, load.samples[0].requests) = (1, 2, 3);
+    fixtures.add(&LoadRequest);
+    fixtures.add(&LoadResponse(load));
     let mut types = types_in(&["src"]);
     types.extend(MESSAGES.iter().map(|name| (*name).to_owned()));
     fixtures.check(&types);

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use campanile_model::api::NodeLoad;
 use campanile_model::{Command, NodeId, Partition, Reply, RunId};
 use campanile_seam::{self as seam, Clock, Failure, Supervisor, Threads};
 use campanile_store::engine::{Disk, Statistic};
@@ -43,6 +44,8 @@ use startup::{check, open, raft_config};
 
 /// The timeout of a run query to another node, in addition to the query's own wait.
 const RUN_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node has to report its load.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long shutdown waits for the components. Only a hanging disk takes that long, and acknowledged writes are already
 /// durable.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -264,6 +267,7 @@ impl Replica {
             supervisor,
             receiving: Semaphore::new(1),
             run_query_handler: OnceLock::new(),
+            load: watch::Sender::default(),
         });
         let server = peer_server::serve(listener, node.clone(), stopping);
         node.supervisor.start("peer-server", async move {
@@ -365,6 +369,29 @@ impl Replica {
         };
         let response = channel.call(wire::RUN_QUERY, &RunQueryRequest { run, query }, wait + RUN_QUERY_TIMEOUT).await;
         response.map_err(|error| error.to_string())
+    }
+
+    /// Changes what this node reports about its load.
+    pub fn update_load(&self, update: impl FnOnce(&mut NodeLoad)) {
+        self.node.load.send_modify(update);
+    }
+
+    /// Asks a member for its load. If it does not respond, the result says why.
+    pub async fn load_of(&self, node: NodeId) -> NodeLoad {
+        let mut load = NodeLoad::default();
+        if node == self.node_id() {
+            load = self.node.load.borrow().clone();
+        } else if let Some(address) = leadership::address_of(&self.node.raft, node) {
+            let channel = self.node.peers.channel(node, &address, Traffic::Output);
+            match channel.call(wire::LOAD, &wire::LoadRequest, LOAD_TIMEOUT).await {
+                Ok(wire::LoadResponse(reported)) => load = reported,
+                Err(error) => load.error = Some(error.to_string()),
+            }
+        } else {
+            load.error = Some("it is not a member of the cluster".into());
+        }
+        load.node = node;
+        load
     }
 
     /// Takes a snapshot soon, regardless of the policy, so that the log before it can be purged.

@@ -51,4 +51,6 @@ pub struct Components {
     pub receiving: Semaphore,
     /// Run queries are refused until this is set.
     pub run_query_handler: OnceLock<RunQueryHandler>,
+    /// What this node reports about its load.
+    pub load: tokio::sync::watch::Sender<campanile_model::api::NodeLoad>,
 }

@@ -168,6 +168,23 @@ async fn permissions_are_the_same_however_routes_are_mounted() {
     }
 }
 
+#[cfg(feature = "console")]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_is_served_under_a_prefix() {
+    let data = tempfile::tempdir().unwrap();
+    let node = Node::builder().data(data.path()).start().await.unwrap();
+    for routes in [Router::new().nest("/jobs", node.router()), Router::new().nest_service("/jobs", node.router())] {
+        let get =
+            async |path: &str| routes.clone().oneshot(Request::get(path).body(Body::empty()).unwrap()).await.unwrap();
+        assert_eq!(get("/jobs").await.headers()["location"], "./jobs/console/");
+        assert_eq!(get("/jobs/console").await.headers()["location"], "console/");
+        assert_eq!(get("/jobs/console/").await.headers()["content-type"], "text/html; charset=utf-8");
+        assert_eq!(get("/jobs/console/console.min.js").await.status(), 200);
+        assert_eq!(get("/jobs/console/..%2FCargo.toml").await.status(), 404);
+    }
+    node.shutdown(DRAIN).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn node_advertises_its_current_api_address() {
     let data = tempfile::tempdir().unwrap();

@@ -171,6 +171,20 @@ pub struct Whoami {
     pub expires_at: Option<Timestamp>,
 }
 
+/// The response of `GET /v1/session`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Session {
+    /// The caller's name in the audit log.
+    pub name: String,
+    /// The responding node.
+    pub node: crate::NodeId,
+    /// Whether the node authenticates callers.
+    pub authentication: bool,
+    pub permissions: Vec<Right>,
+}
+
 /// A page of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -16,12 +16,14 @@ pub struct RunCounts {
     pub cancelled: u32,
     pub timed_out: u32,
     pub missed: u32,
+    /// The longest time from due to fired among these runs, in milliseconds.
+    pub max_lateness_ms: u64,
 }
 
 impl From<MinuteCounts> for RunCounts {
-    fn from(MinuteCounts { minute, counts }: MinuteCounts) -> Self {
+    fn from(MinuteCounts { minute, counts, max_lateness }: MinuteCounts) -> Self {
         let [succeeded, failed, cancelled, timed_out, missed] = counts;
-        Self { minute, succeeded, failed, cancelled, timed_out, missed }
+        Self { minute, succeeded, failed, cancelled, timed_out, missed, max_lateness_ms: max_lateness.0 }
     }
 }
 

@@ -86,6 +86,50 @@ pub enum Role {
     Learner,
 }
 
+/// What a node has done recently, and its disk. Each node keeps this in memory, so it starts anew with the process.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, bincode::Encode, bincode::Decode)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct NodeLoad {
+    pub node: NodeId,
+    /// Why the node's figures are missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// How many log entries the node is behind the leader, as far as it knows.
+    pub lag: Option<u64>,
+    /// The node's clock minus the leader's, as it has measured.
+    pub clock_skew_ms: Option<f64>,
+    pub disk_free_bytes: u64,
+    pub disk_total_bytes: u64,
+    /// The node refuses new work, because its disk is nearly full.
+    pub disk_full: bool,
+    /// One sample for every ten seconds of the last hour, oldest first. The last is still growing.
+    pub samples: Vec<LoadSample>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, bincode::Encode, bincode::Decode)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct LoadSample {
+    /// The start of the sample.
+    pub at: Timestamp,
+    /// Occurrences that the node fired or skipped as leader.
+    pub decisions: u64,
+    /// Webhook attempts that it ended.
+    pub webhooks: u64,
+    /// API requests that it answered.
+    pub requests: u64,
+}
+
+/// The node that delivers the webhooks of each shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ShardMap {
+    /// Node ids, indexed by shard. A shard without an owner has 0.
+    pub owners: Vec<NodeId>,
+}
+
 /// A hash of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

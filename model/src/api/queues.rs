@@ -35,17 +35,34 @@ pub struct QueueView {
     pub waiting: u64,
     /// The number of runs that workers hold.
     pub leased: u64,
+    /// When the oldest waiting run fired. Present only with `include=age`, and only if that run is among the cluster's
+    /// 10,000 oldest live runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_waiting: Option<Timestamp>,
 }
 
 /// The fields of a [`QueueView`] that the cluster sets. They are ignored when a client sends them back.
-pub const QUEUE_READ_ONLY_FIELDS: [&str; 5] = ["name", "set", "created_at", "waiting", "leased"];
+pub const QUEUE_READ_ONLY_FIELDS: [&str; 6] = ["name", "set", "created_at", "waiting", "leased", "oldest_waiting"];
 
 impl QueueView {
     pub fn new(name: String, row: &crate::Queue) -> Self {
         let QueueSettings { paused, rate, concurrency, lost_after, weak_after, retention } = row.settings;
         let crate::Queue { created_at, waiting, leased, .. } = *row;
         let set = row.set.0.clone();
-        Self { name, paused, rate, concurrency, lost_after, weak_after, retention, set, created_at, waiting, leased }
+        Self {
+            name,
+            paused,
+            rate,
+            concurrency,
+            lost_after,
+            weak_after,
+            retention,
+            set,
+            created_at,
+            waiting,
+            leased,
+            oldest_waiting: None,
+        }
     }
 
     pub fn settings(&self) -> QueueSettings {

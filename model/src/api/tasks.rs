@@ -126,6 +126,27 @@ pub struct ResultsView {
     pub last_success: Option<Timestamp>,
     /// Runs that failed, timed out or were missed since the last success.
     pub consecutive_failures: u32,
+    /// The latest runs, newest first. Present only with `include=summary`, like `schedules`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recent_runs: Vec<RecentRun>,
+    /// Each schedule in words.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct RecentRun {
+    pub id: RunId,
+    pub state: crate::RunState,
+    pub scheduled_at: Timestamp,
+}
+
+impl From<&crate::Run> for RecentRun {
+    fn from(run: &crate::Run) -> Self {
+        Self { id: run.id, state: run.state, scheduled_at: run.scheduled_at }
+    }
 }
 
 impl From<crate::Results> for ResultsView {
@@ -136,6 +157,7 @@ impl From<crate::Results> for ResultsView {
             last_finished_at: last.map(|(.., at)| at),
             last_success,
             consecutive_failures: failures,
+            ..Self::default()
         }
     }
 }
@@ -239,4 +261,7 @@ pub enum BatchLine {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Preview {
     pub items: Vec<NextView>,
+    /// Each schedule in words. Present only in the preview of a definition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<String>,
 }

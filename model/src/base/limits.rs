@@ -256,3 +256,13 @@ pub const FORECAST_MAX: Millis = Millis::from_days(7);
 pub const FORECAST_TASKS: usize = 100_000;
 /// Occurrences that a forecast computes before it reports that it is incomplete.
 pub const FORECAST_OCCURRENCES: usize = 2_000_000;
+/// Names that one page of a search by part of a name passes over.
+pub const SEARCH_NAMES: usize = 200_000;
+/// Runs that a task's summary lists.
+pub const SUMMARY_RUNS: usize = 12;
+/// The size of a token that a browser signs in with. Browsers drop larger cookies.
+pub const SESSION_TOKEN_BYTES: usize = 4000;
+/// The span of one sample of a node's load.
+pub const LOAD_INTERVAL: Millis = Millis::from_secs(10);
+/// Samples of its load that a node keeps.
+pub const LOAD_SAMPLES: usize = 360;

@@ -99,6 +99,8 @@ pub struct MinuteCounts {
     pub minute: Timestamp,
     /// In the order of [`RunState::FINISHED`].
     pub counts: [u32; 5],
+    /// The longest time from due to fired among these runs.
+    pub max_lateness: crate::Millis,
 }
 
 impl Versioned for MinuteCounts {

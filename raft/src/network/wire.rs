@@ -57,9 +57,12 @@ pub const SELF_CHECK: Call = call("/peer/standing", SMALL, SMALL);
 /// byte by byte.
 pub const RUN_QUERY: Call = call("/peer/about-run", SMALL, PROPOSAL);
 
-pub const CALLS: [Call; 13] = [
+/// Older builds refuse this call too.
+pub const LOAD: Call = call("/peer/load", SMALL, PROPOSAL);
+
+pub const CALLS: [Call; 14] = [
     VOTE, PRE_VOTE, TRANSFER, APPEND, SNAPSHOT, PROPOSE, READ_INDEX, HEARTBEAT, MEMBERS, HELLO, BOOTSTRAP, SELF_CHECK,
-    RUN_QUERY,
+    RUN_QUERY, LOAD,
 ];
 
 /// Implements `Versioned` for messages. The names key the format fixtures, and must not change.
@@ -99,6 +102,8 @@ messages! {
     SelfCheckResponse: "standing",
     RunQueryRequest: "question about a run",
     RunQueryReply: "what is known of a run",
+    LoadRequest: "load request",
+    LoadResponse: "load response",
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -337,6 +342,12 @@ pub struct SelfCheckResponse {
     /// All nodes that hold a delivery lease are draining. Only a leader knows.
     pub all_draining: bool,
 }
+
+#[derive(Debug, Encode, Decode)]
+pub struct LoadRequest;
+
+#[derive(Debug, Encode, Decode)]
+pub struct LoadResponse(pub campanile_model::api::NodeLoad);
 
 /// Asks for information about a run that only the called node has.
 #[derive(Debug, Encode, Decode)]

@@ -307,6 +307,7 @@ impl Server {
                     node.run_query_handler.get().ok_or_else(|| unavailable("the node is still starting".to_owned()))?;
                 encoded(&handler(run, query).await.map_err(unavailable)?, level)
             }
+            path if path == wire::LOAD.path => encoded(&wire::LoadResponse(node.load.borrow().clone()), level),
             // `admit` lets no other call in.
             _ => encoded(&node.bootstrap.hello(), level),
         })

@@ -1,11 +1,12 @@
-//! Updates a node's gauges by polling, and tracks whether the disk is too full for writes.
+//! Updates a node's gauges by polling, samples its load, and tracks whether the disk is too full for writes.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use campanile_model::NodeId;
+use campanile_model::api::{LoadSample, NodeLoad};
+use campanile_model::{NodeId, Timestamp, limits};
 use campanile_raft::Replica;
 use campanile_seam::Clock;
 use campanile_store::StoreError;
@@ -31,9 +32,16 @@ pub async fn watch(
     disk_full: Arc<AtomicBool>,
     min_free_bytes: u64,
 ) -> Result<(), StoreError> {
-    let mut was_frozen = false;
+    let (mut was_frozen, mut counted) = (false, [0; 3]);
     loop {
+        let totals = [&metrics.decisions, &metrics.all_attempts, &metrics.all_requests].map(|counter| counter.get());
         let (status, view) = (replica.status(), replica.store().view());
+        let own = status.nodes.iter().find(|member| member.id == node);
+        replica.update_load(|load| {
+            (load.lag, load.clock_skew_ms) = own.map_or((None, None), |own| (own.lag, own.clock_skew_ms));
+            add_to_sample(load, clock.now(), std::array::from_fn(|index| totals[index] - counted[index]));
+        });
+        counted = totals;
         metrics.set_status(node, &status);
         let ahead = time_ahead(&status, view.time(), clock.now());
         metrics.time_ahead_seconds.set(ahead.0 as f64 / 1000.0);
@@ -60,6 +68,10 @@ pub async fn watch(
                 metrics.disk_free_bytes.set(i64::try_from(space.free_bytes).unwrap_or(i64::MAX));
                 let full = space.free_bytes < min_free_bytes;
                 metrics.disk_full.set(i64::from(full));
+                replica.update_load(|load| {
+                    (load.disk_free_bytes, load.disk_total_bytes) = (space.free_bytes, space.total_bytes);
+                    load.disk_full = full;
+                });
                 if disk_full.swap(full, Ordering::Relaxed) != full {
                     if full {
                         tracing::error!(
@@ -81,6 +93,19 @@ pub async fn watch(
     }
 }
 
+/// Adds recent work to the sample that `now` falls into. Samples stay in order if the clock is set back.
+fn add_to_sample(load: &mut NodeLoad, now: Timestamp, [decisions, webhooks, requests]: [u64; 3]) {
+    let at = Timestamp::from_millis(now.as_millis() - now.as_millis().rem_euclid(limits::LOAD_INTERVAL.0 as i64));
+    load.samples.retain(|sample| sample.at <= at);
+    let mut sample: LoadSample = load.samples.pop_if(|last| last.at == at).unwrap_or_default();
+    sample.at = at;
+    sample.decisions += decisions;
+    sample.webhooks += webhooks;
+    sample.requests += requests;
+    load.samples.drain(..(load.samples.len() + 1).saturating_sub(limits::LOAD_SAMPLES));
+    load.samples.push(sample);
+}
+
 #[cfg(test)]
 mod tests {
     use campanile_store::engine::MemDisk;
@@ -88,6 +113,17 @@ mod tests {
 
     use super::*;
     use crate::testing::OneNode;
+
+    #[test]
+    fn load_is_summed_by_interval_and_kept_for_an_hour() {
+        let mut load = NodeLoad::default();
+        (0..4000).for_each(|second| add_to_sample(&mut load, Timestamp::from_millis(second * 1000), [1, 2, 3]));
+        let first = load.samples[0];
+        assert_eq!((load.samples.len(), first.at.as_millis()), (360, 400_000));
+        assert_eq!((first.decisions, first.webhooks, first.requests), (10, 20, 30));
+        add_to_sample(&mut load, first.at, [0; 3]);
+        assert_eq!(load.samples, [first], "the clock was set back");
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn scheduler_is_not_active_while_log_time_is_frozen() {

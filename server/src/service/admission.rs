@@ -115,22 +115,22 @@ mod tests {
         assert_eq!(code(service.put_task(&admin, request("not a name")).await), Some(Code::InvalidField));
         assert_eq!(code(service.put_task(&admin, request("a")).await), None);
 
-        assert_eq!(code(service.get_task(&viewer, &task, false, Consistency::Linearizable).await), None);
+        assert_eq!(code(service.get_task(&viewer, &task, None, Consistency::Linearizable).await), None);
         assert_eq!(
-            code(service.get_task(&outsider, &task, false, Consistency::Stale).await),
+            code(service.get_task(&outsider, &task, None, Consistency::Stale).await),
             Some(Code::NamespaceNotFound)
         );
         assert_eq!(code(service.list_tokens(&viewer, Consistency::Stale).await), Some(Code::Forbidden));
         let everything = TaskQuery { namespace: "default".into(), max: usize::MAX, ..TaskQuery::default() };
         assert_eq!(
-            code(service.list_tasks(&viewer, everything, false, Consistency::Stale).await),
+            code(service.list_tasks(&viewer, everything, None, Consistency::Stale).await),
             Some(Code::LimitExceeded)
         );
 
         // Being admitted in its own namespace gives a caller nothing in another.
         let admitted = service.admit(&super::super::op::GET_TASK, outsider, Some("other")).await.unwrap();
         assert_eq!(
-            code(service.get_task(&admitted, &task, false, Consistency::Stale).await),
+            code(service.get_task(&admitted, &task, None, Consistency::Stale).await),
             Some(Code::NamespaceNotFound)
         );
         drop(service);

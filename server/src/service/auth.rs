@@ -1,6 +1,6 @@
 //! Operations on tokens, roles and the audit log.
 
-use campanile_model::api::{AuditView, CreateToken, RoleBody, RoleView, TokenCreated, TokenView, Whoami};
+use campanile_model::api::{AuditView, CreateToken, RoleBody, RoleView, Session, TokenCreated, TokenView, Whoami};
 use campanile_model::{
     AccessToken, Actor, AuditRow, Authenticated, Code, Command, Grant, Level, Millis, ROLES, Right, Rights, Role,
     TaskName, Timestamp, built_in_role, limits,
@@ -212,6 +212,17 @@ impl Service {
     pub async fn whoami(&self, by: &Principal) -> ServiceResult<Whoami> {
         self.authorize(&op::WHOAMI, by, None).await?;
         Ok(Whoami { name: by.actor().name.clone(), grants: by.grants().to_vec(), expires_at: by.expires_at() })
+    }
+
+    /// Returns what the caller may do in `namespace` or, without one, in all namespaces.
+    pub async fn session(&self, by: &Principal, namespace: Option<&str>) -> ServiceResult<Session> {
+        self.authorize(&op::GET_SESSION, by, None).await?;
+        let mut session = Session::default();
+        session.name = by.actor().name.clone();
+        session.node = self.node;
+        session.authentication = self.auth.is_enabled();
+        session.permissions = Right::ALL.iter().copied().filter(|right| by.rights().may(*right, namespace)).collect();
+        Ok(session)
     }
 
     /// Authorizes `command` against the latest state without proposing it. For operations that the cluster carries out

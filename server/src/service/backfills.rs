@@ -149,7 +149,7 @@ fn occurrences(
 
 /// Leaves out the occurrences that have fired, and those that may have fired before retention compacted the ledger.
 fn leave_out_fired(view: &View, task: &TaskState, selected: &mut BackfillPreview) -> ServiceResult<()> {
-    let mut query = LedgerQuery { from: None, until: None, after: None, max: limits::PAGE_ITEMS };
+    let mut query = LedgerQuery { max: limits::PAGE_ITEMS, ..LedgerQuery::default() };
     let (mut fired, mut skipped, mut first_scheduled) = (BTreeSet::new(), Vec::new(), None);
     loop {
         let page = view.ledger(task.id, &query)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use campanile_model::api::{AddNode, ClusterView, DigestView, NodeView, Role};
+use campanile_model::api::{AddNode, ClusterView, DigestView, NodeLoad, NodeView, Role, ShardMap};
 use campanile_model::{Code, Millis, NodeId, Right, Timestamp};
 use campanile_raft::{MembershipError, Replica, Status};
 use campanile_seam as seam;
@@ -33,6 +33,20 @@ impl Service {
     pub async fn cluster_status(&self, by: &Principal) -> ServiceResult<ClusterView> {
         self.authorize(&op::GET_CLUSTER, by, None).await?;
         self.cluster()
+    }
+
+    /// Asks every member for its load.
+    pub async fn cluster_load(&self, by: &Principal) -> ServiceResult<Vec<NodeLoad>> {
+        self.authorize(&op::GET_LOAD, by, None).await?;
+        let members = self.replica.status().nodes;
+        Ok(futures::future::join_all(members.iter().map(|member| self.replica.load_of(member.id))).await)
+    }
+
+    pub async fn shard_map(&self, by: &Principal) -> ServiceResult<ShardMap> {
+        self.authorize(&op::GET_SHARDS, by, None).await?;
+        let mut map = ShardMap::default();
+        map.owners = self.view().shards()?.shards.iter().map(|shard| shard.owner).collect();
+        Ok(map)
     }
 
     fn cluster(&self) -> ServiceResult<ClusterView> {

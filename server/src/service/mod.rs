@@ -73,6 +73,7 @@ pub use read::Consistency;
 pub use runs::run_view;
 use scan_limiter::ScanLimiter;
 pub use steps::StepQuery;
+pub use tasks::TaskExtra;
 pub(crate) use workers::{check_count, deregistration_commands};
 
 /// The entry point for all operations. Clones share state.

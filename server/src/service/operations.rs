@@ -158,7 +158,12 @@ operations! {
     REMOVE_NODE = new("remove_node", "DELETE", "/v1/cluster/nodes/{id}", Permission(Cluster)).class(Control);
     TRANSFER_LEADER = new("transfer_leader", "POST", "/v1/cluster/leader", Permission(Cluster)).class(Control);
     GET_DIGEST = new("get_digest", "GET", "/v1/cluster/digest", Permission(Observe));
+    GET_LOAD = new("get_load", "GET", "/v1/cluster/load", Permission(Observe));
+    GET_SHARDS = new("get_shards", "GET", "/v1/cluster/shards", Permission(Observe));
     WHOAMI = new("whoami", "GET", "/v1/whoami", Authenticated);
+    GET_SESSION = new("get_session", "GET", "/v1/session", Authenticated);
+    SIGN_IN = new("sign_in", "POST", "/v1/session", Authenticated);
+    SIGN_OUT = new("sign_out", "DELETE", "/v1/session", Authenticated);
     LIST_TOKENS = new("list_tokens", "GET", "/v1/tokens", Permission(Access));
     CREATE_TOKEN = new("create_token", "POST", "/v1/tokens", Permission(Access)).class(Control);
     REVOKE_TOKENS_MADE_BY = new("revoke_tokens_made_by", "DELETE", "/v1/tokens", Permission(Access))

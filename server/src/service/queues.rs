@@ -10,10 +10,12 @@ use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_
 use crate::definition::check_queue_name;
 
 impl Service {
+    /// Lists a namespace's queues. `with_age` adds when their oldest waiting runs fired.
     pub async fn list_queues(
         &self,
         by: &Principal,
         namespace: &str,
+        with_age: bool,
         consistency: Consistency,
     ) -> ServiceResult<Page<QueueView>> {
         self.authorize(&op::LIST_QUEUES, by, Some(namespace)).await?;
@@ -21,7 +23,19 @@ impl Service {
         let view = self.view();
         check_namespace(&view, namespace)?;
         let items = view.queues(namespace)?.into_iter().map(|(name, row)| QueueView::new(name, &row));
-        Ok(Page { items: items.collect(), next_page_token: None })
+        let mut items: Vec<QueueView> = items.collect();
+        if with_age && items.iter().any(|queue| queue.waiting > 0) {
+            let owned_namespace = namespace.to_owned();
+            let add_ages = move |view: &campanile_store::View| {
+                let waiting: Vec<&str> =
+                    items.iter().filter(|queue| queue.waiting > 0).map(|queue| queue.name.as_str()).collect();
+                let oldest = view.oldest_waiting(&owned_namespace, &waiting)?;
+                items.iter_mut().for_each(|queue| queue.oldest_waiting = oldest.get(&queue.name).copied());
+                Ok(items)
+            };
+            items = self.read(namespace, add_ages).await?;
+        }
+        Ok(Page { items, next_page_token: None })
     }
 
     pub async fn get_queue(

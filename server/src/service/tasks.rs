@@ -1,6 +1,6 @@
 //! Operations on tasks: write, read, list, delete, pause, resume, trigger and preview.
 
-use campanile_model::api::{NextView, Preview, TaskView, TaskWritten, Triggered};
+use campanile_model::api::{NextView, Preview, ResultsView, TaskView, TaskWritten, Triggered};
 use campanile_model::{
     Code, Command, DeleteTask, Idempotency, Json, Millis, Overlap, PauseTask, Reply, ResumeTask, Run, RunContext,
     RunSource, RunState, StartRun, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, TriggerTask, limits,
@@ -8,7 +8,7 @@ use campanile_model::{
 use campanile_raft::Lane;
 use campanile_seam::{knob, planted, sometimes};
 use campanile_store::{RunQuery, TaskQuery, View};
-use campanile_timer::{Anchors, Plan};
+use campanile_timer::{Anchors, Plan, describe};
 
 use super::admission::check_page_size;
 use super::definitions::{expect_task, next_firing, write_response};
@@ -26,13 +26,22 @@ const COMPACT_BATCH: u32 = 1000;
 /// A page of a list, and the cursor of the next page.
 pub type Listed<T> = (Vec<T>, Option<Vec<u8>>);
 
+/// What a caller may ask for beside a task. It is left out by default, because earlier clients reject unknown fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TaskExtra {
+    /// How its latest runs ended.
+    Status,
+    /// The same, with the latest runs themselves and its schedules in words.
+    Summary,
+}
+
 impl Service {
-    /// Reads a task. `with_status` adds how its latest runs ended.
     pub async fn get_task(
         &self,
         by: &Principal,
         task: &TaskName,
-        with_status: bool,
+        extra: Option<TaskExtra>,
         consistency: Consistency,
     ) -> ServiceResult<TaskView> {
         self.authorize(&op::GET_TASK, by, Some(&task.namespace)).await?;
@@ -45,7 +54,7 @@ impl Service {
             Err(error) => Some(error.to_string()),
             Ok(_) => auto_pause_reason(&state),
         };
-        Ok(TaskView { problem, ..task_view(&self.plans, &view, state, spec, with_status)? })
+        Ok(TaskView { problem, ..task_view(&self.plans, &view, state, spec, extra)? })
     }
 
     /// Lists tasks by name. The page ends early if their definitions reach the size limit.
@@ -53,7 +62,7 @@ impl Service {
         &self,
         by: &Principal,
         query: TaskQuery,
-        with_status: bool,
+        extra: Option<TaskExtra>,
         consistency: Consistency,
     ) -> ServiceResult<Listed<TaskView>> {
         self.authorize(&op::LIST_TASKS, by, Some(&query.namespace)).await?;
@@ -61,7 +70,7 @@ impl Service {
         let consistency = if planted!(ListIsStale) { Consistency::Stale } else { consistency };
         self.barrier(consistency).await?;
         let plans = self.plans.clone();
-        self.read(&query.namespace.clone(), move |view| task_page(&plans, view, query, with_status)).await
+        self.read(&query.namespace.clone(), move |view| task_page(&plans, view, query, extra)).await
     }
 
     /// Deletes a task. Once this returns, the task never fires again.
@@ -217,7 +226,8 @@ impl Service {
         let preview = self.read(&namespace, move |view| {
             let plan = Plan::compile(&spec, Anchors::new(now, crate::prepare::spread_of(&task)))?;
             let plan = plans.with_calendars(view, &task.namespace, &spec, plan)??.require_firing()?;
-            Ok(occurrences(&plan, after.unwrap_or(Timestamp::MIN), count, spec.remaining))
+            let preview = occurrences(&plan, after.unwrap_or(Timestamp::MIN), count, spec.remaining);
+            Ok(Preview { schedules: spec.schedules.iter().map(describe).collect(), ..preview })
         });
         preview.await
     }
@@ -248,13 +258,18 @@ fn task_view(
     view: &View,
     state: TaskState,
     spec: Option<TaskSpec>,
-    with_status: bool,
+    extra: Option<TaskExtra>,
 ) -> ServiceResult<TaskView> {
     let missing = || ServiceError::new(Code::Internal, format!("task {} has no version {}", state.id, state.version));
     let mut spec = spec.ok_or_else(missing)?;
     redact::redact(&mut spec, view.level());
     let next = if spec.calendars().is_empty() { state.next } else { next_firing(plans, view, &state) };
-    let status = if with_status { Some(view.results(&state)?.into()) } else { None };
+    let mut status = extra.map(|_| view.results(&state).map(ResultsView::from)).transpose()?;
+    if let Some(status) = status.as_mut().filter(|_| extra == Some(TaskExtra::Summary)) {
+        let runs = view.runs_of(state.id, &RunQuery { max: limits::SUMMARY_RUNS, ..RunQuery::default() })?;
+        status.recent_runs = runs.items.iter().map(Into::into).collect();
+        status.schedules = spec.schedules.iter().map(describe).collect();
+    }
     Ok(TaskView {
         id: state.id,
         name: state.display_name(),
@@ -291,7 +306,12 @@ fn excess_ledger_entries(view: &View, task: TaskId) -> ServiceResult<Option<(Tim
     Ok(last.map(|last| (last.saturating_add(Millis(1)), excess)))
 }
 
-fn task_page(plans: &PlanCache, view: &View, query: TaskQuery, with_status: bool) -> ServiceResult<Listed<TaskView>> {
+fn task_page(
+    plans: &PlanCache,
+    view: &View,
+    query: TaskQuery,
+    extra: Option<TaskExtra>,
+) -> ServiceResult<Listed<TaskView>> {
     /// Definitions read at a time.
     const READ_BATCH: usize = 16;
     check_namespace(view, &query.namespace)?;
@@ -301,7 +321,7 @@ fn task_page(plans: &PlanCache, view: &View, query: TaskQuery, with_status: bool
     'page: for states in page.items.chunks(READ_BATCH) {
         let versions: Vec<_> = states.iter().map(|state| (state.id, state.version)).collect();
         for (state, spec) in states.iter().zip(view.specs(&versions)?) {
-            let task = task_view(plans, view, state.clone(), spec, with_status)?;
+            let task = task_view(plans, view, state.clone(), spec, extra)?;
             bytes += task.spec.bytes();
             items.push(task);
             if bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
@@ -319,7 +339,7 @@ fn task_page(plans: &PlanCache, view: &View, query: TaskQuery, with_status: bool
 /// Returns up to `count` occurrences, and no more than the remaining fires if those are limited.
 fn occurrences(plan: &Plan, after: Timestamp, count: usize, left: Option<u32>) -> Preview {
     let count = left.map_or(count, |left| count.min(left as usize));
-    Preview { items: plan.firings(after).take(count).map(NextView::from).collect() }
+    Preview { items: plan.firings(after).take(count).map(NextView::from).collect(), schedules: Vec::new() }
 }
 
 pub fn check_payload(payload: Option<&Json>) -> ServiceResult<()> {
@@ -350,7 +370,7 @@ mod tests {
         let (view, mut after, mut pages) = (node.replica.store().view(), None, Vec::new());
         loop {
             let (items, next) =
-                task_page(&PlanCache::default(), &view, TaskQuery { after, ..TaskQuery::default() }, false).unwrap();
+                task_page(&PlanCache::default(), &view, TaskQuery { after, ..TaskQuery::default() }, None).unwrap();
             pages.push(items.len());
             if next.is_none() {
                 break;

@@ -97,6 +97,9 @@ pub struct Metrics {
     pub outcomes_refused: Counter,
     pub delivery_lateness: Histogram,
     pub requests: Family<RequestLabels, Counter>,
+    /// The totals of `attempts` and `requests`, for the node's load. They are not exported.
+    pub all_attempts: Counter,
+    pub all_requests: Counter,
     pub request_seconds: Histogram,
     pub connections: Gauge,
     pub connections_limit: Gauge,
@@ -269,6 +272,8 @@ impl Default for Metrics {
             outcomes_refused,
             delivery_lateness,
             requests,
+            all_attempts: Counter::default(),
+            all_requests: Counter::default(),
             request_seconds,
             connections,
             connections_limit,
@@ -419,6 +424,7 @@ impl Metrics {
             Outcome::Missed => "missed",
         };
         self.attempts.get_or_create(&ResultLabels { result }).inc();
+        self.all_attempts.inc();
     }
 }
 

@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{MinuteCounts, Partition, Run, RunId, RunState, TaskId, Timestamp};
+use campanile_model::{Millis, MinuteCounts, Partition, Run, RunId, RunState, TaskId, Timestamp};
 
 use super::keys::{decode_instant, encode_instant, kind_key};
 use super::rows::{bad_key, decode, delete_prefix, get, put, scan_prefix};
@@ -113,7 +113,11 @@ pub(crate) fn minute_counts(
     minute: Timestamp,
 ) -> StoreResult<MinuteCounts> {
     let stored: Option<MinuteCounts> = get(read, RUN_INDEX, &counts_key(partition, namespace, minute))?;
-    Ok(stored.filter(|stored| stored.minute == minute).unwrap_or(MinuteCounts { minute, counts: [0; 5] }))
+    Ok(stored.filter(|stored| stored.minute == minute).unwrap_or(MinuteCounts {
+        minute,
+        counts: [0; 5],
+        max_lateness: Millis(0),
+    }))
 }
 
 /// Reads a namespace's counts in the order of their slots. Some may be older than a day.

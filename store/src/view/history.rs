@@ -35,13 +35,20 @@ pub struct LedgerQuery {
     pub from: Option<Timestamp>,
     /// Only entries that start before this instant.
     pub until: Option<Timestamp>,
+    pub newest_first: bool,
     pub after: Option<Vec<u8>>,
     pub max: usize,
 }
 
 impl Default for LedgerQuery {
     fn default() -> Self {
-        Self { from: None, until: None, after: None, max: knob!(PageItems, limits::PAGE_ITEMS_DEFAULT) }
+        Self {
+            from: None,
+            until: None,
+            newest_first: false,
+            after: None,
+            max: knob!(PageItems, limits::PAGE_ITEMS_DEFAULT),
+        }
     }
 }
 
@@ -187,12 +194,13 @@ impl View {
             Some(until) => Some(schema::ledger_prefix(id, until)),
             None => schema::prefix_end(&schema::task_key(id)),
         };
+        let end = end.into_iter().chain(query.after.clone().filter(|_| query.newest_first)).min();
         let lower = match &query.after {
-            Some(after) if *after >= first => Bound::Excluded(after.as_slice()),
+            Some(after) if *after >= first && !query.newest_first => Bound::Excluded(after.as_slice()),
             _ => Bound::Included(first.as_slice()),
         };
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.walk_ledger(id, lower, upper, false, |entry, row| {
+        self.walk_ledger(id, lower, upper, query.newest_first, |entry, row| {
             let item = LedgerRecord::new(entry, row);
             let item = Some(item).filter(|item| query.from.is_none_or(|from| item.last >= from));
             Ok(paging.push(item, || schema::ledger_key(entry)))

@@ -4,6 +4,7 @@
 //! A page ends when it is full, or after [`limits::SCAN_ROWS`] rows have been scanned. Its `next` cursor is a storage
 //! key, opaque outside this crate. A forged cursor is harmless: it never selects rows outside the query.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use campanile_model::codec::Versioned;
@@ -176,7 +177,11 @@ fn matches_task_row(query: &TaskQuery, task: &TaskState) -> bool {
         && query.due_from.is_none_or(|from| due.is_some_and(|due| due >= from))
         && query.due_until.is_none_or(|until| due.is_some_and(|due| due < until))
         && (query.name_prefix.is_empty() || task.display_name().starts_with(&query.name_prefix))
-        && (query.name_part.is_empty() || task.display_name().to_ascii_lowercase().contains(&query.name_part))
+}
+
+/// Returns whether `name` contains `part`, in any case. `part` is not empty.
+fn contains(name: &[u8], part: &str) -> bool {
+    name.windows(part.len()).any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
 }
 
 pub(super) fn has_labels(spec: &campanile_model::TaskSpec, labels: &[(String, String)]) -> bool {
@@ -192,7 +197,9 @@ impl View {
         if query.name_prefix.is_empty() || query.name_prefix.starts_with('t') {
             prefixes.push(schema::unnamed_task_prefix(self.partition(), &query.namespace));
         }
-        for prefix in prefixes {
+        let name_start = prefixes[0].len() - query.name_prefix.len();
+        let mut passed_over = 0;
+        for (prefix, is_named) in prefixes.into_iter().zip([true, false]) {
             let end = schema::prefix_end(&prefix);
             let lower = match query.after.as_deref() {
                 Some(after) if after >= prefix.as_slice() => Bound::Excluded(after),
@@ -204,8 +211,26 @@ impl View {
             }
             let mut names = self.read().scan(schema::NAMES, lower, upper, false);
             loop {
-                let rows = names.by_ref().take(builder.remaining()).collect::<Result<Vec<_>, _>>()?;
-                if rows.is_empty() {
+                // A search compares names first, which is much cheaper than reading their tasks.
+                let (mut rows, mut stopped_at) = (Vec::new(), None);
+                for row in names.by_ref() {
+                    let (key, value) = row?;
+                    let is_match = match &query.name_part {
+                        part if part.is_empty() => true,
+                        part if is_named => contains(&key[name_start..], part),
+                        part => contains(schema::decode_name_row(&value)?.to_string().as_bytes(), part),
+                    };
+                    passed_over += usize::from(!is_match);
+                    if is_match {
+                        rows.push((key, value));
+                    } else if passed_over >= knob!(ScanRows, limits::SEARCH_NAMES) {
+                        stopped_at = Some(key);
+                    }
+                    if stopped_at.is_some() || rows.len() >= builder.remaining() {
+                        break;
+                    }
+                }
+                if rows.is_empty() && stopped_at.is_none() {
                     break;
                 }
                 let ids =
@@ -215,6 +240,9 @@ impl View {
                     if !builder.push(task, || key) {
                         return Ok(builder.page);
                     }
+                }
+                if stopped_at.is_some() {
+                    return Ok(Page { next: stopped_at, ..builder.page });
                 }
             }
         }
@@ -376,6 +404,28 @@ impl View {
             }
         }
         Ok(builder.page)
+    }
+
+    /// Returns when the oldest waiting run of each of these queues fired. Reads at most [`limits::SCAN_ROWS`] of the
+    /// cluster's oldest live runs, so a queue whose runs are all younger than those is left out.
+    pub fn oldest_waiting(&self, namespace: &str, queues: &[&str]) -> StoreResult<BTreeMap<String, Timestamp>> {
+        let (mut oldest, first) = (BTreeMap::new(), schema::run_key(self.inner.live_floor));
+        for row in
+            self.read().scan(schema::LIVE, Bound::Included(&first), Bound::Unbounded, false).take(limits::SCAN_ROWS)
+        {
+            if oldest.len() == queues.len() {
+                break;
+            }
+            let run: Run = schema::decode(&row?.1)?;
+            if let Some(route) = run.work.as_ref().map(|work| &work.route)
+                && run.is_in_queue()
+                && route.namespace == namespace
+                && queues.contains(&route.queue.as_str())
+            {
+                oldest.entry(route.queue.clone()).or_insert(run.fired_at);
+            }
+        }
+        Ok(oldest)
     }
 
     /// Returns whether a run is one of a queue's dead letters.

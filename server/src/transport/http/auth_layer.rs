@@ -10,12 +10,12 @@ use axum::response::{IntoResponse, Response};
 use campanile_model::{Actor, Code, Rejection, limits};
 use campanile_seam::tls::PeerCertificate;
 use futures::StreamExt;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, EXPECT, HeaderMap};
+use http::header::{CONTENT_TYPE, EXPECT, HeaderMap};
 use http::request::Parts;
 use http_body_util::BodyExt;
 
 use super::extract::{discard, too_large};
-use super::{Api, csrf, forwarded};
+use super::{Api, credentials, csrf, forwarded};
 use crate::auth::{Credentials, Denial, Principal, hide_tokens};
 use crate::service::ServiceError;
 use crate::service::operations::Requirement::{self, Public};
@@ -64,7 +64,7 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
     let (reason, request_id) = (audit_header(&parts.headers, REASON), audit_header(&parts.headers, REQUEST_ID));
     let operation = listed.unwrap_or(&op::UNKNOWN);
     if operation.requirement != Public
-        && let Some(token) = bearer(&parts.headers)
+        && let Some(token) = credentials::token(&parts.headers)
     {
         api.service.auth.fetch_missing_key(token, source, api.service.clock.instant()).await;
     }
@@ -163,7 +163,8 @@ impl RequestInfo {
             (None, Public) => Principal::anonymous(),
             (None, _) => {
                 let now = (api.service.clock.now(), api.service.clock.instant());
-                let (token, certificate) = (bearer(&parts.headers), parts.extensions.get::<PeerCertificate>());
+                let (token, certificate) =
+                    (credentials::token(&parts.headers), parts.extensions.get::<PeerCertificate>());
                 let credentials = Credentials { token, certificate, from: self.source };
                 let identity = api.service.auth.identify(&api.service.replica, credentials, now.0, now.1).await;
                 identity.map_err(|(name, error)| deny(&name, error))?
@@ -186,13 +187,13 @@ impl RequestInfo {
             Some(_) if !auth_enabled => {
                 csrf::check_origin(parts).and_then(|()| csrf::check_host(parts, api.names.as_deref()))
             }
-            Some(_) if bearer(&parts.headers).is_none() => csrf::check_origin(parts),
+            Some(_) if credentials::bearer(&parts.headers).is_none() => csrf::check_origin(parts),
             _ => Ok(()),
         }?;
         let lacks_grants = caller.grants().is_empty();
         api.service.admit(self.operation, caller, self.namespace.as_deref()).await.map_err(|mut error| {
             let is_denial = matches!(error.0.code, Code::Forbidden | Code::NamespaceNotFound);
-            let token = bearer(&parts.headers).filter(|_| is_denial && lacks_grants);
+            let token = credentials::token(&parts.headers).filter(|_| is_denial && lacks_grants);
             if let Some(hint) = token.and_then(|token| api.service.auth.hint(token, api.service.clock.now())) {
                 error.0.message += &format!(" ({hint})");
             }
@@ -227,17 +228,6 @@ impl RequestInfo {
 const REASON: &str = "campanile-reason";
 const REQUEST_ID: &str = "x-request-id";
 const USER: &str = "campanile-user";
-
-/// Returns the bearer token (RFC 6750, section 2.1). The scheme is case-insensitive. Two `Authorization` headers give
-/// an empty, invalid token, because a proxy may have checked the other one.
-fn bearer(headers: &HeaderMap) -> Option<&str> {
-    let mut all = headers.get_all(AUTHORIZATION).iter();
-    let (scheme, token) = all.next()?.to_str().ok()?.split_once(' ')?;
-    if all.next().is_some() {
-        return Some("");
-    }
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
-}
 
 /// Returns a header as text for the audit log: decoded as UTF-8, with tokens redacted, control characters replaced and
 /// the length capped.
@@ -278,17 +268,6 @@ mod tests {
         assert_eq!(reason(""), None);
         let token = crate::auth::new_token("leaky").0;
         assert_eq!(reason(&format!("revoke {token}")).as_deref(), Some("revoke cmp_leaky_***"));
-    }
-
-    #[test]
-    fn a_bearer_token_needs_exactly_one_header() {
-        let token = |values: &[&'static str]| {
-            let headers = values.iter().copied().map(|value| (AUTHORIZATION, HeaderValue::from_static(value)));
-            bearer(&HeaderMap::from_iter(headers)).map(str::to_owned)
-        };
-        assert_eq!(token(&["bearer cmp_a_b"]).as_deref(), Some("cmp_a_b"));
-        assert_eq!(token(&["Bearer cmp_a_b", "Bearer cmp_c_d"]).as_deref(), Some(""), "two headers are ambiguous");
-        assert_eq!((token(&[]), token(&["Basic YTpi"])), (None, None));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use campanile_model::api::{AddNode, ClusterView, DigestView, TransferLeader};
+use campanile_model::api::{AddNode, ClusterView, DigestView, NodeLoad, Page, ShardMap, TransferLeader};
 use campanile_model::{Code, NodeId};
 
 use super::extract::{Empty, NoBody, Params, Segments, json};
@@ -19,6 +19,28 @@ pub async fn status(
     Params(Empty {}): Params<Empty>,
 ) -> ServiceResult<Json<ClusterView>> {
     api.service.cluster_status(&caller).await.map(Json)
+}
+
+/// Returns the recent load and the disk space of every node. Works without a leader.
+#[utoipa::path(get, path = op::GET_LOAD.route, operation_id = op::GET_LOAD.name, tag = "cluster",
+    responses((status = 200, body = Page<NodeLoad>)))]
+pub async fn load(
+    State(api): State<Api>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<Page<NodeLoad>>> {
+    Ok(Json(Page { items: api.service.cluster_load(&caller).await?, next_page_token: None }))
+}
+
+/// Returns the owner of every shard, as this node knows it. Works without a leader.
+#[utoipa::path(get, path = op::GET_SHARDS.route, operation_id = op::GET_SHARDS.name, tag = "cluster",
+    responses((status = 200, body = ShardMap)))]
+pub async fn shards(
+    State(api): State<Api>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<ShardMap>> {
+    api.service.shard_map(&caller).await.map(Json)
 }
 
 /// Adds a node. It receives the log as a learner and then becomes a voter, unless the request keeps it a learner.

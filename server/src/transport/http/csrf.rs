@@ -13,10 +13,18 @@ use http::uri::Authority;
 
 use crate::service::ServiceError;
 
-/// Rejects a cross-origin request (RFC 6454).
+/// Rejects a cross-origin request (RFC 6454). A proxy may have replaced `Host`, so the browser's own verdict and the
+/// forwarded host count too. A website can set neither header.
 pub fn check_origin(parts: &Parts) -> Result<(), ServiceError> {
+    let header = |name| header_text(parts, HeaderName::from_static(name));
+    let is_own = |origin: &str| {
+        let host = origin.rsplit("://").next();
+        host == request_authority(parts)
+            || host == header("x-forwarded-host")
+            || header("sec-fetch-site") == Some("same-origin")
+    };
     match header_text(parts, ORIGIN) {
-        Some(origin) if origin.rsplit("://").next() != request_authority(parts) => {
+        Some(origin) if !is_own(origin) => {
             let message = format!(
                 "cross-origin request from {origin}: it needs a bearer token, and a node with authentication on"
             );

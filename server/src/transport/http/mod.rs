@@ -12,6 +12,7 @@ mod batch;
 mod batch_items;
 mod calendars;
 mod cluster;
+mod credentials;
 mod csrf;
 mod error_pages;
 mod events;
@@ -27,6 +28,7 @@ pub mod problem;
 mod routes;
 mod runs;
 mod secrets;
+mod session;
 mod tasks;
 mod work;
 mod workflows;
@@ -76,10 +78,11 @@ impl std::ops::Deref for Api {
 pub fn router(state: ApiState) -> Router {
     let api = Api(Arc::new(state));
     let router = routes::bind(routes::router(), &op::GET_OPENAPI, openapi::document);
-    routes::bind(router, &op::GET_ERROR_PAGE, openapi::error_page)
-        .layer(from_fn_with_state(api.clone(), auth_layer::authorize_request))
-        .layer(from_fn_with_state(api.clone(), measure))
-        .with_state(api)
+    let router = routes::bind(router, &op::GET_ERROR_PAGE, openapi::error_page)
+        .layer(from_fn_with_state(api.clone(), auth_layer::authorize_request));
+    #[cfg(feature = "console")]
+    let router = router.merge(super::console::router());
+    router.layer(from_fn_with_state(api.clone(), measure)).with_state(api)
 }
 
 /// Counts and times requests.
@@ -90,5 +93,6 @@ async fn measure(State(api): State<Api>, request: Request, next: Next) -> Respon
     api.metrics.request_seconds.observe((api.service.clock.instant() - started).as_secs_f64());
     let labels = RequestLabels { route: route.unwrap_or_default(), status: response.status().as_u16() };
     api.metrics.requests.get_or_create(&labels).inc();
+    api.metrics.all_requests.inc();
     response
 }

@@ -8,7 +8,7 @@ use http::Method;
 
 use super::{
     Api, access, activity, backfills, batch, calendars, cluster, events, health, history, logs, namespaces, runs,
-    secrets, tasks, work, workflows,
+    secrets, session, tasks, work, workflows,
 };
 use crate::service::operations::{self as op, Operation};
 
@@ -102,7 +102,12 @@ handlers! {
         REMOVE_NODE => cluster::remove,
         TRANSFER_LEADER => cluster::transfer,
         GET_DIGEST => cluster::digest,
-        WHOAMI => access::whoami,
+                GET_LOAD => cluster::load,
+        GET_SHARDS => cluster::shards,
+        GET_SESSION => session::get,
+        SIGN_IN => session::sign_in,
+        SIGN_OUT => session::sign_out,
+WHOAMI => access::whoami,
         LIST_TOKENS => access::list_tokens,
         CREATE_TOKEN => access::create_token,
         REVOKE_TOKENS_MADE_BY => access::revoke_tokens_made_by,

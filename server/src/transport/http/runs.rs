@@ -176,6 +176,8 @@ pub async fn retry_now(
 pub struct LedgerParams {
     after: Option<Timestamp>,
     before: Option<Timestamp>,
+    #[serde(default)]
+    newest_first: bool,
     limit: Option<usize>,
     page_token: Option<String>,
     #[serde(default)]
@@ -187,6 +189,7 @@ pub struct LedgerParams {
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("after" = Option<String>, Query, description = "Scheduled at or after this time"),
         ("before" = Option<String>, Query, description = "Scheduled before this time"),
+        ("newest_first" = Option<bool>, Query, description = "Reverses the order"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = LedgerView)))]
@@ -197,8 +200,10 @@ pub async fn ledger(
     Params(params): Params<LedgerParams>,
 ) -> ServiceResult<Json<LedgerView>> {
     let task = path.task();
-    let list = format!("ledger/{}/{}?{:?}{:?}", task.namespace, task.name, params.after, params.before);
+    let order = if params.newest_first { "newest" } else { "" };
+    let list = format!("ledger/{}/{}?{:?}{:?}{order}", task.namespace, task.name, params.after, params.before);
     let query = LedgerQuery {
+        newest_first: params.newest_first,
         from: params.after,
         until: params.before,
         max: page_size(params.limit),

@@ -19,7 +19,7 @@ use super::filters::Labelled;
 use super::{Api, ServiceResult};
 use crate::definition::{self};
 use crate::service::operations as op;
-use crate::service::{Consistency, Principal, PutRequest, ServiceError};
+use crate::service::{Consistency, Principal, PutRequest, ServiceError, TaskExtra};
 
 /// Creates a task, or updates it to this definition.
 #[utoipa::path(put, path = op::PUT_TASK.route, operation_id = op::PUT_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
@@ -124,17 +124,10 @@ fn set_etag(response: &mut Response, version: u32) {
     }
 }
 
-/// The extra that a response may have. It is left out by default, because earlier clients reject unknown fields.
-#[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Include {
-    Status,
-}
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GetParams {
-    include: Option<Include>,
+    include: Option<TaskExtra>,
     #[serde(default)]
     consistency: Consistency,
 }
@@ -142,7 +135,7 @@ pub struct GetParams {
 /// Reads a task.
 #[utoipa::path(get, path = op::GET_TASK.route, operation_id = op::GET_TASK.name, tag = "tasks",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("include" = Option<String>, Query, description = "`status` adds the last result, the last success and the consecutive failures"),
+        ("include" = Option<String>, Query, description = "`status` adds the last result, the last success and the consecutive failures; `summary` also the latest runs and the schedules in words"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = TaskView), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn get(
@@ -151,7 +144,7 @@ pub async fn get(
     Segments(path): Segments<ResourcePath>,
     Params(params): Params<GetParams>,
 ) -> ServiceResult<Response> {
-    let task = api.service.get_task(&caller, &path.task(), params.include.is_some(), params.consistency).await?;
+    let task = api.service.get_task(&caller, &path.task(), params.include, params.consistency).await?;
     let version = task.version;
     let mut response = Json(task).into_response();
     set_etag(&mut response, version);
@@ -168,7 +161,7 @@ pub struct ListParams {
     search: Option<String>,
     #[serde(default)]
     failing: bool,
-    include: Option<Include>,
+    include: Option<TaskExtra>,
     limit: Option<usize>,
     page_token: Option<String>,
     #[serde(default)]
@@ -206,7 +199,7 @@ impl From<StateFilter> for TaskStatus {
         ("label" = Option<String>, Query, description = "key=value. If it is repeated, all must match. The tasks of fanned-out parts are listed only with a label or prefix filter"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
-        ("include" = Option<String>, Query, description = "`status` adds the last result, the last success and the consecutive failures"),
+        ("include" = Option<String>, Query, description = "`status` adds the last result, the last success and the consecutive failures; `summary` also the latest runs and the schedules in words"),
         ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
     responses((status = 200, body = Page<TaskView>)))]
 pub async fn list(
@@ -240,7 +233,7 @@ pub async fn list(
         after: page_position(&list, params.page_token.as_deref())?,
         namespace: ns,
     };
-    let (items, next) = api.service.list_tasks(&caller, query, params.include.is_some(), params.consistency).await?;
+    let (items, next) = api.service.list_tasks(&caller, query, params.include, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 

@@ -110,16 +110,32 @@ pub async fn complete(
     Ok(partial_response(completed, is_forbidden))
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QueuesParams {
+    include: Option<QueueExtra>,
+    #[serde(default)]
+    consistency: Consistency,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum QueueExtra {
+    Age,
+}
+
 /// Lists all queues by name.
 #[utoipa::path(get, path = op::LIST_QUEUES.route, operation_id = op::LIST_QUEUES.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<QueueView>)))]
+    params(("ns" = String, Path, description = "Namespace"),
+        ("include" = Option<String>, Query, description = "`age` adds when each queue's oldest waiting run fired")),
+    responses((status = 200, body = Page<QueueView>)))]
 pub async fn list_queues(
     State(api): State<Api>,
     caller: Principal,
     Segments(ns): Segments<String>,
-    Params(params): Params<ReadParams>,
+    Params(params): Params<QueuesParams>,
 ) -> ServiceResult<Json<Page<QueueView>>> {
-    api.service.list_queues(&caller, &ns, params.consistency).await.map(Json)
+    api.service.list_queues(&caller, &ns, params.include.is_some(), params.consistency).await.map(Json)
 }
 
 /// Reads a queue.

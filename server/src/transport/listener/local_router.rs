@@ -37,11 +37,14 @@ impl Drop for LocalRouter {
 }
 
 async fn forward(router: Option<Router>, mut request: Request) -> Response {
-    // Drop the host application's extensions, except the principal. axum would otherwise prefix the host's matched
-    // route to the node's, and authorization looks up the matched route.
+    // Drop the host application's extensions, except the principal and the original URI. axum would otherwise prefix
+    // the host's matched route to the node's, and authorization looks up the matched route.
     let host_extensions = std::mem::take(request.extensions_mut());
     if let Some(caller) = host_extensions.get::<Principal>() {
         request.extensions_mut().insert(caller.clone());
+    }
+    if let Some(uri) = host_extensions.get::<axum::extract::OriginalUri>() {
+        request.extensions_mut().insert(uri.clone());
     }
     match router {
         Some(router) => router.oneshot(request).await.into_response(),

@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 64] = [
+const UNPLANNED_ROUTES: [(&str, &str); 69] = [
     ("get /v1/namespaces/{ns}/secrets", "no checker needs the list"),
     ("put /v1/namespaces/{ns}/secrets/{name}", "auth workload"),
     ("delete /v1/namespaces/{ns}/secrets/{name}", "secrets are deleted with their namespace"),
@@ -39,6 +39,11 @@ const UNPLANNED_ROUTES: [(&str, &str); 64] = [
     ("delete /v1/namespaces/{ns}", "called at the end of a simulation"),
     ("get /v1/cluster", "called by the nemesis, and while waiting for convergence"),
     ("get /v1/cluster/digest", "computed by the simulator at every node"),
+    ("get /v1/cluster/load", "reads no replicated state"),
+    ("get /v1/cluster/shards", "the simulator reads the shard table at every node"),
+    ("get /v1/session", "returns the permissions that the auth workload exercises"),
+    ("post /v1/session", "only sets a cookie"),
+    ("delete /v1/session", "only deletes a cookie"),
     ("post /v1/cluster/nodes", "nemesis: add_node"),
     ("delete /v1/cluster/nodes/{id}", "nemesis: remove_node"),
     ("post /v1/cluster/leader", "nemesis: transfer_leader"),

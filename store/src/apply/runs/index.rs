@@ -34,6 +34,7 @@ impl Apply<'_> {
         };
         let count = &mut counts.counts[schema::state_number(run.state)];
         *count = count.saturating_add(1);
+        counts.max_lateness = counts.max_lateness.max(run.fired_at.since(run.due_at));
         self.cached.namespaces.get_mut(namespace).into_iter().for_each(|cached| cached.run_counts = Some(counts));
         Ok(())
     }

@@ -47,7 +47,9 @@ fn runs_are_listed_newest_first_by_their_last_time() {
     assert_eq!(list(&m, all()), [new_live, fast, old_live]);
     let counts = m.view().run_counts("default", at(0)).unwrap();
     let expected = [(at(0), [1, 0, 0, 0, 0]), (at(60), [0, 1, 0, 0, 0])];
-    assert_eq!(counts, expected.map(|(minute, counts)| MinuteCounts { minute, counts }), "counts outlive their runs");
+    let max_lateness = campanile_model::Millis(0);
+    let expected = expected.map(|(minute, counts)| MinuteCounts { minute, counts, max_lateness });
+    assert_eq!(counts, expected, "counts outlive their runs");
 }
 
 #[test]

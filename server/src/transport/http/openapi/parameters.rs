@@ -28,7 +28,8 @@ fn schema(operation: &str, location: &str, name: &str) -> Option<Value> {
         ("query", "state") if operation == "list_tasks" => one_of(&["active", "paused", "finished"]),
         ("query", "state") if operation == "find_runs" => matching(&format!("^({0})(,({0}))*$", RUN_STATES.join("|"))),
         ("query", "state") => one_of(&RUN_STATES),
-        ("query", "include") => one_of(&["status"]),
+        ("query", "include") if operation == "list_queues" => one_of(&["age"]),
+        ("query", "include") => one_of(&["status", "summary"]),
         ("query", "mode") => one_of(&["create", "upsert", "dry_run"]),
         ("query", "set") => json!({"type": "string", "pattern": NAME, "maxLength": limits::NAME_BYTES}),
         ("query", "since" | "until") => {
