@@ -11,6 +11,8 @@
 #   make check-sim      the fast loop of the simulator: the stories and 8 seeds
 #   make test           what CI runs: lints on both builds, all tests, the stories, the scenarios and 60 seeds
 #   make test-long      before a release: mixed clusters, regression scenarios, planted bugs and 300 seeds
+#   make console        builds the web console into server/dist; needs Node.js
+#   make console-test   lints the console, and tests it in Chromium against three nodes
 #   make fix            formats, and applies the fixes that clippy suggests
 #
 #   make sim            simulates whole clusters under faults and checks them: 60 seeds, or SEEDS=100000, which resumes
@@ -41,7 +43,7 @@ run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run,test) --wor
 # Release builds link RocksDB statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
 release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 RUSTFLAGS="$${RUSTFLAGS:-}" cargo
 
-.PHONY: build install demo check check-sim test test-long lint unit usage openapi compat sim sim-build sim-unit stories scenarios \
+.PHONY: build install demo check check-sim test test-long lint unit usage openapi console console-test compat sim sim-build sim-unit stories scenarios \
 	regressions hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
@@ -64,7 +66,7 @@ check: setup
 check-sim: stories
 	"$(SIMULATOR)" sweep --seeds 8
 
-test: lint unit usage openapi sim licences
+test: lint unit usage openapi console-test sim licences
 
 test-long: compat regressions hunt
 	$(MAKE) sim SEEDS=300
@@ -92,6 +94,14 @@ usage: unit
 # Generates a Python client from the served OpenAPI document, and calls a node with it.
 openapi: unit
 	tests/openapi/run "$(TARGET)/debug/campanile"
+
+console:
+	console/run build
+
+console-test: setup
+	console/run check
+	cargo build --workspace --bins --locked
+	console/run test "$(TARGET)/debug/campanile"
 
 # A cluster of the last release and this build, upgraded and rolled back.
 RELEASE := a1c7896

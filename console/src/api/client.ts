@@ -1,0 +1,99 @@
+// The typed client of the public API. Pages make no other requests.
+import createClient from 'openapi-fetch';
+
+import { parseJson } from '../format/json';
+import type { components, paths } from './schema';
+
+export type Schemas = components['schemas'];
+
+/** A request that was rejected, or that got no answer from a node. */
+export class ApiError extends Error {
+  constructor(
+    message: string,
+    /** The API's error code, or `unreachable`. */
+    readonly code: string,
+    /** Whether the same request may succeed later. */
+    readonly retryable: boolean,
+    readonly field?: string,
+  ) {
+    super(message);
+  }
+}
+
+/** The console is served at `console/`, next to `v1/`, under whatever prefix. */
+const API_ROOT = new URL('..', location.href).href.replace(/\/$/, '');
+
+/** Responses that `JSON.parse` would read with less precision, by their text. */
+const longNumbers = new WeakMap<Response, string>();
+let clockOffset = 0;
+
+/** Returns the node's time, in case the browser's clock is wrong. */
+export function nodeTime(): number {
+  return Date.now() + clockOffset;
+}
+
+async function send(request: Request): Promise<Response> {
+  const response = await fetch(request, { cache: 'no-store' });
+  const offset = Date.parse(response.headers.get('Date') ?? '') - Date.now();
+  // The header has whole seconds.
+  clockOffset = Math.abs(offset) > 3000 ? offset : 0;
+  const text = await response.clone().text();
+  if (/[\d.]{16}/.test(text)) longNumbers.set(response, text);
+  return response;
+}
+
+export const api = createClient<paths>({ baseUrl: API_ROOT, fetch: send, headers: { 'Campanile-Session': '1' } });
+
+type Result<T> = { data?: T; error?: unknown; response: Response };
+
+/** Returns the body of a response. Throws an `ApiError` if the request fails. */
+export async function call<T>(request: Promise<Result<T>>): Promise<T> {
+  const { data, error, response } = await request.catch(() => {
+    throw new ApiError('The node does not respond.', 'unreachable', true);
+  });
+  const text = longNumbers.get(response);
+  if (response.ok) return (text ? parseJson(text) : data) as T;
+  const problem = error as Partial<Schemas['Problem']> | undefined;
+  if (!problem?.code) throw new ApiError(`A proxy answered with status ${response.status}.`, 'unreachable', true);
+  throw new ApiError(problem.detail ?? problem.code, problem.code, !!problem.retryable, problem.field ?? undefined);
+}
+
+export type Page<T> = { items: T[]; next_page_token?: string | null };
+
+/** The items of a list so far. `more` says that the list continues. */
+export type Listed<T> = { items: T[]; more: boolean };
+
+/**
+ * Reads pages until there are `count` items. A filtered page may be short or empty without being the last, so this stops
+ * after `maxPages` even with fewer.
+ */
+export async function collect<T>(
+  count: number,
+  read: (query: { limit: number; page_token?: string }) => Promise<Page<T>>,
+  maxPages = 10 + count / 1000,
+): Promise<Listed<T>> {
+  const items: T[] = [];
+  let token: string | undefined;
+  for (let pages = 0; pages < maxPages && items.length < count; pages++) {
+    const page = await read({ limit: Math.min(1000, count - items.length), page_token: token });
+    items.push(...page.items);
+    token = page.next_page_token ?? undefined;
+    if (!token) break;
+  }
+  return { items, more: !!token };
+}
+
+/** The `label` parameter may be repeated, which the OpenAPI document cannot say without changing its type. */
+export function repeated(values: string[]): string {
+  return values as unknown as string;
+}
+
+/** The path parameters of a task, a queue or a worker. */
+export type NamePath = { ns: string; name: string };
+/** The path parameters of a run. */
+export type RunPath = { ns: string; id: string };
+
+/** Makes a request safe to repeat when its answer is lost. Create one for each thing that the user means to do. */
+export function idempotencyKey(): { 'Idempotency-Key': string } {
+  return { 'Idempotency-Key': crypto.getRandomValues(new Uint32Array(4)).join('-') };
+}

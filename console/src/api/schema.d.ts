@@ -1,0 +1,5858 @@
+// Generated from the OpenAPI document by `npm run types`.
+export interface paths {
+"/v1/audit": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_audit"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/cluster": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_cluster"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/cluster/digest": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_digest"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/cluster/leader": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["transfer_leader"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/cluster/load": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_load"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/cluster/nodes": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["add_node"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/cluster/nodes/{id}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post?: never;
+delete: operations["remove_node"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/cluster/shards": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_shards"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_namespaces"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_namespace"];
+put: operations["create_namespace"];
+post?: never;
+delete: operations["delete_namespace"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/beats": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["beat"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/calendars": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_calendars"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/calendars/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_calendar"];
+put: operations["put_calendar"];
+post?: never;
+delete: operations["delete_calendar"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/claims": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["claim"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/completions": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["complete"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/events": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["run_events"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/forecast": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["forecast"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/outages": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_outages"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/preview": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["preview"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/queues": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_queues"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/queues/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_queue"];
+put: operations["put_queue"];
+post?: never;
+delete: operations["delete_queue"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/queues/{name}/dead": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_dead"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/queues/{name}/dead/purge": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["purge_dead"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/queues/{name}/dead/replay": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["replay_dead"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/queues/{name}/runs": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_queued"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/run-counts": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["count_runs"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["find_runs"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_run"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/cancel": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["cancel_run"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/logs": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["run_logs"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/parts": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["run_parts"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/pause": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["pause_run"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/priority": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["prioritize_run"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/resume": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["resume_run"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/retry": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["retry_run"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/retry-now": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["retry_run_now"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/steps": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_steps"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/steps/{step}/signal": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["signal_step"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs/{id}/why": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["why"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/secrets": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_secrets"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/secrets/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put: operations["put_secret"];
+post?: never;
+delete: operations["delete_secret"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_tasks"];
+put?: never;
+post: operations["create_task"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_task"];
+put: operations["put_task"];
+post?: never;
+delete: operations["delete_task"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/backfills": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_backfills"];
+put?: never;
+post: operations["start_backfill"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/backfills/preview": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["preview_backfill"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/backfills/{backfill}/cancel": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["cancel_backfill"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/ledger": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_ledger"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/pause": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["pause_task"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/pauses": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_pauses"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/preview": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["preview_task"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/resume": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["resume_task"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/rollback": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["rollback_task"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/runs": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_runs"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/trigger": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["trigger_task"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/versions": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_versions"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/versions/{version}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_version"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks:batch": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["create_batch"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/workers": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_workers"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/workers/{name}/drain": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["drain_worker"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/workers/{name}/pause": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["pause_worker"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/workers/{name}/resume": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["resume_worker"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/roles": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_roles"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/roles/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put: operations["put_role"];
+post?: never;
+delete: operations["delete_role"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/session": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_session"];
+put?: never;
+post: operations["sign_in"];
+delete: operations["sign_out"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/tokens": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_tokens"];
+put?: never;
+post: operations["create_token"];
+delete: operations["revoke_tokens_made_by"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/tokens/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_token"];
+put?: never;
+post?: never;
+delete: operations["revoke_token"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/tokens/{name}/replace": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["replace_file_token"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/whoami": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["whoami"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+}
+export type webhooks = Record<string, never>;
+export interface components {
+schemas: {
+AddNode: {
+id: components["schemas"]["NodeId"];
+peer: string;
+votes?: boolean;
+};
+AttemptRecord: {
+ended_at: components["schemas"]["Timestamp"];
+error?: string;
+node: components["schemas"]["NodeId"];
+/** Format: int64 */
+number: number;
+result: components["schemas"]["AttemptResult"];
+/** Format: int32 */
+status?: number | null;
+token: components["schemas"]["Token"];
+};
+/** @enum {string} */
+AttemptResult: "succeeded" | "failed" | "timed_out" | "cancelled" | "outcome_unknown";
+AuditPage: {
+items: components["schemas"]["AuditView"][];
+next_page_token?: string | null;
+note?: string | null;
+};
+AuditView: {
+at: components["schemas"]["Timestamp"];
+by: string;
+/** Format: int64 */
+count?: number;
+did: string;
+from?: string | null;
+namespace?: string | null;
+reason?: string | null;
+refused?: string | null;
+request?: string | null;
+to?: string;
+/** Format: int64 */
+version?: number | null;
+};
+BTreeMap: {
+[key: string]: string;
+};
+BackfillPreview: {
+/** Format: int64 */
+already_fired: number;
+items: components["schemas"]["Timestamp"][];
+/** Format: int64 */
+unknown: number;
+};
+BackfillRequest: {
+again?: boolean;
+from: components["schemas"]["Timestamp"];
+rate?: null | components["schemas"]["Rate"];
+to?: null | components["schemas"]["Timestamp"];
+};
+/** @enum {string} */
+BackfillState: "running" | "finished" | "cancelled";
+BackfillView: {
+by?: string | null;
+created_at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+deduplicated: number;
+ended_at?: null | components["schemas"]["Timestamp"];
+from: components["schemas"]["Timestamp"];
+/** Format: int64 */
+id: number;
+/** Format: int64 */
+left_out: number;
+rate: components["schemas"]["Rate"];
+reason?: string | null;
+/** Format: int64 */
+started: number;
+state: components["schemas"]["BackfillState"];
+to: components["schemas"]["Timestamp"];
+/** Format: int64 */
+total: number;
+};
+BatchLine: {
+/** Format: int64 */
+line: number;
+/** Format: int64 */
+status: number;
+task: components["schemas"]["TaskWritten"];
+} | {
+error: components["schemas"]["Problem"];
+/** Format: int64 */
+line: number;
+/** Format: int64 */
+status: number;
+};
+BeatRequest: {
+runs: components["schemas"]["BeatRun"][];
+worker: string;
+};
+BeatRun: {
+checkpoint?: null | components["schemas"]["Json"];
+progress?: null | components["schemas"]["Ratio"];
+run: components["schemas"]["RunId"];
+token: components["schemas"]["Token"];
+};
+Beaten: {
+runs: components["schemas"]["BeatenRun"][];
+};
+BeatenRun: {
+code?: string | null;
+expires_in?: null | components["schemas"]["Millis"];
+reason?: string | null;
+run: components["schemas"]["RunId"];
+state: components["schemas"]["Holding"];
+};
+Broadcast: {
+labels?: components["schemas"]["BTreeMap"];
+};
+/**
+* @example {
+*       "weekdays": [
+*         "mon-fri"
+*       ],
+*       "except_dates": [
+*         "12-25"
+*       ]
+*     }
+*/
+CalendarSpec: {
+/** @default [] */
+dates?: string[];
+/** @default [] */
+except_dates?: string[];
+/** @default [] */
+hours?: string[];
+/** @default {} */
+labels?: {
+[key: string]: string;
+};
+/** @default null */
+time_zone?: string | null;
+/** @default [] */
+weekdays?: string[];
+/** @default [] */
+windows?: components["schemas"]["TimeWindow"][];
+};
+CalendarView: {
+/** @default [] */
+dates?: string[];
+/** @default [] */
+except_dates?: string[];
+/** @default [] */
+hours?: string[];
+/** @default {} */
+labels?: {
+[key: string]: string;
+};
+/** @default null */
+time_zone?: string | null;
+/** @default [] */
+weekdays?: string[];
+/** @default [] */
+windows?: components["schemas"]["TimeWindow"][];
+name: string;
+updated_at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+version: number;
+};
+CalendarWritten: {
+change: components["schemas"]["Change"];
+name: string;
+};
+CatchUp: {
+/** @default 10s */
+grace?: components["schemas"]["Millis"];
+/** @default fire_once */
+policy?: components["schemas"]["CatchUpPolicy"];
+/** @default 1h */
+window?: components["schemas"]["Millis"];
+};
+/** @enum {string} */
+CatchUpPolicy: "fire_once" | "fire_all" | "skip";
+/** @enum {string} */
+Change: "created" | "updated" | "unchanged" | "paused" | "resumed" | "deleted";
+ClaimRequest: {
+/** Format: int64 */
+capacity?: number | null;
+claim_id?: string | null;
+labels?: components["schemas"]["BTreeMap"];
+lease?: components["schemas"]["Millis"];
+/** Format: int32 */
+max?: number;
+queues: string[];
+version?: string | null;
+wait?: components["schemas"]["Millis"];
+worker: string;
+zone?: string | null;
+};
+Claimed: {
+beat_within: components["schemas"]["Millis"];
+cancelled?: components["schemas"]["Held"][];
+order?: components["schemas"]["WorkerOrder"];
+refused?: components["schemas"]["RefusedQueue"][];
+runs: components["schemas"]["ClaimedRun"][];
+};
+ClaimedRun: {
+/** Format: int64 */
+attempt: number;
+checkpoint?: null | components["schemas"]["Json"];
+expires_in: components["schemas"]["Millis"];
+occurrence: components["schemas"]["OccurrenceId"];
+part?: null | components["schemas"]["Part"];
+payload?: null | components["schemas"]["Json"];
+queue: string;
+run: components["schemas"]["RunId"];
+scheduled_at: components["schemas"]["Timestamp"];
+task: string;
+token: components["schemas"]["Token"];
+traceparent?: string | null;
+tracestate?: string | null;
+workflow?: null | components["schemas"]["StepContext"];
+};
+ClusterView: {
+/** Format: int64 */
+applied: number;
+cluster_id: string;
+insecure?: boolean;
+leader?: null | components["schemas"]["NodeId"];
+leaderless_since?: null | components["schemas"]["Timestamp"];
+level: components["schemas"]["Level"];
+/** Format: int64 */
+live_runs: number;
+membership_pending?: boolean;
+node: components["schemas"]["NodeId"];
+nodes: components["schemas"]["NodeView"][];
+removed?: boolean;
+stands_until?: null | components["schemas"]["Timestamp"];
+/** Format: int64 */
+tasks: number;
+/** Format: int64 */
+term: number;
+tzdb: string;
+version: string;
+};
+CompleteRequest: {
+runs: components["schemas"]["CompleteRun"][];
+worker: string;
+};
+CompleteRun: {
+error?: string | null;
+output?: null | components["schemas"]["Json"];
+result: components["schemas"]["WorkResult"];
+retry?: null | components["schemas"]["RetryAsked"];
+run: components["schemas"]["RunId"];
+token: components["schemas"]["Token"];
+delay?: null | components["schemas"]["RetryAsked"];
+};
+Completed: {
+runs: components["schemas"]["CompletedRun"][];
+};
+CompletedRun: {
+code?: string | null;
+detail?: string | null;
+run: components["schemas"]["RunId"];
+state?: string | null;
+/** Format: int64 */
+status: number;
+};
+Concurrency: {
+key: string;
+/** Format: int64 */
+limit: number;
+};
+CreateToken: {
+expires_in?: null | components["schemas"]["Millis"];
+grants: components["schemas"]["Grant"][];
+name: string;
+};
+DeadAnswer: {
+more: boolean;
+runs: components["schemas"]["DeadRun"][];
+};
+DeadRequest: {
+/** @default false */
+dry_run?: boolean;
+/**
+* Format: int32
+* @default 100
+*/
+max?: number;
+/** @default null */
+payload?: null | components["schemas"]["Json"];
+/** @default null */
+runs?: components["schemas"]["RunId"][] | null;
+/** @default null */
+task?: string | null;
+};
+DeadRun: {
+code?: string | null;
+replayed_as?: null | components["schemas"]["RunId"];
+run: components["schemas"]["RunId"];
+};
+Dedup: {
+key: string;
+mode?: components["schemas"]["DedupMode"];
+ttl: components["schemas"]["Millis"];
+};
+/** @enum {string} */
+DedupMode: "reject" | "replace" | "extend";
+/** @enum {string} */
+Delivery: "at_least_once" | "at_most_once";
+DigestView: {
+digest: string;
+/** Format: int64 */
+index: number;
+};
+/** @enum {string} */
+Dst: "vixie" | "skip" | "twice";
+EndedRun: {
+/** Format: int64 */
+attempts: number;
+error?: string | null;
+finished_at?: null | components["schemas"]["Timestamp"];
+occurrence: components["schemas"]["OccurrenceId"];
+output?: null | components["schemas"]["Json"];
+payload?: null | components["schemas"]["Json"];
+run: components["schemas"]["RunId"];
+scheduled_at: components["schemas"]["Timestamp"];
+state: components["schemas"]["RunState"];
+/** Format: int32 */
+status?: number | null;
+task: string;
+};
+/** @example 1234-0 */
+EventId: string;
+ExecLimits: {
+/** @default null */
+cpu?: null | components["schemas"]["Millis"];
+/**
+* Format: int64
+* @default null
+*/
+files?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+memory_mib?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+processes?: number | null;
+};
+/**
+* @example {
+*       "argv": [
+*         "/usr/bin/true"
+*       ]
+*     }
+*/
+ExecTarget: {
+argv: string[];
+capture?: boolean;
+cwd?: string | null;
+env?: {
+[key: string]: string | {
+secret: string;
+};
+};
+labels?: components["schemas"]["BTreeMap"];
+limits?: components["schemas"]["ExecLimits"];
+retry?: number[] | null;
+shell?: boolean;
+success?: number[];
+umask?: string | null;
+user?: string | null;
+};
+ForEach: {
+items: components["schemas"]["Json"];
+/** Format: int64 */
+parallel?: number | null;
+};
+Forecast: {
+incomplete: boolean;
+items: components["schemas"]["ForecastItem"][];
+minutes: components["schemas"]["ForecastMinute"][];
+/** Format: int64 */
+total: number;
+until: components["schemas"]["Timestamp"];
+};
+ForecastItem: {
+due_at: components["schemas"]["Timestamp"];
+scheduled_at: components["schemas"]["Timestamp"];
+task: string;
+};
+ForecastMinute: {
+/** Format: int64 */
+count: number;
+minute: components["schemas"]["Timestamp"];
+};
+Grant: {
+namespace?: string | null;
+queues?: string[];
+role: string;
+};
+HandlerTarget: {
+labels?: components["schemas"]["BTreeMap"];
+name: string;
+};
+Held: {
+run: components["schemas"]["RunId"];
+token: components["schemas"]["Token"];
+};
+/** @enum {string} */
+Holding: "ok" | "cancel" | "lost" | "refused";
+/** @enum {string} */
+HttpMethod: "POST" | "GET" | "PUT" | "PATCH" | "DELETE";
+HttpTarget: {
+capture?: boolean;
+follow_redirects?: boolean;
+headers?: {
+[key: string]: string | {
+secret: string;
+};
+};
+method?: components["schemas"]["HttpMethod"];
+reach_denied?: boolean;
+/** Secret */
+signing_secret?: string | {
+secret: string;
+} | null;
+url: string;
+};
+Join: ("all" | "strict" | "always") | number;
+Json: unknown;
+/** @enum {string} */
+Kind: "fired" | "skipped" | "missed" | "paused" | "deduplicated";
+LedgerLineView: {
+backfill?: boolean;
+/** Format: int64 */
+count: number;
+kind: components["schemas"]["Kind"];
+last: components["schemas"]["Timestamp"];
+occurrence_id?: null | components["schemas"]["OccurrenceId"];
+origin: components["schemas"]["OriginView"];
+reason?: null | components["schemas"]["Reason"];
+run?: null | components["schemas"]["RunId"];
+run_state?: null | components["schemas"]["RunState"];
+scheduled_at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+version?: number | null;
+};
+LedgerView: {
+decided_until?: null | components["schemas"]["Timestamp"];
+folded: components["schemas"]["Tally"];
+items: components["schemas"]["LedgerLineView"][];
+next_page_token?: string | null;
+tally: components["schemas"]["Tally"];
+task_id: components["schemas"]["TaskId"];
+};
+/** Format: int64 */
+Level: number;
+LoadSample: {
+at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+decisions: number;
+/** Format: int64 */
+requests: number;
+/** Format: int64 */
+webhooks: number;
+};
+LogLine: {
+error?: boolean;
+/** Format: int64 */
+number: number;
+text: string;
+};
+/** @example 60s */
+Millis: string;
+/** @enum {string} */
+NamespaceState: "active" | "deleting";
+NamespaceView: {
+created_at?: null | components["schemas"]["Timestamp"];
+/** Format: int64 */
+idempotency_keys: number;
+/** Format: int64 */
+live_runs: number;
+name: string;
+networks?: null | components["schemas"]["NetworkRules"];
+quota?: null | components["schemas"]["Quota"];
+state: components["schemas"]["NamespaceState"];
+/** Format: int64 */
+tasks: number;
+};
+Namespaces: {
+items: components["schemas"]["NamespaceView"][];
+};
+NetworkRules: {
+/** @default [] */
+allow?: string[];
+/** @default [] */
+deny?: string[];
+/** @default null */
+proxy?: string | null;
+};
+NextView: {
+due_at: components["schemas"]["Timestamp"];
+scheduled_at: components["schemas"]["Timestamp"];
+};
+/**
+* Format: int64
+* @example 1
+*/
+NodeId: number;
+NodeLoad: {
+/** Format: double */
+clock_skew_ms?: number | null;
+/** Format: int64 */
+disk_free_bytes: number;
+disk_full: boolean;
+/** Format: int64 */
+disk_total_bytes: number;
+error?: string | null;
+/** Format: int64 */
+lag?: number | null;
+node: components["schemas"]["NodeId"];
+samples: components["schemas"]["LoadSample"][];
+};
+NodeView: {
+answers?: boolean | null;
+api: string;
+asks_callers?: boolean | null;
+/** Format: double */
+clock_skew_ms?: number | null;
+distrust?: string | null;
+id: components["schemas"]["NodeId"];
+/** Format: int64 */
+lag?: number | null;
+peer: string;
+role: components["schemas"]["Role"];
+/** Format: int64 */
+shards: number;
+stalled?: boolean;
+up: boolean;
+};
+/** @example t81923-1763697600000 */
+OccurrenceId: string;
+/** @enum {string} */
+OnFinish: "keep" | "delete";
+/** @enum {string} */
+OriginView: "schedule" | "manual";
+Outage: {
+from: components["schemas"]["Timestamp"];
+until: components["schemas"]["Timestamp"];
+};
+/** @enum {string} */
+Overlap: "allow" | "skip" | "buffer_one" | "buffer_all" | "cancel_other";
+Page_BackfillView: {
+items: components["schemas"]["BackfillView"][];
+next_page_token?: string | null;
+};
+Page_CalendarView: {
+items: components["schemas"]["CalendarView"][];
+next_page_token?: string | null;
+};
+Page_NodeLoad: {
+items: components["schemas"]["NodeLoad"][];
+next_page_token?: string | null;
+};
+Page_Outage: {
+items: components["schemas"]["Outage"][];
+next_page_token?: string | null;
+};
+Page_PauseView: {
+items: components["schemas"]["PauseView"][];
+next_page_token?: string | null;
+};
+Page_QueueView: {
+items: components["schemas"]["QueueView"][];
+next_page_token?: string | null;
+};
+Page_RoleView: {
+items: components["schemas"]["RoleView"][];
+next_page_token?: string | null;
+};
+Page_RunCounts: {
+items: components["schemas"]["RunCounts"][];
+next_page_token?: string | null;
+};
+Page_RunView: {
+items: components["schemas"]["RunView"][];
+next_page_token?: string | null;
+};
+Page_SecretView: {
+items: components["schemas"]["SecretView"][];
+next_page_token?: string | null;
+};
+Page_StepView: {
+items: components["schemas"]["StepView"][];
+next_page_token?: string | null;
+};
+Page_TaskView: {
+items: components["schemas"]["TaskView"][];
+next_page_token?: string | null;
+};
+Page_TokenView: {
+items: components["schemas"]["TokenView"][];
+next_page_token?: string | null;
+};
+Page_VersionInfo: {
+items: components["schemas"]["VersionInfo"][];
+next_page_token?: string | null;
+};
+Page_WorkerView: {
+items: components["schemas"]["WorkerView"][];
+next_page_token?: string | null;
+};
+Part: {
+/** Format: int64 */
+index: number;
+of: components["schemas"]["RunId"];
+/** Format: int64 */
+total: number;
+};
+PartsView: {
+/** Format: int64 */
+failed: number;
+/** Format: int64 */
+needed: number;
+/** Format: int64 */
+succeeded: number;
+/** Format: int64 */
+total: number;
+};
+PauseView: {
+paused_at: components["schemas"]["Timestamp"];
+paused_by?: string | null;
+reason?: string | null;
+resumed_at?: null | components["schemas"]["Timestamp"];
+resumed_by?: string | null;
+};
+Preview: {
+items: components["schemas"]["NextView"][];
+schedules?: string[];
+};
+PriorityRequest: {
+/** Format: int32 */
+priority: number;
+};
+Problem: {
+code: string;
+detail: string;
+field?: string | null;
+retryable: boolean;
+/** Format: int64 */
+status: number;
+title: string;
+type: string;
+} & {
+[key: string]: unknown;
+};
+PutNamespace: {
+/** @default null */
+networks?: null | components["schemas"]["NetworkRules"];
+/** @default null */
+quota?: null | components["schemas"]["Quota"];
+};
+PutRole: {
+more_rights?: components["schemas"]["Right"][];
+rights: components["schemas"]["Right"][];
+tokens_expire_with_maker?: boolean | null;
+};
+PutSecret: {
+hosts?: string[] | null;
+keep_old?: null | components["schemas"]["Millis"];
+value: string;
+};
+QueueSettings: {
+/**
+* Format: int64
+* @default null
+*/
+concurrency?: number | null;
+/** @default null */
+lost_after?: null | components["schemas"]["Millis"];
+/** @default false */
+paused?: boolean;
+/** @default null */
+rate?: null | components["schemas"]["Rate"];
+/** @default null */
+retention?: null | components["schemas"]["Millis"];
+/** @default null */
+weak_after?: null | components["schemas"]["Millis"];
+};
+QueueTarget: {
+fair_key?: string | null;
+labels?: components["schemas"]["BTreeMap"];
+name: string;
+};
+QueueView: {
+/** Format: int64 */
+concurrency?: number | null;
+created_at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+leased: number;
+lost_after?: null | components["schemas"]["Millis"];
+name: string;
+oldest_waiting?: null | components["schemas"]["Timestamp"];
+paused: boolean;
+rate?: null | components["schemas"]["Rate"];
+retention?: null | components["schemas"]["Millis"];
+set?: string | null;
+/** Format: int64 */
+waiting: number;
+weak_after?: null | components["schemas"]["Millis"];
+};
+Quota: {
+/**
+* Format: int64
+* @default null
+*/
+live_runs?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+payload_bytes?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+requests_per_second?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+tasks?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+webhooks_in_flight?: number | null;
+};
+/** @example 1000/s */
+Rate: string;
+RateLimit: {
+key: string;
+rate: components["schemas"]["Rate"];
+};
+/** @example 0.2 */
+Ratio: number;
+/** @enum {string} */
+Reason: "overlap" | "buffer_full" | "beyond_window" | "policy_skip" | "coalesced" | "paused" | "deduplicated" | "not_started" | "replaced" | "calendar";
+RecentRun: {
+id: components["schemas"]["RunId"];
+scheduled_at: components["schemas"]["Timestamp"];
+state: components["schemas"]["RunState"];
+};
+RefusedQueue: {
+code: string;
+detail: string;
+queue: string;
+};
+ResultsView: {
+/** Format: int64 */
+consecutive_failures: number;
+last_finished_at?: null | components["schemas"]["Timestamp"];
+last_result?: null | components["schemas"]["RunState"];
+last_run?: null | components["schemas"]["RunId"];
+last_success?: null | components["schemas"]["Timestamp"];
+recent_runs?: components["schemas"]["RecentRun"][];
+schedules?: string[];
+};
+Retention: {
+/** @default 7d */
+age?: components["schemas"]["Millis"];
+/**
+* Format: int32
+* @default 100
+*/
+runs?: number;
+};
+Retry: {
+/** @default 2 */
+factor?: components["schemas"]["Ratio"];
+/** @default 1s */
+initial?: components["schemas"]["Millis"];
+/** @default 0.2 */
+jitter?: components["schemas"]["Ratio"];
+/** @default 5m */
+max?: components["schemas"]["Millis"];
+/**
+* Format: int32
+* @default 4
+*/
+max_attempts?: number;
+};
+/** @example 5s */
+RetryAsked: string;
+RetryFrom: "failed" | string[];
+RetryRequest: {
+/** @default null */
+from?: null | components["schemas"]["RetryFrom"];
+/** @default null */
+payload?: null | components["schemas"]["Json"];
+/** @default null */
+version?: null | components["schemas"]["RetryVersion"];
+};
+/** @enum {string} */
+RetryVersion: "same" | "latest";
+/** @enum {string} */
+Right: "read" | "write" | "run" | "exec" | "work" | "operate" | "observe" | "namespaces" | "cluster" | "access" | "audit" | "reach" | "capture";
+/** @enum {string} */
+Role: "leader" | "follower" | "learner";
+RoleView: {
+built_in: boolean;
+more_rights?: components["schemas"]["Right"][];
+name: string;
+rights: components["schemas"]["Right"][];
+tokens_expire_with_maker?: boolean;
+};
+RollbackRequest: {
+/** Format: int64 */
+version: number;
+};
+RunCounts: {
+/** Format: int64 */
+cancelled: number;
+/** Format: int64 */
+failed: number;
+/** Format: int64 */
+max_lateness_ms: number;
+minute: components["schemas"]["Timestamp"];
+/** Format: int64 */
+missed: number;
+/** Format: int64 */
+succeeded: number;
+/** Format: int64 */
+timed_out: number;
+};
+RunEvent: {
+at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+attempt: number;
+id: components["schemas"]["EventId"];
+run: components["schemas"]["RunId"];
+state: components["schemas"]["RunState"];
+task: string;
+workflow_run?: null | components["schemas"]["RunId"];
+};
+RunEventPage: {
+items: components["schemas"]["RunEvent"][];
+next: components["schemas"]["EventId"];
+};
+/** @example r91234 */
+RunId: string;
+RunLog: {
+/** Format: int64 */
+attempt: number;
+ended: boolean;
+items: components["schemas"]["LogLine"][];
+/** Format: int64 */
+next: number;
+node: components["schemas"]["NodeId"];
+};
+/** @enum {string} */
+RunState: "pending" | "running" | "retrying" | "succeeded" | "failed" | "cancelled" | "timed_out" | "missed";
+RunView: {
+/** Format: int64 */
+attempt: number;
+attempts: components["schemas"]["AttemptRecord"][];
+backfill?: boolean;
+callback?: null | components["schemas"]["TaskId"];
+cancelled_by?: null | components["schemas"]["Timestamp"];
+caused_by?: null | components["schemas"]["RunId"];
+due_at: components["schemas"]["Timestamp"];
+ending?: null | components["schemas"]["RunState"];
+fencing_token: components["schemas"]["Token"];
+finished_at?: null | components["schemas"]["Timestamp"];
+fired_at: components["schemas"]["Timestamp"];
+followed_by?: components["schemas"]["RunId"][];
+id: components["schemas"]["RunId"];
+node: components["schemas"]["NodeId"];
+occurrence_id: components["schemas"]["OccurrenceId"];
+origin: components["schemas"]["OriginView"];
+output?: null | components["schemas"]["Json"];
+part?: null | components["schemas"]["Part"];
+parts?: null | components["schemas"]["PartsView"];
+paused?: boolean;
+payload?: null | components["schemas"]["Json"];
+/** Format: int32 */
+priority?: number | null;
+progress?: null | components["schemas"]["Ratio"];
+queue?: string | null;
+replaced_by?: null | components["schemas"]["RunId"];
+retry_at?: null | components["schemas"]["Timestamp"];
+retry_of?: null | components["schemas"]["RunId"];
+/** Format: int64 */
+returns?: number;
+scheduled_at: components["schemas"]["Timestamp"];
+state: components["schemas"]["RunState"];
+steps?: null | components["schemas"]["StepCounts"];
+task?: string | null;
+task_id: components["schemas"]["TaskId"];
+/** Format: int64 */
+version: number;
+worker?: string | null;
+workflow?: null | components["schemas"]["StepContext"];
+};
+Schedule: {
+at: components["schemas"]["Timestamp"];
+} | {
+delay: components["schemas"]["Millis"];
+} | {
+every: components["schemas"]["Millis"];
+except_in?: null | string | string[];
+only_in?: null | string | string[];
+shift?: null | components["schemas"]["Shift"];
+} | {
+/** @example 0 30 2 * * * */
+cron: string;
+dst?: null | components["schemas"]["Dst"];
+except_in?: null | string | string[];
+only_in?: null | string | string[];
+shift?: null | components["schemas"]["Shift"];
+time_zone?: null | string;
+} | {
+except_in?: null | string | string[];
+only_in?: null | string | string[];
+/** @example R3/2026-01-31T09:00:00+08:00/P1M */
+repeat: string;
+shift?: null | components["schemas"]["Shift"];
+};
+SecretView: {
+changed_at: components["schemas"]["Timestamp"];
+hosts?: string[];
+name: string;
+old_until?: null | components["schemas"]["Timestamp"];
+};
+Session: {
+authentication: boolean;
+name: string;
+node: components["schemas"]["NodeId"];
+permissions: components["schemas"]["Right"][];
+};
+ShardMap: {
+owners: components["schemas"]["NodeId"][];
+};
+/** @enum {string} */
+Shift: "next" | "previous";
+Signal: {
+/** @default null */
+fail_unless?: string | null;
+/** @default false */
+not_by_starter?: boolean;
+};
+SignalRequest: {
+/** @default null */
+output?: null | components["schemas"]["Json"];
+};
+Step: {
+/** @default null */
+concurrency?: null | components["schemas"]["Concurrency"];
+/** @default null */
+for_each?: null | components["schemas"]["ForEach"];
+/** @default null */
+if?: string | null;
+/** @default all */
+join?: components["schemas"]["Join"];
+/** @default [] */
+needs?: string[];
+/** @default false */
+optional?: boolean;
+/**
+* Format: int32
+* @default null
+*/
+priority?: number | null;
+/** @default null */
+rate_limit?: null | components["schemas"]["RateLimit"];
+/** @default null */
+retry?: null | components["schemas"]["Retry"];
+/** @default null */
+signal?: null | components["schemas"]["Signal"];
+/** @default null */
+sleep?: null | components["schemas"]["Millis"];
+/** @default null */
+target?: null | components["schemas"]["Target"];
+/** @default null */
+task?: string | null;
+/** @default null */
+timeout?: null | components["schemas"]["Millis"];
+/** @default null */
+undo?: null | components["schemas"]["Undo"];
+/** @default null */
+with?: null | components["schemas"]["Json"];
+};
+StepContext: {
+/** Format: int64 */
+item?: number | null;
+run: components["schemas"]["RunId"];
+step: string;
+task: string;
+undo?: boolean;
+};
+StepCounts: {
+/** Format: int64 */
+blocked?: number;
+/** Format: int64 */
+cancelled?: number;
+/** Format: int64 */
+failed?: number;
+/** Format: int64 */
+running?: number;
+/** Format: int64 */
+skipped?: number;
+/** Format: int64 */
+succeeded?: number;
+/** Format: int64 */
+total: number;
+/** Format: int64 */
+waiting?: number;
+};
+StepDefaults: {
+/** @default null */
+concurrency?: null | components["schemas"]["Concurrency"];
+/**
+* Format: int32
+* @default null
+*/
+priority?: number | null;
+/** @default null */
+rate_limit?: null | components["schemas"]["RateLimit"];
+/** @default null */
+retry?: null | components["schemas"]["Retry"];
+/** @default null */
+timeout?: null | components["schemas"]["Millis"];
+};
+/** @enum {string} */
+StepState: "waiting" | "running" | "succeeded" | "failed" | "cancelled" | "skipped" | "blocked";
+StepView: {
+awaits_signal?: boolean;
+finally?: boolean;
+finished_at?: null | components["schemas"]["Timestamp"];
+/** Format: int64 */
+item?: number | null;
+items?: null | components["schemas"]["StepCounts"];
+kept?: boolean;
+needs?: string[];
+optional?: boolean;
+output?: null | components["schemas"]["Json"];
+run?: null | components["schemas"]["RunId"];
+signalled_by?: string | null;
+started_at?: null | components["schemas"]["Timestamp"];
+state: components["schemas"]["StepState"];
+step: string;
+undo?: null | components["schemas"]["StepView"];
+until?: null | components["schemas"]["Timestamp"];
+why?: string | null;
+};
+Tally: {
+/** Format: int64 */
+beyond_window: number;
+/** Format: int64 */
+buffer_full: number;
+/** Format: int64 */
+calendar?: number;
+/** Format: int64 */
+coalesced: number;
+/** Format: int64 */
+deduplicated?: number;
+/** Format: int64 */
+fired: number;
+/** Format: int64 */
+not_started?: number;
+/** Format: int64 */
+overlap: number;
+/** Format: int64 */
+paused: number;
+/** Format: int64 */
+policy_skip: number;
+/** Format: int64 */
+triggered: number;
+};
+Target: {
+http: components["schemas"]["HttpTarget"];
+} | {
+queue: components["schemas"]["QueueTarget"];
+} | {
+exec: components["schemas"]["ExecTarget"];
+} | {
+handler: components["schemas"]["HandlerTarget"];
+} | {
+workflow: components["schemas"]["Workflow"];
+};
+/** @example t81923 */
+TaskId: string;
+/**
+* @example {
+*       "schedules": [
+*         {
+*           "cron": "0 9 * * 1-5",
+*           "time_zone": "Europe/Berlin"
+*         }
+*       ],
+*       "target": {
+*         "http": {
+*           "url": "https://example.com/hook"
+*         }
+*       },
+*       "payload": {
+*         "a": 1
+*       },
+*       "labels": {
+*         "team": "night"
+*       }
+*     }
+*/
+TaskSpec: {
+broadcast?: null | components["schemas"]["Broadcast"];
+callback?: null | components["schemas"]["HttpTarget"];
+catch_up?: components["schemas"]["CatchUp"];
+concurrency?: null | components["schemas"]["Concurrency"];
+/** @example 2h */
+deadline?: null | components["schemas"]["Millis"];
+dedup?: null | components["schemas"]["Dedup"];
+delivery?: components["schemas"]["Delivery"];
+/** @example 2099-01-01T00:00:00Z */
+end_at?: null | components["schemas"]["Timestamp"];
+/** @example 5m */
+jitter?: components["schemas"]["Millis"];
+/** Format: int32 */
+keep_versions?: number | null;
+labels?: {
+[key: string]: string;
+};
+on_end?: string | null;
+on_failure?: string | null;
+on_finish?: components["schemas"]["OnFinish"];
+on_success?: string | null;
+overlap?: components["schemas"]["Overlap"];
+/** Format: int64 */
+pause_on_failure?: number | null;
+payload?: null | components["schemas"]["Json"];
+/** Format: int32 */
+priority?: number;
+rate_limit?: null | components["schemas"]["RateLimit"];
+/** Format: int64 */
+remaining?: number | null;
+retention?: components["schemas"]["Retention"];
+retry?: components["schemas"]["Retry"];
+schedules?: components["schemas"]["Schedule"][];
+/** Format: int32 */
+shards?: number | null;
+/** @example 2026-12-01T09:00:00Z */
+start_at?: null | components["schemas"]["Timestamp"];
+/** @example 10m */
+start_by?: null | components["schemas"]["Millis"];
+success_ratio?: null | components["schemas"]["Ratio"];
+target: components["schemas"]["Target"];
+/** @example 30s */
+timeout?: components["schemas"]["Millis"];
+};
+/** @enum {string} */
+TaskStatus: "active" | "paused" | "finished" | "deleted";
+TaskView: {
+broadcast?: null | components["schemas"]["Broadcast"];
+callback?: null | components["schemas"]["HttpTarget"];
+catch_up?: components["schemas"]["CatchUp"];
+concurrency?: null | components["schemas"]["Concurrency"];
+/** @example 2h */
+deadline?: null | components["schemas"]["Millis"];
+dedup?: null | components["schemas"]["Dedup"];
+delivery?: components["schemas"]["Delivery"];
+/** @example 2099-01-01T00:00:00Z */
+end_at?: null | components["schemas"]["Timestamp"];
+/** @example 5m */
+jitter?: components["schemas"]["Millis"];
+/** Format: int32 */
+keep_versions?: number | null;
+labels?: {
+[key: string]: string;
+};
+on_end?: string | null;
+on_failure?: string | null;
+on_finish?: components["schemas"]["OnFinish"];
+on_success?: string | null;
+overlap?: components["schemas"]["Overlap"];
+/** Format: int64 */
+pause_on_failure?: number | null;
+payload?: null | components["schemas"]["Json"];
+/** Format: int32 */
+priority?: number;
+rate_limit?: null | components["schemas"]["RateLimit"];
+/** Format: int64 */
+remaining?: number | null;
+retention?: components["schemas"]["Retention"];
+retry?: components["schemas"]["Retry"];
+schedules?: components["schemas"]["Schedule"][];
+/** Format: int32 */
+shards?: number | null;
+/** @example 2026-12-01T09:00:00Z */
+start_at?: null | components["schemas"]["Timestamp"];
+/** @example 10m */
+start_by?: null | components["schemas"]["Millis"];
+success_ratio?: null | components["schemas"]["Ratio"];
+target: components["schemas"]["Target"];
+/** @example 30s */
+timeout?: components["schemas"]["Millis"];
+created_at: components["schemas"]["Timestamp"];
+decided_until?: null | components["schemas"]["Timestamp"];
+id: components["schemas"]["TaskId"];
+name: string;
+namespace: string;
+next?: null | components["schemas"]["NextView"];
+problem?: string | null;
+/** Format: int64 */
+remaining_fires?: number | null;
+state: components["schemas"]["TaskStatus"];
+status?: null | components["schemas"]["ResultsView"];
+tally: components["schemas"]["Tally"];
+updated_at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+version: number;
+};
+TaskWritten: {
+change: components["schemas"]["Change"];
+fired?: boolean | null;
+id: components["schemas"]["TaskId"];
+live_runs?: components["schemas"]["RunId"][];
+name: string;
+namespace: string;
+next?: null | components["schemas"]["NextView"];
+state: components["schemas"]["TaskStatus"];
+/** Format: int64 */
+version: number;
+warnings?: components["schemas"]["Warning"][];
+};
+TimeWindow: {
+from: components["schemas"]["Timestamp"];
+until: components["schemas"]["Timestamp"];
+};
+/**
+* Format: date-time
+* @example 2026-12-01T09:00:00Z
+*/
+Timestamp: string;
+/**
+* Format: int64
+* @example 91234
+*/
+Token: number;
+TokenCreated: {
+created_at: components["schemas"]["Timestamp"];
+created_by: string;
+expires_at?: null | components["schemas"]["Timestamp"];
+grants: components["schemas"]["Grant"][];
+name: string;
+used_at?: null | components["schemas"]["Timestamp"];
+secret: string;
+};
+TokenView: {
+created_at: components["schemas"]["Timestamp"];
+created_by: string;
+expires_at?: null | components["schemas"]["Timestamp"];
+grants: components["schemas"]["Grant"][];
+name: string;
+used_at?: null | components["schemas"]["Timestamp"];
+};
+TransferLeader: {
+to: components["schemas"]["NodeId"];
+};
+TriggerRequest: {
+/** @default null */
+payload?: null | components["schemas"]["Json"];
+};
+Triggered: {
+deduplicated?: boolean;
+/** Format: int64 */
+kept?: number | null;
+occurrence_id: components["schemas"]["OccurrenceId"];
+run: components["schemas"]["RunId"];
+};
+Undo: {
+/** @default null */
+retry?: null | components["schemas"]["Retry"];
+/** @default null */
+target?: null | components["schemas"]["Target"];
+/** @default null */
+task?: string | null;
+/** @default null */
+timeout?: null | components["schemas"]["Millis"];
+/** @default null */
+with?: null | components["schemas"]["Json"];
+};
+VersionInfo: {
+at: components["schemas"]["Timestamp"];
+by?: string | null;
+from?: string | null;
+reason?: string | null;
+/** Format: int64 */
+rollback_of?: number | null;
+/** Format: int64 */
+version: number;
+};
+VersionView: {
+at: components["schemas"]["Timestamp"];
+by?: string | null;
+from?: string | null;
+reason?: string | null;
+/** Format: int64 */
+rollback_of?: number | null;
+/** Format: int64 */
+version: number;
+broadcast?: null | components["schemas"]["Broadcast"];
+callback?: null | components["schemas"]["HttpTarget"];
+catch_up?: components["schemas"]["CatchUp"];
+concurrency?: null | components["schemas"]["Concurrency"];
+/** @example 2h */
+deadline?: null | components["schemas"]["Millis"];
+dedup?: null | components["schemas"]["Dedup"];
+delivery?: components["schemas"]["Delivery"];
+/** @example 2099-01-01T00:00:00Z */
+end_at?: null | components["schemas"]["Timestamp"];
+/** @example 5m */
+jitter?: components["schemas"]["Millis"];
+/** Format: int32 */
+keep_versions?: number | null;
+labels?: {
+[key: string]: string;
+};
+on_end?: string | null;
+on_failure?: string | null;
+on_finish?: components["schemas"]["OnFinish"];
+on_success?: string | null;
+overlap?: components["schemas"]["Overlap"];
+/** Format: int64 */
+pause_on_failure?: number | null;
+payload?: null | components["schemas"]["Json"];
+/** Format: int32 */
+priority?: number;
+rate_limit?: null | components["schemas"]["RateLimit"];
+/** Format: int64 */
+remaining?: number | null;
+retention?: components["schemas"]["Retention"];
+retry?: components["schemas"]["Retry"];
+schedules?: components["schemas"]["Schedule"][];
+/** Format: int32 */
+shards?: number | null;
+/** @example 2026-12-01T09:00:00Z */
+start_at?: null | components["schemas"]["Timestamp"];
+/** @example 10m */
+start_by?: null | components["schemas"]["Millis"];
+success_ratio?: null | components["schemas"]["Ratio"];
+target: components["schemas"]["Target"];
+/** @example 30s */
+timeout?: components["schemas"]["Millis"];
+};
+Warning: {
+code: string;
+field?: string | null;
+message: string;
+};
+Whoami: {
+expires_at?: null | components["schemas"]["Timestamp"];
+grants: components["schemas"]["Grant"][];
+name: string;
+};
+/** @enum {string} */
+Why: "finished" | "running" | "retrying" | "earlier_run" | "queue_paused" | "concurrency_reached" | "rate_reached" | "no_workers" | "in_line" | "paused" | "awaiting_signal";
+WhyView: {
+detail: string;
+state: components["schemas"]["RunState"];
+until?: null | components["schemas"]["Timestamp"];
+why: components["schemas"]["Why"];
+};
+/** @enum {string} */
+WorkResult: "succeed" | "fail" | "release" | "decline";
+/** @enum {string} */
+WorkerLife: "alive" | "weak" | "lost";
+/** @enum {string} */
+WorkerOrder: "work" | "pause" | "drain";
+WorkerView: {
+/** Format: int64 */
+capacity?: number | null;
+heard_at: components["schemas"]["Timestamp"];
+labels?: components["schemas"]["BTreeMap"];
+name: string;
+order?: components["schemas"]["WorkerOrder"];
+queues?: string[];
+since: components["schemas"]["Timestamp"];
+state: components["schemas"]["WorkerLife"];
+version?: string | null;
+zone?: string | null;
+};
+Workflow: {
+defaults?: components["schemas"]["StepDefaults"];
+fail_fast?: boolean;
+finally?: {
+[key: string]: components["schemas"]["Step"];
+};
+output?: null | components["schemas"]["Json"];
+/** Format: int64 */
+parallel?: number | null;
+steps: {
+[key: string]: components["schemas"]["Step"];
+};
+};
+/**
+* @example {
+*       "weekdays": [
+*         "mon-fri"
+*       ],
+*       "except_dates": [
+*         "12-25"
+*       ]
+*     }
+*/
+CalendarSpecSentBack: {
+/** @default [] */
+dates?: string[];
+/** @default [] */
+except_dates?: string[];
+/** @default [] */
+hours?: string[];
+/** @default {} */
+labels?: {
+[key: string]: string;
+};
+/** @default null */
+time_zone?: string | null;
+/** @default [] */
+weekdays?: string[];
+/** @default [] */
+windows?: components["schemas"]["TimeWindow"][];
+name?: unknown;
+version?: unknown;
+updated_at?: unknown;
+};
+/**
+* @example {
+*       "schedules": [
+*         {
+*           "cron": "0 9 * * 1-5",
+*           "time_zone": "Europe/Berlin"
+*         }
+*       ],
+*       "target": {
+*         "http": {
+*           "url": "https://example.com/hook"
+*         }
+*       },
+*       "payload": {
+*         "a": 1
+*       },
+*       "labels": {
+*         "team": "night"
+*       }
+*     }
+*/
+TaskSpecSentBack: {
+broadcast?: null | components["schemas"]["Broadcast"];
+callback?: null | components["schemas"]["HttpTarget"];
+catch_up?: components["schemas"]["CatchUp"];
+concurrency?: null | components["schemas"]["Concurrency"];
+/** @example 2h */
+deadline?: null | components["schemas"]["Millis"];
+dedup?: null | components["schemas"]["Dedup"];
+delivery?: components["schemas"]["Delivery"];
+/** @example 2099-01-01T00:00:00Z */
+end_at?: null | components["schemas"]["Timestamp"];
+/** @example 5m */
+jitter?: components["schemas"]["Millis"];
+/** Format: int32 */
+keep_versions?: number | null;
+labels?: {
+[key: string]: string;
+};
+on_end?: string | null;
+on_failure?: string | null;
+on_finish?: components["schemas"]["OnFinish"];
+on_success?: string | null;
+overlap?: components["schemas"]["Overlap"];
+/** Format: int64 */
+pause_on_failure?: number | null;
+payload?: null | components["schemas"]["Json"];
+/** Format: int32 */
+priority?: number;
+rate_limit?: null | components["schemas"]["RateLimit"];
+/** Format: int64 */
+remaining?: number | null;
+retention?: components["schemas"]["Retention"];
+retry?: components["schemas"]["Retry"];
+schedules?: components["schemas"]["Schedule"][];
+/** Format: int32 */
+shards?: number | null;
+/** @example 2026-12-01T09:00:00Z */
+start_at?: null | components["schemas"]["Timestamp"];
+/** @example 10m */
+start_by?: null | components["schemas"]["Millis"];
+success_ratio?: null | components["schemas"]["Ratio"];
+target: components["schemas"]["Target"];
+/** @example 30s */
+timeout?: components["schemas"]["Millis"];
+id?: unknown;
+namespace?: unknown;
+name?: string;
+version?: unknown;
+/** @enum {unknown} */
+state?: "active" | "paused" | "finished";
+created_at?: unknown;
+updated_at?: unknown;
+next?: unknown;
+decided_until?: unknown;
+remaining_fires?: unknown;
+tally?: unknown;
+problem?: unknown;
+status?: unknown;
+};
+QueueSettingsSentBack: {
+/**
+* Format: int64
+* @default null
+*/
+concurrency?: number | null;
+/** @default null */
+lost_after?: null | components["schemas"]["Millis"];
+/** @default false */
+paused?: boolean;
+/** @default null */
+rate?: null | components["schemas"]["Rate"];
+/** @default null */
+retention?: null | components["schemas"]["Millis"];
+/** @default null */
+weak_after?: null | components["schemas"]["Millis"];
+name?: unknown;
+set?: unknown;
+created_at?: unknown;
+waiting?: unknown;
+leased?: unknown;
+oldest_waiting?: unknown;
+};
+PutNamespaceSentBack: {
+/** @default null */
+networks?: null | components["schemas"]["NetworkRules"];
+/** @default null */
+quota?: null | components["schemas"]["Quota"];
+name?: unknown;
+state?: unknown;
+created_at?: unknown;
+tasks?: unknown;
+live_runs?: unknown;
+idempotency_keys?: unknown;
+};
+PutRoleSentBack: {
+more_rights?: components["schemas"]["Right"][];
+rights: components["schemas"]["Right"][];
+tokens_expire_with_maker?: boolean | null;
+name?: unknown;
+built_in?: unknown;
+};
+PurgeRequest: {
+/** @default false */
+dry_run?: boolean;
+/**
+* Format: int32
+* @default 100
+*/
+max?: number;
+/** @default null */
+task?: string | null;
+/** @default null */
+runs?: components["schemas"]["RunId"][] | null;
+};
+};
+responses: never;
+parameters: never;
+requestBodies: never;
+headers: never;
+pathItems: never;
+}
+export type $defs = Record<string, never>;
+export interface operations {
+list_audit: {
+parameters: {
+query?: {
+by?: string;
+namespace?: string;
+to?: string;
+after?: string;
+before?: string;
+refused?: boolean;
+limit?: number;
+page_token?: string;
+consistency?: "linearizable" | "stale";
+};
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["AuditPage"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_cluster: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["ClusterView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_digest: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["DigestView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+transfer_leader: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["TransferLeader"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["ClusterView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_load: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_NodeLoad"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+add_node: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["AddNode"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["ClusterView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+remove_node: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+id: number;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["ClusterView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_shards: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["ShardMap"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_namespaces: {
+parameters: {
+query?: {
+consistency?: "linearizable" | "stale";
+};
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Namespaces"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_namespace: {
+parameters: {
+query?: {
+consistency?: "linearizable" | "stale";
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["NamespaceView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+create_namespace: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: {
+content: {
+"application/json": components["schemas"]["PutNamespaceSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["NamespaceView"];
+};
+};
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["NamespaceView"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_namespace: {
+parameters: {
+query?: {
+force?: boolean;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+beat: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["BeatRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Beaten"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_calendars: {
+parameters: {
+query?: {
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_CalendarView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_calendar: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["CalendarView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_calendar: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["CalendarSpecSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["CalendarWritten"];
+};
+};
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["CalendarWritten"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_calendar: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+claim: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["ClaimRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Claimed"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+complete: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["CompleteRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Completed"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+run_events: {
+parameters: {
+query?: {
+after?: string;
+task?: string;
+state?: "pending" | "running" | "retrying" | "succeeded" | "failed" | "cancelled" | "timed_out" | "missed";
+wait?: string;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunEventPage"];
+};
+};
+410: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+forecast: {
+parameters: {
+query?: {
+within?: string;
+label?: string;
+limit?: number;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Forecast"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_outages: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_Outage"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+preview: {
+parameters: {
+query?: {
+count?: number;
+after?: string;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["TaskSpecSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Preview"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_queues: {
+parameters: {
+query?: {
+include?: "age";
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_QueueView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_queue: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["QueueView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_queue: {
+parameters: {
+query?: {
+set?: string;
+};
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["QueueSettingsSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["QueueView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_queue: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_dead: {
+parameters: {
+query?: {
+task?: string;
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_RunView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+purge_dead: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: {
+content: {
+"application/json": components["schemas"]["PurgeRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["DeadAnswer"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+replay_dead: {
+parameters: {
+query?: never;
+header?: {
+"Idempotency-Key"?: string;
+};
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: {
+content: {
+"application/json": components["schemas"]["DeadRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["DeadAnswer"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_queued: {
+parameters: {
+query?: {
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_RunView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+count_runs: {
+parameters: {
+query?: {
+since?: string;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_RunCounts"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+find_runs: {
+parameters: {
+query?: {
+state?: string;
+since?: string;
+until?: string;
+label?: string;
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_RunView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_run: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+cancel_run: {
+parameters: {
+query?: {
+grace?: string;
+force?: boolean;
+};
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunView"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+run_logs: {
+parameters: {
+query?: {
+attempt?: number;
+from?: number;
+wait?: string;
+};
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunLog"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+run_parts: {
+parameters: {
+query?: {
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_RunView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+pause_run: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+prioritize_run: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["PriorityRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunView"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+resume_run: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+retry_run: {
+parameters: {
+query?: never;
+header?: {
+"Idempotency-Key"?: string;
+};
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: {
+content: {
+"application/json": components["schemas"]["RetryRequest"];
+};
+};
+responses: {
+202: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Triggered"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+retry_run_now: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunView"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_steps: {
+parameters: {
+query?: {
+step?: string;
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_StepView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+signal_step: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+step: string;
+};
+cookie?: never;
+};
+requestBody?: {
+content: {
+"application/json": components["schemas"]["SignalRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["StepView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+why: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["WhyView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_secrets: {
+parameters: {
+query?: {
+consistency?: "linearizable" | "stale";
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_SecretView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_secret: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["PutSecret"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["SecretView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_secret: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_tasks: {
+parameters: {
+query?: {
+prefix?: string;
+state?: "active" | "paused" | "finished";
+due_after?: string;
+due_before?: string;
+search?: string;
+failing?: boolean;
+label?: string;
+limit?: number;
+page_token?: string;
+include?: "status" | "summary";
+consistency?: "linearizable" | "stale";
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_TaskView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+create_task: {
+parameters: {
+query?: never;
+header?: {
+"Idempotency-Key"?: string;
+};
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["TaskSpecSentBack"];
+};
+};
+responses: {
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TaskWritten"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+422: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_task: {
+parameters: {
+query?: {
+include?: "status" | "summary";
+consistency?: "linearizable" | "stale";
+};
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TaskView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_task: {
+parameters: {
+query?: never;
+header?: {
+"If-Match"?: string;
+"If-None-Match"?: "*";
+};
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["TaskSpecSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TaskWritten"];
+};
+};
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TaskWritten"];
+};
+};
+412: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_task: {
+parameters: {
+query?: {
+runs?: "keep" | "cancel";
+};
+header?: {
+"If-Match"?: string;
+};
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TaskWritten"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_backfills: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_BackfillView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+start_backfill: {
+parameters: {
+query?: never;
+header?: {
+"Idempotency-Key"?: string;
+};
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["BackfillRequest"];
+};
+};
+responses: {
+202: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["BackfillView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+preview_backfill: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["BackfillRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["BackfillPreview"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+cancel_backfill: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+backfill: number;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["BackfillView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_ledger: {
+parameters: {
+query?: {
+after?: string;
+before?: string;
+newest_first?: boolean;
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["LedgerView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+pause_task: {
+parameters: {
+query?: never;
+header?: {
+"If-Match"?: string;
+};
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TaskWritten"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_pauses: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_PauseView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+preview_task: {
+parameters: {
+query?: {
+count?: number;
+after?: string;
+};
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Preview"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+resume_task: {
+parameters: {
+query?: {
+skip?: boolean;
+};
+header?: {
+"If-Match"?: string;
+};
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TaskWritten"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+rollback_task: {
+parameters: {
+query?: never;
+header?: {
+"If-Match"?: string;
+};
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["RollbackRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TaskWritten"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+412: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_runs: {
+parameters: {
+query?: {
+state?: "pending" | "running" | "retrying" | "succeeded" | "failed" | "cancelled" | "timed_out" | "missed";
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_RunView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+trigger_task: {
+parameters: {
+query?: never;
+header?: {
+"Idempotency-Key"?: string;
+};
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: {
+content: {
+"application/json": components["schemas"]["TriggerRequest"];
+};
+};
+responses: {
+202: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Triggered"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_versions: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_VersionInfo"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_version: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+version: number;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["VersionView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+create_batch: {
+parameters: {
+query?: {
+mode?: "create" | "upsert" | "dry_run";
+};
+header?: {
+"Idempotency-Key"?: string;
+};
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/x-ndjson": string;
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/x-ndjson": string;
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_workers: {
+parameters: {
+query?: {
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_WorkerView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+drain_worker: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["WorkerView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+pause_worker: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["WorkerView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+resume_worker: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["WorkerView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_roles: {
+parameters: {
+query?: {
+consistency?: "linearizable" | "stale";
+};
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_RoleView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_role: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["PutRoleSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RoleView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_role: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_session: {
+parameters: {
+query?: {
+namespace?: string;
+};
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Session"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+sign_in: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+sign_out: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_tokens: {
+parameters: {
+query?: {
+consistency?: "linearizable" | "stale";
+};
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_TokenView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+create_token: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["CreateToken"];
+};
+};
+responses: {
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TokenCreated"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+revoke_tokens_made_by: {
+parameters: {
+query: {
+made_by: string;
+};
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_TokenView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_token: {
+parameters: {
+query?: {
+consistency?: "linearizable" | "stale";
+};
+header?: never;
+path: {
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TokenView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+revoke_token: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+replace_file_token: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["TokenCreated"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+whoami: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Whoami"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+}

@@ -1,0 +1,48 @@
+<!-- @component A titled section. With `table`, its content has no padding and scrolls sideways if it must. -->
+<script lang="ts">
+  import type { Snippet } from 'svelte';
+
+  type Props = { title: string; hideTitle?: boolean; table?: boolean; actions?: Snippet; children: Snippet };
+  let { title, hideTitle = false, table = false, actions, children }: Props = $props();
+</script>
+
+<section aria-label={title}>
+  <header class={['row', { 'visually-hidden': hideTitle }]}>
+    <h2>{title}</h2>
+    {#if actions}<div class="row">{@render actions()}</div>{/if}
+  </header>
+  <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
+  <div class={[table ? 'table' : 'body stack', { untitled: hideTitle }]} tabindex={table ? 0 : undefined}>
+    {@render children()}
+  </div>
+</section>
+
+<style>
+  section {
+    position: relative;
+    min-width: 0;
+    border: 1px solid var(--border);
+    border-radius: var(--radius);
+    background: var(--surface);
+  }
+
+  header:not(.visually-hidden) {
+    justify-content: space-between;
+    min-height: 46px;
+    padding: 10px 16px 4px;
+  }
+
+  .body {
+    padding: 6px 16px 16px;
+  }
+
+  .body.untitled {
+    padding-top: 16px;
+  }
+
+  .table {
+    position: relative;
+    overflow-x: auto;
+    border-radius: var(--radius);
+  }
+</style>

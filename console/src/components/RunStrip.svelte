@@ -1,0 +1,41 @@
+<!-- @component A task's latest runs, oldest first. Failures are taller, so that color is not the only sign. -->
+<script lang="ts">
+  import type { Schemas } from '../api/client';
+  import { toneOf } from '../format/states';
+  import { sentenceCase } from '../format/text';
+  import { absoluteTime } from '../format/time';
+  import { route } from '../state/route.svelte';
+
+  let { runs = [] }: { runs?: Schemas['RecentRun'][] } = $props();
+</script>
+
+<div>
+  {#each runs.toReversed() as { id, state, scheduled_at } (id)}
+    {const label = $derived(`${sentenceCase(state)}, ${absoluteTime(Date.parse(scheduled_at))}`)}
+    <a href={route.to(['runs', id])} data-tone={toneOf(state)} title={label} aria-label={label} tabindex="-1"></a>
+  {:else}
+    <span class="muted nowrap">No runs</span>
+  {/each}
+</div>
+
+<style>
+  div {
+    display: flex;
+    align-items: center;
+    gap: 2px;
+    height: 21px;
+  }
+
+  a {
+    flex: none;
+    width: 7px;
+    height: 14px;
+    border-radius: 2px;
+    background: var(--tone-mark);
+  }
+
+  a[data-tone='bad'],
+  a:hover {
+    height: 20px;
+  }
+</style>

@@ -1,0 +1,129 @@
+<script lang="ts">
+  import { api, call, type Schemas } from '../../api/client';
+  import Badge from '../../components/Badge.svelte';
+  import Card from '../../components/Card.svelte';
+  import Dialog from '../../components/Dialog.svelte';
+  import Empty from '../../components/Empty.svelte';
+  import Loaded from '../../components/Loaded.svelte';
+  import { LIVE_STATES } from '../../format/states';
+  import { count } from '../../format/text';
+  import { Live } from '../../state/live.svelte';
+  import { route } from '../../state/route.svelte';
+  import { session } from '../../state/session.svelte';
+
+  const QUOTAS = [
+    ['tasks', 'Tasks'],
+    ['live_runs', 'Live runs'],
+    ['requests_per_second', 'Requests per second'],
+    ['webhooks_in_flight', 'Webhooks in flight'],
+    ['payload_bytes', 'Payload bytes'],
+  ] as const;
+
+  const namespaces = new Live(() => call(api.GET('/v1/namespaces')));
+  let form = $state<{ isNew: boolean; ns: string; quota: Schemas['Quota'] }>();
+  let deleting = $state('');
+
+  async function save({ isNew, ns, quota }: NonNullable<typeof form>): Promise<string> {
+    if (isNew && namespaces.value?.items.some(({ name }) => name === ns))
+      throw new Error(`The namespace ${ns} exists.`);
+    const limits = Object.fromEntries(Object.entries(quota).filter(([, limit]) => typeof limit === 'number'));
+    await call(api.PUT('/v1/namespaces/{ns}', { params: { path: { ns } }, body: { quota: limits } }));
+    return isNew ? `Created ${ns}.` : `Saved the quotas of ${ns}.`;
+  }
+
+  async function remove(): Promise<string> {
+    await call(api.DELETE('/v1/namespaces/{ns}', { params: { path: { ns: deleting } } }));
+    return `Deleted ${deleting}.`;
+  }
+</script>
+
+{#snippet usage(used: number, limit: number | null | undefined, href: string)}
+  <td class="number">
+    <a {href}>{count(used)}</a>{#if typeof limit === 'number'}<span class="muted">&nbsp;of {count(limit)}</span>{/if}
+  </td>
+{/snippet}
+
+<Card title="Namespaces and quotas" table>
+  {#snippet actions()}
+    {#if session.may('namespaces')}
+      <button class="small" onclick={() => (form = { isNew: true, ns: '', quota: {} })}>New namespace</button>
+    {/if}
+  {/snippet}
+  <Loaded data={namespaces}>
+    {#snippet children({ items })}
+      {#if items.length}
+        <table>
+          <thead>
+            <tr>
+              <th>Namespace</th>{#each QUOTAS as [key, title], index (key)}<th
+                  class={['number', { 'wide-only': index > 1 }]}
+                >
+                  {title}
+                </th>{/each}<td></td>
+            </tr>
+          </thead>
+          <tbody>
+            {#each items as { name, state, tasks, live_runs, quota } (name)}
+              <tr>
+                <td class="nowrap">
+                  <a class="strong" href={route.to([], {}, name)}>{name}</a>
+                  {#if state !== 'active'}<Badge {state} />{/if}
+                </td>
+                {@render usage(tasks, quota?.tasks, route.to(['tasks'], {}, name))}
+                {@render usage(live_runs, quota?.live_runs, route.to(['runs'], { state: LIVE_STATES.join() }, name))}
+                {#each QUOTAS.slice(2) as [key] (key)}
+                  {const limit = $derived(quota?.[key])}
+                  <td class="number muted wide-only">{typeof limit === 'number' ? `at most ${count(limit)}` : '–'}</td>
+                {/each}
+                <td class="number">
+                  {#if session.may('namespaces') && state === 'active'}
+                    {#if name !== 'default'}<button class="small danger" onclick={() => (deleting = name)}>
+                        Delete
+                      </button>{/if}
+                    <button class="small" onclick={() => (form = { isNew: false, ns: name, quota: { ...quota } })}>
+                      Edit quotas
+                    </button>
+                  {/if}
+                </td>
+              </tr>
+            {/each}
+          </tbody>
+        </table>
+      {:else}
+        <Empty title="No namespaces">Your token has no permission in any namespace.</Empty>
+      {/if}
+    {/snippet}
+  </Loaded>
+</Card>
+
+{#if form}
+  {const edited = $derived(form)}
+  <Dialog
+    title={form.isNew ? 'New namespace' : `Quotas of ${form.ns}`}
+    action={form.isNew ? 'Create' : 'Save'}
+    submit={() => save(edited)}
+    onclose={() => (form = undefined)}
+  >
+    {#if form.isNew}
+      <label class="field">
+        <span>Name</span><input
+          required
+          pattern="[a-z0-9\-]+"
+          title="Lowercase letters, digits and hyphens"
+          bind:value={form.ns}
+        />
+      </label>
+    {/if}
+    <div class="row">
+      {#each QUOTAS as [key, title] (key)}
+        <label class="field grow">
+          <span>{title}</span><input type="number" min="0" placeholder="no limit" bind:value={form.quota[key]} />
+        </label>
+      {/each}
+    </div>
+  </Dialog>
+{:else if deleting}
+  <Dialog title="Delete {deleting}?" action="Delete" danger submit={remove} onclose={() => (deleting = '')}>
+    <p>Only a namespace without tasks can be deleted here.</p>
+  </Dialog>
+{/if}

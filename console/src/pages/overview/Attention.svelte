@@ -1,0 +1,120 @@
+<script lang="ts">
+  import type { Schemas } from '../../api/client';
+  import Badge from '../../components/Badge.svelte';
+  import Card from '../../components/Card.svelte';
+  import RunStrip from '../../components/RunStrip.svelte';
+  import Text from '../../components/Text.svelte';
+  import Time from '../../components/Time.svelte';
+  import type { Tone } from '../../format/states';
+  import { plural } from '../../format/text';
+  import { explanation } from '../../format/time';
+  import { route } from '../../state/route.svelte';
+  import { SHOWN, type Failing, type Stuck } from './problems';
+
+  type Props = { failing: Failing[]; late?: Schemas['TaskView'][]; stuck?: Stuck[]; nodes?: Schemas['NodeView'][] };
+  let { failing, late = [], stuck = [], nodes = [] }: Props = $props();
+
+  type Problem = {
+    kind: string;
+    tone: Tone;
+    name: string;
+    page: string[];
+    cause: string;
+    at?: string | null;
+    runs?: Schemas['RecentRun'][];
+  };
+
+  const problems: Problem[] = $derived([
+    ...nodes
+      .filter((node) => !node.up && !node.answers)
+      .map(({ id }): Problem => ({
+        kind: 'down',
+        tone: 'bad',
+        name: `Node ${id}`,
+        page: ['cluster'],
+        cause: 'It delivers no runs.',
+      })),
+    ...failing.slice(0, SHOWN).map(({ name, status, error }): Problem => ({
+      kind: 'failing',
+      tone: 'bad',
+      name,
+      page: ['tasks', name],
+      cause: `${plural(status?.consecutive_failures ?? 0, 'failure')} in a row${error ? `: ${error}` : ''}`,
+      at: status?.last_finished_at,
+      runs: status?.recent_runs,
+    })),
+    ...late.slice(0, SHOWN).map(({ name, next }): Problem => ({
+      kind: 'late',
+      tone: 'warning',
+      name,
+      page: ['tasks', name],
+      cause: 'It is due, and has not fired.',
+      at: next?.due_at,
+    })),
+    ...stuck.slice(0, SHOWN).map(({ id, task, why, fired_at }): Problem => ({
+      kind: 'stuck',
+      tone: 'warning',
+      name: task ?? id,
+      page: ['runs', id],
+      cause: explanation(why ?? ''),
+      at: fired_at,
+    })),
+  ]);
+</script>
+
+{#if problems.length}
+  <Card title="Needs attention">
+    <ul>
+      {#each problems as { kind, tone, name, page, cause, at, runs } (`${kind} ${name} ${page.join()}`)}
+        <li>
+          <span><Badge state={kind} {tone} /></span>
+          <a class="strong" href={route.to(page)}><Text value={name} clip={28} /></a>
+          <span class="muted cause"><Text value={cause} /></span>
+          <span class="wide-only">
+            {#if runs}<RunStrip {runs} />{/if}
+          </span>
+          <span class="muted number wide-only">
+            {#if at}<Time {at} />{/if}
+          </span>
+        </li>
+      {/each}
+    </ul>
+  </Card>
+{:else}
+  <p class="notice strong" data-tone="good">Nothing is failing, late or stuck.</p>
+{/if}
+
+<style>
+  ul {
+    display: grid;
+    grid-template-columns: auto auto minmax(0, 1fr) auto minmax(86px, auto);
+    gap: 0 16px;
+    margin: 0 0 -8px;
+    padding: 0;
+  }
+
+  li {
+    display: grid;
+    grid-column: 1 / -1;
+    grid-template-columns: subgrid;
+    align-items: center;
+    padding-block: 9px;
+    border-top: 1px solid var(--border);
+  }
+
+  .cause {
+    overflow: hidden;
+    text-overflow: ellipsis;
+    white-space: nowrap;
+  }
+
+  @media (max-width: 760px) {
+    ul {
+      grid-template-columns: auto minmax(0, 1fr);
+    }
+
+    .cause {
+      grid-column: 1 / -1;
+    }
+  }
+</style>

@@ -1,0 +1,72 @@
+<script lang="ts">
+  import { RotateCw } from 'lucide';
+
+  import { api, call, type RunPath, type Schemas } from '../../api/client';
+  import Dialog from '../../components/Dialog.svelte';
+  import Icon from '../../components/Icon.svelte';
+  import { isLive } from '../../format/states';
+  import { act } from '../../state/messages.svelte';
+  import { session } from '../../state/session.svelte';
+  import Retry from './Retry.svelte';
+
+  let { path, run }: { path: RunPath; run: Schemas['RunView'] } = $props();
+
+  let dialog = $state<'cancel' | 'priority' | 'retry'>();
+  let priority = $state(0);
+  const onclose = (): void => (dialog = undefined);
+
+  async function send(action: 'cancel' | 'retry-now' | 'pause' | 'resume', result: string): Promise<string> {
+    await call(api.POST(`/v1/namespaces/{ns}/runs/{id}/${action}`, { params: { path } }));
+    return result;
+  }
+
+  async function prioritize(): Promise<string> {
+    await call(api.POST('/v1/namespaces/{ns}/runs/{id}/priority', { params: { path }, body: { priority } }));
+    return `Set the priority to ${priority}.`;
+  }
+</script>
+
+{#if session.may('run') && isLive(run.state)}
+  {#if run.steps}
+    <button
+      onclick={() => act(() => (run.paused ? send('resume', 'Resumed the run.') : send('pause', 'Paused the run.')))}
+    >
+      {run.paused ? 'Resume' : 'Pause'}
+    </button>
+  {:else if run.state !== 'running' && (run.queue || typeof run.priority === 'number')}
+    <button onclick={() => ([dialog, priority] = ['priority', run.priority ?? 0])}>Change priority</button>
+  {/if}
+  {#if run.state === 'retrying'}
+    <button onclick={() => act(() => send('retry-now', 'The next attempt starts now.'))}>Retry now</button>
+  {/if}
+  <button class="danger" onclick={() => (dialog = 'cancel')}>Cancel run</button>
+{:else if session.may('run') && run.task && !run.workflow && !run.part}
+  <button class={{ primary: run.state !== 'succeeded' }} onclick={() => (dialog = 'retry')}>
+    <Icon icon={RotateCw} />Retry
+  </button>
+{/if}
+
+{#if dialog === 'cancel'}
+  <Dialog
+    title="Cancel run {run.id}?"
+    action="Cancel run"
+    danger
+    submit={() => send('cancel', 'Cancelled the run.')}
+    {onclose}
+  >
+    <p>
+      {run.steps
+        ? 'Running steps are stopped, and finished steps are undone if they have an undo.'
+        : 'An attempt that has started is told to stop, and its result is ignored.'}
+    </p>
+  </Dialog>
+{:else if dialog === 'priority'}
+  <Dialog title="Change priority" action="Change" submit={prioritize} {onclose}>
+    <label class="field">
+      <span>Priority</span><input type="number" min="-100" max="100" required bind:value={priority} />
+    </label>
+    <p class="muted">From -100 to 100. Higher priorities start first.</p>
+  </Dialog>
+{:else if dialog === 'retry'}
+  <Retry {path} {run} {onclose} />
+{/if}

@@ -1,0 +1,91 @@
+<script lang="ts">
+  import type { Schemas } from '../../api/client';
+  import Card from '../../components/Card.svelte';
+  import Text from '../../components/Text.svelte';
+  import Time from '../../components/Time.svelte';
+  import { isLive } from '../../format/states';
+  import { duration, runDuration } from '../../format/time';
+  import { route } from '../../state/route.svelte';
+
+  let { run }: { run: Schemas['RunView'] } = $props();
+
+  const related = $derived(
+    Object.entries({
+      'Retry of': [run.retry_of],
+      'Caused by': [run.caused_by],
+      'Followed by': run.followed_by ?? [],
+      'Replaced by': [run.replaced_by],
+      'Part of': [run.part?.of],
+    }).filter(([, ids]) => ids[0]),
+  );
+</script>
+
+<Card title="Summary" hideTitle>
+  <dl class="facts">
+    <div>
+      <dt>{run.backfill ? 'Backfill of' : run.origin === 'manual' ? 'Triggered' : 'Scheduled'}</dt>
+      <dd><Time at={run.scheduled_at} /></dd>
+    </div>
+    {#if run.origin === 'schedule'}
+      <div>
+        <dt>Lateness</dt>
+        <dd>{duration(Date.parse(run.fired_at) - Date.parse(run.due_at))}</dd>
+      </div>
+    {/if}
+    <div>
+      <dt>Duration</dt>
+      <dd>{duration(runDuration(run))}</dd>
+    </div>
+    {#if run.finished_at}<div>
+        <dt>Ended</dt>
+        <dd><Time at={run.finished_at} /></dd>
+      </div>{/if}
+    {#if run.workflow}
+      <div>
+        <dt>Step</dt>
+        <dd>
+          <a href={route.to(['runs', run.workflow.run], { step: run.workflow.step })}>
+            <Text value={run.workflow.step} />
+          </a>
+        </dd>
+      </div>
+    {:else if run.task}
+      <div>
+        <dt>Definition</dt>
+        <dd>
+          <a href={route.to(['tasks', run.task], { tab: 'versions', version: run.version })}>Version {run.version}</a>
+        </dd>
+      </div>
+    {/if}
+    {#if run.queue}<div>
+        <dt>Queue</dt>
+        <dd><a href={route.to(['queues', run.queue])}><Text value={run.queue} /></a></dd>
+      </div>{/if}
+    {#if run.worker}<div>
+        <dt>Worker</dt>
+        <dd><Text value={run.worker} /></dd>
+      </div>{/if}
+    {#if run.node}<div>
+        <dt>Node</dt>
+        <dd>{run.node}</dd>
+      </div>{/if}
+    {#if run.priority}<div>
+        <dt>Priority</dt>
+        <dd>{run.priority}</dd>
+      </div>{/if}
+    {#if run.progress && isLive(run.state)}
+      <div>
+        <dt>Progress</dt>
+        <dd><progress aria-label="Progress" value={run.progress}></progress></dd>
+      </div>
+    {/if}
+    {#each related as [name, ids] (name)}
+      <div>
+        <dt>{name}</dt>
+        <dd class="row">
+          {#each ids as id (id)}<a class="mono" href={route.to(['runs', id ?? ''])}>{id}</a>{/each}
+        </dd>
+      </div>
+    {/each}
+  </dl>
+</Card>

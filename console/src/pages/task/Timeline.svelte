@@ -1,0 +1,133 @@
+<!-- @component A task's occurrences: the next ones, and every past one with its run or the reason why it has none. -->
+<script lang="ts">
+  import { api, call, collect, type NamePath, type Schemas } from '../../api/client';
+  import Badge from '../../components/Badge.svelte';
+  import Card from '../../components/Card.svelte';
+  import Empty from '../../components/Empty.svelte';
+  import Loaded from '../../components/Loaded.svelte';
+  import More, { rowCount } from '../../components/More.svelte';
+  import Time from '../../components/Time.svelte';
+  import { toneOf } from '../../format/states';
+  import { plural, sentenceCase } from '../../format/text';
+  import { absoluteTime } from '../../format/time';
+  import { Live } from '../../state/live.svelte';
+  import { route } from '../../state/route.svelte';
+  import Durations from './Durations.svelte';
+
+  let { path, isPaused }: { path: NamePath; isPaused: boolean } = $props();
+
+  const REASONS: Record<Schemas['Reason'], string> = {
+    overlap: 'An earlier run had not ended.',
+    buffer_full: 'Too many runs were already waiting for an earlier one.',
+    beyond_window: 'The time was missed by more than the catch-up window.',
+    policy_skip: 'The time was missed, and the catch-up policy is skip.',
+    coalesced: 'The time was missed, and the catch-up policy runs only the latest.',
+    paused: 'The task was paused.',
+    deduplicated: 'A run with the same dedup key had fired recently.',
+    not_started: 'No worker or limit let the run start in time.',
+    replaced: 'A later run with the same dedup key replaced it.',
+    calendar: 'A calendar excludes the time.',
+  };
+
+  const ledger = new Live(() =>
+    collect(rowCount(), (page) =>
+      call(
+        api.GET('/v1/namespaces/{ns}/tasks/{name}/ledger', {
+          params: { path, query: { newest_first: true, ...page } },
+        }),
+      ),
+    ),
+  );
+  const upcoming = new Live(() =>
+    call(api.GET('/v1/namespaces/{ns}/tasks/{name}/preview', { params: { path, query: { count: 2 } } })),
+  );
+  const next = $derived(isPaused ? [] : (upcoming.value?.items ?? []));
+
+  const stateOf = (entry: Schemas['LedgerLineView']): string => entry.run_state ?? entry.kind;
+
+  function explain({ reason, backfill, origin }: Schemas['LedgerLineView']): string {
+    if (reason) return REASONS[reason];
+    return backfill ? 'Started by a backfill.' : origin === 'manual' ? 'Triggered.' : '';
+  }
+</script>
+
+<Durations {path} />
+<Card title="Occurrences" table>
+  <Loaded data={ledger}>
+    {#snippet children(list)}
+      {#if list.items.length || next.length}
+        <div class="strip" aria-hidden="true">
+          {#each next.toReversed() as { due_at }, index (index)}
+            <span class="future" title="Due {absoluteTime(Date.parse(due_at))}"></span>
+          {/each}
+          {#each list.items.slice(0, 60) as entry, index (index)}
+            <a
+              href={entry.run ? route.to(['runs', entry.run]) : undefined}
+              tabindex="-1"
+              data-tone={toneOf(stateOf(entry))}
+              class={{ hollow: !entry.run }}
+              title="{sentenceCase(stateOf(entry))}, {absoluteTime(Date.parse(entry.scheduled_at))}. {explain(entry)}"
+            ></a>
+          {/each}
+        </div>
+        <table>
+          <thead><tr><th>Scheduled</th><th>Outcome</th><th>Run</th><th>Why</th></tr></thead>
+          <tbody>
+            {#each next.toReversed() as { scheduled_at }, index (index)}
+              <tr class="muted">
+                <td><Time isNext at={scheduled_at} /></td><td colspan="3"><Badge state="upcoming" /></td>
+              </tr>
+            {/each}
+            {#each list.items as entry, index (index)}
+              <tr>
+                <td><Time at={entry.scheduled_at} /></td>
+                <td><Badge state={stateOf(entry)} /></td>
+                <td>
+                  {#if entry.run}<a class="mono" href={route.to(['runs', entry.run])}>{entry.run}</a>{/if}
+                </td>
+                <td class="muted why">
+                  {explain(entry)}
+                  {#if entry.count > 1}{plural(entry.count, 'occurrence')}, the last <Time at={entry.last} />.{/if}
+                </td>
+              </tr>
+            {/each}
+          </tbody>
+        </table>
+      {:else}
+        <Empty title="No occurrences">Trigger the task, or add a schedule to its definition.</Empty>
+      {/if}
+      <More {list} />
+    {/snippet}
+  </Loaded>
+</Card>
+
+<style>
+  .strip {
+    display: flex;
+    flex-direction: row-reverse;
+    justify-content: left;
+    gap: 3px;
+    padding: 6px 16px 8px;
+  }
+
+  .strip > * {
+    flex: 0 1 16px;
+    height: 26px;
+    border-radius: 4px;
+    background: var(--tone-mark);
+  }
+
+  .strip .hollow,
+  .strip .future {
+    border: 1.5px solid var(--tone-mark);
+    background: none;
+  }
+
+  .strip .future {
+    border-style: dashed;
+  }
+
+  .why {
+    width: 50%;
+  }
+</style>

@@ -1,0 +1,172 @@
+<script lang="ts">
+  import { Plus } from 'lucide';
+
+  import { api, call, collect, nodeTime, repeated, type Page, type Schemas } from '../../api/client';
+  import type { operations } from '../../api/schema';
+  import Bulk from '../../components/Bulk.svelte';
+  import Card from '../../components/Card.svelte';
+  import Choice from '../../components/Choice.svelte';
+  import Empty from '../../components/Empty.svelte';
+  import Filter from '../../components/Filter.svelte';
+  import Icon from '../../components/Icon.svelte';
+  import Labels from '../../components/Labels.svelte';
+  import Loaded from '../../components/Loaded.svelte';
+  import More, { rowCount } from '../../components/More.svelte';
+  import PageHeader from '../../components/PageHeader.svelte';
+  import RunStrip from '../../components/RunStrip.svelte';
+  import TaskBadge from '../../components/TaskBadge.svelte';
+  import Text from '../../components/Text.svelte';
+  import Time from '../../components/Time.svelte';
+  import { DUE_SOON, LATE_AFTER_MS } from '../../format/states';
+  import { count, labelsOf } from '../../format/text';
+  import { parseDuration } from '../../format/time';
+  import { Live } from '../../state/live.svelte';
+  import { route } from '../../state/route.svelte';
+  import { session } from '../../state/session.svelte';
+  import { DELETE, PAUSE, RESUME, TRIGGER, type TaskAction } from './actions';
+  import FirstTask from './FirstTask.svelte';
+
+  type Query = NonNullable<operations['list_tasks']['parameters']['query']>;
+
+  const SHOW = {
+    '': 'All',
+    failing: 'Failing',
+    late: 'Late',
+    due: 'Due soon',
+    active: 'Active',
+    paused: 'Paused',
+    finished: 'Finished',
+  };
+  const MAX_MATCHES = 10_000;
+
+  const ns = route.ns;
+  const search = $derived(route.get('search').trim());
+  const isFiltered = $derived(Boolean(search || route.get('show') || route.get('labels')));
+  const allowed = [TRIGGER, PAUSE, RESUME, DELETE].filter(({ requires }) => session.may(requires));
+  let bulk = $state.raw<TaskAction>();
+
+  function filter(): Query {
+    const dueWithin = (ms: number): Query => ({ state: 'active', due_before: new Date(nodeTime() + ms).toISOString() });
+    const shown: Record<string, Query> = {
+      failing: { failing: true },
+      late: dueWithin(-LATE_AFTER_MS),
+      due: dueWithin(parseDuration(DUE_SOON)),
+      active: { state: 'active' },
+      paused: { state: 'paused' },
+      finished: { state: 'finished' },
+    };
+    return { ...shown[route.get('show')], search: search || undefined, label: repeated(labelsOf(route.get('labels'))) };
+  }
+
+  function pages(query: Query, signal: AbortSignal): (page: Query) => Promise<Page<Schemas['TaskView']>> {
+    return (page) =>
+      call(api.GET('/v1/namespaces/{ns}/tasks', { params: { path: { ns }, query: { ...query, ...page } }, signal }));
+  }
+
+  // Beyond the default, "Show more" also searches further.
+  const found = new Live((signal) =>
+    collect(rowCount(), pages({ ...filter(), include: 'summary' }, signal), rowCount() / 5),
+  );
+  // Names that start with the search are found at once, however many tasks there are. They are shown meanwhile.
+  const starting = new Live(
+    async (signal) =>
+      search ? collect(rowCount(), pages({ ...filter(), prefix: search, include: 'summary' }, signal), 1) : undefined,
+    3_600_000,
+  );
+  const shown = $derived(found.loading && !starting.loading && starting.value?.items.length ? starting : found);
+
+  async function findMatches(action: TaskAction, signal: AbortSignal): Promise<string[]> {
+    const { items } = await collect(MAX_MATCHES + 1, pages(filter(), signal), Infinity);
+    if (items.length > MAX_MATCHES) {
+      throw new Error(`More than ${count(MAX_MATCHES)} tasks match. Narrow the filters, or use the command line.`);
+    }
+    return items.filter(({ state }) => state === (action.state ?? state)).map(({ name }) => name);
+  }
+</script>
+
+<PageHeader title="Tasks">
+  {#snippet actions()}
+    {#if session.may('write')}<a class="button primary" href={route.to(['new-task'])}>
+        <Icon icon={Plus} />New task
+      </a>{/if}
+  {/snippet}
+</PageHeader>
+
+<div class="row" role="search">
+  <Filter label="Search by name" name="search" grow />
+  <Filter label="Labels" name="labels" placeholder="Labels, such as team=web" />
+  <Choice label="Show" name="show" choices={SHOW} />
+</div>
+
+{#if isFiltered && allowed.length && found.value?.items.length}
+  <div class="row" role="group" aria-label="All matches">
+    <span class="muted">All matches:</span>
+    {#each allowed as action (action.verb)}
+      <button class={['small', { danger: action.danger }]} onclick={() => (bulk = action)}>{action.verb}</button>
+    {/each}
+  </div>
+{/if}
+
+<Card title="Tasks" hideTitle table>
+  <Loaded data={shown}>
+    {#snippet children(list)}
+      {#if list.items.length}
+        <table aria-busy={found.loading}>
+          <thead>
+            <tr>
+              <th>Name</th><th>State</th><th class="wide-only">Schedule</th><th>Next run</th><th class="wide-only">
+                Last results
+              </th>
+            </tr>
+          </thead>
+          <tbody>
+            {#each list.items as task (task.id)}
+              <tr>
+                <td>
+                  <div class="row">
+                    <a class="strong" href={route.to(['tasks', task.name])}><Text value={task.name} clip={36} /></a>
+                    <span class="wide-only"><span class="row"><Labels labels={task.labels} max={2} /></span></span>
+                  </div>
+                </td>
+                <td><TaskBadge {task} /></td>
+                <td class="muted wide-only">
+                  <Text value={task.status?.schedules?.join('; ') ?? 'when triggered'} clip={42} />
+                </td>
+                <td class="next"><Time isNext at={task.state === 'active' ? task.next?.due_at : undefined} /></td>
+                <td class="wide-only"><RunStrip runs={task.status?.recent_runs} /></td>
+              </tr>
+            {/each}
+          </tbody>
+        </table>
+      {:else if list.more}
+        <Empty title="No match so far">The namespace is large. Search further, or by the start of the name.</Empty>
+      {:else if isFiltered}
+        <Empty title="No task matches"><a href={route.to(['tasks'])}>Clear the filters</a></Empty>
+      {:else}
+        <FirstTask />
+      {/if}
+      <More {list} />
+    {/snippet}
+  </Loaded>
+</Card>
+
+{#if bulk}
+  {const action = $derived(bulk)}
+  {const { verb, past, consequence, danger, send } = $derived(action)}
+  <Bulk
+    noun="task"
+    {verb}
+    {past}
+    {consequence}
+    {danger}
+    find={(signal) => findMatches(action, signal)}
+    apply={(name) => send({ path: { ns, name } })}
+    onclose={() => (bulk = undefined)}
+  />
+{/if}
+
+<style>
+  .next {
+    min-width: 120px;
+  }
+</style>

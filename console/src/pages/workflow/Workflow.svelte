@@ -1,0 +1,61 @@
+<!-- @component The steps of a workflow run, as a graph or over time, and the selected step. -->
+<script lang="ts">
+  import { api, call, collect, type RunPath, type Schemas } from '../../api/client';
+  import Card from '../../components/Card.svelte';
+  import Choice from '../../components/Choice.svelte';
+  import Loaded from '../../components/Loaded.svelte';
+  import { count } from '../../format/text';
+  import { Live } from '../../state/live.svelte';
+  import { route } from '../../state/route.svelte';
+  import Gantt from './Gantt.svelte';
+  import Graph from './Graph.svelte';
+  import StepDetail from './StepDetail.svelte';
+  import { mostUrgent, stateOf, toneOfStep } from './steps';
+
+  let { path, run }: { path: RunPath; run: Schemas['RunView'] } = $props();
+
+  // The steps of a finished run no longer change, so they are read one last time.
+  const hasEnded = $derived(!!run.finished_at);
+  let last: { hasEnded: boolean; items: Schemas['StepView'][] } | undefined;
+  const data = new Live(async () => {
+    const wasEnded = hasEnded;
+    if (!last?.hasEnded) {
+      const { items } = await collect(Infinity, (query) =>
+        call(api.GET('/v1/namespaces/{ns}/runs/{id}/steps', { params: { path, query } })),
+      );
+      last = { hasEnded: wasEnded, items };
+    }
+    return last.items;
+  }, 1500);
+
+  const steps = $derived(data.value ?? []);
+  const selected = $derived(steps.find(({ step }) => step === route.get('step')) ?? mostUrgent(steps));
+  const states = $derived(
+    [...new Set(steps.map(stateOf))].map((state) => steps.filter((step) => stateOf(step) === state)),
+  );
+</script>
+
+<Card title="Steps">
+  {#snippet actions()}
+    {#each states as group (group[0]?.step)}
+      {#if group[0]}
+        {const state = $derived(stateOf(group[0]))}
+        <a class="legend" data-tone={toneOfStep(group[0])} href={route.with({ view: 'gantt', state })}>
+          {count(group.length)}
+          {state.replace('_', ' ')}
+        </a>
+      {/if}
+    {/each}
+    <Choice label="View" name="view" choices={{ '': 'Graph', gantt: 'Gantt' }} />
+  {/snippet}
+  <Loaded {data}>
+    {#if route.get('view') === 'gantt'}
+      <Gantt {steps} {run} selected={selected?.step} />
+    {:else if selected}
+      <Graph {steps} selected={selected.step} />
+    {/if}
+  </Loaded>
+</Card>
+{#if selected}
+  {#key selected.step}<StepDetail {path} {run} step={selected} />{/key}
+{/if}

@@ -1,0 +1,156 @@
+import { writeFileSync } from 'node:fs';
+
+import type { Schemas } from './support/cluster';
+import { button, card, confirm, expect, link, rows, test } from './support/fixtures';
+import { QUEUE } from './support/namespace';
+
+test('runs are filtered by state, time and label', async ({ page, ns, open }) => {
+  await ns.put('invoices', { labels: { team: 'billing' } });
+  await ns.put('cleanup');
+  await ns.fail('invoices', 'no printer');
+  await ns.fail('cleanup', 'no disk');
+  await ns.trigger('invoices');
+  await open('runs');
+  await expect(rows(card(page, 'Runs'))).toHaveCount(3);
+  await button(page, 'Failed').click();
+  await expect(rows(card(page, 'Runs'))).toHaveText([/no disk/, /no printer/]);
+  await page.getByLabel('Labels').fill('team=billing');
+  await expect(rows(card(page, 'Runs'))).toHaveText([/no printer/]);
+  await page.getByLabel('Time range').selectOption('Between…');
+  await page.getByLabel('To (local time)').fill('2020-01-01T00:00');
+  await expect(page.getByText('No run matches')).toBeVisible();
+});
+
+test('a waiting run says why, and is prioritized, retried at once, cancelled and retried', async ({
+  page,
+  ns,
+  open,
+}) => {
+  await ns.put('job', { retry: { max_attempts: 3, initial: '1h', max: '1h' }, payload: { n: 1 } });
+  await ns.send('PUT', 'queues/jobs', { paused: true });
+  const id = await ns.trigger('job');
+  await open(`runs/${id}`);
+  await expect(page.getByRole('main')).toContainText('is paused');
+  await button(page, 'Change priority').click();
+  await page.getByRole('spinbutton').fill('42');
+  await confirm(page, 'Change');
+  expect((await ns.run(id)).priority).toBe(42);
+
+  await ns.send('PUT', 'queues/jobs', {});
+  await ns.work({ result: 'fail', error: 'no connection' });
+  await expect(rows(card(page, 'Attempts'))).toContainText('no connection');
+  await button(page, 'Retry now').click();
+  await expect.poll(async () => (await ns.run(id)).state).not.toBe('retrying');
+  await button(page, 'Cancel run').click();
+  await confirm(page, 'Cancel run');
+  await button(page, 'Retry').click();
+  await page.getByLabel('Payload').fill('{"n": 2}');
+  await confirm(page, 'Retry');
+  const retried = await ns.work({ output: 'done' });
+  expect(await ns.run(retried)).toMatchObject({ retry_of: id, payload: { n: 2 } });
+  await expect(card(page, 'Output')).toContainText('done');
+});
+
+test("a command's output appears while it runs", async ({ page, cluster, ns, open }) => {
+  const script = `printf '\\033[31mfirst\\033[0m\\n'; until [ -e "$1" ]; do sleep 0.1; done; echo second >&2`;
+  await ns.put('command', {
+    target: { exec: { shell: true, argv: [script, cluster.file('continue')] } },
+    timeout: '5m',
+  });
+  await open(`runs/${await ns.trigger('command')}`);
+  await expect(page.getByRole('log')).toHaveText('first');
+  writeFileSync(cluster.file('continue'), '');
+  await expect(page.getByRole('log')).toHaveText('first second');
+});
+
+test('a workflow is paused, approved and retried from a step', async ({ page, ns, open }) => {
+  await ns.putWorkflow('order', {
+    reserve: { target: QUEUE },
+    approve: { needs: ['reserve'], signal: { fail_unless: 'output.ok' } },
+    ship: { needs: ['approve'], target: QUEUE },
+  });
+  const id = await ns.trigger('order');
+  await open(`runs/${id}`);
+  const step = (name: RegExp) => card(page, 'Steps').getByRole('button', { name });
+  await expect(step(/^ship Waiting/)).toBeVisible();
+  await button(page, 'Pause').click();
+  await button(page, 'Resume').click();
+  await ns.work({ output: { hold: 7 } });
+  await button(page, 'Reject').click();
+  await confirm(page, 'Reject');
+  await expect(step(/^approve Failed/)).toBeVisible();
+  await step(/^reserve Succeeded/).click();
+  await expect(card(page, 'Step reserve')).toContainText('"hold": 7');
+
+  await step(/^approve Failed/).click();
+  await button(page, 'Retry from this step').click();
+  await confirm(page, 'Retry');
+  await expect(step(/^reserve Succeeded kept/)).toBeVisible();
+  await button(page, 'Approve').click();
+  await confirm(page, 'Approve');
+  await ns.work();
+  await link(page, 'Gantt').click();
+  await expect(step(/Succeeded/)).toHaveText([/reserve/, /approve/, /ship/]);
+});
+
+test('any step of a workflow of 2,000 can be found', async ({ page, ns, open }) => {
+  const needs = (index: number): string[] =>
+    index < 20 ? [] : [`s${index - 20}`, `s${index - (index % 20) - 20 + ((index + 1) % 20)}`];
+  await ns.putWorkflow(
+    'large',
+    Object.fromEntries(
+      Array.from({ length: 2000 }, (_, index) => [`s${index}`, { target: QUEUE, needs: needs(index) }]),
+    ),
+  );
+  const id = await ns.trigger('large');
+  await open(`runs/${id}`);
+  await expect(card(page, 'Steps')).toContainText('of 2,000 steps');
+  await link(page, 'Gantt').click();
+  await page.getByLabel('Search steps').fill('s1999');
+  await page.getByRole('button', { name: /^s1999/ }).click();
+  await link(page, 'Graph').click();
+  await expect(page.getByRole('button', { name: /^s1999/, pressed: true })).toBeInViewport();
+  await expect(link(card(page, 'Step s1999'), 's1979')).toBeVisible();
+  await button(page, 'Cancel run').click();
+  await confirm(page, 'Cancel run');
+  await expect(button(page, 'Retry')).toBeVisible();
+});
+
+test('a queue and a worker are paused and resumed, and the worker is drained', async ({ page, ns, open }) => {
+  await ns.put('job');
+  await ns.send('PUT', 'queues/jobs', { concurrency: 3 });
+  await ns.fail('job', 'no');
+  await ns.trigger('job');
+  await open('queues');
+  await expect(rows(card(page, 'Queues'))).toHaveText(/jobs\s*1\s*0\s*[\d.]+m?s/);
+  const order = async (): Promise<unknown> =>
+    (await ns.send<Schemas['Page_WorkerView']>('GET', 'workers')).items[0]?.order;
+  await button(page, 'Pause').click();
+  await expect.poll(order).toBe('pause');
+  await button(page, 'Resume').click();
+  await expect(button(page, 'Pause')).toBeVisible();
+  await button(page, 'Drain').click();
+  await confirm(page, 'Drain');
+  expect(await order()).toBe('drain');
+
+  await link(page, 'jobs').click();
+  await button(page, 'Pause queue').click();
+  await expect.poll(() => ns.send('GET', 'queues/jobs')).toMatchObject({ paused: true, concurrency: 3 });
+  await button(page, 'Resume queue').click();
+  await expect.poll(() => ns.send('GET', 'queues/jobs')).toMatchObject({ paused: false, concurrency: 3 });
+});
+
+test('dead letters are purged and replayed in bulk', async ({ page, ns, open }) => {
+  await ns.put('job');
+  const [purged, ...replayed] = [await ns.fail('job', 'a'), await ns.fail('job', 'b'), await ns.fail('job', 'c')];
+  await open('queues/jobs?tab=dead_letters');
+  await page.getByLabel(`Select ${purged}`).check();
+  await button(page, 'Purge 1 selected').click();
+  await confirm(page, 'Purge');
+  await button(page, 'Replay all').click();
+  await expect(page.getByRole('dialog', { name: 'Replay 2 dead letters?' })).toBeVisible();
+  await confirm(page, 'Replay');
+  await expect(page.getByText('No dead letters')).toBeVisible();
+  const { items } = await ns.send<Schemas['Page_RunView']>('GET', 'queues/jobs/runs');
+  expect(items.map(({ retry_of }) => retry_of).sort()).toEqual(replayed.sort());
+});
