@@ -143,6 +143,7 @@ fn show_addresses(cluster: &ProcessCluster, receiver: &Receiver, screen: &Screen
         screen.event(format!("node {id}: {}  pid {pid}  log {}", node.api, node.log.display()));
     }
     screen.event(format!("receiver: {}", receiver.url()));
+    screen.event(format!("console: {}/console, and the same on every other node", cluster.urls()[0]));
 }
 
 /// Shows progress until `end`, and meanwhile starts the workflow, and kills and restarts the leader.

@@ -19,6 +19,7 @@ mod validate;
 mod watch;
 mod writes;
 
+use campanile_client::Client;
 use clap::Args;
 
 use super::connection::Connection;
@@ -43,6 +44,14 @@ pub struct Apply {
     /// Keep running, and apply the files whenever they change
     #[arg(long)]
     watch: bool,
+}
+
+/// Applies the definitions in `text`, as if a file with this name had them. Prints nothing.
+pub async fn apply_text(client: &Client, name: &str, text: &str) -> Result<(), Failure> {
+    let file = sources::File { path: name.into(), content: Ok(text.into()) };
+    let options = SetOptions { set: None, prune: false, force: false };
+    let plan = Plan::make(client, Definitions::parse(&[file]), &options, Purpose::Apply).await?;
+    execute::execute(client, &plan, &options, &mut execute::Report::default()).await
 }
 
 impl Apply {

@@ -1,5 +1,7 @@
 //! The `dev` command: a local cluster of child processes, for development.
 
+mod sample;
+
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -29,6 +31,10 @@ pub struct Dev {
     /// Turn on authentication and TLS, as `campanile init` sets them up
     #[arg(long)]
     secure: bool,
+    /// Load sample tasks and run a worker for them, to try the console
+    #[arg(long)]
+    sample: bool,
+
     /// Flags of `serve` to pass to every node, such as --exec-allow='/bin/*'
     #[arg(last = true, value_name = "SETTING")]
     settings: Vec<String>,
@@ -38,6 +44,8 @@ pub struct Dev {
 #[derive(Debug, Serialize)]
 struct DevCluster {
     endpoints: Vec<String>,
+    /// The address of the web console.
+    console: String,
     directory: PathBuf,
     /// With `--secure`, the directory that holds the CA certificate and the admin token.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,9 +71,13 @@ impl Dev {
             };
             let running = DevCluster {
                 endpoints: cluster.urls(),
+                console: format!("{}/console", cluster.urls()[0]),
                 keys: cluster.keys_dir(),
                 directory: cluster.directory().to_owned(),
             };
+            if self.sample {
+                sample::start(&cluster.client().map_err(to_failure)?).await?;
+            }
             output.print(&running, describe)?;
             output.flush()?;
             output.note("press Ctrl-C to stop the nodes");
@@ -91,6 +103,7 @@ fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
 fn describe(running: &DevCluster) -> String {
     key_values(vec![
         ("endpoints", running.endpoints.join(" ")),
+        ("console", running.console.clone()),
         ("data and logs", running.directory.display().to_string()),
         ("first run", running.keys.as_ref().map(|keys| export_command(keys)).unwrap_or_default()),
         ("try", format!("campanile --endpoint {} cluster status", running.endpoints.join(","))),

@@ -18,7 +18,7 @@ use super::writes;
 const CONCURRENT_DELETES: usize = 16;
 
 #[derive(Default, Serialize)]
-struct Report {
+pub struct Report {
     changes: Vec<Step>,
     created: usize,
     updated: usize,
@@ -80,7 +80,7 @@ pub async fn apply(
     result
 }
 
-async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report: &mut Report) -> Result<(), Failure> {
+pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report: &mut Report) -> Result<(), Failure> {
     let Definitions { queues, calendars, tasks, .. } = &plan.definitions;
     let (deletions, writes): (Vec<&Step>, Vec<&Step>) =
         plan.steps.iter().partition(|step| step.action == Action::Delete);
