@@ -89,7 +89,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 69] = [
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 58] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 60] = [
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "step", "workflow workload"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "limit", "workflow workload"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "page_token", "workflow workload"),
@@ -146,6 +146,8 @@ const UNPLANNED_PARAMETERS: [(&str, &str, &str); 58] = [
     ("get /v1/namespaces/{ns}/tasks", "failing", "tested with real processes"),
     ("get /v1/namespaces/{ns}/tasks", "include", "tested with real processes"),
     ("get /v1/namespaces/{ns}/tasks/{name}", "include", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/ledger", "newest_first", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/queues", "include", "route not planned"),
     ("post /v1/namespaces/{ns}/tasks:batch", "mode", "tested with real processes"),
     ("put /v1/namespaces/{ns}/queues/{name}", "set", "calendar workload"),
 ];
