@@ -80,8 +80,9 @@ pub fn router(state: ApiState) -> Router {
     let router = routes::bind(routes::router(), &op::GET_OPENAPI, openapi::document);
     let router = routes::bind(router, &op::GET_ERROR_PAGE, openapi::error_page)
         .layer(from_fn_with_state(api.clone(), auth_layer::authorize_request));
+    // `merge` keeps the fallback of its argument, and the API's answers unknown paths with a problem.
     #[cfg(feature = "console")]
-    let router = router.merge(super::console::router());
+    let router = super::console::router().merge(router);
     router.layer(from_fn_with_state(api.clone(), measure)).with_state(api)
 }
 
