@@ -120,14 +120,14 @@
   .map {
     display: flex;
     flex-wrap: wrap;
-    gap: 2px;
+    gap: 1px;
     cursor: pointer;
   }
 
   .map span {
-    width: 8px;
-    height: 8px;
-    border-radius: 2px;
+    width: 6px;
+    height: 6px;
+    border-radius: 1px;
     background: var(--tone-mark);
   }
 
