@@ -236,3 +236,25 @@ class ByLabel(FindCase):
         result = run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", token, "task", "pause", *self.LABELS, "-y"])
         self.assertEqual((result.returncode, result.stdout), (1, "paused 0 of 25 tasks\n"))
         self.assertRegex(result.stderr, r"(?s)could not pause 25 of 25 tasks\n  task-00: .*and 5 more")
+
+
+class Lists(FindCase):
+    def setUp(self):
+        super().setUp()
+        self.start()
+        self.put("job", retry=ONCE, schedules=YEARLY)
+
+    def test_the_ledger_pages_newest_first(self):
+        runs, found, token = [self.node.trigger(DEFAULT, "job") for _ in range(5)], [], ""
+        while token is not None:
+            page = self.node.get(f"{DEFAULT}/tasks/job/ledger?newest_first=true&limit=2{token}")
+            found += [entry["run"] for entry in page["items"]]
+            token = f"&page_token={page['next_page_token']}" if "next_page_token" in page else None
+        self.assertEqual(found, runs[::-1])
+
+    def test_a_queue_names_its_oldest_waiting_run_only_when_asked(self):
+        waiting = [self.node.trigger(DEFAULT, "job") for _ in range(3)]
+        wait_for("a run", lambda: self.node.claim(DEFAULT, "q", "w"))
+        queues = {queue["name"]: queue for queue in self.node.get(f"{DEFAULT}/queues?include=age")["items"]}
+        self.assertEqual(queues["q"]["oldest_waiting"], self.node.get(f"{DEFAULT}/runs/{waiting[1]}")["fired_at"])
+        self.assertNotIn("oldest_waiting", json.dumps(self.node.get(f"{DEFAULT}/queues")))
