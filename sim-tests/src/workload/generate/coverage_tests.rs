@@ -89,12 +89,13 @@ const UNPLANNED_ROUTES: [(&str, &str); 69] = [
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 60] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 61] = [
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "step", "workflow workload"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "limit", "workflow workload"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "page_token", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/cancel", "force", "workflow workload"),
     ("delete /v1/tokens", "made_by", "route not planned"),
+    ("get /v1/session", "namespace", "route not planned"),
     ("get /v1/namespaces/{ns}/runs/{id}/logs", "attempt", "route not planned"),
     ("post /v1/namespaces/{ns}/tasks/{name}/resume", "skip", "tested with real processes"),
     ("get /v1/namespaces/{ns}/secrets", "consistency", "route not planned"),
