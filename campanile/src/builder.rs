@@ -74,6 +74,8 @@ pub struct NodeBuilder {
 impl Default for NodeBuilder {
     fn default() -> Self {
         let config = NodeConfig::new(ReplicaConfig::new(NodeId(1), BTreeMap::new(), String::new(), String::new()));
+        #[cfg(any(feature = "amqp", feature = "kafka", feature = "mqtt", feature = "nats"))]
+        let config = NodeConfig { connector: Some(std::sync::Arc::new(campanile_connectors::Connectors)), ..config };
         Self { id: NodeId(1), data: None, peers: BTreeMap::new(), listen: Listen::None, clock: Clock::system(), config }
     }
 }

@@ -119,6 +119,7 @@ fn commands_config(config: &ServeConfig) -> Result<Option<CommandsConfig>, Serve
 
 fn node_config(config: ServeConfig, commands: Option<CommandsConfig>, keys: &Keys, proxies: Proxies) -> NodeConfig {
     NodeConfig {
+        connector: Some(std::sync::Arc::new(campanile_connectors::Connectors)),
         trusted_proxies: config.trusted_proxies,
         listen: Some(config.listen),
         tls: keys.api.clone(),

@@ -15,13 +15,16 @@ pub use base::json::Json;
 pub use base::ratio::Ratio;
 pub use base::time::{Millis, ParseTimeError, Timestamp};
 pub use base::{json, limits, text};
+pub use spec::broker::*;
 pub use spec::calendar::{CalendarRules, CalendarSpec, Shift, TimeWindow};
+pub use spec::event::*;
 pub use spec::flow::{Concurrency, Dedup, DedupMode, RateLimit};
 pub use spec::graph::Graph;
 pub use spec::parts::{Broadcast, Part};
 pub use spec::schedule::{Dst, Schedule};
 pub use spec::target::*;
 pub use spec::task::*;
+pub use spec::trigger::*;
 pub use spec::workflow::*;
 pub use spec::{secrets, templates};
 
@@ -30,6 +33,7 @@ pub use internal::access::{Grant, Right};
 pub use internal::level::Level;
 pub use internal::namespace::{DEFAULT_NAMESPACE, NetworkRules, Quota};
 pub use internal::run::{AttemptRecord, AttemptResult, RunState};
+pub use internal::source::{RejectedMessage, SourcePartition};
 pub use internal::state::{Kind, Reason, Tally, TaskStatus};
 pub use internal::work::{AboutWorker, Labels, QueueSettings, Rate, WorkerOrder};
 pub use internal::workflow::{StepCounts, StepState};
@@ -43,8 +47,8 @@ pub use {
     base::ids::LogPosition,
     deprecated::*,
     internal::{
-        access::*, audit::*, backfill::*, calendar::*, codec, command::*, history::*, namespace::*, run::*, secret::*,
-        state::*, tokens::*, work::*, workflow::*,
+        access::*, audit::*, backfill::*, calendar::*, codec, command::*, history::*, inbox::*, namespace::*,
+        own_event::*, run::*, secret::*, source::*, state::*, tokens::*, work::*, workflow::*,
     },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},

@@ -6,6 +6,7 @@
 
 #![cfg_attr(madsim, allow(clippy::useless_conversion, reason = "tokio's instant and std's are one type under madsim"))]
 
+pub mod broker;
 pub mod clock;
 mod hyper_io;
 #[cfg(madsim)]

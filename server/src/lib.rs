@@ -5,7 +5,9 @@
 
 mod auth;
 mod background;
+mod brokers;
 mod capture;
+mod cloudevents;
 mod commands;
 mod definition;
 mod delivery;
@@ -15,6 +17,7 @@ mod error;
 mod events;
 mod executor;
 mod expression;
+mod inbox;
 mod node;
 mod output;
 mod policy;
@@ -32,7 +35,7 @@ mod workflows;
 pub use auth::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
 pub use campanile_runner::Rules;
 pub use definition::json_errors::humanize;
-pub use definition::unify_urls;
+pub use definition::{check_broker, check_hook, check_source, unify_urls};
 pub use egress::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
 pub use executor::{CommandsConfig, HandlerContext, HandlerError, Handlers};
 pub use node::bind_check::{Exposed, Port, Ports};

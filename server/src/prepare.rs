@@ -181,6 +181,8 @@ impl Preparer {
             | Command::StartBackfill(_)
             | Command::CancelBackfill { .. }
             | Command::AddQueueToSet { .. }
+            | Command::EventAction { .. }
+            | Command::SetBroker { .. }
             | Command::ReplaceFileToken { .. }
             | node_commands!() => Ok(()),
         }

@@ -19,6 +19,7 @@ fn create(name: &str, schedule: Schedule) -> Command {
         follow_redirects: false,
         reach_denied: false,
         capture: false,
+        format: Default::default(),
     };
     Command::PutTask(Box::new(PutTask {
         task: TaskName { namespace: "default".into(), name: name.into() },

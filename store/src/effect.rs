@@ -58,6 +58,10 @@ pub enum Effect {
     EvaluationNeeded { run: RunId },
     /// The leader has a backfill to advance, tasks to re-arm or runs to index.
     BackgroundWork,
+    /// A namespace's inbox has changed, so the leader may have events to match or to remove.
+    InboxChanged { namespace: String },
+    /// A source or a broker was written or deleted.
+    SourcesChanged,
 }
 
 #[cfg(madsim)]
@@ -84,7 +88,7 @@ impl Effect {
             Self::NodeFenced { node, fence } => Hint::NodeFenced(*node, *fence),
             Self::ShardsMoved => Hint::ShardsMoved,
             Self::EvaluationNeeded { .. } => Hint::EvaluationNeeded,
-            Self::BackgroundWork => Hint::BackgroundWork,
+            Self::BackgroundWork | Self::InboxChanged { .. } | Self::SourcesChanged => Hint::BackgroundWork,
         }
     }
 }

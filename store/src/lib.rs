@@ -34,7 +34,7 @@ pub use digest::Digest;
 pub use effect::{Effect, Effects, RunChange, TaskTimer};
 pub use error::{StoreError, StoreResult};
 pub use schema::TimerRow;
-pub use schema::{BackfillTimer, PendingRearm, RunBlob, TimerKey};
+pub use schema::{BackfillTimer, Candidates, NamedRow, PendingRearm, RunBlob, TimerKey};
 pub use snapshot::{IncomingSnapshot, Manifest, ManifestFile, ReceivedSnapshot, Snapshot};
 pub use store::Store;
 pub use view::Claimable;

@@ -25,7 +25,7 @@ pub fn run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
 pub fn live_runs_of(read: &dyn Read, task: &TaskState, max: usize) -> StoreResult<Vec<RunId>> {
     let ledger_runs = schema::newest_ledger_rows(read, task.id).filter_map(|row| match row {
         Ok((_, LedgerRow::Fired { run })) => Some(Ok(run)),
-        Ok((_, LedgerRow::Range { .. })) => None,
+        Ok((_, LedgerRow::Range { .. } | LedgerRow::Unfired { .. })) => None,
         Err(error) => Some(Err(error)),
     });
     let one_shot_run = task.one_shot_run.map(|(_, run)| Ok(run));

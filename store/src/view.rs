@@ -3,6 +3,7 @@
 mod backfills;
 mod calendars;
 mod claimable;
+mod events;
 mod history;
 #[cfg(any(test, madsim))]
 mod integrity;

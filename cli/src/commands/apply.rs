@@ -13,6 +13,7 @@ mod export;
 mod faults;
 mod plan;
 mod rehearsal;
+mod resources;
 mod schema;
 mod sources;
 mod validate;

@@ -22,6 +22,7 @@ mod calendars;
 mod file;
 mod flow;
 mod target;
+mod triggers;
 
 use calendars::CalendarFlags;
 pub use file::{FileTask, read_tasks};
@@ -73,6 +74,8 @@ struct Flags {
     repeat: Vec<String>,
     #[command(flatten)]
     calendars: CalendarFlags,
+    #[command(flatten)]
+    triggers: triggers::TriggerFlags,
     #[command(flatten)]
     target: TargetFlags,
     /// JSON payload of each run
@@ -127,7 +130,7 @@ struct Flags {
     /// How many versions the task's history keeps, from 1 to 100 [default: 20]
     #[arg(long, value_name = "COUNT")]
     keep_versions: Option<u32>,
-    /// Remove a field: cron, at, delay, every, repeat, only-in, except-in, shift, payload, label.KEY, header.NAME,
+    /// Remove a field: cron, at, delay, every, repeat, only-in, except-in, shift, on, if, payload, label.KEY, header.NAME,
     /// signing-secret, follow-redirects, allow-denied-networks, capture, fair-key, worker-label.KEY, arg, env.NAME,
     /// cwd, user, deadline, start-at, end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by,
     /// shards, broadcast, success-ratio, on-success, on-failure, on-end, callback or keep-versions; repeatable
@@ -145,7 +148,7 @@ impl Definition {
             (Some(file), _) => self.only_task(file)?.spec.clone(),
             (None, Some(target)) => TaskSpec::new(Vec::new(), target),
             (None, None) => {
-                let message = "a task needs a target: give --url, --queue, --exec, --shell or --handler, or a definition with --file";
+                let message = "a task needs a target: give --url, --queue, --exec, --shell, --handler or --broker, or a definition with --file";
                 return Err(Failure::usage(message));
             }
         };
@@ -234,6 +237,7 @@ impl Flags {
         replace(&mut spec.schedules, self.repeat.into_iter().map(Schedule::Repeat).collect(), &calendars);
         self.calendars.apply_to(&mut spec.schedules)?;
 
+        self.triggers.apply_to(&mut spec.triggers)?;
         self.target.apply_to(&mut spec)?;
         if spec.target.workflow().is_some() && (self.timeout.is_some() || self.max_attempts.is_some()) {
             let why = "a workflow has no --timeout or --max-attempts: use --deadline, or set them for its steps";
@@ -332,6 +336,7 @@ fn remove(field: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
             target::remove(&field, &mut spec.target)
                 || flow::remove(&field, spec)
                 || calendars::remove(&field, &mut spec.schedules)
+                || triggers::remove(&field, &mut spec.triggers)
                 || remove_optional(&field, spec)
                 || spec.schedules.extract_if(.., |schedule| kind(schedule) == field).count() > 0
         }

@@ -1,5 +1,7 @@
 //! The `doctor` command: checks a cluster and each of its nodes, and reports problems, warnings and notes.
 
+mod events;
+
 use campanile_client::Client;
 use campanile_model::api::ClusterView;
 use campanile_model::{Level, Millis, NodeId, Timestamp};
@@ -68,6 +70,9 @@ pub async fn run(connection: &Connection, client: &Client, output: &mut Output) 
                 findings.push(warning(Some(node.id), message));
             }
         }
+    }
+    if cluster.leader.is_some() {
+        findings.extend(events::check_sources(client, Clock::system().now()).await);
     }
     findings.extend(checks.join_all().await.into_iter().flatten());
     findings.sort_by_key(|finding| (finding.severity, finding.node));
@@ -164,6 +169,13 @@ fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
                 let message =
                     "the node keeps the previous content, and its next start will fail. Its log has the cause";
                 findings.push(problem(id, format!("cannot use the file {:?}: {message}", label_value(labels))));
+            }
+            ("events_dropped_total", labels) if value > 0.0 => {
+                let message = "its inbox or its quota of pending events was full";
+                findings.push(warning(
+                    id,
+                    format!("namespace {} has dropped {value} events: {message}", label_value(labels)),
+                ));
             }
             ("issuer_keys_missing", labels) => {
                 let message = "it rejects that issuer's tokens. Its log has the cause";

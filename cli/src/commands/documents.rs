@@ -71,7 +71,7 @@ fn parse(name: &str, text: String) -> Result<Vec<Document>, Failure> {
 }
 
 /// Parses a file, which may be empty, in the format that its extension names. Any other file is JSON if it starts with
-/// a bracket, and otherwise YAML. Returns the documents that can be read, and the errors.
+/// a bracket and has no `---` line, and otherwise YAML. Returns the documents that can be read, and the errors.
 pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Failure>) {
     let mut errors = Vec::new();
     let mut file = File { name: name.to_owned(), line_starts: line_starts(&text), text, converted: None };
@@ -80,7 +80,7 @@ pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Failure>) {
         Some("toml") => (Some(from_toml::parse(&file.text)), "TOML"),
         Some("yaml" | "yml") => (Some(from_yaml::parse(&file.text, &mut errors)), "YAML"),
         Some("json") => (None, "JSON"),
-        _ if file.text.trim_start().starts_with(['{', '[']) => {
+        _ if file.text.trim_start().starts_with(['{', '[']) && !file.text.lines().any(|line| line == "---") => {
             (None, "JSON (only files named *.toml are read as TOML)")
         }
         _ => (Some(from_yaml::parse(&file.text, &mut errors)), "YAML (only files named *.toml are read as TOML)"),

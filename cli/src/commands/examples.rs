@@ -174,6 +174,22 @@ pub const CALENDAR: &str = "Examples:
   campanile calendar put holidays --ical holidays.ics
   campanile calendar put freeze --window 2027-03-01T18:00:00Z/2027-03-02T06:00:00Z";
 
+pub const EVENT: &str = "Examples:
+  campanile event send shop.order.placed --data '{\"id\": 17, \"total\": 1200}'
+  campanile event send --file events.jsonl
+  campanile event tail --type 'shop.*'";
+
+pub const HOOK: &str = "Examples:
+  campanile hook put github --type github.delivery --scheme github --secret github-hook";
+
+pub const BROKER: &str = "Examples:
+  campanile broker put bus --url nats://bus.example:4222
+  campanile broker put rabbit --url amqps://mq.example --username jobs --password-secret rabbit --allow shop,billing";
+
+pub const SOURCE: &str = "Examples:
+  campanile source put orders --broker bus --topic orders.placed --type shop.order.placed
+  campanile source show orders";
+
 pub const IMPORT_CRONJOB: &str = "Examples:
   campanile import cronjob cronjobs.yaml --output tasks
   campanile import cronjob cronjobs.yaml --queue jobs --tz Europe/Berlin";

@@ -180,6 +180,7 @@ fn summarize(step: &Step) -> String {
         step.task.as_ref().map(|task| format!("task {task}")),
         step.sleep.map(|sleep| format!("sleep {sleep}")),
         step.signal.as_ref().map(|_| "signal".to_owned()),
+        step.event.as_ref().map(|event| format!("event {}", event.kind)),
         join,
         step.condition.as_ref().map(|condition| format!("if {}", condition.trim())),
         step.for_each.as_ref().map(|_| "for each".to_owned()),
@@ -231,6 +232,7 @@ pub fn target_of(target: &Target) -> String {
         Target::Queue(queue) => format!("queue {}", queue.name),
         Target::Exec(exec) => format!("{} {}", if exec.shell { "shell" } else { "exec" }, exec.argv.join(" ")),
         Target::Handler(handler) => format!("handler {}", handler.name),
+        Target::Publish(publish) => format!("publish {} to {}", publish.topic, publish.broker),
         Target::Workflow(workflow) => format!("workflow of {}", count_steps(workflow.steps.len())),
     }
 }

@@ -7,6 +7,7 @@
 mod access;
 mod apply;
 mod bench;
+mod broker;
 mod calendar;
 mod cluster;
 mod connection;
@@ -15,10 +16,12 @@ mod demo;
 mod dev;
 mod doctor;
 mod documents;
+mod event;
 mod examples;
 mod failure;
 mod forecast;
 mod graph;
+mod hook;
 mod ical;
 mod import;
 mod init;
@@ -31,6 +34,7 @@ mod reference;
 mod run;
 mod secret;
 mod serve;
+mod source;
 mod steps;
 mod task;
 mod terminal;
@@ -89,7 +93,7 @@ enum Command {
     /// List the occurrences that are due in the next hours
     #[command(after_help = examples::FORECAST)]
     Forecast(forecast::Forecast),
-    /// Create and update tasks, queues and calendars from files
+    /// Create and update tasks and other definitions from files
     #[command(after_help = examples::APPLY)]
     Apply(apply::Apply),
     /// Show what `apply` would change; exit status 0 if nothing, 1 if something, 2 after an error
@@ -98,7 +102,7 @@ enum Command {
     /// Check definition files; needs no cluster
     #[command(after_help = examples::VALIDATE)]
     Validate(apply::Validate),
-    /// Write the namespace's tasks, queues and calendars as files for `apply`
+    /// Write the namespace's definitions as files for `apply`
     #[command(after_help = examples::EXPORT)]
     Export(apply::Export),
     /// Print the JSON Schema of definition files, for editors
@@ -106,6 +110,18 @@ enum Command {
     /// Manage calendars: the days and windows that schedules keep to or avoid
     #[command(subcommand, after_help = examples::CALENDAR)]
     Calendar(calendar::Calendar),
+    /// Send events, and watch them arrive
+    #[command(subcommand, after_help = examples::EVENT)]
+    Event(event::Event),
+    /// Manage hooks, which turn signed webhooks into events
+    #[command(subcommand, after_help = examples::HOOK)]
+    Hook(hook::Hook),
+    /// Manage the message brokers of the cluster
+    #[command(subcommand, after_help = examples::BROKER)]
+    Broker(broker::Broker),
+    /// Manage sources, which read events from brokers
+    #[command(subcommand, after_help = examples::SOURCE)]
+    Source(source::Source),
     /// Check, draw and run workflows, and steer their runs
     #[command(subcommand)]
     Workflow(workflow::Workflow),
@@ -202,6 +218,10 @@ impl Command {
             Self::Export(export) => connection.block_on(async |client| export.run(client, output).await),
             Self::Schema => apply::print_schema(output),
             Self::Calendar(calendar) => connection.block_on(async |client| calendar.run(client, output).await),
+            Self::Event(event) => connection.block_on(async |client| event.run(client, output).await),
+            Self::Hook(hook) => connection.block_on(async |client| hook.run(client, output).await),
+            Self::Broker(broker) => connection.block_on(async |client| broker.run(client, output).await),
+            Self::Source(source) => connection.block_on(async |client| source.run(client, output).await),
             Self::Workflow(workflow) => workflow.run(connection, output),
             Self::Queue(queue) => connection.block_on(async |client| queue.run(client, output).await),
             Self::Worker(worker) => connection.block_on(async |client| worker.run(client, output).await),

@@ -46,6 +46,15 @@ pub enum Namespace {
         /// Maximum webhooks in flight, across all nodes
         #[arg(long, value_name = "COUNT", value_parser = limit::<u32>)]
         webhooks_in_flight: Option<Limit<u32>>,
+        /// How long events are kept, and duplicates are recognised [default: 1h]
+        #[arg(long, value_name = "SPAN", value_parser = limit::<model::Millis>)]
+        event_window: Option<Limit<model::Millis>>,
+        /// Maximum number of events within the window [default: 10000000]
+        #[arg(long, value_name = "COUNT", value_parser = limit::<u64>)]
+        events: Option<Limit<u64>>,
+        /// Maximum number of delayed matches, and of events that are kept for workflow steps [default: 1000000]
+        #[arg(long, value_name = "COUNT", value_parser = limit::<u64>)]
+        pending_events: Option<Limit<u64>>,
     },
     /// Show or change the networks that a namespace's webhooks may reach, on top of the nodes' configuration. Networks
     /// are added to the current lists, and `none` clears a list
@@ -82,7 +91,17 @@ impl Namespace {
             Self::Show { name } => output.print(&client.get_namespace(&name).await?, show),
             Self::Create { name } => output
                 .print(&client.create_namespace(&name).await?, |namespace| describe(std::slice::from_ref(namespace))),
-            Self::Quota { name, tasks, live_runs, payload_bytes, requests_per_second, webhooks_in_flight } => {
+            Self::Quota {
+                name,
+                tasks,
+                live_runs,
+                payload_bytes,
+                requests_per_second,
+                webhooks_in_flight,
+                event_window,
+                events,
+                pending_events,
+            } => {
                 let current = client.get_namespace(&name).await?;
                 let old_quota = current.quota.unwrap_or_default();
                 let quota = model::Quota {
@@ -91,6 +110,9 @@ impl Namespace {
                     payload_bytes: payload_bytes.unwrap_or(old_quota.payload_bytes),
                     requests_per_second: requests_per_second.unwrap_or(old_quota.requests_per_second),
                     webhooks_in_flight: webhooks_in_flight.unwrap_or(old_quota.webhooks_in_flight),
+                    event_window: event_window.unwrap_or(old_quota.event_window),
+                    events: events.unwrap_or(old_quota.events),
+                    pending_events: pending_events.unwrap_or(old_quota.pending_events),
                 };
                 let put = PutNamespace { quota: Some(quota), ..PutNamespace::default() };
                 update_and_print(client, output, current, (quota != old_quota).then_some(put)).await
@@ -166,6 +188,9 @@ fn show(namespace: &NamespaceView) -> String {
         ("max payload bytes", text(quota.payload_bytes)),
         ("requests per second", text(quota.requests_per_second)),
         ("webhooks in flight", text(quota.webhooks_in_flight)),
+        ("event window", quota.event_window.map(|window| window.to_string()).unwrap_or_default()),
+        ("max events", quota.events.map(|count| count.to_string()).unwrap_or_default()),
+        ("max pending events", quota.pending_events.map(|count| count.to_string()).unwrap_or_default()),
         ("allowed networks", networks.allow.join(", ")),
         ("denied networks", networks.deny.join(", ")),
         ("webhook proxy", networks.proxy.unwrap_or_default()),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 
-use campanile_model::api::LogLine;
+use campanile_model::api::{LogLine, Written};
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
@@ -44,6 +44,11 @@ impl Output {
             text.push('\n');
         }
         self.bytes(text.as_bytes())
+    }
+
+    /// Prints the result of writing a definition of a kind.
+    pub fn written(&mut self, kind: &str, written: &Written) -> Result<(), Failure> {
+        self.print(written, |written| format!("{} {kind} {}", json_name(written.change), written.name))
     }
 
     /// Prints one document of a stream on a single line, and flushes.

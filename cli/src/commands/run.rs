@@ -253,6 +253,13 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("origin", origin(run)),
         ("state", describe_state(run)),
         ("steps", run.steps.map(steps::describe_counts).unwrap_or_default()),
+        (
+            "event",
+            run.event
+                .as_ref()
+                .map(|event| format!("{} {} from {}", event.kind, event.id, event.source))
+                .unwrap_or_default(),
+        ),
         ("workflow", run.workflow.as_ref().map(describe_step).unwrap_or_default()),
         ("scheduled at", clock.show(run.scheduled_at)),
         ("due at", clock.show(run.due_at)),

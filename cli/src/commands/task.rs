@@ -485,7 +485,14 @@ fn describe_ledger(ledger: &LedgerView, causes: &BTreeMap<RunId, RunId>, clock: 
             clock.relative(entry.scheduled_at),
         ]
     });
-    let mut text = table(&["SCHEDULED", "UNTIL", "COUNT", "KIND", "REASON", "RUN", "ORIGIN", "WHEN"], rows);
+    let mut header = vec!["SCHEDULED", "UNTIL", "COUNT", "KIND", "REASON", "RUN", "ORIGIN", "WHEN"];
+    header.extend(ledger.items.iter().any(|entry| entry.event.is_some()).then_some("EVENT"));
+    let with_event = |(mut row, entry): (Vec<String>, &campanile_model::api::LedgerLineView)| {
+        let detail = entry.detail.as_ref().map(|detail| format!(": {detail}")).unwrap_or_default();
+        row.extend(entry.event.as_ref().map(|event| format!("{} {}{detail}", event.kind, event.id)));
+        row
+    };
+    let mut text = table(&header, rows.zip(&ledger.items).map(with_event));
     let decided_until = or_dash(ledger.decided_until.map(|at| clock.local(at)));
     text.push_str(&format!("\n{}; decided until {decided_until}", show::tally(&ledger.tally)));
     if ledger.folded.total() > 0 {

@@ -16,7 +16,7 @@ use campanile_model::{Grant, ROLES, Right, built_in_role};
 
 const CAMPANILE: &str = env!("CARGO_BIN_EXE_campanile");
 const ROLE: &str = "tries";
-/// The timeout of one command, in seconds. `run follow` never ends by itself.
+/// The timeout of one command, in seconds. `run follow` and `event tail` never end by themselves.
 const TIMEOUT_SECS: &str = "5";
 
 /// Every command that calls a cluster, with sample arguments. The resources that they name need not exist.
@@ -39,6 +39,23 @@ const COMMANDS: &[(&str, &str)] = &[
     ("calendar get", "a"),
     ("calendar list", ""),
     ("calendar delete", "a"),
+    ("event send", "a"),
+    ("event list", ""),
+    ("event tail", ""),
+    ("hook put", "a --type a --secret a"),
+    ("hook get", "a"),
+    ("hook list", ""),
+    ("hook delete", "a"),
+    ("source put", "a --broker a --topic a"),
+    ("source get", "a"),
+    ("source list", ""),
+    ("source pause", "a"),
+    ("source resume", "a"),
+    ("source delete", "a"),
+    ("broker put", "a --url nats://127.0.0.1:9"),
+    ("broker get", "a"),
+    ("broker list", ""),
+    ("broker delete", "a"),
     ("apply", "-f ../examples/definitions"),
     ("diff", "-f ../examples/definitions"),
     ("export", ""),

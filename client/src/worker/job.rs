@@ -85,6 +85,11 @@ impl Job {
         self.run.part
     }
 
+    /// Returns the attributes of the event that started the run, if any. The event's data is the payload.
+    pub fn event(&self) -> Option<&campanile_model::CloudEvent> {
+        self.run.event.as_ref()
+    }
+
     /// Returns the workflow step that started the run, if any.
     pub fn workflow(&self) -> Option<&StepContext> {
         self.run.workflow.as_ref()

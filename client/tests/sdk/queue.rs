@@ -108,6 +108,7 @@ impl Queue {
                 checkpoint: None,
                 expires_in: state.lease,
                 workflow: None,
+                event: None,
             });
         });
         id

@@ -130,3 +130,24 @@ impl ToSchema for Schedule {
         schemas.push((crate::Shift::name().into(), crate::Shift::schema()));
     }
 }
+
+impl PartialSchema for crate::CloudEvent {
+    fn schema() -> RefOr<Schema> {
+        let text = |description: &str| ObjectBuilder::new().schema_type(Type::String).description(Some(description));
+        let event = ObjectBuilder::new()
+            .description(Some("A CloudEvent 1.0 in the JSON format. Other attributes are extensions."))
+            .property("specversion", text("Always `1.0`").examples(["1.0"]))
+            .property("id", text("Identifies the event, together with `source`"))
+            .property("source", text("Where the event happened"))
+            .property("type", text("What has happened, such as `shop.order.placed`"))
+            .property("subject", text("What the event is about"))
+            .property("time", text("When it happened, in RFC 3339"))
+            .property("datacontenttype", text("The media type of the data"))
+            .property("data", Ref::from_schema_name("Json"))
+            .property("data_base64", text("Binary data, instead of `data`"))
+            .additional_properties(Some(AdditionalProperties::FreeForm(true)));
+        ["specversion", "id", "source", "type"].into_iter().fold(event, ObjectBuilder::required).into()
+    }
+}
+
+impl ToSchema for crate::CloudEvent {}

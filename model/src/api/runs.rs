@@ -97,6 +97,9 @@ pub struct RunView {
     /// The workflow step that started the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workflow: Option<super::workflows::StepContext>,
+    /// The attributes of the event that started the run, or the run that this one descends from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event: Option<crate::CloudEvent>,
 }
 
 fn is_zero(count: &u32) -> bool {
@@ -139,6 +142,7 @@ impl RunView {
             paused: false,
             ending: None,
             workflow: run.step().map(Into::into),
+            event: run.event().cloned(),
             priority: run.priority(),
             returns: run.returns(),
             replaced_by: run.replaced_by(),
@@ -231,6 +235,7 @@ impl EndedRun {
 pub enum OriginView {
     Schedule,
     Manual,
+    Event,
 }
 
 impl From<crate::Origin> for OriginView {
@@ -238,6 +243,7 @@ impl From<crate::Origin> for OriginView {
         match origin {
             crate::Origin::Schedule => Self::Schedule,
             crate::Origin::Manual(_) => Self::Manual,
+            crate::Origin::Event(_) => Self::Event,
         }
     }
 }
@@ -295,4 +301,10 @@ pub struct LedgerLineView {
     pub run: Option<RunId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_state: Option<RunState>,
+    /// The `type`, `source` and `id` of the event that caused the occurrence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event: Option<crate::CloudEvent>,
+    /// More about why an event did not fire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
 }

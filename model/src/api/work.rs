@@ -135,6 +135,9 @@ pub struct ClaimedRun {
     /// The workflow step that started the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workflow: Option<super::workflows::StepContext>,
+    /// The attributes of the event that started the run, or the run that this one descends from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event: Option<crate::CloudEvent>,
 }
 
 /// A leased run and its fencing token.

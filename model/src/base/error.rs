@@ -86,6 +86,12 @@ pub enum Code {
     CalendarInUse,
     BackfillNotFound,
     BackfillRunning,
+    // Hooks, brokers and sources.
+    HookNotFound,
+    InvalidSignature,
+    BrokerNotFound,
+    BrokerInUse,
+    SourceNotFound,
 }
 
 impl Code {

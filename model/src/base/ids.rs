@@ -187,10 +187,19 @@ pub enum Origin {
     Schedule,
     /// The task's *n*-th manual trigger, counted from 1.
     Manual(u32),
+    /// An event. Events and manual triggers share one count, so an [`OccurrenceId`] calls both `Manual`.
+    Event(u32),
+}
+
+impl Origin {
+    /// Returns the origin as an [`OccurrenceId`] has it.
+    pub fn in_id(self) -> Self {
+        if let Self::Event(number) = self { Self::Manual(number) } else { self }
+    }
 }
 
 /// One time a task is due; the unit of exactly-once and the idempotency key of its run.
-/// Text form: `t81923-1763697600000`, or `t81923-1763697600000-m1` for a manual trigger.
+/// Text form: `t81923-1763697600000`, or `t81923-1763697600000-m1` for a manual trigger or an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct OccurrenceId {
     pub task: TaskId,
@@ -204,7 +213,7 @@ impl fmt::Display for OccurrenceId {
         write!(f, "{}-{}", self.task, self.scheduled_at.as_millis())?;
         match self.origin {
             Origin::Schedule => Ok(()),
-            Origin::Manual(n) => write!(f, "-m{n}"),
+            Origin::Manual(n) | Origin::Event(n) => write!(f, "-m{n}"),
         }
     }
 }

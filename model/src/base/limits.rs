@@ -266,3 +266,50 @@ pub const SESSION_TOKEN_BYTES: usize = 4000;
 pub const LOAD_INTERVAL: Millis = Millis::from_secs(10);
 /// Samples of its load that a node keeps.
 pub const LOAD_SAMPLES: usize = 360;
+
+/// Triggers of one task.
+pub const TRIGGERS: usize = 16;
+/// Longest `delay` and longest `debounce.wait` of a trigger.
+pub const TRIGGER_DELAY_MAX: Millis = Millis::from_days(365);
+/// Bytes of an event's type.
+pub const EVENT_TYPE_BYTES: usize = 256;
+/// Segments of a pattern before its `.*`.
+pub const WILDCARD_SEGMENTS: usize = 16;
+/// Bytes of all attributes of one event. Its data is limited like a payload.
+pub const EVENT_ATTRIBUTE_BYTES: usize = 4096;
+/// Events in one request.
+pub const EVENT_BATCH: usize = 1000;
+/// Bytes of one request with events.
+pub const EVENT_BATCH_BYTES: usize = 4 << 20;
+/// How long a namespace keeps events and recognises duplicates, unless its quota has an `event_window`.
+pub const EVENT_WINDOW: Millis = Millis::from_hours(1);
+/// Longest `event_window`.
+pub const EVENT_WINDOW_MAX: Millis = Millis::from_days(30);
+/// Events that a namespace may have within its window, unless its quota has `events`.
+pub const EVENTS_KEPT: u64 = 10_000_000;
+/// Delayed matches of a namespace, with the events kept for its steps, unless its quota has `pending_events`.
+pub const EVENTS_PENDING: u64 = 1_000_000;
+/// Unmatched events of a namespace at which further events are refused.
+pub const EVENT_BACKLOG: u64 = 100_000;
+/// Unmatched events of a namespace at which the cluster drops its own.
+pub const OWN_EVENT_BACKLOG: u64 = 1_000_000;
+/// The cluster's own events that a namespace keeps after they were matched.
+pub const OWN_EVENTS_KEPT: u64 = 100_000;
+/// Runs in a row that the cluster's own events may start, each because of the one before.
+pub const EVENT_CHAIN_DEPTH: u8 = 8;
+/// Steps of one workflow that wait for events.
+pub const EVENT_STEPS: usize = 32;
+/// Hooks of one namespace.
+pub const HOOKS: usize = 200;
+/// How far the timestamp of a signed webhook may be from the node's clock.
+pub const HOOK_TOLERANCE: Millis = Millis::from_mins(5);
+/// Brokers of a cluster.
+pub const BROKERS: usize = 100;
+/// Bytes of the certificates of one broker.
+pub const BROKER_PEM_BYTES: usize = 64 << 10;
+/// Sources of one namespace.
+pub const SOURCES: usize = 100;
+/// Bytes of a topic.
+pub const TOPIC_BYTES: usize = 249;
+/// Rejected messages remembered of one source.
+pub const REJECTS_KEPT: usize = 20;

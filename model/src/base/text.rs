@@ -18,6 +18,25 @@ pub fn without_bom(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text)
 }
 
+/// Percent-encodes what a header's value cannot hold, as the HTTP binding of CloudEvents does.
+pub fn header_value(text: &str) -> String {
+    let encode = |byte: u8| match byte {
+        b'!'..=b'~' if byte != b'"' && byte != b'%' => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
+}
+
+/// Returns whether a text is a `traceparent` of W3C Trace Context.
+pub fn is_traceparent(text: &str) -> bool {
+    let parts: Vec<&str> = text.split('-').collect();
+    let [version, trace_id, parent_id, flags] = parts[..] else { return false };
+    let is_hex =
+        |part: &str, digits| part.len() == digits && part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let is_id = |part: &str, digits| is_hex(part, digits) && part.bytes().any(|byte| byte != b'0');
+    is_hex(version, 2) && version != "ff" && is_id(trace_id, 32) && is_id(parent_id, 16) && is_hex(flags, 2)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

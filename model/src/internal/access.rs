@@ -42,19 +42,19 @@ pub enum Right {
     Read,
     /// Create, change, pause and delete tasks.
     Write,
-    /// Trigger, retry, cancel and prioritize runs.
+    /// Trigger, retry, cancel and prioritize runs, and send events.
     Run,
     /// Create tasks that run commands on nodes.
     Exec,
     /// Claim runs from queues and report their results.
     Work,
-    /// Configure and pause queues, pause and drain workers, purge dead letters, and set secrets.
+    /// Configure and pause queues, pause and drain workers, purge dead letters, and set secrets and hooks.
     Operate,
     /// Read the cluster's status and metrics.
     Observe,
     /// Create and delete namespaces.
     Namespaces,
-    /// Change the cluster's membership and transfer leadership.
+    /// Change the cluster's membership, transfer leadership and define brokers.
     Cluster,
     /// Create and revoke tokens, and change roles.
     Access,

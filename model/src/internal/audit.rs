@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 
 use super::access::Right;
 use super::codec::Versioned;
-use crate::{Code, Command, RunSource, Target, WorkflowAction};
+use crate::{Code, Command, EventAction, RunSource, Target, WorkflowAction};
 
 /// The caller behind a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -103,6 +103,20 @@ impl Command {
             Self::StartBackfill(start) => ("backfill_task", Run, &start.task.namespace, start.task.name.clone()),
             Self::CancelBackfill { task, .. } => ("cancel_backfill", Run, &task.namespace, task.name.clone()),
             Self::AddQueueToSet { namespace, queue, .. } => ("add_queue_to_set", Operate, namespace, queue.clone()),
+            Self::EventAction { namespace, action } => match &**action {
+                EventAction::Send(events) => match &events[..] {
+                    [event] => ("send_events", Run, namespace, event.kind.clone()),
+                    events => ("send_events", Run, namespace, format!("{} events", events.len())),
+                },
+                EventAction::SetHook { name, hook: Some(_) } => ("put_hook", Operate, namespace, name.clone()),
+                EventAction::SetHook { name, hook: None } => ("delete_hook", Operate, namespace, name.clone()),
+                EventAction::SetSource { name, source: Some(_) } => ("put_source", Write, namespace, name.clone()),
+                EventAction::SetSource { name, source: None } => ("delete_source", Write, namespace, name.clone()),
+            },
+            Self::SetBroker { name, broker } => {
+                let did = if broker.is_some() { "put_broker" } else { "delete_broker" };
+                return Some(AuditAction::cluster_wide(did, Right::Cluster, name));
+            }
             Self::PutQueue { namespace, queue, .. } => ("put_queue", Operate, namespace, queue.clone()),
             Self::DeleteQueue { namespace, queue } => ("delete_queue", Operate, namespace, queue.clone()),
             Self::ForgetDead { namespace, runs } => {
@@ -150,6 +164,7 @@ impl Command {
             | Self::RearmTasks { .. }
             | Self::AdvanceBackfill { .. }
             | Self::IndexRuns { .. }
+            | Self::EventStep { .. }
             | Self::SealTask { .. } => return None,
         };
         Some(AuditAction { did, right, namespace: Some(namespace), to })

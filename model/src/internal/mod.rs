@@ -11,10 +11,13 @@ pub(crate) mod command;
 #[cfg(feature = "fixtures")]
 pub mod fixtures;
 pub(crate) mod history;
+pub(crate) mod inbox;
 pub(crate) mod level;
 pub(crate) mod namespace;
+pub(crate) mod own_event;
 pub(crate) mod run;
 pub(crate) mod secret;
+pub(crate) mod source;
 pub(crate) mod state;
 pub(crate) mod tokens;
 pub(crate) mod work;

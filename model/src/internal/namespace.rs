@@ -6,8 +6,8 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::codec::{Trailing, Versioned, decode_extended, encode_extended};
-use crate::{Json, Level, LogPosition, TaskState, Timestamp};
+use super::codec::{Marked, Trailing, Versioned, decode_extended, encode_extended};
+use crate::{Json, Level, LogPosition, Millis, TaskState, Timestamp};
 
 /// The namespace that always exists.
 pub const DEFAULT_NAMESPACE: &str = "default";
@@ -98,7 +98,7 @@ pub struct Counts {
     pub idempotency_keys: u64,
 }
 
-/// A namespace's quotas. An absent field sets no limit.
+/// A namespace's quotas. An absent field sets no limit, unless it names a default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -121,10 +121,20 @@ pub struct Quota {
     /// least one per node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub webhooks_in_flight: Option<u32>,
+    /// How long events are kept, and duplicates are recognised. Default: one hour.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event_window: Option<Millis>,
+    /// The maximum number of events within the window. Default: ten million.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub events: Option<u64>,
+    /// The maximum number of delayed matches, and of events that are kept for workflow steps. Default: one million.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pending_events: Option<u64>,
 }
 
 /// The fields of [`Quota`] that are encoded only if one of them is set.
-type QuotaExtension = (Option<u32>, Option<u32>, Option<u32>);
+type QuotaExtension = (Option<u32>, Marked<EventQuota>, Option<u32>, Option<u32>);
+type EventQuota = (Option<Millis>, Option<u64>, Option<u64>);
 
 impl Quota {
     /// Returns an error message if adding `added` to `counts` would exceed the quota of the namespace `name`.
@@ -148,12 +158,21 @@ impl Quota {
     }
 
     fn extension(&self) -> QuotaExtension {
-        (self.payload_bytes, self.requests_per_second, self.webhooks_in_flight)
+        (self.payload_bytes, Marked(self.of_events()), self.requests_per_second, self.webhooks_in_flight)
+    }
+
+    fn of_events(&self) -> EventQuota {
+        (self.event_window, self.events, self.pending_events)
+    }
+
+    /// Returns the `event_window`, or its default.
+    pub fn window(&self) -> Millis {
+        self.event_window.unwrap_or(crate::limits::EVENT_WINDOW)
     }
 
     /// Returns the lowest feature level at which the quota may be written to the log.
     pub fn since(&self) -> Level {
-        Level::BASELINE
+        if self.of_events() == EventQuota::default() { Level::BASELINE } else { Level::V16 }
     }
 }
 
@@ -171,8 +190,18 @@ impl Encode for Quota {
 impl<Context> Decode<Context> for Quota {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let ((tasks, live_runs), extension): (_, Option<QuotaExtension>) = decode_extended(decoder)?;
-        let (payload_bytes, requests_per_second, webhooks_in_flight) = extension.unwrap_or_default();
-        Ok(Self { tasks, live_runs, payload_bytes, requests_per_second, webhooks_in_flight })
+        let (payload_bytes, Marked(of_events), requests_per_second, webhooks_in_flight) = extension.unwrap_or_default();
+        let (event_window, events, pending_events) = of_events;
+        Ok(Self {
+            tasks,
+            live_runs,
+            payload_bytes,
+            requests_per_second,
+            webhooks_in_flight,
+            event_window,
+            events,
+            pending_events,
+        })
     }
 }
 

@@ -79,7 +79,7 @@ impl Run {
         // The steps of a workflow run share their task and time. A run's position in the log is no task's id, so it
         // makes the occurrence unique.
         let task = if self.owned_step().is_some() { TaskId::at(self.id.place()) } else { self.task };
-        OccurrenceId { task, scheduled_at: self.scheduled_at, origin: self.origin }
+        OccurrenceId { task, scheduled_at: self.scheduled_at, origin: self.origin.in_id() }
     }
 
     /// Returns whether a backfill started the run. Any other manual run is scheduled for the time that it is due.
@@ -131,6 +131,22 @@ impl Run {
     /// See [`Inherited`].
     pub fn inherited(&self) -> Option<&Inherited> {
         self.flow.as_ref()?.flow.inherited.as_deref()
+    }
+
+    /// Returns the event that started the run, or the run that this one descends from.
+    pub fn cause(&self) -> Option<&crate::Cause> {
+        self.flow.as_ref()?.flow.cause.as_deref()
+    }
+
+    /// Returns the trace context and the cause, which a run passes on to its steps, successors, callbacks and retries.
+    pub fn passed_on(&self) -> crate::RunContext {
+        let Some(flow) = self.flow.as_deref() else { return crate::RunContext::default() };
+        crate::RunContext { trace: flow.flow.trace.clone(), cause: flow.flow.cause.clone(), ..Default::default() }
+    }
+
+    /// Returns the attributes of [`Self::cause`].
+    pub fn event(&self) -> Option<&crate::CloudEvent> {
+        self.cause().map(|cause| &cause.event)
     }
 
     /// Returns the scheduled time that the run's target sees.

@@ -41,7 +41,7 @@ pub struct TaskState {
     pub spread: u64,
     /// Fires left, if limited.
     pub remaining: Option<u32>,
-    /// Manual triggers so far.
+    /// Manual triggers and matched events so far.
     pub triggers: u32,
     /// Consecutive failed runs.
     pub failures: u32,
@@ -68,6 +68,7 @@ pub struct TaskState {
     pub history: codec::Marked<crate::TaskHistory>,
     /// The number of ledger entries stored as rows, which excludes a one-shot's.
     pub lines: u32,
+    pub events: codec::Marked<crate::TaskTriggers>,
     /// The number of ledger entries of the current version, including a one-shot's.
     pub version_lines: u32,
     /// Counts of all occurrences so far by outcome, including compacted ones.
@@ -101,6 +102,11 @@ impl TaskState {
     /// Returns whether this row must be updated when a run ends.
     pub fn tracks_runs(&self) -> bool {
         tracks_runs(self.overlap, self.pause_on_failure, self.on_finish)
+    }
+
+    /// Returns whether events can fire the task. Such a task never finishes.
+    pub fn has_triggers(&self) -> bool {
+        self.events.since.is_some()
     }
 
     /// Returns whether this is a paused one-shot. Its occurrence is held: no timer decides it until the task is
@@ -190,12 +196,25 @@ pub enum Reason {
     Replaced,
     /// The schedule's calendars exclude the occurrence.
     Calendar,
+    /// A later event with the same `debounce` key took the event's place.
+    Debounced,
+    /// The event that the trigger's `unless` describes arrived during the delay.
+    Withdrawn,
+    /// An expression of the trigger raised an error for the event.
+    FilterError,
+    /// The event ends a chain of runs that is too long.
+    ChainTooDeep,
+    /// A quota had no room for the event's match, or the task's keys cannot be made from the event's data.
+    Rejected,
 }
 
 impl Reason {
     pub fn kind(self) -> Kind {
         match self {
             Self::Overlap | Self::BufferFull | Self::Calendar => Kind::Skipped,
+            Self::Debounced | Self::Withdrawn | Self::FilterError | Self::ChainTooDeep | Self::Rejected => {
+                Kind::Skipped
+            }
             Self::BeyondWindow | Self::PolicySkip | Self::Coalesced | Self::NotStarted => Kind::Missed,
             Self::Paused => Kind::Paused,
             Self::Deduplicated => Kind::Deduplicated,
@@ -225,6 +244,20 @@ pub struct Tally {
     /// Occurrences that calendars excluded. Absent if there are none.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub calendar: u64,
+    /// The part of all occurrences that events caused, whether they fired or not. This and the next counts are absent if
+    /// they are zero.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub events: u64,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub debounced: u64,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub withdrawn: u64,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub filter_error: u64,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub chain_too_deep: u64,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub rejected: u64,
 }
 
 impl Encode for Tally {
@@ -232,8 +265,9 @@ impl Encode for Tally {
         let Self { fired, triggered, overlap, buffer_full, beyond_window, .. } = self;
         let Self { policy_skip, coalesced, paused, deduplicated, not_started, .. } = self;
         let base = (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused);
-        let calendar = codec::Marked(self.calendar);
-        let extra = (*deduplicated, calendar, *not_started);
+        let Self { calendar, events, debounced, withdrawn, filter_error, chain_too_deep, rejected, .. } = *self;
+        let level_16 = codec::Marked([calendar, events, debounced, withdrawn, filter_error, chain_too_deep, rejected]);
+        let extra = (*deduplicated, level_16, *not_started);
         encode_extended(encoder, &base, (!codec::is_default(&extra)).then_some(&extra))
     }
 }
@@ -241,9 +275,10 @@ impl Encode for Tally {
 impl<Context> Decode<Context> for Tally {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         type Base = (u64, u64, u64, u64, u64, u64, u64, u64);
-        let (base, extra): (Base, Option<(u64, codec::Marked<u64>, u64)>) = decode_extended(decoder)?;
+        let (base, extra): (Base, Option<(u64, codec::Marked<[u64; 7]>, u64)>) = decode_extended(decoder)?;
         let (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused) = base;
-        let (deduplicated, codec::Marked(calendar), not_started) = extra.unwrap_or_default();
+        let (deduplicated, codec::Marked(level_16), not_started) = extra.unwrap_or_default();
+        let [calendar, events, debounced, withdrawn, filter_error, chain_too_deep, rejected] = level_16;
         Ok(Self {
             fired,
             triggered,
@@ -256,6 +291,12 @@ impl<Context> Decode<Context> for Tally {
             deduplicated,
             not_started,
             calendar,
+            events,
+            debounced,
+            withdrawn,
+            filter_error,
+            chain_too_deep,
+            rejected,
         })
     }
 }
@@ -265,6 +306,16 @@ bincode::impl_borrow_decode!(Tally);
 impl Tally {
     pub fn add(&mut self, reason: Reason, count: u64) {
         *self.counter(reason) += count;
+    }
+
+    /// Counts an occurrence by its origin. Its outcome is counted separately.
+    #[doc(hidden)]
+    pub fn add_origin(&mut self, origin: crate::Origin) {
+        match origin {
+            crate::Origin::Schedule => {}
+            crate::Origin::Manual(_) => self.triggered += 1,
+            crate::Origin::Event(_) => self.events += 1,
+        }
     }
 
     fn counter(&mut self, reason: Reason) -> &mut u64 {
@@ -278,6 +329,11 @@ impl Tally {
             Reason::Deduplicated => &mut self.deduplicated,
             Reason::NotStarted => &mut self.not_started,
             Reason::Calendar => &mut self.calendar,
+            Reason::Debounced => &mut self.debounced,
+            Reason::Withdrawn => &mut self.withdrawn,
+            Reason::FilterError => &mut self.filter_error,
+            Reason::ChainTooDeep => &mut self.chain_too_deep,
+            Reason::Rejected => &mut self.rejected,
             // Replaced runs have no counter of their own.
             Reason::Replaced => &mut self.fired,
         }
@@ -294,6 +350,11 @@ impl Tally {
             + self.paused
             + self.deduplicated
             + self.calendar
+            + self.debounced
+            + self.withdrawn
+            + self.filter_error
+            + self.chain_too_deep
+            + self.rejected
     }
 }
 
@@ -304,6 +365,17 @@ pub enum LedgerRow {
     Fired { run: RunId },
     /// `count` consecutive occurrences, from the key's instant to `last`, did not fire.
     Range { last: Timestamp, count: u64, reason: Reason, version: u32 },
+    /// An event matched, and did not fire.
+    Unfired { reason: Reason, version: u32, event: Box<UnfiredEvent> },
+}
+
+/// See [`LedgerRow::Unfired`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct UnfiredEvent {
+    /// The event's `type`, `source` and `id`.
+    pub event: crate::CloudEvent,
+    /// More about the reason, or empty.
+    pub detail: String,
 }
 
 impl Versioned for LedgerRow {

@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::internal::codec::{Extended, Trailing, Versioned, decode_extended, encode_extended};
-use crate::{FanOut, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
+use crate::{Cause, FanOut, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
 
 /// Limits how many runs with the same key are in progress at once, across tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -70,19 +70,21 @@ pub struct RunContext {
     /// `tracestate` may follow.
     pub trace: Option<String>,
     pub inherited: Option<Box<Inherited>>,
+    pub cause: Option<Box<Cause>>,
 }
 
 impl Encode for RunContext {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { concurrency, rate, dedup, fair, trace, inherited } = self;
-        (concurrency, rate, dedup, fair, Extended(trace, inherited.as_ref())).encode(encoder)
+        let Self { concurrency, rate, dedup, fair, trace, inherited, cause } = self;
+        let (fair, trace) = (Extended(fair, cause.as_ref()), Extended(trace, inherited.as_ref()));
+        (concurrency, rate, dedup, fair, trace).encode(encoder)
     }
 }
 
 impl<Context> Decode<Context> for RunContext {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (concurrency, rate, dedup, fair, Extended(trace, inherited)) = Decode::decode(decoder)?;
-        Ok(Self { concurrency, rate, dedup, fair, trace, inherited })
+        let (concurrency, rate, dedup, Extended(fair, cause), Extended(trace, inherited)) = Decode::decode(decoder)?;
+        Ok(Self { concurrency, rate, dedup, fair, trace, inherited, cause })
     }
 }
 
@@ -119,6 +121,7 @@ pub struct RunPolicy {
     pub is_workflow: bool,
     /// Whether the target is a webhook whose response is stored.
     pub captures: bool,
+    pub cause: Option<Box<Cause>>,
 }
 
 impl Encode for RunPolicy {
@@ -126,6 +129,7 @@ impl Encode for RunPolicy {
         let Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, .. } = self;
         let level_16 = (&self.inherited, self.is_workflow, self.captures);
         let trace = Extended(trace, (level_16 != (&None, false, false)).then_some(level_16));
+        let deadline = Extended(deadline, self.cause.as_ref());
         let base = (concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace);
         encode_extended(encoder, &base, fan.as_ref())
     }
@@ -135,6 +139,7 @@ impl<Context> Decode<Context> for RunPolicy {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let (base, fan) = decode_extended(decoder)?;
         let (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Extended(trace, level_16)) = base;
+        let Extended(deadline, cause) = deadline;
         let (inherited, is_workflow, captures) = level_16.unwrap_or_default();
         Ok(Self {
             concurrency,
@@ -149,6 +154,7 @@ impl<Context> Decode<Context> for RunPolicy {
             inherited,
             is_workflow,
             captures,
+            cause,
         })
     }
 }
@@ -190,12 +196,13 @@ impl RunPolicy {
             fair: None,
             trace: self.trace.clone(),
             inherited: self.inherited.clone(),
+            cause: self.cause.clone(),
         }
     }
 
     /// Overrides the keys, trace context and inherited values with those that are set in `context`.
     pub fn apply_context(&mut self, context: &RunContext) {
-        let RunContext { concurrency, rate, dedup, trace, inherited, .. } = context.clone();
+        let RunContext { concurrency, rate, dedup, trace, inherited, cause, .. } = context.clone();
         let keys = [
             (self.concurrency.as_mut().map(|policy| &mut policy.key), concurrency),
             (self.rate.as_mut().map(|policy| &mut policy.key), rate),
@@ -208,6 +215,7 @@ impl RunPolicy {
         }
         self.trace = trace.or(self.trace.take());
         self.inherited = inherited.or(self.inherited.take());
+        self.cause = cause.or(self.cause.take());
     }
 }
 

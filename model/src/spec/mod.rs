@@ -1,6 +1,8 @@
 //! Task definitions, as users write them: schedules, targets and policies.
 
+pub(crate) mod broker;
 pub(crate) mod calendar;
+pub(crate) mod event;
 pub(crate) mod flow;
 pub(crate) mod graph;
 pub(crate) mod parts;
@@ -9,4 +11,5 @@ pub mod secrets;
 pub(crate) mod target;
 pub(crate) mod task;
 pub mod templates;
+pub(crate) mod trigger;
 pub(crate) mod workflow;

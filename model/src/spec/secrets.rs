@@ -110,6 +110,12 @@ fn lacks_password(url: &str) -> bool {
     is_scheme && has_no_password && !rest.contains(['?', '#', ';', '=', '&'])
 }
 
+/// Reads the name of a secret, written alone or as a reference.
+pub(crate) fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let SecretText(text) = SecretText::deserialize(deserializer)?;
+    Ok(reference(&text).unwrap_or(&text).to_owned())
+}
+
 /// A string field that also accepts `{"secret": "NAME"}`, which stands for `{{ secrets.NAME }}`.
 struct SecretText(String);
 

@@ -1,4 +1,4 @@
-//! Targets, which say where a task's runs go: a webhook, a queue, a command, a handler or a workflow.
+//! Targets, which say where a task's runs go: a webhook, a queue, a command, a handler, a workflow or a broker.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +25,8 @@ pub enum Target {
     Handler(HandlerTarget),
     /// A graph of steps.
     Workflow(Box<crate::Workflow>),
+    /// A message to a broker.
+    Publish(crate::PublishTarget),
 }
 
 impl Target {
@@ -35,6 +37,7 @@ impl Target {
             Self::Http(_) | Self::Workflow(_) => None,
             Self::Queue(queue) => Some(queue.name.clone()),
             Self::Exec(_) => Some(EXEC_QUEUE.to_owned()),
+            Self::Publish(_) => Some(PUBLISH_QUEUE.to_owned()),
             Self::Handler(handler) => Some(format!("{HANDLER_QUEUE}{}", handler.name)),
         }
     }
@@ -44,7 +47,7 @@ impl Target {
         match self {
             Self::Http(http) => http.capture,
             Self::Exec(exec) => exec.capture,
-            Self::Queue(_) | Self::Handler(_) | Self::Workflow(_) => false,
+            Self::Queue(_) | Self::Handler(_) | Self::Workflow(_) | Self::Publish(_) => false,
         }
     }
 
@@ -56,7 +59,7 @@ impl Target {
     /// Returns the labels that a worker or node needs to claim the runs.
     pub fn labels(&self) -> Option<&Labels> {
         match self {
-            Self::Http(_) | Self::Workflow(_) => None,
+            Self::Http(_) | Self::Workflow(_) | Self::Publish(_) => None,
             Self::Queue(queue) => Some(&queue.labels),
             Self::Exec(exec) => Some(&exec.labels),
             Self::Handler(handler) => Some(&handler.labels),
@@ -66,7 +69,7 @@ impl Target {
     /// Like [`Target::labels`], but mutable.
     pub fn labels_mut(&mut self) -> Option<&mut Labels> {
         match self {
-            Self::Http(_) | Self::Workflow(_) => None,
+            Self::Http(_) | Self::Workflow(_) | Self::Publish(_) => None,
             Self::Queue(queue) => Some(&mut queue.labels),
             Self::Exec(exec) => Some(&mut exec.labels),
             Self::Handler(handler) => Some(&mut handler.labels),
@@ -76,6 +79,8 @@ impl Target {
 
 /// The queue of all commands in a namespace.
 pub const EXEC_QUEUE: &str = "@exec";
+/// The queue of all messages that a namespace publishes.
+pub const PUBLISH_QUEUE: &str = "@publish";
 /// The prefix of the queue names of handlers.
 pub const HANDLER_QUEUE: &str = "@handler.";
 /// The pseudo-queue that holds a namespace's webhook dead letters. No run ever waits in it.
@@ -145,6 +150,21 @@ pub struct HttpTarget {
     /// failed attempt includes the start of the body. Writing such a task requires the `capture` permission.
     #[serde(default, skip_serializing_if = "is_false")]
     pub capture: bool,
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub format: EventFormat,
+}
+
+/// How a webhook or a published message carries a run's payload.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum EventFormat {
+    /// The body is the payload.
+    #[default]
+    Payload,
+    /// The body is a CloudEvent in the JSON format, whose data is the payload.
+    Cloudevents,
 }
 
 impl HttpTarget {
@@ -158,11 +178,14 @@ impl HttpTarget {
             follow_redirects: false,
             reach_denied: false,
             capture: false,
+            format: EventFormat::default(),
         }
     }
 }
 
-extended_layout! { HttpTarget, [url, method, headers, signing_secret], [follow_redirects], [reach_denied], [capture] }
+extended_layout! {
+    HttpTarget, [url, method, headers, signing_secret], [follow_redirects], [reach_denied], [capture], [format]
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

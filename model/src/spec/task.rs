@@ -18,9 +18,12 @@ use crate::{
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, remote = "Self")]
 pub struct TaskSpec {
-    /// If empty, the task fires only when triggered.
+    /// Without schedules and triggers, the task fires only when it is triggered by hand.
     #[serde(default)]
     pub schedules: Vec<Schedule>,
+    /// The events that fire the task. An event fires it once, by the first trigger that matches.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub triggers: Vec<crate::Trigger>,
     pub target: Target,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<Json>,
@@ -28,7 +31,7 @@ pub struct TaskSpec {
     pub labels: BTreeMap<String, String>,
     #[serde(default)]
     pub priority: i8,
-    /// The longest time that one attempt may take. Default: 30 s for a webhook, one day for other targets.
+    /// The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other targets.
     #[serde(default = "unset_timeout")]
     pub timeout: Millis,
     /// The run ends this long after it fired, even if an attempt is in progress.
@@ -108,7 +111,7 @@ pub struct TaskSpec {
     pub for_worker: Option<String>,
 }
 
-// All groups but the last are released. To add a field, see the header of `codec`.
+// The groups from `keep_versions` on belong to level 16. To add a field, see the header of `codec`.
 extended_layout! {
     TaskSpec,
     [
@@ -119,6 +122,7 @@ extended_layout! {
     [shards, success_ratio, part],
     [broadcast, for_worker],
     [keep_versions],
+    [triggers],
 }
 
 impl Versioned for TaskSpec {
@@ -149,6 +153,7 @@ impl TaskSpec {
             timeout: default_timeout(&target),
             schedules,
             target,
+            triggers: Vec::new(),
             payload: None,
             labels: BTreeMap::new(),
             priority: 0,
@@ -184,7 +189,9 @@ impl TaskSpec {
 
     /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
-        if self.target.workflow().is_some() || self.target.captures() || self.keep_versions.is_some() {
+        let is_new_target = matches!(self.target, Target::Workflow(_) | Target::Publish(_)) || self.target.captures();
+        let sends_events = self.webhooks().any(|http| http.format != crate::EventFormat::Payload);
+        if is_new_target || sends_events || self.keep_versions.is_some() || !self.triggers.is_empty() {
             return Level::V16;
         }
         self.schedules.iter().map(Schedule::since).max().unwrap_or(Level::BASELINE)
@@ -241,7 +248,7 @@ impl TaskSpec {
                     let variables = exec.env.iter_mut().filter(|(name, _)| secrets::is_secret_variable(name));
                     found.extend(variables.map(|(name, text)| (format!("{path}.exec.env.{name}"), text)));
                 }
-                Target::Queue(_) | Target::Handler(_) | Target::Workflow(_) => {}
+                Target::Queue(_) | Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) => {}
             }
         }
         found.extend(self.callback.iter_mut().flat_map(|http| webhook_secrets(http, ("callback", ""), level)));
@@ -269,11 +276,17 @@ impl TaskSpec {
     /// bound their total size.
     pub fn bytes(&self) -> usize {
         encoded_len(&[(&self.schedules, &self.target, &self.payload, &self.labels, &self.callback)])
+            + self.triggers.first().map_or(0, |_| encoded_len(&self.triggers))
     }
 
     /// Returns whether the task has one schedule that fires once. Its ledger entry is then kept in the task's own row.
     pub fn is_one_shot(&self) -> bool {
-        self.schedules.len() == 1 && self.schedules[0].is_once()
+        self.schedules.len() == 1 && self.schedules[0].is_once() && self.triggers.is_empty()
+    }
+
+    /// Returns whether the task is finished once its schedules have no occurrence left.
+    pub fn can_finish(&self) -> bool {
+        !self.schedules.is_empty() && self.triggers.is_empty()
     }
 
     /// Returns whether another definition has the same occurrences.
@@ -312,7 +325,7 @@ fn webhook_secrets<'a>(http: &'a mut HttpTarget, path: (&str, &str), level: Leve
 
 fn default_timeout(target: &Target) -> Millis {
     match target {
-        Target::Http(_) => Millis::from_secs(30),
+        Target::Http(_) | Target::Publish(_) => Millis::from_secs(30),
         Target::Queue(_) | Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) => Millis::from_days(1),
     }
 }

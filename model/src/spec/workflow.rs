@@ -157,8 +157,8 @@ pub struct StepDefaults {
     pub rate_limit: Option<RateLimit>,
 }
 
-/// One node of a workflow. It has exactly one of `target`, `task`, `sleep` and `signal`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+/// One node of a workflow. It has exactly one of `target`, `task`, `sleep`, `signal` and `event`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -185,6 +185,9 @@ pub struct Step {
     pub sleep: Option<Millis>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signal: Option<Signal>,
+    /// The step waits for an event that was accepted since its run began. The event's data is the step's output.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event: Option<crate::EventWait>,
     /// The step's payload. Every string in it is a CEL expression. Default: the workflow's payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub with: Option<Json>,
@@ -198,13 +201,22 @@ pub struct Step {
     pub priority: Option<i8>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// The longest time for one attempt at a `target`, for the run of a `task`, or until a `signal` arrives.
+    /// The longest time for one attempt at a `target`, for the run of a `task`, or until a signal or an event arrives.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Millis>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<Concurrency>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<RateLimit>,
+}
+
+crate::internal::codec::extended_layout! {
+    Step,
+    [
+        needs, join, condition, for_each, target, task, sleep, signal, with, optional, undo, priority, retry, timeout,
+        concurrency, rate_limit,
+    ],
+    [event],
 }
 
 impl Step {
@@ -226,6 +238,11 @@ impl Step {
     /// Creates a step that waits for a signal.
     pub fn signal(signal: Signal) -> Self {
         Self { signal: Some(signal), ..Self::default() }
+    }
+
+    /// Creates a step that waits for an event.
+    pub fn event(event: crate::EventWait) -> Self {
+        Self { event: Some(event), ..Self::default() }
     }
 
     /// Sets the steps that this one waits for.
@@ -352,7 +369,7 @@ impl<'de> Deserialize<'de> for Join {
 }
 
 /// Reads an expression. YAML makes a boolean of an unquoted `true` or `false`, so those are accepted too.
-fn condition<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+pub(super) fn condition<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     match serde_json::Value::deserialize(deserializer)? {
         serde_json::Value::Null => Ok(None),
         serde_json::Value::String(text) => Ok(Some(text)),

@@ -56,6 +56,7 @@ pub fn put(name: &str) -> Command {
         follow_redirects: false,
         reach_denied: false,
         capture: false,
+        format: Default::default(),
     };
     Command::PutTask(Box::new(PutTask {
         task: task_name(name),

@@ -66,6 +66,18 @@ named! {
         SuspectWorkerClaimed, "weak_worker_claimed", "a suspect worker, long silent about its runs, claimed more";
         CalendarChangedMeanwhile, "calendar_changed_meanwhile", "a calendar changed between a decision and its commit";
         TaskRearmed, "task_rearmed", "a changed calendar gave a task another next occurrence";
+        EventWasDuplicate, "event_was_duplicate", "an event was sent again, and fired nothing";
+        EventFiredAtIntake, "event_fired_at_intake", "an event fired its tasks in the entry that accepted it";
+        EventMatchedInSteps, "event_matched_in_steps", "an event had more candidates than one log entry matches";
+        MatchWasStale, "match_was_stale", "the leader's matches were out of date, and were computed again";
+        DelayedMatchFired, "delayed_match_fired", "a match came due after its delay";
+        DelayedMatchCancelled, "delayed_match_cancelled", "a later event debounced or withdrew a delayed match";
+        EventKeptForStep, "event_kept_for_step", "an event was kept for a workflow step that had not started";
+        StepGotEvent, "step_got_event", "a workflow step ended with the event that it waited for";
+        OwnEventMade, "own_event_made", "the cluster made an event about one of its tasks or runs";
+        EventExpired, "event_expired", "an event left its window, and was removed";
+        SourceReadRefused, "source_read_refused", "a node's read was refused because the source had moved or changed";
+        MessageRejected, "message_rejected", "a broker's message could not become an event";
         CancelledInParts, "cancelled_in_parts", "a deleted task had more runs than one log entry cancels";
         UnownedAttempt, "nobodys_attempt", "an attempt was created while its shard had no owner, and started later";
         ClaimReturned, "claim_returned", "a worker never confirmed a claim, and its runs were requeued";

@@ -103,6 +103,8 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         | Command::StartBackfill(_)
         | Command::CancelBackfill { .. }
         | Command::AddQueueToSet { .. }
+        | Command::EventAction { .. }
+        | Command::SetBroker { .. }
         | Command::ResumeSkipping(_)
         | node_commands!() => Ok(()),
     }

@@ -1,11 +1,13 @@
 //! Parses and validates task definitions. An error names the field, and the rule or limit that it breaks.
 
 mod ancestors;
+mod brokers;
 mod calendar_cache;
 pub(crate) mod json_errors;
 pub(crate) mod plan_cache;
 mod policies;
 pub(crate) mod spec_cache;
+mod triggers;
 mod warnings;
 mod webhook;
 mod workflow;
@@ -21,8 +23,10 @@ use campanile_timer::{Anchors, Plan, unify_zone};
 
 use crate::auth::check_no_token;
 use crate::secrets::vault::is_sealed;
+pub use brokers::{check_broker, check_source};
 use json_errors::{invalid_body, invalid_json};
 use policies::check_policies;
+pub use triggers::check_hook;
 use warnings::warnings;
 pub use warnings::{PastInstants, spent_delays};
 use webhook::check_http;
@@ -110,7 +114,7 @@ pub fn parse(fields: Fields<'_>) -> Result<TaskSpec, Rejection> {
         Some(_) => {
             return Err(invalid(
                 "target",
-                "a target must be exactly one of http, queue, exec, handler and workflow, not several",
+                "a target must be exactly one of http, queue, exec, handler, workflow and publish, not several",
             ));
         }
     }
@@ -208,6 +212,7 @@ pub fn check(spec: &TaskSpec, now: Timestamp) -> Result<(), Rejection> {
 
 fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
     check_schedules(&spec.schedules)?;
+    triggers::check_triggers(spec)?;
     let max_timeout = match &spec.target {
         Target::Http(http) => {
             check_http("target.http", http)?;
@@ -227,6 +232,10 @@ fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
             check_queue_name("target.handler.name", &handler.name)?;
             check_labels("target.handler.labels", &handler.labels)?;
             limits::WORK_TIMEOUT_MAX
+        }
+        Target::Publish(publish) => {
+            brokers::check_publish(publish)?;
+            limits::TIMEOUT_MAX
         }
         Target::Workflow(workflow) => {
             workflow::check_workflow(spec, workflow)?;

@@ -79,6 +79,9 @@ fn check_fan_out(spec: &TaskSpec) -> Result<(), Rejection> {
                 "broadcast cannot be used with a webhook: it needs a target that workers or nodes run",
             ));
         }
+        if let Target::Publish(_) = &spec.target {
+            return Err(invalid("broadcast", "broadcast cannot be used with publish, which sends one message"));
+        }
         if spec.shards.is_some() {
             return Err(invalid(
                 "broadcast",

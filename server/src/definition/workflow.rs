@@ -23,6 +23,8 @@ pub(super) fn check_workflow(task: &TaskSpec, workflow: &Workflow) -> Result<(),
     let needs = workflow.all_steps().map(|(_, step)| step.needs.len()).sum();
     check_max(field, "the total number of needs", needs, limits::WORKFLOW_NEEDS)?;
     check_parallel("target.workflow.parallel", workflow.parallel)?;
+    let event_steps = workflow.all_steps().filter(|(_, step)| step.event.is_some()).count();
+    check_max(field, "the number of steps that wait for events", event_steps, limits::EVENT_STEPS)?;
     let graph = Graph::of(workflow)?;
     let checker = Checker { task, workflow, ancestors: Ancestors::new(workflow, &graph), graph: &graph };
     for (number, (name, step)) in workflow.all_steps().enumerate() {
@@ -71,10 +73,17 @@ impl Checker<'_> {
         let path = Workflow::step_path(name, is_finally);
         let field = |name: &str| format!("{path}.{name}");
         check_step_name(&path, name)?;
-        let kinds = [step.target.is_some(), step.task.is_some(), step.sleep.is_some(), step.signal.is_some()];
+        let kinds = [
+            step.target.is_some(),
+            step.task.is_some(),
+            step.sleep.is_some(),
+            step.signal.is_some(),
+            step.event.is_some(),
+        ];
         if kinds.into_iter().filter(|is_set| *is_set).count() != 1 {
-            let message =
-                format!("step {name:?} must have exactly one of target, task, sleep and signal (as in `signal: {{}}`)");
+            let message = format!(
+                "step {name:?} must have exactly one of target, task, sleep, event and signal (as in `signal: {{}}`)"
+            );
             return Err(invalid(path, message));
         }
         if let Join::Count(count) = step.join
@@ -90,6 +99,14 @@ impl Checker<'_> {
         let text = |expression: &String| Json::from_value(&expression.as_str().into());
         if let Some(condition) = &step.condition {
             self.check_template(&field("if"), &text(condition), reader, None)?;
+        }
+        if let Some(event) = &step.event {
+            let others = [("for_each", step.for_each.is_some()), ("with", step.with.is_some())];
+            if let Some((other, _)) = others.into_iter().find(|(_, is_set)| *is_set) {
+                return Err(invalid(field(other), format!("a step that waits for an event cannot have {other}")));
+            }
+            super::triggers::check_wait(&field("event"), event)?;
+            event.key.iter().try_for_each(|key| self.check_template(&field("event.key"), &text(key), reader, None))?;
         }
         if let Some(for_each) = &step.for_each {
             if step.signal.is_some() {
@@ -174,6 +191,10 @@ impl Checker<'_> {
         let reject = |problem: String| Err(invalid(field, template.describe(&problem)));
         let places = [
             (Variable::Item, "`item` exists only in the `with` of a step that has for_each"),
+            (
+                Variable::Event,
+                "`event` exists only in `match`; the data of the event that started the run is `payload`",
+            ),
             (Variable::Output, "`output` exists only in `fail_unless`; a step's output is steps.NAME.output"),
         ];
         if let Some((_, place)) =

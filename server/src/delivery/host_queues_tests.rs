@@ -20,6 +20,7 @@ fn attempt(number: u64) -> Attempt {
         follow_redirects: false,
         reach_denied: false,
         capture: false,
+        format: Default::default(),
     };
     Attempt {
         ends_by: None,

@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Instant;
 
 use campanile_model::api::RetryAsked;
-use campanile_model::{Completion, ExecTarget, HandlerTarget, Json, Millis, limits};
+use campanile_model::{Completion, ExecTarget, HandlerTarget, Json, Millis, PublishTarget, limits};
 use campanile_runner::{self as runner, End, Program, Rules, Stream};
 use campanile_seam::{Clock, Threads, panic_message, sometimes};
 use futures::FutureExt;
@@ -19,6 +19,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::handlers::{HandlerContext, HandlerError, Handlers};
 use super::unrunnable::Unrunnable;
+use crate::brokers::Publishers;
 use crate::capture::Captured;
 use crate::output::Logs;
 use crate::service::LocalRun;
@@ -78,6 +79,7 @@ impl AttemptDeadline {
 pub(super) struct Backends {
     pub commands: Option<runner::Commands>,
     pub handlers: Handlers,
+    pub publishers: Option<Publishers>,
     pub logs: Logs,
     pub clock: Clock,
     /// The threads of the embedding service. Handlers run there.
@@ -158,9 +160,39 @@ impl Backends {
         &self,
         claimed: &LocalRun,
         target: &HandlerTarget,
-        mut deadline: watch::Receiver<AttemptDeadline>,
+        deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Completion> {
         let Some(handler) = self.handlers.get(&target.name) else { return Some(Completion::Released) };
+        self.call(claimed, &target.name, move |context, payload| handler(context, payload), deadline).await
+    }
+
+    /// Publishes a message, under the same rules as a handler.
+    pub async fn publish(
+        &self,
+        namespace: &str,
+        claimed: &LocalRun,
+        target: &PublishTarget,
+        deadline: watch::Receiver<AttemptDeadline>,
+    ) -> Option<Completion> {
+        let Some(publishers) = &self.publishers else { return Some(Completion::Released) };
+        let publishing = publishers.publish(namespace, claimed, target);
+        let publish = |mut context: HandlerContext, _| async move {
+            tokio::select! {
+                biased;
+                result = publishing => result.map(|()| None).map_err(HandlerError::Failed),
+                () = context.cancelled() => Err(HandlerError::Failed("the broker has not confirmed the message".to_owned())),
+            }
+        };
+        self.call(claimed, "publish", publish, deadline).await
+    }
+
+    async fn call<F: Future<Output = Result<Option<Json>, HandlerError>> + Send>(
+        &self,
+        claimed: &LocalRun,
+        name: &str,
+        handler: impl FnOnce(HandlerContext, Option<Json>) -> F + Send + 'static,
+        mut deadline: watch::Receiver<AttemptDeadline>,
+    ) -> Option<Completion> {
         let (cancel_tx, cancel_rx) = watch::channel(false);
         let run = &claimed.run;
         let context = HandlerContext {
@@ -172,9 +204,10 @@ impl Backends {
             scheduled_at: run.scheduled_for(),
             part: run.part(),
             workflow: run.step().map(Into::into),
+            event: run.event().cloned(),
             cancel_rx,
         };
-        let (name, payload) = (target.name.clone(), claimed.payload.clone());
+        let (own_name, payload) = (name.to_owned(), claimed.payload.clone());
         // Call the handler inside the future: its synchronous part can panic or block too.
         let work = AssertUnwindSafe(async move { handler(context, payload).await }).catch_unwind();
         let (result_tx, mut result_rx) = oneshot::channel();
@@ -191,7 +224,7 @@ impl Backends {
                 result = work => {
                     let panicked = |panic: Box<dyn Any + Send>| {
                         sometimes!(HandlerPanicked);
-                        Err(HandlerError::Failed(format!("handler {name} panicked: {}", panic_message(panic.as_ref()))))
+                        Err(HandlerError::Failed(format!("handler {own_name} panicked: {}", panic_message(panic.as_ref()))))
                     };
                     drop(result_tx.send(result.unwrap_or_else(panicked)));
                 }
@@ -226,7 +259,7 @@ impl Backends {
                 changed = deadline.changed() => if changed.is_err() { return None },
                 () = clock.sleep(time_until(end_by)), if abort_tx.is_some() => {
                     if stop_result.is_none() {
-                        let error = format!("handler {} took longer than {}", target.name, claimed.spec.timeout);
+                        let error = format!("handler {name} took longer than {}", claimed.spec.timeout);
                         stop_result = Some(failed(error, RetryAsked::TimedOut));
                         end_by = clock.instant() + limits::STOP_WITHIN.to_std();
                         cancel_tx.send_replace(true);
@@ -318,6 +351,7 @@ fn program(claimed: &LocalRun, exec: &ExecTarget) -> Program {
     }
     // A JSON string is passed as plain text, and any other value as JSON.
     let step = run.step().into_iter().flat_map(campanile_model::StepLink::fields);
+    let step = step.chain(run.event().into_iter().flat_map(campanile_model::CloudEvent::fields));
     variables.extend(step.map(|(name, value)| (name.to_ascii_uppercase().replace('-', "_"), value)));
     let text = |json: &Json| serde_json::from_str(json.as_str()).unwrap_or_else(|_| json.as_str().to_owned());
     let input = claimed.payload.as_ref().map(text).unwrap_or_default().into_bytes();

@@ -29,6 +29,8 @@ pub struct HandlerContext {
     pub part: Option<Part>,
     /// The workflow step that started the run.
     pub workflow: Option<campanile_model::api::StepContext>,
+    /// The attributes of the event that started the run, or the run that this one descends from.
+    pub event: Option<campanile_model::CloudEvent>,
     pub(super) cancel_rx: watch::Receiver<bool>,
 }
 
@@ -39,7 +41,21 @@ impl HandlerContext {
         let (cancel_tx, cancel_rx) = watch::channel(false);
         let occurrence = OccurrenceId { task: TaskId(1), scheduled_at, origin: Origin::Schedule };
         let (run, task, attempt, token) = (RunId(1), task.to_owned(), 1, Token(1));
-        (Self { run, task, attempt, token, occurrence, scheduled_at, part: None, workflow: None, cancel_rx }, cancel_tx)
+        (
+            Self {
+                run,
+                task,
+                attempt,
+                token,
+                occurrence,
+                scheduled_at,
+                part: None,
+                workflow: None,
+                event: None,
+                cancel_rx,
+            },
+            cancel_tx,
+        )
     }
 
     /// Resolves when the run is cancelled or times out, when this node loses its lease, or when the node is about to

@@ -166,7 +166,7 @@ impl Executor {
         service: Service,
         labels: Labels,
         commands: Option<&CommandsConfig>,
-        handlers: Handlers,
+        (handlers, publishers): (Handlers, Option<crate::brokers::Publishers>),
         effects: EffectStream,
         metrics: Arc<Metrics>,
     ) -> Self {
@@ -182,6 +182,7 @@ impl Executor {
         let backends = Backends {
             commands: commands.map(runner),
             handlers,
+            publishers,
             logs: service.logs.clone(),
             clock: clock.clone(),
             threads: Threads::current(),
@@ -524,6 +525,7 @@ impl Executor {
                         Err(error) => Some(Completion::Failed { error, retry: RetryAsked::Auto, prepared: None }),
                     },
                     Target::Handler(handler) => backends.call_handler(&claimed, handler, deadline_rx).await,
+                    Target::Publish(target) => backends.publish(&secret_namespace, &claimed, target, deadline_rx).await,
                     Target::Http(_) | Target::Queue(_) | Target::Workflow(_) => None,
                 }
             };
@@ -554,7 +556,7 @@ mod tests {
     fn executor(node: &OneNode) -> Executor {
         let service = Service::new(crate::service::Deps::for_test(node));
         let effects = node.replica.subscribe("a test", EFFECT_BUFFER, is_relevant);
-        Executor::new(service, Labels::new(), None, Handlers::default(), effects, Arc::default())
+        Executor::new(service, Labels::new(), None, (Handlers::default(), None), effects, Arc::default())
     }
 
     #[tokio::test(flavor = "multi_thread")]

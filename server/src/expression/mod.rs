@@ -1,4 +1,4 @@
-//! The CEL expressions of workflows: parsing, the checks that bound them, and evaluation.
+//! The CEL expressions of workflows and triggers: parsing, the checks that bound them, and evaluation.
 //!
 //! Expressions come from users and run on the leader, so each has a limit on its length, its depth, its input, its cost
 //! and its result. They have no access to a clock or to anything but their variables.

@@ -25,6 +25,7 @@ pub enum Variable {
     Run,
     /// The output of a signal.
     Output,
+    Event,
 }
 
 impl Variable {
@@ -34,11 +35,14 @@ impl Variable {
             Self::Item => "item",
             Self::Run => "run",
             Self::Output => "output",
+            Self::Event => "event",
         }
     }
 
     pub(super) fn named(name: &str) -> Option<Self> {
-        [Self::Payload, Self::Item, Self::Run, Self::Output].into_iter().find(|variable| variable.name() == name)
+        [Self::Payload, Self::Item, Self::Run, Self::Output, Self::Event]
+            .into_iter()
+            .find(|variable| variable.name() == name)
     }
 }
 
@@ -226,7 +230,9 @@ impl Checker {
             } else {
                 "write a step's name with dashes as steps['a-b']"
             };
-            return Err(format!("there is no variable {root}, only payload, steps, run and item; {hint}"));
+            return Err(format!(
+                "there is no variable {root}, only payload, steps, run and item, or event in a trigger; {hint}"
+            ));
         };
         self.references.variables.insert(variable);
         if variable == Variable::Run { check_field(1, "run", RUN_FIELDS) } else { Ok(()) }

@@ -53,6 +53,8 @@ pub struct NodeConfig {
     pub commands: Option<CommandsConfig>,
     /// The in-process functions that this node calls for tasks.
     pub handlers: Handlers,
+    /// The clients for message brokers. Without them, the node publishes nothing, and the sources that it holds fail.
+    pub connector: Option<std::sync::Arc<dyn campanile_seam::broker::Connector>>,
     /// Writes are rejected while the disk has fewer free bytes than this.
     pub min_free_disk_bytes: u64,
 }
@@ -92,6 +94,7 @@ impl NodeConfig {
             labels: Labels::new(),
             commands: None,
             handlers: Handlers::default(),
+            connector: None,
             min_free_disk_bytes: 256 << 20,
         }
     }

@@ -19,6 +19,8 @@ use crate::telemetry::metrics::Metrics;
 const MAX_QUEUES: usize = 1000;
 /// Maximum namespaces with their own gauges. Those with the most tasks are chosen.
 const MAX_NAMESPACES: usize = 100;
+/// Maximum sources with their own metrics.
+const MAX_SOURCES: usize = 1000;
 /// How often the gauges and the disk's free space are refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -62,7 +64,13 @@ pub async fn watch(
         metrics.set_queues(view.first_queues(MAX_QUEUES)?);
         let mut namespaces: Vec<_> = view.namespaces()?.into_iter().map(|(name, row)| (name, row.counts)).collect();
         namespaces.sort_by_key(|(_, counts)| Reverse((counts.tasks, counts.live_runs)));
-        metrics.set_namespaces(namespaces.into_iter().take(MAX_NAMESPACES));
+        namespaces.truncate(MAX_NAMESPACES);
+        let inboxes = namespaces.iter().map(|(name, _)| Ok((name.clone(), view.inbox(name)?)));
+        let mut inboxes = inboxes.collect::<Result<Vec<_>, StoreError>>()?;
+        inboxes.retain(|(_, inbox)| inbox.next + inbox.indexed > 0);
+        metrics.events.set_inboxes(inboxes);
+        metrics.events.set_sources(view.all_named(None)?.into_iter().take(MAX_SOURCES));
+        metrics.set_namespaces(namespaces.into_iter());
         match disk.space() {
             Ok(space) => {
                 metrics.disk_free_bytes.set(i64::try_from(space.free_bytes).unwrap_or(i64::MAX));

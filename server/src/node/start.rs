@@ -16,6 +16,7 @@ use super::config::NodeConfig;
 use super::fd_budget::ConnectionLimits;
 use super::{Node, NodeError, gauges, scrub};
 use crate::auth::Auth;
+use crate::brokers::{self, Publishers};
 use crate::definition::check_node_labels;
 use crate::definition::plan_cache::PlanCache;
 use crate::delivery::{Dispatcher, DispatcherConfig, DispatcherHandle};
@@ -146,6 +147,7 @@ impl Node {
             crate::background::run(replica.clone(), clock.clone(), plans.clone()),
         );
         start(&consensus, supervisor, "evaluator", crate::workflows::run(replica.clone(), clock.clone()));
+        start(&consensus, supervisor, "inboxes", crate::inbox::run(replica.clone(), clock.clone()));
         let gauges = gauges::watch(
             node,
             replica.clone(),
@@ -194,11 +196,15 @@ impl Node {
             service.clone(),
             config.labels.clone(),
             config.commands.as_ref(),
-            config.handlers.clone(),
+            (
+                config.handlers.clone(),
+                config.connector.clone().map(|connector| Publishers::new(service.clone(), connector)),
+            ),
             executor_effects,
             metrics.clone(),
         );
         let executor_ended = start(&deliveries, supervisor, "executor", executor.run(executor_drain));
+        start(&deliveries, supervisor, "sources", brokers::read_sources(service.clone(), config.connector.clone()));
         start(&consensus, supervisor, "namespace-deletion", service.clone().finish_deletions());
         start(
             &consensus,

@@ -183,6 +183,7 @@ mod tests {
             follow_redirects: false,
             reach_denied: false,
             capture: false,
+            format: Default::default(),
         };
         TaskSpec {
             retry: Retry { max_attempts: 2, jitter: Ratio(0), ..Retry::default() },

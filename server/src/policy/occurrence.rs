@@ -180,6 +180,7 @@ mod tests {
             follow_redirects: false,
             reach_denied: false,
             capture: false,
+            format: Default::default(),
         });
         let mut spec = TaskSpec::new(vec![Schedule::Every(period.parse().unwrap())], target);
         spec.catch_up = catch_up;
@@ -217,6 +218,7 @@ mod tests {
             route: None,
             flow: Default::default(),
             history: Default::default(),
+            events: Default::default(),
         };
         (task, spec, plan)
     }

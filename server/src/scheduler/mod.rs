@@ -355,6 +355,8 @@ impl LeaderTerm {
                 | Effect::WorkerModeChanged { .. }
                 | Effect::EvaluationNeeded { .. }
                 | Effect::BackgroundWork
+                | Effect::InboxChanged { .. }
+                | Effect::SourcesChanged
                 | Effect::WorkCancelled { .. } => {}
             }
         }

@@ -15,7 +15,7 @@ use aes_gcm_siv::{Aes256GcmSiv, Nonce};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use campanile_model::secrets::{has_only_references, is_secret_header, is_secret_variable, parts, reference};
-use campanile_model::{Command, HttpTarget, Level, Secret, TaskSpec, Timestamp};
+use campanile_model::{BrokerSpec, Command, DEFAULT_NAMESPACE, HttpTarget, Level, Secret, TaskSpec, Timestamp};
 use campanile_raft::Replica;
 use campanile_seam::planted;
 use campanile_store::View;
@@ -355,8 +355,34 @@ impl Secrets {
     pub fn signing_secrets(&self, namespace: &str, http: &HttpTarget, now: Timestamp) -> Result<Vec<String>, String> {
         let Some(text) = &http.signing_secret else { return Ok(Vec::new()) };
         let Some(name) = reference(text) else { return Ok(vec![self.vault.open(text)?]) };
-        let Secret { value, before, .. } =
-            find_secret_for(&self.replica.store().view(), namespace, name, Some(&http.url))?;
+        self.open_both(find_secret_for(&self.replica.store().view(), namespace, name, Some(&http.url))?, now)
+    }
+
+    /// Returns the values of a secret that may have signed an incoming webhook.
+    pub fn verifying_secrets(&self, namespace: &str, name: &str, now: Timestamp) -> Result<Vec<String>, String> {
+        self.open_both(find_secret(&self.replica.store().view(), namespace, name)?, now)
+    }
+
+    /// Returns a broker's definition with the values of its secrets in place of their names.
+    pub fn fill_in_broker(&self, mut broker: BrokerSpec) -> Result<BrokerSpec, String> {
+        let (view, hosts) = (self.replica.store().view(), broker.address()?.hosts);
+        let namespace = broker.secrets_from.clone().unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned());
+        for (_, text) in broker.secrets_mut() {
+            let name = reference(text).unwrap_or_default();
+            let secret = find_secret(&view, &namespace, name)?;
+            if let Some((host, port)) = hosts.iter().find(|(host, port)| !secret.may_go_to(Some((host, *port)))) {
+                return Err(format!(
+                    "secret {name:?} may only go to {}, not to {host}:{port}",
+                    secret.hosts.join(", ")
+                ));
+            }
+            *text = self.vault.open(&secret.value)?;
+        }
+        Ok(broker)
+    }
+
+    /// Returns a secret's value, and its previous one while that is kept.
+    fn open_both(&self, Secret { value, before, .. }: Secret, now: Timestamp) -> Result<Vec<String>, String> {
         // A previous secret whose key is missing is skipped, and does not block delivery.
         let before = before.filter(|(_, until)| *until > now).and_then(|(value, _)| self.vault.open(&value).ok());
         Ok([self.vault.open(&value)?].into_iter().chain(before).collect())

@@ -59,7 +59,7 @@ impl Service {
     }
 
     /// Enforces this node's share of the namespace's request quota.
-    fn check_namespace_rate(&self, operation: &Operation, namespace: &str) -> ServiceResult<()> {
+    pub(super) fn check_namespace_rate(&self, operation: &Operation, namespace: &str) -> ServiceResult<()> {
         let view = self.view();
         let quota = view.namespace(namespace)?.and_then(|row| row.quota().requests_per_second);
         let Some(allowed) = quota else { return Ok(()) };

@@ -52,7 +52,7 @@ fn expected_reply(view: &View, put: &PutTask) -> ServiceResult<TaskReply> {
     };
     let status = match current.map_or(put.begins, |task| task.status) {
         TaskStatus::Paused => TaskStatus::Paused,
-        _ if prepared.next.is_none() && !put.spec.schedules.is_empty() => TaskStatus::Finished,
+        _ if prepared.next.is_none() && put.spec.can_finish() => TaskStatus::Finished,
         _ => TaskStatus::Active,
     };
     Ok(TaskReply { id, version: version + u32::from(!prepared.unchanged), change, status, next: None, cancelled: 0 })

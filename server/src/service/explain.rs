@@ -439,6 +439,9 @@ fn describe_no_workers(
     let with = if labels.is_empty() { String::new() } else { format!(" with {}", labels.join(", ")) };
     Ok(Some(match queue.strip_prefix(HANDLER_QUEUE) {
         Some(handler) => format!("no node{with} has a handler {handler:?}, or it is busy"),
+        None if queue == campanile_model::PUBLISH_QUEUE => {
+            "no node has clients for brokers, or all are busy".to_owned()
+        }
         None if queue == EXEC_QUEUE => format!("no node{with} runs commands (exec_allow), or it is busy"),
         None => format!("no worker{with} that claims from this queue has been seen recently"),
     }))

@@ -57,6 +57,12 @@ impl Service {
         self.authorize(&op::CREATE_NAMESPACE, by, Some(name)).await?;
         check_name(name)?;
         networks.as_ref().map_or(Ok(()), check_networks)?;
+        let (min, max) = (campanile_model::Millis::from_secs(1), campanile_model::limits::EVENT_WINDOW_MAX);
+        if let Some(window) = quota.and_then(|quota| quota.event_window).filter(|window| !(min..=max).contains(window))
+        {
+            let message = format!("{window} is not between {min} and {max}");
+            return Err(ServiceError::field(Code::LimitExceeded, "quota.event_window", message));
+        }
         let change = self.change_namespace(by, Command::CreateNamespace { namespace: name.to_owned() }).await?;
         if let Some(quota) = quota {
             self.write(by, Command::SetQuota { namespace: name.to_owned(), quota }).await?;

@@ -109,6 +109,24 @@ operations! {
     PUT_CALENDAR = new("put_calendar", "PUT", "/v1/namespaces/{ns}/calendars/{name}", Permission(Write));
     DELETE_CALENDAR = new("delete_calendar", "DELETE", "/v1/namespaces/{ns}/calendars/{name}", Permission(Write))
         .class(Control);
+    SEND_EVENTS = new("send_events", "POST", "/v1/namespaces/{ns}/cloudevents", Permission(Run))
+        .body_bytes(limits::EVENT_BATCH_BYTES);
+    LIST_EVENTS = new("list_events", "GET", "/v1/namespaces/{ns}/cloudevents", Permission(Read));
+    LIST_HOOKS = new("list_hooks", "GET", "/v1/namespaces/{ns}/hooks", Permission(Read));
+    GET_HOOK = new("get_hook", "GET", "/v1/namespaces/{ns}/hooks/{name}", Permission(Read));
+    PUT_HOOK = new("put_hook", "PUT", "/v1/namespaces/{ns}/hooks/{name}", Permission(Operate));
+    DELETE_HOOK = new("delete_hook", "DELETE", "/v1/namespaces/{ns}/hooks/{name}", Permission(Operate)).class(Control);
+    RECEIVE_HOOK = new("receive_hook", "POST", "/v1/namespaces/{ns}/hooks/{name}", Public);
+    LIST_SOURCES = new("list_sources", "GET", "/v1/namespaces/{ns}/sources", Permission(Read));
+    GET_SOURCE = new("get_source", "GET", "/v1/namespaces/{ns}/sources/{name}", Permission(Read));
+    PUT_SOURCE = new("put_source", "PUT", "/v1/namespaces/{ns}/sources/{name}", Permission(Write)).class(Control);
+    DELETE_SOURCE = new("delete_source", "DELETE", "/v1/namespaces/{ns}/sources/{name}", Permission(Write))
+        .class(Control);
+    LIST_BROKERS = new("list_brokers", "GET", "/v1/brokers", Permission(Observe));
+    GET_BROKER = new("get_broker", "GET", "/v1/brokers/{name}", Permission(Observe));
+    PUT_BROKER = new("put_broker", "PUT", "/v1/brokers/{name}", Permission(Cluster)).class(Control);
+    DELETE_BROKER = new("delete_broker", "DELETE", "/v1/brokers/{name}", Permission(Cluster)).class(Control);
+
     FORECAST = new("forecast", "GET", "/v1/namespaces/{ns}/forecast", Permission(Read));
     LIST_OUTAGES = new("list_outages", "GET", "/v1/namespaces/{ns}/outages", Permission(Read));
     FIND_RUNS = new("find_runs", "GET", "/v1/namespaces/{ns}/runs", Permission(Read));

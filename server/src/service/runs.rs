@@ -2,7 +2,8 @@
 
 use campanile_model::api::{LedgerLineView, LedgerView, RunView};
 use campanile_model::{
-    Code, Command, Millis, OccurrenceId, Reason, Run, RunId, RunState, TaskId, TaskName, TaskState, Timestamp, limits,
+    CloudEvent, Code, Command, Millis, OccurrenceId, Origin, Reason, Run, RunId, RunState, TaskId, TaskName, TaskState,
+    Timestamp, limits,
 };
 use campanile_seam::knob;
 use campanile_store::{LedgerQuery, LedgerRecord, RunBlob, RunQuery, View};
@@ -233,7 +234,10 @@ fn ledger_entry_view(view: &View, task: TaskId, entry: LedgerRecord) -> ServiceR
         Some(run) => view.run(run)?,
         None => None,
     };
-    let id = OccurrenceId { task, scheduled_at: entry.scheduled_at, origin: entry.origin };
+    let id = OccurrenceId { task, scheduled_at: entry.scheduled_at, origin: entry.origin.in_id() };
+    let (event, detail) = entry.unfired.map(|unfired| (unfired.event, unfired.detail)).unzip();
+    let fired_by = run.as_ref().and_then(Run::event).filter(|_| matches!(entry.origin, Origin::Event(_)));
+    let event = event.or_else(|| fired_by.map(|event| CloudEvent::new(&event.kind, &event.source, &event.id)));
     let reason = match &run {
         Some(run) if run.state == RunState::Missed => Some(Reason::NotStarted),
         Some(run) if run.replaced_by().is_some() => Some(Reason::Replaced),
@@ -251,5 +255,7 @@ fn ledger_entry_view(view: &View, task: TaskId, entry: LedgerRecord) -> ServiceR
         occurrence_id: (entry.count == 1).then_some(id),
         run: entry.run,
         run_state: run.map(|run| run.state),
+        event,
+        detail: detail.filter(|detail| !detail.is_empty()),
     })
 }

@@ -129,6 +129,10 @@ impl<'a> StepReader<'a> {
             (_, StepStage::Evaluating | StepStage::Evaluated) => "its expressions are being evaluated",
             (_, StepStage::Sleeping) => "it sleeps",
             (_, StepStage::AwaitingSignal) => "it waits for a signal",
+            (_, StepStage::AwaitingEvent(_)) => {
+                let kind = definition.event().map_or("", |event| &event.kind);
+                return Ok(format!("it waits for an event of type {kind}"));
+            }
             (_, StepStage::CheckingSignal) => "its signal is being checked",
             (_, StepStage::Deduplicated) => "it was deduplicated, and waits for the run that holds the key",
             (_, StepStage::Started) => match &definition.action(key.part == StepPart::Undo).kind {

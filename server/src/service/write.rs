@@ -4,13 +4,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use campanile_model::{Authenticated, Code, Command, Level, Rejection, Reply};
+use campanile_model::api::{Change, Written};
+use campanile_model::{Authenticated, Code, Command, EventAction, EventStep, Level, Rejection, Reply, Stored};
 use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
 use crate::auth::{Principal, check_no_token};
 use crate::commands::node_commands;
-use crate::error::{ServiceError, ServiceResult};
+use crate::error::{ServiceError, ServiceResult, unexpected_reply};
 
 /// How long a write waits for a feature level, and how often it polls. A new cluster reaches the newest level once all
 /// its nodes have reported, and callers should not have to retry meanwhile.
@@ -26,6 +27,17 @@ impl Service {
             Some(reply) => Ok(reply),
             None => Err(ServiceError::new(Code::Internal, "the log returned no reply")),
         }
+    }
+
+    /// Commits the write of a hook, a broker or a source with this name.
+    pub(super) async fn store(&self, by: &Principal, command: Command, name: String) -> ServiceResult<Written> {
+        let change = match self.write(by, command).await? {
+            Reply::Stored(Stored::Created) => Change::Created,
+            Reply::Stored(Stored::Updated) => Change::Updated,
+            Reply::Stored(Stored::Unchanged) => Change::Unchanged,
+            other => return Err(unexpected_reply(&other, "a write of a definition")),
+        };
+        Ok(Written::new(name, change))
     }
 
     /// Commits commands in one entry and returns the reply to each.
@@ -105,6 +117,8 @@ fn set_author(command: &mut Command, by: &Principal) {
 fn adds_data(command: &Command) -> bool {
     match command {
         Command::PutSecret { instead_of, .. } => instead_of.is_none(),
+        Command::EventAction { action, .. } => matches!(**action, EventAction::Send(_)),
+        Command::EventStep { step, .. } if let EventStep::Read(read) = &**step => !read.messages.is_empty(),
         Command::Workflow(command) => matches!(command.action, campanile_model::WorkflowAction::Retry(_)),
         Command::PutTask(_)
         | Command::ResumeTask(_)
@@ -141,6 +155,7 @@ fn adds_data(command: &Command) -> bool {
         | Command::DeleteCalendar { .. }
         | Command::CancelBackfill { .. }
         | Command::AddQueueToSet { .. }
+        | Command::SetBroker { .. }
         | node_commands!() => false,
     }
 }

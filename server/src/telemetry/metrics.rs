@@ -81,6 +81,7 @@ pub struct ResultLabels {
 /// Counters and gauges of a node, each described where it is registered.
 pub struct Metrics {
     registry: Registry,
+    pub events: super::events::EventMetrics,
     pub scheduler_active: Gauge,
     pub delivery_lease_held: Gauge,
     pub window_timers: Gauge,
@@ -136,6 +137,7 @@ pub struct Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("campanile");
+        let events = super::events::EventMetrics::new(&mut registry);
         let mut registrar = Registrar { registry: &mut registry };
         let scheduler_active =
             registrar.gauge("conducting", "1 while this node is the leader and its scheduler fires tasks");
@@ -293,6 +295,7 @@ impl Default for Metrics {
             queue_claimed,
             namespace_tasks,
             namespace_live_runs,
+            events,
             disk_free_bytes,
             disk_full,
         }

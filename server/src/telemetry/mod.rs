@@ -1,4 +1,5 @@
 //! The metrics that a node exports.
 
 pub(crate) mod certificates;
+mod events;
 pub(crate) mod metrics;

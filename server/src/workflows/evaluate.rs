@@ -69,7 +69,7 @@ impl Batch {
     pub fn add_run(&mut self, id: RunId) -> StoreResult<()> {
         let Some(run) = self.view.workflow_run(id)? else { return Ok(()) };
         if run.phase == Phase::Output {
-            let output = self.view.workflow_output(&run)?.unwrap_or_else(null);
+            let output = self.view.workflow_output(&run)?.unwrap_or_else(Json::null);
             let result = settle(self.evaluate(&run, "output", &output))?;
             self.push(id, Evaluation::Output(result));
         }
@@ -81,8 +81,8 @@ impl Batch {
                     Evaluation::Signal { step, result: settle(self.check_signal(&run, key, &row))? }
                 }
                 (StepStage::Items, Some(items)) => {
-                    let list = self.view.step_items(id, step)?.unwrap_or_else(null);
-                    let with = self.view.compiled_step(&run, step)?.action.with.unwrap_or_else(null);
+                    let list = self.view.step_items(id, step)?.unwrap_or_else(Json::null);
+                    let with = self.view.compiled_step(&run, step)?.action.with.unwrap_or_else(Json::null);
                     let payloads = self.item_payloads(&run, &with, &list, items.evaluated)?;
                     Evaluation::Items { step, first: items.evaluated, payloads }
                 }
@@ -112,7 +112,8 @@ impl Batch {
             return Ok(StepStart::Skip);
         }
         let Some(for_each) = step.for_each.as_ref().filter(|_| !is_undo) else {
-            return Ok(StepStart::Run(with.map(|with| self.evaluate(run, "with", with)).transpose()?));
+            let field = if step.event().is_some() && !is_undo { "event.key" } else { "with" };
+            return Ok(StepStart::Run(with.map(|with| self.evaluate(run, field, with)).transpose()?));
         };
         let (list, total) = self.with_scope(run, "for_each", &for_each.items, Scope::list)?;
         let payloads = with.map(|with| self.item_payloads(run, with, &list, 0)).transpose()?.unwrap_or_default();
@@ -133,7 +134,7 @@ impl Batch {
         let payloads = self.with_scope(run, "with", with, |scope, template| {
             let (mut payloads, mut bytes) = (Vec::new(), 0);
             for item in items {
-                scope.set(Variable::Item, item.as_str().parse().unwrap_or_else(|_| null()));
+                scope.set(Variable::Item, item.as_str().parse().unwrap_or_else(|_| Json::null()));
                 let payload = scope.evaluate(template).map_err(|error| format!("with: {error}"));
                 bytes += payload.as_ref().map_or_else(String::len, Json::len);
                 payloads.push(payload);
@@ -149,7 +150,7 @@ impl Batch {
     fn check_signal(&mut self, run: &WorkflowRun, key: StepKey, row: &StepRow) -> Result<(), Failure> {
         let step = self.view.compiled_step(run, key.step)?;
         let Some(condition) = step.signal().and_then(|signal| signal.fail_unless.as_deref()) else { return Ok(()) };
-        let output = self.view.step_output(run.id, key, row)?.unwrap_or_else(null);
+        let output = self.view.step_output(run.id, key, row)?.unwrap_or_else(Json::null);
         self.with_scope(run, "fail_unless", &Json::from_value(&condition.into()), |scope, template| {
             scope.set(Variable::Output, output);
             if scope.is_true(template)? { Ok(()) } else { Err(template.describe("it was false for the signal")) }
@@ -171,7 +172,7 @@ impl Batch {
         let template = Template::parse(template).map_err(|error| in_field(field)(error.message))?;
         let references = template.references();
         let reads_payload = references.variables.contains(&Variable::Payload);
-        let payload = if reads_payload { self.view.workflow_payload(run)? } else { None }.unwrap_or_else(null);
+        let payload = if reads_payload { self.view.workflow_payload(run)? } else { None }.unwrap_or_else(Json::null);
         let (mut steps, mut bytes) = (BTreeMap::new(), payload.len() as u64);
         for name in references.steps {
             let Some(key) = self.view.step_number(run, &name)?.map(StepKey::whole) else { continue };
@@ -207,10 +208,6 @@ impl Batch {
 
         let (state, output) = (run.state_of(key.step, row), self.view.step_output(run.id, key, row)?);
         let error = (state == StepState::Failed).then_some(row.detail.as_str());
-        Ok(Json::of(&StepVariable { state, output, error }).unwrap_or_else(|_| null()))
+        Ok(Json::of(&StepVariable { state, output, error }).unwrap_or_else(|_| Json::null()))
     }
-}
-
-fn null() -> Json {
-    Json::from_value(&serde_json::Value::Null)
 }

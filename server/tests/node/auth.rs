@@ -111,7 +111,8 @@ async fn role_permissions_match_the_docs_on_leader_and_follower() {
                 assert_eq!(!is_denied, *allowed, "{context}");
                 assert!(response.status < 500, "{context}");
             }
-            let is_public = ["/livez", "/readyz", "/v1/openapi.json", "/v1/errors/conflict"].contains(&path.as_str());
+            let is_public = ["/livez", "/readyz", "/v1/openapi.json", "/v1/errors/conflict"].contains(&path.as_str())
+                || (method == "POST" && path.contains("/hooks/"));
             let anonymous = send(api, method, &path, &[], b"").await;
             assert_eq!(anonymous.status == 401, !is_public, "{method} {path}: {}", anonymous.status);
         }

@@ -15,6 +15,7 @@
 mod cluster;
 mod context;
 mod dispatch;
+mod events;
 mod limits;
 mod notice;
 mod retention;
@@ -35,14 +36,14 @@ use std::sync::Arc;
 use work::queues;
 use work::workers;
 
-use campanile_model::{Entry, Level, Namespace, NodeId, NodeState, Reply, ShardTable, Timestamp};
+use campanile_model::{Entry, Inbox, Level, Namespace, NodeId, NodeState, Reply, ShardTable, Timestamp};
 
 use crate::database::Database;
 use crate::effect::{Effect, Effects};
 use crate::error::{StoreError, StoreResult};
 use crate::legacy;
 use crate::overlay::Overlay;
-use crate::schema::{self, AccessCounts, AppliedPosition, Globals};
+use crate::schema::{self, AccessCounts, AppliedPosition, Globals, InboxKey};
 use crate::shared::Shared;
 use crate::snapshot::ReceivedSnapshot;
 
@@ -103,6 +104,14 @@ struct CachedNamespace {
     run_keys: RunKeyCounts,
     /// The latest minute in which runs ended, if that was since the last commit.
     run_counts: Option<campanile_model::MinuteCounts>,
+    inbox: Inbox,
+    inbox_changed: bool,
+}
+
+impl CachedNamespace {
+    fn new(row: Namespace, changed: bool, run_keys: RunKeyCounts, inbox: Inbox) -> Self {
+        Self { row, changed, run_keys, run_counts: None, inbox, inbox_changed: false }
+    }
 }
 
 impl PendingBatch {
@@ -112,7 +121,8 @@ impl PendingBatch {
         let mut namespaces = BTreeMap::new();
         for (name, row) in schema::namespaces(read, &globals)? {
             let run_keys = RunKeyCounts::load(read, partition, &name)?;
-            namespaces.insert(name, CachedNamespace { row, changed: false, run_keys, run_counts: None });
+            let inbox = schema::inbox(read, InboxKey { partition, namespace: &name })?;
+            namespaces.insert(name, CachedNamespace::new(row, false, run_keys, inbox));
         }
         let cached = StateCache {
             globals,
@@ -200,6 +210,11 @@ impl Applier {
                     schema::put_minute_counts(&mut overlay, partition, name, &counts);
                 }
             }
+        }
+        for (namespace, cached) in batch.cached.namespaces.iter_mut().filter(|(_, cached)| cached.inbox_changed) {
+            schema::put_inbox(&mut overlay, InboxKey { partition, namespace }, &cached.inbox);
+            batch.effects.push(Effect::InboxChanged { namespace: namespace.clone() });
+            cached.inbox_changed = false;
         }
         for key in std::mem::take(&mut batch.cached.changed_queues) {
             if let Some(queue) = batch.cached.queues.get(&key) {

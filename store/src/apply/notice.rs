@@ -32,6 +32,8 @@ pub(crate) enum Notice {
     RunEnded(StepKey, RunResult),
     /// The step has received its signal.
     Signalled(u32),
+    /// The event that the step waits for has arrived, with this data.
+    Event(u32, Json),
     Evaluated(Evaluation),
 }
 
@@ -41,6 +43,8 @@ pub(crate) struct WorkflowStart {
     pub ancestors: Vec<RunId>,
     pub starters: Vec<String>,
     pub retry: Option<RetrySource>,
+    /// The first event that the run's steps see. Default: the next to arrive.
+    pub events_from: Option<u64>,
 }
 
 /// What a step takes from a finished run.

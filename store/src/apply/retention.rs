@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 
 use campanile_model::{
-    DELETED_KEPT, FINISHED_KEPT, LedgerRow, OnFinish, Origin, Reply, Run, RunState, TaskId, TaskState, TaskStatus,
-    Timestamp, limits,
+    DELETED_KEPT, FINISHED_KEPT, LedgerRow, OnFinish, Reply, Run, RunState, TaskId, TaskState, TaskStatus, Timestamp,
+    limits,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -61,7 +61,12 @@ impl Apply<'_> {
                 break;
             }
             let (entry_key, version) = match row {
-                LedgerRow::Fired { .. } if entry_key.scheduled_at >= before => break,
+                LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } if entry_key.scheduled_at >= before => break,
+                LedgerRow::Unfired { reason, version, .. } => {
+                    task.folded.add(reason, 1);
+                    task.folded.add_origin(entry_key.origin);
+                    (entry_key, version)
+                }
                 LedgerRow::Fired { run } if schema::is_live(&self.read(), run)? => continue,
                 LedgerRow::Fired { run } => {
                     let run = schema::required_finished_run(&self.read(), run)?;
@@ -84,7 +89,7 @@ impl Apply<'_> {
                     if self.level() >= campanile_model::Level::V16 {
                         task.history.compacted_until = task.history.compacted_until.max(Some(entry_key.scheduled_at));
                     }
-                    task.folded.triggered += u64::from(entry_key.origin != Origin::Schedule);
+                    task.folded.add_origin(entry_key.origin);
                     (entry_key, version)
                 }
                 LedgerRow::Range { last, .. } if last >= before => break,

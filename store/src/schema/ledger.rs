@@ -30,8 +30,8 @@ pub fn ledger_key(entry: LedgerKey) -> Vec<u8> {
     let mut key = ledger_prefix(entry.task, entry.scheduled_at);
     match entry.origin {
         Origin::Schedule => key.push(0),
-        Origin::Manual(n) => {
-            key.push(1);
+        Origin::Manual(n) | Origin::Event(n) => {
+            key.push(if entry.origin == Origin::Manual(n) { 1 } else { 2 });
             key.extend_from_slice(&n.to_be_bytes());
         }
     }
@@ -52,6 +52,7 @@ pub fn parse_ledger_key(key: &[u8]) -> Option<LedgerKey> {
     let origin = match rest {
         [0] => Origin::Schedule,
         [1, n @ ..] => Origin::Manual(u32::from_be_bytes(n.try_into().ok()?)),
+        [2, n @ ..] => Origin::Event(u32::from_be_bytes(n.try_into().ok()?)),
         _ => return None,
     };
     Some(LedgerKey { task: TaskId(u64::from_be_bytes(*id)), scheduled_at: decode_instant(*at), origin })

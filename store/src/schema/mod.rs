@@ -16,6 +16,7 @@ mod calendars;
 mod graphs;
 mod history;
 mod idempotency;
+mod inbox;
 mod keys;
 mod ledger;
 mod meta;
@@ -26,6 +27,7 @@ mod queues;
 mod rows;
 mod run_index;
 mod runs;
+mod sources;
 mod specs;
 mod steps;
 mod tasks;
@@ -33,7 +35,9 @@ mod tasks;
 mod tests;
 mod timers;
 mod token_replacements;
+mod triggers;
 mod wait_queues;
+mod waits;
 mod workers;
 
 pub(crate) use access::*;
@@ -43,6 +47,7 @@ pub use calendars::*;
 pub use graphs::*;
 pub use history::*;
 pub use idempotency::*;
+pub use inbox::*;
 pub use keys::*;
 pub use ledger::*;
 pub use meta::*;
@@ -53,18 +58,21 @@ pub use queues::*;
 pub(crate) use rows::*;
 pub use run_index::*;
 pub use runs::*;
+pub use sources::*;
 pub use specs::*;
 pub use steps::*;
 pub use tasks::*;
 pub use timers::*;
 pub use token_replacements::*;
+pub use triggers::*;
 pub use wait_queues::*;
+pub(crate) use waits::*;
 pub use workers::*;
 
 use crate::engine::Family;
 
 /// Every family of the state database, in the order in which the digest reads them.
-pub const FAMILIES: [Family; 21] = [
+pub const FAMILIES: [Family; 24] = [
     META,
     NAMES,
     TASKS,
@@ -86,4 +94,7 @@ pub const FAMILIES: [Family; 21] = [
     CALENDARS,
     BACKFILLS,
     RUN_INDEX,
+    EVENTS,
+    TRIGGERS,
+    SOURCES,
 ];

@@ -45,6 +45,14 @@ pub(super) fn put<T: Versioned>(overlay: &mut Overlay, family: Family, key: Vec<
     overlay.put(family, key, codec::encode(row, overlay.level));
 }
 
+/// Writes a row, or deletes it.
+pub(super) fn set<T: Versioned>(overlay: &mut Overlay, family: Family, key: Vec<u8>, row: Option<&T>) {
+    match row {
+        Some(row) => put(overlay, family, key, row),
+        None => overlay.delete(family, key),
+    }
+}
+
 /// Scans the rows whose keys start with `prefix` and, if it is given, come after `after`.
 pub(crate) fn scan_prefix<'a>(read: &'a dyn Read, family: Family, prefix: &[u8], after: Option<&[u8]>) -> Rows<'a> {
     let end = super::prefix_end(prefix);
@@ -61,7 +69,7 @@ pub(super) fn delete_prefix(overlay: &mut Overlay, family: Family, prefix: Vec<u
 /// A JSON value that has a row of its own, such as a run's checkpoint or a step's output.
 #[derive(Debug, bincode::Encode, bincode::Decode)]
 pub(crate) struct RunBlobRow {
-    json: campanile_model::Json,
+    pub json: campanile_model::Json,
 }
 
 impl Versioned for RunBlobRow {

@@ -4,7 +4,8 @@
 use std::ops::Bound;
 
 use campanile_model::{
-    Kind, LedgerRow, LogPosition, Origin, Reason, Run, RunId, RunState, TaskId, TaskState, Timestamp, limits,
+    Kind, LedgerRow, LogPosition, Origin, Reason, Run, RunId, RunState, TaskId, TaskState, Timestamp, UnfiredEvent,
+    limits,
 };
 use campanile_seam::knob;
 
@@ -66,32 +67,26 @@ pub struct LedgerRecord {
     /// The task version under which they did not fire. For a fired occurrence, the run has the version.
     pub version: Option<u32>,
     pub run: Option<RunId>,
+    /// For an event that did not fire.
+    pub unfired: Option<Box<UnfiredEvent>>,
 }
 
 impl LedgerRecord {
     fn new(entry: LedgerKey, row: LedgerRow) -> Self {
         let LedgerKey { scheduled_at, origin, .. } = entry;
+        let (last, count, kind) = (scheduled_at, 1, Kind::Fired);
+        let one =
+            Self { scheduled_at, last, origin, count, kind, reason: None, version: None, run: None, unfired: None };
+        let lapsed = |reason: Reason, version| Self {
+            kind: reason.kind(),
+            reason: Some(reason),
+            version: Some(version),
+            ..one.clone()
+        };
         match row {
-            LedgerRow::Fired { run } => Self {
-                scheduled_at,
-                last: scheduled_at,
-                origin,
-                count: 1,
-                kind: Kind::Fired,
-                reason: None,
-                version: None,
-                run: Some(run),
-            },
-            LedgerRow::Range { last, count, reason, version } => Self {
-                scheduled_at,
-                last,
-                origin,
-                count,
-                kind: reason.kind(),
-                reason: Some(reason),
-                version: Some(version),
-                run: None,
-            },
+            LedgerRow::Fired { run } => Self { run: Some(run), ..one },
+            LedgerRow::Range { last, count, reason, version } => Self { last, count, ..lapsed(reason, version) },
+            LedgerRow::Unfired { reason, version, event } => Self { unfired: Some(event), ..lapsed(reason, version) },
         }
     }
 }
@@ -109,7 +104,7 @@ impl View {
         self.walk_ledger(id, Bound::Included(&start), upper, true, |entry, row| {
             let run = match row {
                 LedgerRow::Fired { run } => Some(self.required_run(run)?),
-                LedgerRow::Range { .. } => None,
+                LedgerRow::Range { .. } | LedgerRow::Unfired { .. } => None,
             };
             let matches_state = |run: &Run| query.state.is_none_or(|state| run.state == state);
             let run = run.filter(matches_state);
@@ -226,7 +221,7 @@ impl View {
             if entry.origin == Origin::Schedule {
                 return Ok(match row {
                     LedgerRow::Range { .. } => schema::ledger_key(entry),
-                    LedgerRow::Fired { .. } => end,
+                    LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } => end,
                 });
             }
         }

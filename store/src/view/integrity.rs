@@ -4,6 +4,7 @@
 //!
 //! Reads every row. Compiled only for tests and the simulator.
 
+mod events;
 mod history;
 mod work;
 mod workflows;
@@ -95,6 +96,7 @@ impl View {
         self.check_audit(&mut violations)?;
         self.check_workflows(&rows, &mut violations)?;
         self.check_history(&rows, &mut violations)?;
+        self.check_events(&rows, &mut violations)?;
         let counts = self.counts()?;
         let visible = rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted).count() as u64;
         violations.require(counts.tasks == visible, || {
@@ -172,7 +174,7 @@ impl View {
             format!("task {id} has settings {copied:?}, but its definition has {defined:?}")
         });
         let is_idle = task.status == TaskStatus::Active && task.next.is_none();
-        violations.require(!is_idle || spec.schedules.is_empty(), || {
+        violations.require(!is_idle || !spec.can_finish(), || {
             format!("task {id} is active and has schedules, but no next occurrence")
         });
         let failing = task.pause_on_failure.is_some_and(|limit| task.failures >= limit);
@@ -403,7 +405,7 @@ impl Rows {
         let one_shot = task.one_shot_run.as_ref().and_then(|(_, id)| run(id));
         let entries = self.ledger.get(&task.id).into_iter().flatten().filter_map(|(_, row)| match row {
             LedgerRow::Fired { run: id } => run(id),
-            LedgerRow::Range { version, .. } => Some(*version),
+            LedgerRow::Range { version, .. } | LedgerRow::Unfired { version, .. } => Some(*version),
         });
         // The task's row counts the current version even if it has no entries.
         let mut counted = BTreeMap::from([(task.version, 0)]);
@@ -422,11 +424,10 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
     let mut tally = task.folded;
     tally.fired += u64::from(task.one_shot_run.is_some());
     for (entry, row) in entries {
+        tally.add_origin(entry.origin);
         match row {
-            LedgerRow::Fired { .. } => {
-                tally.fired += 1;
-                tally.triggered += u64::from(entry.origin != Origin::Schedule);
-            }
+            LedgerRow::Fired { .. } => tally.fired += 1,
+            LedgerRow::Unfired { reason, .. } => tally.add(*reason, 1),
             LedgerRow::Range { count, reason, .. } => tally.add(*reason, *count),
         }
     }
@@ -435,14 +436,15 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
     violations.require(task.tally == tally, || {
         format!("task {id} has the tally {:?}, but its ledger adds up to {tally:?}", task.tally)
     });
-    violations.require(u64::from(task.triggers) == task.tally.triggered, || {
-        format!("task {id} was triggered {} times, but its ledger has {} triggers", task.triggers, task.tally.triggered)
+    let numbered = task.tally.triggered + task.tally.events;
+    violations.require(task.triggers == numbered as u32, || {
+        format!("task {id} was triggered {} times, but its ledger has {numbered} triggers", task.triggers)
     });
     // Scheduled entries must be in time order and must not overlap.
     let scheduled = entries.iter().filter(|(entry, _)| entry.origin == Origin::Schedule);
     let spans: Vec<_> = scheduled
         .map(|(entry, row)| match row {
-            LedgerRow::Fired { .. } => (entry.scheduled_at, entry.scheduled_at),
+            LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } => (entry.scheduled_at, entry.scheduled_at),
             LedgerRow::Range { last, .. } => (entry.scheduled_at, *last),
         })
         .collect();

@@ -25,6 +25,7 @@ pub fn spec(schedules: Vec<Schedule>) -> TaskSpec {
         follow_redirects: false,
         reach_denied: false,
         capture: false,
+        format: Default::default(),
     };
     TaskSpec::new(schedules, Target::Http(target))
 }

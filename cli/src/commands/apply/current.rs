@@ -10,6 +10,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::super::failure::Failure;
 use super::checks::triggers;
 use super::definitions::{Definitions, SET_LABEL};
+use super::resources::{self, Resources};
 
 /// Up to this many tasks are read one by one, so that a small file is quick in a large namespace.
 const MAX_SINGLE_READS: usize = 100;
@@ -20,14 +21,16 @@ pub struct Current {
     pub tasks: BTreeMap<String, TaskView>,
     pub queues: BTreeMap<String, QueueView>,
     pub calendars: BTreeMap<String, CalendarSpec>,
+    /// The sources and hooks, and the brokers once a plan has needed them.
+    pub resources: Resources,
 }
 
 impl Current {
-    /// Reads the queues and the calendars, and no tasks.
+    /// Reads all of the namespace's definitions but its tasks.
     pub async fn without_tasks(client: &Client) -> Result<Self, Failure> {
         let queues = client.list_queues().await?.into_iter().map(|queue| (queue.name.clone(), queue)).collect();
         let calendars = client.list_calendars().await?.into_iter().map(|view| (view.name, view.spec)).collect();
-        Ok(Self { tasks: BTreeMap::new(), queues, calendars })
+        Ok(Self { tasks: BTreeMap::new(), queues, calendars, resources: resources::read_own(client).await? })
     }
 
     /// Reads what a plan needs. That includes the members of `pruned_set`.

@@ -1,19 +1,21 @@
-//! Parses files as tasks, queues and calendars, and validates each definition on its own.
+//! Parses files as definitions of all kinds, and validates each on its own.
 
 use std::collections::BTreeMap;
-use std::fmt;
+
 use std::path::Path;
 
 use campanile_client::NamedTask;
-use campanile_model::api::{CALENDAR_READ_ONLY_FIELDS, QUEUE_READ_ONLY_FIELDS};
+use campanile_model::api::{CALENDAR_READ_ONLY_FIELDS, QUEUE_READ_ONLY_FIELDS, SOURCE_READ_ONLY_FIELDS};
 use campanile_model::json::{Fields, Text, object};
-use campanile_model::{CalendarSpec, Code, QueueSettings, Rejection, TaskSpec, Timestamp};
-use serde::Serialize;
+use campanile_model::{BrokerKind, CalendarSpec, Code, QueueSettings, Rejection, TaskSpec, Timestamp};
+
 use serde::de::DeserializeOwned;
 
 use super::super::documents::{self, Document};
 use super::super::ical;
 use super::faults::Faults;
+pub use super::resources::Kind;
+use super::resources::{Resource, Resources};
 use super::sources::File;
 
 /// The label that names the set of a task or a calendar.
@@ -24,24 +26,6 @@ pub const ICAL_FIELDS: [(&str, bool); 2] = [("ical", false), ("except_ical", tru
 
 /// The most faults to report for one definition.
 const MAX_FAULTS: usize = 20;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Kind {
-    Task,
-    Queue,
-    Calendar,
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Task => "task",
-            Self::Queue => "queue",
-            Self::Calendar => "calendar",
-        })
-    }
-}
 
 /// A valid definition, and the document that it came from.
 pub struct Defined<T> {
@@ -61,6 +45,7 @@ pub struct Definitions {
     pub tasks: BTreeMap<String, Defined<NamedTask>>,
     pub queues: BTreeMap<String, Defined<Queue>>,
     pub calendars: BTreeMap<String, Defined<CalendarSpec>>,
+    pub resources: Resources<Defined<Resource>>,
     /// The iCalendar files that were read.
     pub included: Vec<File>,
     pub faults: Faults,
@@ -123,12 +108,13 @@ impl Definitions {
 
     fn add(&mut self, document: &Document, mut fields: Fields<'_>) {
         let kind = match self.take::<String>(document, &mut fields, "kind").as_deref() {
-            None | Some("task") => Kind::Task,
-            Some("queue") => Kind::Queue,
-            Some("calendar") => Kind::Calendar,
+            None => Kind::Task,
+            Some(text) if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.to_string() == text) => kind,
+            // A broker that was read back from a cluster has its own kind.
+            Some(text) if BrokerKind::ALL.iter().any(|kind| kind.as_str() == text) => Kind::Broker,
             Some(other) => {
                 self.may_lack_calendars = true;
-                let message = format!("unknown kind {other:?}: expected task, queue or calendar");
+                let message = format!("unknown kind {other:?}: expected task, queue, calendar, broker, source or hook");
                 return self.faults.add_field(document, "kind", message);
             }
         };
@@ -162,7 +148,16 @@ impl Definitions {
                 self.may_lack_calendars |= calendar.is_none();
                 insert(&mut self.calendars, name.zip(calendar), document);
             }
+            Kind::Broker | Kind::Source | Kind::Hook => {
+                let resource = self.resource(document, (kind, checked_name), fields);
+                insert(&mut self.resources, name.map(|name| (kind, name)).zip(resource), document);
+            }
         }
+    }
+
+    /// Returns whether a file has a definition of this kind and name, valid or not.
+    pub fn has_name(&self, key: &(Kind, String)) -> bool {
+        self.names.contains_key(key)
     }
 
     fn claim_name(&mut self, kind: Kind, name: &str, document: &Document) {
@@ -226,6 +221,38 @@ impl Definitions {
         Some(spec)
     }
 
+    fn resource(
+        &mut self,
+        document: &Document,
+        (kind, name): (Kind, &str),
+        mut fields: Fields<'_>,
+    ) -> Option<Resource> {
+        let parsed = match kind {
+            Kind::Broker => {
+                // The file's `kind` says `broker`, so the URL decides the broker's own kind.
+                let url: Option<String> = fields.get("url").and_then(|url| url.read().ok());
+                let Some(kind) = url.as_deref().and_then(BrokerKind::of_url) else {
+                    self.faults.add_field(document, "url", BrokerKind::URL_HINT);
+                    return None;
+                };
+                let quoted = format!("{:?}", kind.as_str());
+                let mut fields: Fields<'_> = fields;
+                fields.insert("kind".into(), Text::of(&quoted));
+                deserialize(&fields).and_then(|spec| {
+                    campanile_server::check_broker(name, &spec).map(|()| Resource::Broker(spec.into()))
+                })
+            }
+            Kind::Source => {
+                fields.retain(|field, _| !SOURCE_READ_ONLY_FIELDS.contains(&field.as_str()));
+                deserialize(&fields)
+                    .and_then(|spec| campanile_server::check_source(name, &spec).map(|()| Resource::Source(spec)))
+            }
+            _ => deserialize(&fields)
+                .and_then(|spec| campanile_server::check_hook(name, &spec).map(|()| Resource::Hook(spec))),
+        };
+        parsed.map_err(|rejection| self.faults.add(document, rejection)).ok()
+    }
+
     /// Parses a definition with `parse`, which stops at the first fault. To find the others, it is called again with
     /// the faulty field left out, or replaced by a valid one.
     fn validate<T>(
@@ -274,7 +301,7 @@ fn replace_faulty(fields: &mut BTreeMap<String, String>, path: &str) {
     }
 }
 
-fn insert<T>(all: &mut BTreeMap<String, Defined<T>>, named: Option<(String, T)>, document: &Document) {
+fn insert<K: Ord, T>(all: &mut BTreeMap<K, Defined<T>>, named: Option<(K, T)>, document: &Document) {
     if let Some((name, value)) = named {
         all.entry(name).or_insert_with(|| Defined { value, document: document.clone() });
     }

@@ -86,9 +86,13 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
         plan.steps.iter().partition(|step| step.action == Action::Delete);
     // A task is written after those that it triggers, so that no state in between has a cycle.
     let (graph, mut by_rank) = (plan.trigger_graph(), BTreeMap::<usize, Vec<&Defined<NamedTask>>>::new());
+    // Sources and hooks come after the tasks, so that their first events find their triggers.
+    let (inputs, writes): (Vec<&Step>, Vec<&Step>) =
+        writes.into_iter().partition(|step| matches!(step.kind, Kind::Source | Kind::Hook));
     for step in writes {
         let name = &step.name;
         match step.kind {
+            Kind::Broker | Kind::Source | Kind::Hook => write_resource(client, plan, step).await?,
             // Queues come first, because the plan cannot check the permission that they need.
             Kind::Queue => {
                 let Defined { value, document } = &queues[name];
@@ -112,11 +116,20 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
     for batch in by_rank.values().flat_map(|tasks| tasks.chunks(writes::BATCH_TASKS)) {
         write_tasks(client, plan, batch, report).await?;
     }
+    for step in inputs {
+        write_resource(client, plan, step).await?;
+        report.add(step.clone());
+    }
     // A calendar can be deleted only after its tasks.
     for steps in deletions.chunk_by(|left, right| left.kind == right.kind) {
         delete_all(client, steps, report).await?;
     }
     Ok(())
+}
+
+async fn write_resource(client: &Client, plan: &Plan, step: &Step) -> Result<(), Failure> {
+    let Defined { value, document } = &plan.definitions.resources[&(step.kind, step.name.clone())];
+    value.put(client, &step.name).await.map_err(|error| document.locate(error))
 }
 
 async fn write_tasks(
@@ -158,6 +171,9 @@ async fn delete(client: &Client, step: &Step) -> Result<Step, Failure> {
         Kind::Task => (client.delete_task(name, DeleteTask::default()).await.map(drop), Code::TaskNotFound),
         Kind::Queue => (client.delete_queue(name).await, Code::QueueNotFound),
         Kind::Calendar => (client.delete_calendar(name).await, Code::CalendarNotFound),
+        Kind::Broker => (client.delete_broker(name).await, Code::BrokerNotFound),
+        Kind::Source => (client.delete_source(name).await, Code::SourceNotFound),
+        Kind::Hook => (client.delete_hook(name).await, Code::HookNotFound),
     };
     match result {
         Err(error) if error.code() != Some(missing.as_str()) => {

@@ -54,7 +54,7 @@ struct Tagged<'a, T> {
 
 impl Export {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let Current { queues, calendars, .. } = Current::without_tasks(client).await?;
+        let Current { queues, calendars, resources, .. } = Current::without_tasks(client).await?;
         if let Some(directory) = self.directory.as_ref().filter(|_| !self.force)
             && fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
         {
@@ -90,6 +90,12 @@ impl Export {
                 writer.write(Kind::Queue, &name, json)?;
             }
         }
+        for ((kind, name), mut spec) in resources {
+            if is_wanted(spec.labels_mut().remove(SET_LABEL).as_ref()) {
+                let json = Json::of(&Tagged { kind, name: &name, spec });
+                writer.write(kind, &name, json)?;
+            }
+        }
         writer.finish()?;
         if has_unnamed {
             output.note("tasks without a name are left out");
@@ -115,7 +121,7 @@ fn portable(task: TaskView) -> NamedTask {
 pub fn task_document(task: &NamedTask) -> serde_json::Result<Json> {
     // The default timeout depends on the kind of target.
     let target = match &task.spec.target {
-        Target::Http(_) => Target::Http(HttpTarget::new("")),
+        Target::Http(_) | Target::Publish(_) => Target::Http(HttpTarget::new("")),
         _ => Target::Workflow(Default::default()),
     };
     let defaults = Json::of(&TaskSpec::new(Vec::new(), target))?;

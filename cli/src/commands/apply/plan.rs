@@ -1,5 +1,7 @@
 //! Compares the files with the cluster, and finds every fault that can be known beforehand. Changes nothing.
 
+mod resources;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -87,7 +89,7 @@ pub struct Plan {
     /// The definitions as they will be written, with their set.
     pub definitions: Definitions,
     pub current: Current,
-    /// In the order of their execution: queues, calendars, tasks, and then deletions.
+    /// The writes, and then the deletions in the order of their execution.
     pub steps: Vec<Step>,
     pub unchanged: usize,
     pub warnings: Vec<String>,
@@ -130,6 +132,7 @@ impl Plan {
         let mut plan = Self { definitions, current, steps: Vec::new(), unchanged: 0, warnings: Vec::new() };
         plan.compare_queues(options, faults);
         plan.compare_calendars(options, faults);
+        plan.compare_resources(client, options, faults).await?;
         plan.leave_out_passed_tasks();
         for (name, Defined { value, document }) in &mut plan.definitions.tasks {
             let old = plan.current.tasks.get(name).map(|task| &task.spec.labels);
@@ -284,6 +287,11 @@ impl Plan {
         let Self { definitions, current, steps, warnings, .. } = self;
         let is_member = |labels: &Labels| labels.get(SET_LABEL) == Some(set);
         let mut members: Vec<(Kind, &String, bool)> = Vec::new();
+        for (key, _) in
+            current.resources.iter().filter(|(key, resource)| key.0 != Kind::Broker && is_member(resource.labels()))
+        {
+            members.push((key.0, &key.1, definitions.resources.contains_key(key)));
+        }
         for (name, _) in current.tasks.iter().filter(|(_, task)| is_member(&task.spec.labels)) {
             members.push((Kind::Task, name, definitions.tasks.contains_key(name)));
         }
@@ -400,5 +408,5 @@ fn is_same(old: &TaskSpec, new: &TaskSpec) -> bool {
 fn may_have_been_removed(spec: &TaskSpec, now: Timestamp) -> bool {
     let kept = if spec.on_finish == OnFinish::Delete { Millis(0) } else { FINISHED_TASK_KEPT };
     let has_passed = |schedule: &Schedule| matches!(schedule, Schedule::At(at) if at.saturating_add(kept) < now);
-    !spec.schedules.is_empty() && spec.schedules.iter().all(has_passed)
+    spec.can_finish() && spec.schedules.iter().all(has_passed)
 }

@@ -17,10 +17,13 @@ fn schema() -> serde_json::Result<String> {
     let openapi = campanile_server::openapi()?;
     let schemas = &openapi["components"]["schemas"];
     let mut definitions = Map::new();
-    let kinds: [(Kind, &str, &[&str]); 3] = [
+    let kinds: [(Kind, &str, &[&str]); 6] = [
         (Kind::Task, "TaskSpec", &READ_ONLY_FIELDS),
         (Kind::Queue, "QueueSettings", &QUEUE_READ_ONLY_FIELDS),
         (Kind::Calendar, "CalendarSpec", CALENDAR_READ_ONLY_FIELDS),
+        (Kind::Broker, "BrokerSpec", &[]),
+        (Kind::Source, "SourceSpec", campanile_model::api::SOURCE_READ_ONLY_FIELDS),
+        (Kind::Hook, "HookSpec", &[]),
     ];
     for (kind, source, read_only) in kinds {
         let mut schema = document_schema(kind, schemas[source].clone(), read_only);
@@ -29,22 +32,17 @@ fn schema() -> serde_json::Result<String> {
     }
     let has_kind = |kind: Kind| json!({"properties": {"kind": {"const": kind}}, "required": ["kind"]});
     // With conditions instead of `oneOf`, an editor reports only the faults for the document's own kind.
-    let definition = json!({
-        "type": "object",
-        "if": has_kind(Kind::Queue),
-        "then": {"$ref": "#/$defs/queue"},
-        "else": {
-            "if": has_kind(Kind::Calendar),
-            "then": {"$ref": "#/$defs/calendar"},
-            "else": {"$ref": "#/$defs/task"},
-        },
-    });
+    let of_kind = |kind: Kind| json!({ "$ref": format!("#/$defs/{kind}") });
+    let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Task).rev();
+    let mut definition = others
+        .fold(of_kind(Kind::Task), |rest, kind| json!({"if": has_kind(kind), "then": of_kind(kind), "else": rest}));
+    definition["type"] = "object".into();
     definitions.insert("definition".into(), definition);
     let list = json!({"type": "array", "items": {"$ref": "#/$defs/definition"}});
     let schema = json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "Campanile definitions",
-        "description": "A task, a queue or a calendar; a list of them; or an object that has the list as `items`.",
+        "description": "A definition, a list of them, or an object that has the list as `items`.",
         "if": {"type": "array"},
         "then": list,
         "else": {

@@ -9,7 +9,7 @@ use super::super::failure::Failure;
 use super::super::output::Output;
 use super::super::words::plural;
 use super::checks::{TriggerGraph, check_fires, check_keys, compile_calendars};
-use super::definitions::{Defined, Definitions, now};
+use super::definitions::{Defined, Definitions, Kind, now};
 use super::sources::Sources;
 
 #[derive(Debug, Args)]
@@ -23,12 +23,16 @@ struct Summary {
     tasks: usize,
     queues: usize,
     calendars: usize,
+    brokers: usize,
+    sources: usize,
+    hooks: usize,
     warnings: Vec<String>,
 }
 
 impl Validate {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
-        let Definitions { tasks, queues, calendars, mut faults, .. } = Definitions::parse(&self.sources.read());
+        let Definitions { tasks, queues, calendars, resources, mut faults, .. } =
+            Definitions::parse(&self.sources.read());
         let compiled = compile_calendars(calendars.iter().map(|(name, calendar)| (name, &calendar.value)));
         let (mut warnings, anchors) = (Vec::new(), Anchors::new(now(), 0));
         for (name, Defined { value, document }) in &tasks {
@@ -59,10 +63,14 @@ impl Validate {
             return Err(faults.into_failure(""));
         }
         warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
-        let summary = Summary { tasks: tasks.len(), queues: queues.len(), calendars: calendars.len(), warnings };
-        output.print(&summary, |Summary { tasks, queues, calendars, .. }| {
-            let counts = [(*tasks, "task"), (*queues, "queue"), (*calendars, "calendar")];
-            format!("valid: {}", counts.map(|(count, noun)| plural(count as u64, noun)).join(", "))
+        let [brokers, sources, hooks] = [Kind::Broker, Kind::Source, Kind::Hook]
+            .map(|wanted| resources.keys().filter(|(kind, _)| *kind == wanted).count());
+        let (tasks, queues, calendars) = (tasks.len(), queues.len(), calendars.len());
+        output.print(&Summary { tasks, queues, calendars, brokers, sources, hooks, warnings }, |_| {
+            let others =
+                [(brokers, "broker"), (sources, "source"), (hooks, "hook")].into_iter().filter(|(count, _)| *count > 0);
+            let counts = [(tasks, "task"), (queues, "queue"), (calendars, "calendar")].into_iter().chain(others);
+            format!("valid: {}", counts.map(|(count, noun)| plural(count as u64, noun)).collect::<Vec<_>>().join(", "))
         })
     }
 }

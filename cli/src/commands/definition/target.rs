@@ -1,9 +1,11 @@
-//! Flags for a task's target: a webhook, a queue, a command or a handler. A flag that belongs to another kind of target
+//! Flags for a task's target: a webhook, a queue, a command, a handler or a broker. A flag that belongs to another kind of target
 //! is an error, and is never ignored.
 
 use std::mem::discriminant;
 
-use campanile_model::{ExecTarget, HandlerTarget, HttpMethod, HttpTarget, QueueTarget, Target, TaskSpec};
+use campanile_model::{
+    EventFormat, ExecTarget, HandlerTarget, HttpMethod, HttpTarget, PublishTarget, QueueTarget, Target, TaskSpec,
+};
 use clap::Args;
 
 use super::super::failure::Failure;
@@ -64,10 +66,21 @@ pub struct TargetFlags {
     /// Call this handler of a service that embeds a node
     #[arg(long, value_name = "NAME", conflicts_with_all = ["url", "queue", "exec", "shell"], help_heading = "Target")]
     handler: Option<String>,
+    /// Publish runs to this broker
+    #[arg(long, value_name = "NAME", requires = "topic", conflicts_with_all = ["url", "queue", "exec", "shell", "handler"])]
+    #[arg(help_heading = "Target")]
+    broker: Option<String>,
+    /// Subject, topic or routing key to publish to
+    #[arg(long, help_heading = "Target")]
+    topic: Option<String>,
+    /// Send the webhook or the message as the payload alone, or as a CloudEvent [default: payload]
+    #[arg(long, value_name = "FORMAT", value_parser = words::<EventFormat>(&["payload", "cloudevents"]))]
+    #[arg(help_heading = "Target")]
+    send_as: Option<EventFormat>,
 }
 
 impl TargetFlags {
-    /// Returns the target that `--url`, `--queue`, `--exec`, `--shell` or `--handler` selects, with default options.
+    /// Returns the target that `--url`, `--queue`, `--exec`, `--shell`, `--handler` or `--broker` selects, with default options.
     pub fn selected_target(&self) -> Option<Target> {
         let from_url = self.url.clone().map(http_target);
         let from_queue = || self.queue.clone().map(|name| Target::Queue(QueueTarget::new(name)));
@@ -75,7 +88,8 @@ impl TargetFlags {
         let from_exec = || self.exec.as_ref().map(program);
         let from_shell = || self.shell.as_ref().map(|line| ExecTarget { shell: true, ..program(line) });
         let from_handler = || self.handler.clone().map(|name| Target::Handler(HandlerTarget::new(name)));
-        let target = from_url.or_else(from_queue).or_else(from_handler);
+        let from_broker = || self.broker.clone().map(|name| Target::Publish(PublishTarget::new(name, "")));
+        let target = from_url.or_else(from_queue).or_else(from_handler).or_else(from_broker);
         target.or_else(|| from_exec().or_else(from_shell).map(Target::Exec))
     }
 
@@ -99,6 +113,7 @@ impl TargetFlags {
                 http.follow_redirects |= self.follow_redirects;
                 http.reach_denied |= self.allow_denied_networks;
                 http.capture |= self.capture;
+                set(&mut http.format, self.send_as);
             }
             Target::Queue(queue) => {
                 set(&mut queue.name, self.queue);
@@ -122,6 +137,11 @@ impl TargetFlags {
                 exec.capture |= self.capture;
             }
             Target::Workflow(_) => {}
+            Target::Publish(publish) => {
+                set(&mut publish.broker, self.broker);
+                set(&mut publish.topic, self.topic);
+                set(&mut publish.format, self.send_as);
+            }
             Target::Handler(handler) => set(&mut handler.name, self.handler),
         }
         Ok(())
@@ -144,6 +164,8 @@ impl TargetFlags {
                 self.capture && !matches!(target, Target::Http(_) | Target::Exec(_)),
                 "a webhook or a command",
             ),
+            ("--send-as", self.send_as.is_some() && !matches!(target, Target::Publish(_)), WEBHOOK),
+            ("--topic", self.topic.is_some(), BROKER),
             ("--fair-key", self.fair_key.is_some(), QUEUE),
             ("--worker-label", !self.worker_label.is_empty() && target.labels().is_none(), QUEUE),
             ("--arg", !self.arg.is_empty(), COMMAND),
@@ -157,6 +179,7 @@ impl TargetFlags {
             Target::Exec(_) => COMMAND,
             Target::Handler(_) => "a handler",
             Target::Workflow(_) => "a workflow",
+            Target::Publish(_) => BROKER,
         };
         match flags.into_iter().find(|(_, is_set, flag_kind)| *is_set && *flag_kind != actual_kind) {
             Some((flag, _, flag_kind)) => {
@@ -168,6 +191,7 @@ impl TargetFlags {
 }
 
 const WEBHOOK: &str = "a webhook";
+const BROKER: &str = "a broker";
 const QUEUE: &str = "a queue";
 const COMMAND: &str = "a command";
 
@@ -218,6 +242,6 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
             None if field == "cwd" => exec.cwd.take().is_some(),
             None => field == "user" && exec.user.take().is_some(),
         },
-        Target::Handler(_) | Target::Workflow(_) => false,
+        Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) => false,
     }
 }

@@ -21,7 +21,7 @@ pub fn written(written: &TaskWritten) -> String {
             let live: Vec<String> = written.live_runs.iter().map(ToString::to_string).collect();
             format!("it had fired; live runs: {}", live.join(" "))
         }
-        None => "no upcoming occurrence".into(),
+        None => "no scheduled occurrence".into(),
     };
     format!(
         "{} {} ({}), version {}, {}, {next}",
@@ -48,7 +48,7 @@ pub fn task(task: &TaskView) -> String {
     let (headers, is_signed, fair_key) = match &spec.target {
         Target::Http(http) => (pairs(&http.headers, ": "), http.signing_secret.is_some(), None),
         Target::Queue(queue) => (String::new(), false, queue.fair_key.clone()),
-        Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) => (String::new(), false, None),
+        Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) => (String::new(), false, None),
     };
     let worker_labels = spec.target.labels().map(|labels| pairs(labels, "=")).unwrap_or_default();
     let exec = if let Target::Exec(exec) = &spec.target { Some(exec) } else { None };
@@ -143,12 +143,23 @@ fn parts(spec: &TaskSpec) -> Option<String> {
     Some(count + &spec.success_ratio.map(required).unwrap_or_default())
 }
 
-/// Formats all schedules on one line.
+/// Formats all schedules and triggers on one line.
 pub fn schedules(spec: &TaskSpec) -> String {
-    if spec.schedules.is_empty() {
-        return "manual".into();
-    }
-    spec.schedules.iter().map(schedule).collect::<Vec<_>>().join("; ")
+    let all: Vec<_> = spec.schedules.iter().map(schedule).chain(spec.triggers.iter().map(trigger)).collect();
+    if all.is_empty() { "manual".into() } else { all.join("; ") }
+}
+
+/// Describes a trigger in one line.
+pub fn trigger(trigger: &campanile_model::Trigger) -> String {
+    let clauses = [
+        Some(format!("on {}", trigger.event.kind)),
+        trigger.event.source.as_ref().map(|source| format!("from {source}")),
+        trigger.event.condition.as_ref().map(|condition| format!("if {}", condition.trim())),
+        trigger.debounce.as_ref().map(|debounce| format!("debounced for {}", debounce.wait)),
+        trigger.delay.map(|delay| format!("after {delay}")),
+        trigger.unless.as_ref().map(|unless| format!("unless {}", unless.kind)),
+    ];
+    clauses.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }
 
 fn schedule(given: &Schedule) -> String {
@@ -185,6 +196,11 @@ pub fn tally(tally: &Tally) -> String {
         (tally.coalesced, "coalesced into a later one"),
         (tally.paused, "paused"),
         (tally.deduplicated, "deduplicated"),
+        (tally.debounced, "debounced"),
+        (tally.withdrawn, "withdrawn"),
+        (tally.filter_error, "with an error in a filter"),
+        (tally.chain_too_deep, "at the end of a chain"),
+        (tally.rejected, "rejected"),
         (tally.not_started, "fired but not started in time"),
     ];
     let texts: Vec<String> =

@@ -118,11 +118,18 @@ impl Report<'_> {
         let TaskView { name, spec, .. } = self.task;
         let state = json_name(self.task.state);
         let schedules: Vec<_> = spec.schedules.iter().map(campanile_timer::describe).collect();
-        self.sentences.push(if schedules.is_empty() {
+        let triggers: Vec<_> = spec.triggers.iter().map(super::show::trigger).collect();
+        self.sentences.push(if schedules.is_empty() && !triggers.is_empty() {
+            format!("Task {name} is {state}.")
+        } else if schedules.is_empty() {
             format!("Task {name} is {state}. It has no schedule, so it runs only when it is triggered.")
         } else {
             format!("Task {name} is {state}. Its schedule: {}.", schedules.join("; "))
         });
+        self.sentences.extend((!triggers.is_empty()).then(|| format!("It fires {}.", triggers.join("; "))));
+        if spec.triggers.iter().any(|trigger| trigger.wait().is_some()) {
+            self.sentences.push("An event that still waits for its delay is not listed here.".into());
+        }
         self.sentences.extend(self.task.problem.as_ref().map(|problem| format!("It does not fire: {problem}.")));
     }
 
@@ -155,8 +162,10 @@ impl Report<'_> {
             format!("This happened {range}:")
         } else if is_compacted || is_undecided || self.task.state == TaskStatus::Paused {
             format!("The ledger has no occurrence {range}.")
-        } else {
+        } else if self.task.spec.triggers.is_empty() {
             format!("Nothing was due {range}.")
+        } else {
+            format!("Nothing was due {range}. `campanile event list` shows the events that arrived.")
         });
         for (outcome, group) in &summary.groups {
             self.sentences.push(self.describe_group(*outcome, group));
@@ -220,6 +229,13 @@ impl Report<'_> {
             Reason::Deduplicated => "a run with the same dedup key had fired recently".into(),
             Reason::NotStarted => "no worker or limit let the run start within start_by".into(),
             Reason::Replaced => "a later run with the same dedup key replaced the waiting one".into(),
+            Reason::Debounced => "a later event had the same debounce key".into(),
+            Reason::Withdrawn => "the event of the trigger's `unless` arrived in time".into(),
+            Reason::FilterError => "an expression of the trigger raised an error, which the ledger shows".into(),
+            Reason::ChainTooDeep => {
+                format!("tasks had triggered each other {} times in a row", limits::EVENT_CHAIN_DEPTH)
+            }
+            Reason::Rejected => "a quota or the task's keys refused the event; the ledger has the details".into(),
             Reason::Calendar => {
                 let rules = || spec.schedules.iter().filter_map(|schedule| schedule.calendars());
                 let names: BTreeSet<_> = rules().flat_map(|rules| rules.names()).collect();

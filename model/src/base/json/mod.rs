@@ -35,6 +35,10 @@ impl Json {
         Self(value.to_string())
     }
 
+    pub fn null() -> Self {
+        Self("null".to_owned())
+    }
+
     /// Serializes any value to JSON.
     pub fn of(value: &impl Serialize) -> serde_json::Result<Self> {
         let text = serde_json::to_string(value)?;
@@ -73,6 +77,17 @@ impl Json {
     /// Returns whether two documents are equal, ignoring field order and the notation of numbers and strings.
     pub fn is_equivalent(&self, other: &Self) -> bool {
         self == other || self.canonical_value().is_some_and(|own| other.canonical_value() == Some(own))
+    }
+
+    /// Returns a text that equivalent documents share.
+    pub(crate) fn canonical(&self) -> String {
+        self.canonical_value().map_or_else(
+            || self.0.clone(),
+            |mut value| {
+                value.sort_all_objects();
+                value.to_string()
+            },
+        )
     }
 
     /// Parses the document for comparison. A double cannot hold every number, so each number becomes a canonical string

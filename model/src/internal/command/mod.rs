@@ -9,6 +9,7 @@
 //! [`Code::Conflict`]: crate::Code::Conflict
 
 mod backfill;
+mod event;
 mod items;
 mod reply;
 mod task;
@@ -24,6 +25,7 @@ use crate::{
 };
 
 pub use backfill::*;
+pub use event::*;
 pub use items::*;
 pub use reply::*;
 pub use task::*;
@@ -305,6 +307,21 @@ pub enum Command {
         queue: String,
         set: String,
     },
+    /// A client's command on a namespace's events, hooks or sources.
+    EventAction {
+        namespace: String,
+        action: Box<EventAction>,
+    },
+    /// A node's work on a namespace's events.
+    EventStep {
+        namespace: String,
+        step: Box<EventStep>,
+    },
+    /// Creates, replaces or, with `None`, deletes a broker.
+    SetBroker {
+        name: String,
+        broker: Option<Box<crate::BrokerSpec>>,
+    },
 }
 
 impl Command {
@@ -329,6 +346,7 @@ impl Command {
             Self::PutCalendar { .. } | Self::DeleteCalendar { .. } | Self::RearmTasks { .. } => Level::V16,
             Self::StartBackfill(_) | Self::CancelBackfill { .. } | Self::AdvanceBackfill { .. } => Level::V16,
             Self::IndexRuns { .. } | Self::AddQueueToSet { .. } => Level::V16,
+            Self::EventAction { .. } | Self::EventStep { .. } | Self::SetBroker { .. } => Level::V16,
             Self::PutTask(put) if put.author.is_some() || put.rollback_of.is_some() => Level::V16,
             Self::PauseTask(PauseTask { author: Some(_), .. }) => Level::V16,
             Self::ResumeTask(ResumeTask { author: Some(_), .. }) => Level::V16,
@@ -423,6 +441,8 @@ impl Command {
             Self::RearmTasks { items, .. } => 2 + items.len(),
             Self::AdvanceBackfill { .. } => 4 * crate::BACKFILL_STEP,
             Self::IndexRuns { max_runs } => 2 + *max_runs as usize,
+            Self::EventAction { action, .. } => action.weight(),
+            Self::EventStep { step, .. } => step.weight(),
             Self::PutTask(_)
             | Self::PauseTask(_)
             | Self::ResumeTask(_)
@@ -460,6 +480,7 @@ impl Command {
             | Self::StartBackfill(_)
             | Self::CancelBackfill { .. }
             | Self::AddQueueToSet { .. }
+            | Self::SetBroker { .. }
             | Self::Workflow(_)
             | Self::ReplaceFileToken { .. } => 2,
         }

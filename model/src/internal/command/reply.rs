@@ -35,6 +35,11 @@ pub enum Reply {
     },
     /// No run was started, because this existing run has the same dedup key.
     Deduplicated(RunReply),
+    /// What became of each event.
+    Events(Vec<Result<super::event::Intake, Rejection>>),
+    Stored(super::event::Stored),
+    /// The source's revision after a read.
+    Revision(crate::LogPosition),
 }
 
 /// The result of a claim.
@@ -115,7 +120,8 @@ impl<Context> Decode<Context> for TaskReply {
 
 bincode::impl_borrow_decode!(TaskReply);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum TaskChange {
     Created,
     Updated,

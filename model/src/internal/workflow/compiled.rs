@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use bincode::{Decode, Encode};
 
 use super::step_set::ReadySteps;
-use crate::internal::codec::Versioned;
-use crate::{ForEach, Graph, Join, Json, Millis, Rejection, Signal, Step, TaskSpec, Workflow};
+use crate::internal::codec::{Versioned, extended_layout};
+use crate::{EventWait, ForEach, Graph, Join, Json, Millis, Rejection, Signal, Step, TaskSpec, Workflow};
 
 /// The settings of a workflow, and where its runs begin. Steps are numbered as in [`Graph`].
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GraphHeader {
     /// The number of `steps`. The `finally` steps have the numbers from this one up to `all_steps`.
     pub steps: u32,
@@ -22,6 +22,12 @@ pub struct GraphHeader {
     pub finally_roots: ReadySteps,
     /// The start of the list that [`CompiledStep::next_undo`] continues.
     pub first_undo: Option<u32>,
+    /// The steps that wait for events.
+    pub event_steps: Vec<u32>,
+}
+
+extended_layout! {
+    GraphHeader, [steps, all_steps, parallel, fail_fast, has_output, roots, finally_roots, first_undo], [event_steps]
 }
 
 impl Versioned for GraphHeader {
@@ -48,6 +54,11 @@ impl CompiledStep {
         self.undo.as_ref().filter(|_| is_undo).unwrap_or(&self.action)
     }
 
+    /// Returns the event that the step waits for, if any.
+    pub fn event(&self) -> Option<&EventWait> {
+        if let ActionKind::Event(event) = &self.action.kind { Some(event) } else { None }
+    }
+
     /// Returns the signal that the step waits for, if any.
     pub fn signal(&self) -> Option<&Signal> {
         if let ActionKind::Signal(signal) = &self.action.kind { Some(signal) } else { None }
@@ -62,8 +73,9 @@ impl Versioned for CompiledStep {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Action {
     pub kind: ActionKind,
+    /// The template of the payload or, for a step that waits for an event, of the key.
     pub with: Option<Json>,
-    /// The longest wait for a task's run or for a signal.
+    /// The longest wait for a task's run, a signal or an event.
     pub timeout: Option<Millis>,
 }
 
@@ -74,11 +86,16 @@ pub enum ActionKind {
     Task(String),
     Sleep(Millis),
     Signal(Signal),
+    Event(EventWait),
 }
 
 impl Action {
     /// Compiles a step of `workflow`, which is the target of `task`.
     pub fn of(step: &Step, workflow: &Workflow, task: &TaskSpec) -> Self {
+        if let Some(event) = &step.event {
+            let with = event.key.as_deref().map(|key| Json::from_value(&key.into()));
+            return Self { kind: ActionKind::Event(event.clone()), with, timeout: step.timeout };
+        }
         let kind = match (&step.target, &step.task, &step.signal) {
             (Some(target), _, _) => {
                 let (defaults, plain) = (&workflow.defaults, TaskSpec::new(Vec::new(), target.clone()));
@@ -158,6 +175,7 @@ impl CompiledWorkflow {
             roots: ReadySteps::default(),
             finally_roots: ReadySteps::default(),
             first_undo: None,
+            event_steps: (0..).zip(&steps).filter_map(|(number, (step, _))| step.event().and(Some(number))).collect(),
         };
         for number in graph.order {
             let (step, needs) = (number as u32, &graph.needs[number]);

@@ -80,7 +80,7 @@ impl StepLink {
 pub enum StepState {
     /// The step has not started.
     Waiting,
-    /// The step has started. It may be waiting for a worker, a time or a signal.
+    /// The step has started. It may be waiting for a worker, a time, a signal or an event.
     Running,
     Succeeded,
     Failed,
@@ -186,6 +186,8 @@ pub enum StepStage {
     /// It runs its items.
     Items,
     Ended(StepState),
+    /// It waits for an event whose `match` has this value.
+    AwaitingEvent(crate::EventKey),
 }
 
 impl StepStage {
@@ -342,7 +344,7 @@ impl Versioned for WorkflowRun {
 }
 
 /// See [`WorkflowRun::context`].
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkflowContext {
     pub task: TaskId,
     pub version: u32,
@@ -354,6 +356,13 @@ pub struct WorkflowContext {
     pub trace: Option<String>,
     /// The callers that `not_by_starter` refuses: the first starter, and the caller of the latest retry.
     pub starters: Vec<String>,
+    pub cause: Option<Box<crate::Cause>>,
+    /// The number of the first event that the run's steps see. 0 if no step waits for events.
+    pub events_from: u64,
+}
+
+crate::internal::codec::extended_layout! {
+    WorkflowContext, [task, version, namespace, name, scheduled_at, origin, trace, starters], [cause, events_from]
 }
 
 /// The run from which a retry keeps results.

@@ -3,9 +3,6 @@
 //! Headers follow Standard Webhooks (`webhook-id`, `-timestamp`, `-signature`). The `campanile-` headers carry what a
 //! receiver needs for an exactly-once effect: run, attempt and fencing token.
 
-use base64::Engine;
-use hmac::KeyInit;
-use hmac::Mac;
 use http_body_util::BodyExt;
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,11 +12,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use campanile_model::{Delivery, HttpTarget, Millis, NetworkRules, Target, Timestamp};
+use campanile_model::{Delivery, EventFormat, HttpTarget, Millis, NetworkRules, Target, Timestamp};
 use campanile_raft::Replica;
 use campanile_seam::{self as seam, Clock};
 use futures::future::BoxFuture;
-use hmac::Hmac;
 use http::header::{
     CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT,
 };
@@ -28,16 +24,16 @@ use http_body_util::{Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
 use lru::LruCache;
-use sha2::Sha256;
 
 pub use super::redirect::SIGNATURE;
 use super::{Attempt, Deliver, redirect};
 use crate::capture::Captured;
+use crate::cloudevents;
 use crate::egress::config::{Egress, Proxies};
 use crate::egress::connect::{Connector, RawStatus, ReuseState, root_cause};
 use crate::egress::network_policy::{Denied, NetworkPolicy};
 use crate::policy::attempt::{ResultKind, SendResult};
-use crate::secrets::redact;
+use crate::secrets::signature::sign;
 use crate::secrets::vault::Secrets;
 
 /// How much of a response body is read so that the connection can be reused. A longer body closes the connection.
@@ -315,7 +311,17 @@ impl Http {
     ) -> Result<Request<Full<Bytes>>, String> {
         let run = &attempt.run;
         let payload = attempt.spec.payload.as_ref();
-        let body = Bytes::from(payload.map_or(String::new(), |json| json.as_str().to_owned()));
+        let cluster = self.replica.cluster_id().ok_or("this node is not in a cluster yet")?;
+        let id = cluster.webhook_id(run.occurrence());
+        let (body, content_type) = if target.format == EventFormat::Cloudevents {
+            let event = cloudevents::of_run(run, (&attempt.namespace, &attempt.task_name), &id, payload);
+            (Bytes::from(event), Some(cloudevents::STRUCTURED))
+        } else {
+            (
+                payload.map_or_else(Bytes::new, |json| json.as_str().to_owned().into()),
+                payload.and(Some("application/json")),
+            )
+        };
         let mut request = Request::builder()
             .method(target.method.as_str())
             .uri(&target.url)
@@ -328,16 +334,14 @@ impl Http {
             headers.insert(CONTENT_LENGTH, body.len().into());
         }
         headers.insert(USER_AGENT, HeaderValue::from_static(concat!("campanile/", env!("CARGO_PKG_VERSION"))));
-        if attempt.spec.payload.is_some() {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        if let Some(content_type) = content_type {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         }
         for (name, value) in task_headers {
             let name: HeaderName = name.parse().map_err(|_| format!("header name {name:?} cannot be sent"))?;
             let value: HeaderValue = value.parse().map_err(|_| format!("header {name} cannot be sent"))?;
             headers.insert(name, value);
         }
-        let cluster = self.replica.cluster_id().ok_or("this node is not in a cluster yet")?;
-        let id = cluster.webhook_id(run.occurrence());
         let timestamp = self.clock.now().as_millis().div_euclid(1000).to_string();
         if signing.is_empty() {
             signing.extend(self.default_secret.clone());
@@ -367,6 +371,7 @@ impl Http {
         run.step()
             .into_iter()
             .flat_map(campanile_model::StepLink::fields)
+            .chain(run.event().into_iter().flat_map(campanile_model::CloudEvent::fields))
             .for_each(|(name, value)| set(headers, name, &value));
         Ok(request)
     }
@@ -443,18 +448,6 @@ fn retry_after(value: &HeaderValue, now: Timestamp) -> Option<Millis> {
     }
     let date = httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
     Some(Timestamp::from_millis(i64::try_from(date.as_millis()).ok()?).since(now))
-}
-
-/// Signs as Standard Webhooks specifies: `v1,` and the base64 HMAC-SHA256 of `id.timestamp.body`.
-fn sign(secret: &str, id: &str, timestamp: &str, body: &[u8]) -> Result<String, String> {
-    let key = redact::signing_key(secret)?;
-    let mut mac = Hmac::<Sha256>::new_from_slice(&key).map_err(|error| error.to_string())?;
-    mac.update(id.as_bytes());
-    mac.update(b".");
-    mac.update(timestamp.as_bytes());
-    mac.update(b".");
-    mac.update(body);
-    Ok(format!("v1,{}", base64::engine::general_purpose::STANDARD.encode(mac.finalize().into_bytes())))
 }
 
 fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {

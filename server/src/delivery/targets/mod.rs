@@ -50,7 +50,7 @@ impl Targets {
     fn for_target(&self, target: &Target) -> &dyn Deliver {
         match target {
             Target::Http(_) => self.http.as_ref(),
-            Target::Queue(_) | Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) => {
+            Target::Queue(_) | Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) => {
                 unreachable!("workers claim the runs of this target; the dispatcher never owns them")
             }
         }

@@ -439,6 +439,7 @@ fn claimed_run(
         tracestate: run.trace().and_then(|(_, state)| state).map(str::to_owned),
         part: run.part(),
         workflow: run.step().map(Into::into),
+        event: run.event().cloned(),
     })
 }
 

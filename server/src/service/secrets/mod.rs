@@ -87,7 +87,7 @@ impl Service {
             return Err(ServiceError::field(Code::LimitExceeded, "value", message));
         }
         if !self.vault.has_keys() {
-            let message = "this node has no keys to seal secrets with: see --secret-keys";
+            let message = "this node has no keys to encrypt secrets with; use `serve --secret-keys`, or `dev --secure`";
             return Err(ServiceError::new(Code::SecretsUnavailable, message));
         }
         let changed_at = self.clock.now();

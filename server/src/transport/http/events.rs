@@ -23,7 +23,7 @@ use crate::service::operations as op;
 use crate::service::{EventQuery, Principal, ServiceError};
 
 /// How often an idle stream sends a keep-alive.
-const KEEP_ALIVE: Millis = Millis::from_secs(15);
+pub(super) const KEEP_ALIVE: Millis = Millis::from_secs(15);
 
 /// A stream pauses this long per subscriber between polls, and sends the events of that time together. If hundreds of
 /// streams polled after every log entry, other requests would wait for seconds.

@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use campanile_model::api::{Change, Written};
 use campanile_model::json::{MAX_DEPTH, check, object};
 use campanile_model::{Code, Idempotency, Level, PutMode, Rejection, TaskName, limits};
 use campanile_seam::{self as seam, knob};
@@ -103,7 +104,8 @@ impl<T: DeserializeOwned> Params<T> {
     }
 
     fn from_uri(uri: &http::Uri) -> Result<Self, ServiceError> {
-        if !decodes_to_utf8(uri.query().unwrap_or_default()) {
+        // The decoder would silently replace invalid bytes.
+        if String::from_utf8(percent_decode(uri.query().unwrap_or_default().as_bytes())).is_err() {
             return Err(ServiceError::new(
                 Code::InvalidField,
                 "in the query: the percent-encoded bytes are not valid UTF-8",
@@ -139,21 +141,20 @@ impl<T: DeserializeOwned> Params<T> {
     }
 }
 
-/// Returns whether the query is valid UTF-8 after percent-decoding. The decoder would silently replace invalid bytes.
-fn decodes_to_utf8(query: &str) -> bool {
-    let mut parts = query.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        // Text that is not a valid escape is taken literally.
-        match part.get(..2).and_then(|code| u8::from_str_radix(code, 16).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                bytes.extend_from_slice(&part.as_bytes()[2..]);
+/// Decodes percent-encoded bytes. Text that is not a valid escape is taken literally.
+pub fn percent_decode(mut text: &[u8]) -> Vec<u8> {
+    let (mut bytes, digit) = (Vec::with_capacity(text.len()), |byte: &u8| char::from(*byte).to_digit(16));
+    while let [first, rest @ ..] = text {
+        let (byte, rest) = match rest {
+            [high, low, rest @ ..] if let (b'%', Some(high), Some(low)) = (first, digit(high), digit(low)) => {
+                ((high * 16 + low) as u8, rest)
             }
-            None => bytes.extend_from_slice(part.as_bytes()),
-        }
+            _ => (*first, rest),
+        };
+        bytes.push(byte);
+        text = rest;
     }
-    std::str::from_utf8(&bytes).is_ok()
+    bytes
 }
 
 /// An empty object: the query of a request without parameters, or the body of a request that takes none.
@@ -250,6 +251,25 @@ pub fn reject_conditions(headers: &HeaderMap, conditions: &[&str]) -> Result<(),
     }
 }
 
+/// Extractor for requests that evaluate no conditional headers.
+pub struct Unconditional;
+
+impl<S: Send + Sync> FromRequestParts<S> for Unconditional {
+    type Rejection = ServiceError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
+        reject_conditions(&parts.headers, &["If-Match", "If-None-Match"]).map(|()| Self)
+    }
+}
+
+/// Returns the response to a write of a named definition.
+pub fn written(written: Written) -> (http::StatusCode, axum::Json<Written>) {
+    (
+        if written.change == Change::Created { http::StatusCode::CREATED } else { http::StatusCode::OK },
+        axum::Json(written),
+    )
+}
+
 /// Returns the `Idempotency-Key`, if any, with a fingerprint of the request.
 pub fn idempotency(headers: &HeaderMap, request: &[&[u8]]) -> Result<Option<Idempotency>, ServiceError> {
     let key = idempotency_key(headers)?;
@@ -286,15 +306,7 @@ pub fn fingerprint(request: &[&[u8]]) -> u128 {
 pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
     let mut all = headers.get_all("traceparent").iter();
     let (Some(parent), None) = (all.next(), all.next()) else { return None };
-    let parent = parent.to_str().ok()?;
-    let parts: Vec<&str> = parent.split('-').collect();
-    let [version, trace_id, parent_id, flags] = parts[..] else { return None };
-    let is_hex =
-        |part: &str, digits| part.len() == digits && part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let is_id = |part: &str, digits| is_hex(part, digits) && part.bytes().any(|byte| byte != b'0');
-    if !(is_hex(version, 2) && version != "ff" && is_id(trace_id, 32) && is_id(parent_id, 16) && is_hex(flags, 2)) {
-        return None;
-    }
+    let parent = parent.to_str().ok().filter(|parent| campanile_model::text::is_traceparent(parent))?;
     // If the list is too long, drop whole entries from its end.
     let entries =
         headers.get_all("tracestate").iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
@@ -357,6 +369,7 @@ mod tests {
 
     #[test]
     fn queries_must_decode_to_utf8() {
+        let decodes_to_utf8 = |query: &str| String::from_utf8(percent_decode(query.as_bytes())).is_ok();
         assert!(
             ["", "prefix=a%20b&label=%C3%BC%3d1", "a=%", "a=%zz", "a=100%&b=%C3%A9"].into_iter().all(decodes_to_utf8)
         );

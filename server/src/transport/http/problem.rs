@@ -63,9 +63,12 @@ pub fn status(code: Code) -> StatusCode {
         | Code::VersionNotFound
         | Code::CalendarNotFound
         | Code::BackfillNotFound
+        | Code::HookNotFound
+        | Code::BrokerNotFound
+        | Code::SourceNotFound
         | Code::LogNotFound => StatusCode::NOT_FOUND,
         Code::EventsGone => StatusCode::GONE,
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::Unauthenticated | Code::InvalidSignature => StatusCode::UNAUTHORIZED,
         Code::Forbidden => StatusCode::FORBIDDEN,
         Code::TooManyAttempts | Code::RateLimited => StatusCode::TOO_MANY_REQUESTS,
         Code::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
@@ -86,6 +89,7 @@ pub fn status(code: Code) -> StatusCode {
         | Code::NotAWorkflow
         | Code::SignalRefused
         | Code::CalendarInUse
+        | Code::BrokerInUse
         | Code::BackfillRunning
         | Code::NoDeadLetter
         | Code::Deduplicated => StatusCode::CONFLICT,
@@ -155,6 +159,11 @@ fn title(code: Code) -> &'static str {
         Code::CalendarInUse => "A task still uses the calendar",
         Code::BackfillNotFound => "The backfill does not exist",
         Code::BackfillRunning => "The task already has a running backfill",
+        Code::HookNotFound => "The hook does not exist",
+        Code::InvalidSignature => "The webhook's signature does not hold",
+        Code::BrokerNotFound => "The broker does not exist",
+        Code::BrokerInUse => "A source still reads from the broker",
+        Code::SourceNotFound => "The source does not exist",
         Code::SignalRefused => "The step does not take this signal",
         Code::NoDeadLetter => "The run is not a dead letter",
         Code::Deduplicated => "Another run holds the dedup key",

@@ -7,8 +7,8 @@ use axum::routing::{MethodFilter, on};
 use http::Method;
 
 use super::{
-    Api, access, activity, backfills, batch, calendars, cluster, events, health, history, logs, namespaces, runs,
-    secrets, session, tasks, work, workflows,
+    Api, access, activity, backfills, batch, brokers, calendars, cloudevents, cluster, events, health, history, hooks,
+    logs, namespaces, runs, secrets, session, tasks, work, workflows,
 };
 use crate::service::operations::{self as op, Operation};
 
@@ -62,6 +62,21 @@ handlers! {
         GET_CALENDAR => calendars::get,
         PUT_CALENDAR => calendars::put,
         DELETE_CALENDAR => calendars::delete,
+        SEND_EVENTS => cloudevents::send,
+        LIST_EVENTS => cloudevents::list,
+        LIST_HOOKS => hooks::list,
+        GET_HOOK => hooks::get,
+        PUT_HOOK => hooks::put,
+        DELETE_HOOK => hooks::delete,
+        RECEIVE_HOOK => hooks::receive,
+        LIST_SOURCES => brokers::list_sources,
+        GET_SOURCE => brokers::get_source,
+        PUT_SOURCE => brokers::put_source,
+        DELETE_SOURCE => brokers::delete_source,
+        LIST_BROKERS => brokers::list,
+        GET_BROKER => brokers::get,
+        PUT_BROKER => brokers::put,
+        DELETE_BROKER => brokers::delete,
         FORECAST => activity::forecast,
         LIST_OUTAGES => activity::outages,
         FIND_RUNS => activity::runs,
@@ -120,6 +135,7 @@ WHOAMI => access::whoami,
         LIST_AUDIT => access::list_audit,
     }
     undocumented {
+
         LIVEZ => health::livez,
         READYZ => health::readyz,
         METRICS => health::metrics,

@@ -115,13 +115,13 @@ impl Apply<'_> {
 
     /// Returns whether a new run of the task would be skipped or rejected even if `run` were cancelled.
     fn is_blocked_even_without(&self, task: &TaskState, run: &Run, origin: Origin) -> StoreResult<bool> {
-        let checks_quota = origin != Origin::Schedule;
-        if checks_quota && !self.fits_quota_without_one_run(&task.namespace, quota_for_run(task)) {
+        let is_manual = matches!(origin, Origin::Manual(_));
+        if is_manual && !self.fits_quota_without_one_run(&task.namespace, quota_for_run(task)) {
             return Ok(true);
         }
         let has_others = task.live.iter().any(|id| *id != run.id);
         Ok(match task.overlap {
-            Overlap::Skip => origin == Origin::Schedule && has_others,
+            Overlap::Skip => !is_manual && has_others,
             Overlap::BufferAll => !task.live.contains(&run.id) && self.buffer_is_full(task)?,
             _ => false,
         })

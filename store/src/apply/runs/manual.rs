@@ -40,7 +40,7 @@ impl Apply<'_> {
             return Ok(Reply::Deduplicated(holder));
         }
         self.check_quota(&task.namespace, quota_for_run(&task))?;
-        let origin = Origin::Manual(task.triggers + 1);
+        let origin = Origin::Manual(task.triggers.wrapping_add(1));
         let start = self.apply_overlap(&mut task, origin)?;
         if let OverlapDecision::Skip(_) = start {
             return reject(
@@ -48,7 +48,7 @@ impl Apply<'_> {
                 "the task's buffer of waiting runs is full; try again when some have finished",
             );
         }
-        task.triggers += 1;
+        task.triggers = task.triggers.wrapping_add(1);
         let now = self.time;
         let scheduled_at = input.scheduled_at.unwrap_or(now);
         let started = self.start_run(&mut task, scheduled_at, now, origin, start == OverlapDecision::Buffer, input)?;
@@ -109,7 +109,8 @@ impl Apply<'_> {
             input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
         }
         let context = input.carried.get_or_insert_default();
-        context.trace = context.trace.take().or_else(|| self.inherited_trace(&run));
+        let passed_on = run.passed_on();
+        (context.trace, context.cause) = (context.trace.take().or(passed_on.trace), passed_on.cause);
         context.inherited = self.inheritance(&run, &task);
         if is_replay && let Some(holder) = self.check_replay(&task, &input)? {
             return Ok(Reply::Deduplicated(holder));

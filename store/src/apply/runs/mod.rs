@@ -37,7 +37,7 @@ pub(super) enum OverlapDecision {
     Skip(Reason),
 }
 
-/// Extra input of a run that no schedule fired: a manual run, a retry or a successor.
+/// Extra input of a run that no schedule fired: a manual run, a retry, a successor or the run of an event.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RunInput {
     /// Overrides the task's payload.
@@ -99,7 +99,7 @@ impl Apply<'_> {
         }
         Ok(match task.overlap {
             Overlap::Allow => OverlapDecision::StartNow,
-            Overlap::Skip if origin == Origin::Schedule => OverlapDecision::Skip(Reason::Overlap),
+            Overlap::Skip if !matches!(origin, Origin::Manual(_)) => OverlapDecision::Skip(Reason::Overlap),
             Overlap::Skip => OverlapDecision::StartNow,
             Overlap::BufferOne => {
                 self.cancel_buffered_runs(task)?;
@@ -314,6 +314,7 @@ impl Apply<'_> {
         self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });
         self.arm_follow_up(&run);
         self.notify_run_ended(&run)?;
+        self.announce_run(&run, namespace)?;
         Ok(run)
     }
 

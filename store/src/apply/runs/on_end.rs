@@ -87,17 +87,13 @@ impl Apply<'_> {
         Ok(true)
     }
 
-    /// Returns the trace context that a run passes to its successors, callbacks and retries.
-    pub fn inherited_trace(&self, run: &Run) -> Option<String> {
-        run.flow.as_deref().and_then(|flow| flow.flow.trace.clone())
-    }
-
     /// Starts a successor with the outcome as its payload. Returns `None` if the start is rejected or deduplicated: for
     /// example, over quota, or because a key template does not resolve.
     fn trigger_successor(&mut self, run: &Run, task: TaskState, outcome: Json) -> ApplyResult<Option<RunId>> {
         let (payload, caused_by) = (Some(outcome), Some(run.id));
         let started = self.resolve_run_keys(&task, payload.as_ref()).and_then(|context| {
-            let context = Some(RunContext { trace: self.inherited_trace(run), ..context });
+            let RunContext { trace, cause, .. } = run.passed_on();
+            let context = Some(RunContext { trace, cause, ..context });
             let input = RunInput { payload, caused_by, carried: context, ..RunInput::default() };
             self.start_manual_run(task, &input)
         });
@@ -114,8 +110,7 @@ impl Apply<'_> {
         spec.payload = Some(outcome);
         spec.retry = CALLBACK_RETRY;
         spec.labels = [("campanile/callback-of".to_owned(), run.id.to_string())].into();
-        let trace = self.inherited_trace(run);
-        spec.carried = trace.map(|trace| Box::new(RunContext { trace: Some(trace), ..RunContext::default() }));
+        spec.carried = Some(run.passed_on()).filter(|context| *context != RunContext::default()).map(Box::new);
         self.make_one_shot(&task.namespace, spec)
     }
 

@@ -67,6 +67,7 @@ impl Apply<'_> {
         task.next = item.next.filter(|_| task.remaining != Some(0));
         match task.next {
             Some(_) => self.arm_task_timer(&task),
+            None if task.has_triggers() => self.emit(Effect::TaskDisarmed { task: task.id }),
             None => self.finish_task(&mut task),
         }
         self.save_task(&task);

@@ -125,7 +125,7 @@ impl Apply<'_> {
 }
 
 /// Appends to a list, and drops its first item if it then has more than `max`.
-pub(super) fn push_bounded<T>(list: &mut Vec<T>, item: T, max: usize) {
+pub(crate) fn push_bounded<T>(list: &mut Vec<T>, item: T, max: usize) {
     list.push(item);
     list.drain(..list.len().saturating_sub(max));
 }

@@ -1,6 +1,6 @@
 //! Writes the ledger. Every decided occurrence is counted, and gets its own ledger entry or joins a range.
 
-use campanile_model::{LedgerRow, OpenRange, Origin, Reason, Run, TaskState, Timestamp, limits};
+use campanile_model::{Kind, LedgerRow, OpenRange, Origin, Reason, Run, TaskState, Timestamp, limits};
 use campanile_seam::{knob, probe_row};
 
 use crate::apply::context::{Apply, ApplyResult};
@@ -15,7 +15,7 @@ impl Apply<'_> {
     pub fn record_fired(&mut self, task: &mut TaskState, run: &Run) {
         task.tally.fired += 1;
         if run.origin != Origin::Schedule {
-            task.tally.triggered += 1;
+            task.tally.add_origin(run.origin);
         } else if task.one_shot {
             assert!(task.one_shot_run.is_none(), "one-shot {} fires a second time", task.id);
             task.one_shot_run = Some((run.scheduled_at, run.id));
@@ -36,6 +36,9 @@ impl Apply<'_> {
         reason: Reason,
     ) -> ApplyResult<()> {
         task.tally.add(reason, count);
+        if reason.kind() == Kind::Missed {
+            self.announce_missed(task, (first, last), count, reason)?;
+        }
         let version = task.version;
         probe_row!(Lapse, campanile_seam::sim::Lapse { task: task.id, version, first, last, count, reason });
         if let Some(open) = task.open_line
@@ -70,7 +73,7 @@ impl Apply<'_> {
         }
     }
 
-    fn add_ledger_entry(&mut self, task: &mut TaskState, key: LedgerKey, row: &LedgerRow) {
+    pub fn add_ledger_entry(&mut self, task: &mut TaskState, key: LedgerKey, row: &LedgerRow) {
         schema::put_ledger_row(self.overlay, key, row);
         task.lines += 1;
         let retained = task.retention.runs.min(knob!(LedgerEntries, limits::LEDGER_LINES));

@@ -31,6 +31,8 @@ impl Apply<'_> {
         self.record_pause(task, author)?;
         let cancelled = self.cancel_buffered_runs(task)?;
         task.status = TaskStatus::Paused;
+        self.note_pause(task, true);
+        self.announce_change(task, TaskChange::Paused)?;
         task.open_line = None;
         self.arm_task_timer(task);
         Ok(cancelled)
@@ -64,17 +66,14 @@ impl Apply<'_> {
         task.status = TaskStatus::Active;
         task.open_line = None;
         task.failures = 0;
-        if task.next.is_none() && self.has_schedules(&task)? {
+        self.announce_change(&task, TaskChange::Resumed)?;
+        self.note_pause(&mut task, false);
+        if task.next.is_none() && schema::required_spec(&self.read(), task.id, task.version)?.can_finish() {
             self.finish_task(&mut task);
         }
         self.arm_task_timer(&task);
         self.save_task(&task);
         Ok(self.task_reply(&task, TaskChange::Resumed, 0))
-    }
-
-    fn has_schedules(&self, task: &TaskState) -> ApplyResult<bool> {
-        let spec = schema::required_spec(&self.read(), task.id, task.version)?;
-        Ok(!spec.schedules.is_empty())
     }
 
     pub fn delete_task(&mut self, delete: &DeleteTask) -> ApplyResult {
@@ -95,6 +94,8 @@ impl Apply<'_> {
         schema::delete_task_name(self.overlay, &task);
         self.release_calendars(&task)?;
         self.stop_backfill(&task)?;
+        self.retire_triggers(&mut task)?;
+        self.announce_change(&task, TaskChange::Deleted)?;
         self.update_counts(&task.namespace, |counts| counts.tasks -= 1);
         task.status = TaskStatus::Deleted;
         task.next = None;

@@ -3,7 +3,7 @@
 pub(crate) mod backfills;
 mod calendars;
 mod fire;
-mod history;
+pub(crate) mod history;
 pub(crate) mod idempotency;
 mod ledger;
 pub(crate) mod lifecycle;

@@ -46,11 +46,12 @@ impl Apply<'_> {
         }
         if !prepared.unchanged {
             self.check_payload(namespace, put.spec.payload.as_ref())?;
+            self.check_brokers(namespace, &put.spec)?;
         }
         self.check_no_successor_cycle(put, current.as_ref().map(|task| task.id))?;
         let workflow = self.check_workflow(put, current.as_ref().map(|task| task.id))?;
         let old_policy = current.as_ref().and_then(|task| task.flow.as_deref().cloned()).unwrap_or_default();
-        let (task, change, cancelled) = match current {
+        let (mut task, change, cancelled) = match current {
             Some(task) if prepared.unchanged => (task, TaskChange::Unchanged, 0),
             Some(mut task) => {
                 let cancelled = self.update_task(&mut task, put, prepared)?;
@@ -67,6 +68,10 @@ impl Apply<'_> {
         }
         if let Some(workflow) = workflow.filter(|_| change != TaskChange::Unchanged) {
             self.put_workflow(&task, &put.spec, &workflow);
+        }
+        if change != TaskChange::Unchanged {
+            self.announce_change(&task, change)?;
+            self.index_triggers(&mut task, &put.spec)?;
         }
         if change == TaskChange::Updated {
             self.on_concurrency_changed(&task, old_policy.concurrency)?;
@@ -107,6 +112,7 @@ impl Apply<'_> {
             open_line: None,
             history: Default::default(),
             lines: 0,
+            events: Default::default(),
             version_lines: 0,
             tally: Tally::default(),
             folded: Tally::default(),
@@ -143,6 +149,7 @@ impl Apply<'_> {
         let cancelled = self.cancel_buffered_runs(task)?;
         self.move_one_shot_to_ledger(task);
         self.release_calendars(task)?;
+        self.retire_triggers(task)?;
         self.record_version(task, put);
         self.supersede_version(task)?;
         let kept = put.spec.keep_versions.unwrap_or(limits::VERSIONS_DEFAULT).max(1);
@@ -182,8 +189,8 @@ impl Apply<'_> {
         schema::put_spec(self.overlay, task.id, task.version, spec);
         self.set_calendar_user(task, spec, true);
 
-        // The schedules have no occurrence left. A task without schedules stays active for manual runs.
-        let exhausted = task.next.is_none() && !spec.schedules.is_empty();
+        // The schedules have no occurrence left. A task without schedules, or with triggers, stays active.
+        let exhausted = task.next.is_none() && spec.can_finish();
         match task.status {
             TaskStatus::Paused => {}
             TaskStatus::Active | TaskStatus::Finished if exhausted => self.finish_task(task),

@@ -26,6 +26,7 @@ fn is_worth_auditing(command: &Command, reply: &Reply) -> bool {
         Reply::Namespace(change) => {
             *change != NamespaceChange::Unchanged && !matches!(command, Command::FinishNamespace { .. })
         }
+        Reply::Stored(change) => *change != campanile_model::Stored::Unchanged,
         Reply::Lines { done: 0 } => !matches!(command, Command::PutCalendar { .. }),
         _ => true,
     }

@@ -76,7 +76,12 @@ impl Apply<'_> {
     }
 
     pub fn set_quota(&mut self, name: &str, quota: Quota) -> ApplyResult {
-        self.change_namespace(name, |row| row.set_quota(quota))
+        let reply = self.change_namespace(name, |row| row.set_quota(quota))?;
+        if self.inbox(name).next > 0 {
+            // The leader must look at the inbox again, because its window may have changed.
+            self.inbox_mut(name);
+        }
+        Ok(reply)
     }
 
     pub fn set_networks(&mut self, name: &str, networks: &NetworkRules) -> ApplyResult {
@@ -113,7 +118,7 @@ impl Apply<'_> {
         }
         let position = Some(self.next_log_position());
         let row = Namespace { place: position, ..Namespace::new(self.time, Counts::default()) };
-        let namespace = CachedNamespace { row, changed: true, run_counts: None, run_keys: RunKeyCounts::default() };
+        let namespace = CachedNamespace::new(row, true, RunKeyCounts::default(), Default::default());
         self.cached.namespaces.insert(name.to_owned(), namespace);
         Ok(Reply::Namespace(NamespaceChange::Created))
     }
@@ -162,6 +167,7 @@ impl Apply<'_> {
         if self.level() >= Level::V16 {
             schema::delete_namespace_calendars(self.overlay, self.partition, name);
             schema::delete_minute_counts(self.overlay, self.partition, name);
+            self.delete_namespace_events(name);
         }
         self.cached.namespaces.remove(name);
         schema::delete_namespace(self.overlay, self.partition, name);

@@ -502,7 +502,9 @@ fn every_stored_format_still_decodes() {
     add_rows(&mut all, &workflows);
     let history = super::history_formats::script_history();
     add_rows(&mut all, &history);
-    for (_, entry) in machine.log.iter().chain(&workflows.log).chain(&history.log) {
+    let events = super::event_formats::script_events();
+    add_rows(&mut all, &events);
+    for (_, entry) in [&machine, &workflows, &history, &events].into_iter().flat_map(|machine| &machine.log) {
         all.add(entry);
         commands.extend(entry.commands.iter().map(<&str>::from));
     }
@@ -591,6 +593,25 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
         schema::BACKFILLS => add::<schema::BackfillTimer>(all, value),
         schema::RUN_INDEX if key[1] == 0 => add::<schema::IndexCursor>(all, value),
         schema::RUN_INDEX if key[1] == 1 => add::<MinuteCounts>(all, value),
+        schema::EVENTS | schema::TRIGGERS => {
+            match (family, key[schema::namespaced_key(Partition::FIRST, "default", "").len()]) {
+                (schema::EVENTS, 0) => add::<Inbox>(all, value),
+                (schema::EVENTS, 1) => add::<StoredEvent>(all, value),
+                (schema::EVENTS, 2) => add::<schema::AcceptedEvent>(all, value),
+                (schema::EVENTS, 3) => add::<DelayedMatch>(all, value),
+                (schema::EVENTS, 4) => add::<schema::DelayedId>(all, value),
+                (schema::EVENTS, 5) => add::<Listener>(all, value),
+                (schema::EVENTS, 6 | 7) => add::<schema::Waiter>(all, value),
+                (schema::EVENTS, 8) => add::<schema::RunBlobRow>(all, value),
+                (schema::EVENTS, _) => add::<schema::KeptKey>(all, value),
+                (_, 0) => add::<schema::PatternCounts>(all, value),
+                (_, 1) => add::<IndexRow>(all, value),
+                _ => add::<schema::IndexKey>(all, value),
+            }
+        }
+        schema::SOURCES if key[1] == 0 => add::<HookSpec>(all, value),
+        schema::SOURCES if key[1] == 1 => add::<SourceRow>(all, value),
+        schema::SOURCES => add::<BrokerSpec>(all, value),
         schema::STEPS if key[8] == 0 => add::<campanile_model::WorkflowRun>(all, value),
         schema::STEPS if key[8] == 1 => add::<campanile_model::StepRow>(all, value),
         _ => {}

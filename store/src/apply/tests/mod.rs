@@ -4,6 +4,8 @@ mod backfills;
 mod calendars;
 mod effects;
 mod encoding;
+mod event_formats;
+mod events;
 mod golden;
 mod history;
 mod history_formats;

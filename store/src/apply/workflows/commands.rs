@@ -129,8 +129,8 @@ impl Apply<'_> {
         };
         let name = TaskName { namespace: namespace.to_owned(), name: task.display_name() };
         let keys = templates::keys(&spec, &name, payload.as_ref(), self.level()).map_err(ApplyError::Rejected)?;
-        let context =
-            RunContext { trace: self.inherited_trace(&run), inherited: self.inheritance(&run, &task), ..keys };
+        let RunContext { trace, cause, .. } = run.passed_on();
+        let context = RunContext { trace, cause, inherited: self.inheritance(&run, &task), ..keys };
         let source = RetrySource { run: id, version: run.version, from, repeats_optional };
         let input = RunInput {
             payload,

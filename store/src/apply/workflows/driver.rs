@@ -70,6 +70,7 @@ impl<'d, 'a> Driver<'d, 'a> {
             Notice::Ended => self.force(),
             Notice::RunEnded(key, result) => self.on_run_ended(key, result)?,
             Notice::Signalled(step) => self.accept_signal(step)?,
+            Notice::Event(step, data) => self.on_event(step, &data)?,
             Notice::Evaluated(evaluation) => self.on_evaluated(evaluation)?,
         }
         Ok(())

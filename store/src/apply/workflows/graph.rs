@@ -47,6 +47,7 @@ impl Driver<'_, '_> {
         state: StepState,
         detail: impl Into<String>,
     ) -> StoreResult<()> {
+        self.stop_awaiting_event(key.step, &row)?;
         self.set_timer(key, &mut row, None);
         (row.finished_at, row.detail) = (Some(self.apply.time), text::shorten(detail.into(), limits::ERROR_BYTES));
         self.set_stage(key, &mut row, StepStage::Ended(state));
@@ -208,6 +209,9 @@ impl Driver<'_, '_> {
             (StepStage::Sleeping, _) => self.end(key, row, StepState::Succeeded, ""),
             (StepStage::AwaitingSignal, _) => {
                 self.end(key, row, StepState::Failed, format!("timed out: no signal arrived within {timeout}"))
+            }
+            (StepStage::AwaitingEvent(_), _) => {
+                self.end(key, row, StepState::Failed, format!("timed out: no event arrived within {timeout}"))
             }
             (StepStage::Started, Some(run)) => {
                 self.set_timer(key, &mut row, None);

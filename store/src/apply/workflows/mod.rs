@@ -10,6 +10,7 @@ mod commands;
 mod definitions;
 mod driver;
 mod evaluations;
+mod events;
 mod graph;
 mod items;
 mod keep;
@@ -20,7 +21,9 @@ mod stop;
 #[cfg(test)]
 mod tests;
 
-use campanile_model::{AttemptItem, Phase, Run, RunId, StepCounts, TaskState, WorkflowContext, WorkflowRun};
+use campanile_model::{
+    AttemptItem, Phase, Run, RunContext, RunId, StepCounts, TaskState, WorkflowContext, WorkflowRun,
+};
 use campanile_seam::knob;
 
 use super::context::Apply;
@@ -70,6 +73,9 @@ impl Apply<'_> {
             retried.readers += 1;
             schema::put_workflow_run(self.overlay, retried);
         }
+        let RunContext { trace, cause, .. } = run.passed_on();
+        let next_event = || start.events_from.unwrap_or_else(|| self.inbox(&task.namespace).next);
+        let events_from = if graph.event_steps.is_empty() { 0 } else { next_event() };
         let context = WorkflowContext {
             task: run.task,
             version: run.version,
@@ -77,8 +83,10 @@ impl Apply<'_> {
             name: task.display_name(),
             scheduled_at: run.scheduled_for(),
             origin: run.origin,
-            trace: self.inherited_trace(run),
+            trace,
             starters,
+            cause,
+            events_from,
         };
         let mut workflow = WorkflowRun {
             ready: graph.roots.clone(),
@@ -94,7 +102,7 @@ impl Apply<'_> {
             self.notify(run.id, Notice::Wake);
         }
         schema::put_workflow_run(self.overlay, &workflow);
-        Ok(())
+        self.set_interests(&workflow, true)
     }
 
     /// The hook at the end of every run: tells the run's own workflow state, and the step that started the run.

@@ -47,6 +47,7 @@ impl Driver<'_, '_> {
     fn finish(&mut self) -> StoreResult<()> {
         (self.run.phase, self.run.paused) = (Phase::Done, false);
         self.release_retry_source()?;
+        self.apply.set_interests(&self.run, false)?;
         let Some(mut run) = schema::live_run(&self.apply.read(), self.run.id)? else { return Ok(()) };
         let state = self.run.outcome.unwrap_or(RunState::Succeeded);
         let result = match state {

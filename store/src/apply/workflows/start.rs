@@ -1,9 +1,9 @@
 //! Starts steps, items and undos: their runs, sleeps and waits.
 
 use campanile_model::{
-    ActionKind, Code, Counts, FairnessBucket, Inherited, Json, Phase, QueueBinding, Reply, Run, RunContext, RunId,
-    RunPolicy, RunPolicyState, StepKey, StepLink, StepPart, StepRow, StepStage, StepState, TaskName, TaskSpec, Token,
-    limits, templates,
+    ActionKind, Code, Counts, EventKey, FairnessBucket, Inherited, Json, Phase, QueueBinding, Reply, Run, RunContext,
+    RunId, RunPolicy, RunPolicyState, StepKey, StepLink, StepPart, StepRow, StepStage, StepState, TaskName, TaskSpec,
+    Token, limits, templates,
 };
 use campanile_seam::sometimes;
 
@@ -63,6 +63,9 @@ impl Driver<'_, '_> {
         let (started, wait) = match &action.kind {
             ActionKind::Sleep(duration) => (Ok((StepStage::Sleeping, None)), Some(*duration)),
             ActionKind::Signal(_) => (Ok((StepStage::AwaitingSignal, None)), action.timeout),
+            ActionKind::Event(_) => {
+                (Ok((StepStage::AwaitingEvent(EventKey::of(payload.as_ref())), None)), action.timeout)
+            }
             ActionKind::Target(spec) => {
                 let started = self.start_owned_run(key, spec, payload);
                 (started.map(|run| (StepStage::Started, Some(run))), None)
@@ -82,6 +85,9 @@ impl Driver<'_, '_> {
         self.set_stage(key, &mut row, stage);
         match (stage, run) {
             (StepStage::AwaitingSignal, _) => self.accept_signal(key.step),
+            (StepStage::AwaitingEvent(value), _) => {
+                definition.event().map_or(Ok(()), |event| self.await_event(key.step, event, value))
+            }
             (StepStage::Deduplicated, Some(holder)) => self.wait_for_holder(key, row, holder),
             _ => Ok(()),
         }
@@ -93,7 +99,12 @@ impl Driver<'_, '_> {
         let context = &self.run.context;
         let link = StepLink { run: self.run.id, key, workflow: context.name.clone(), step, is_owned };
         let inherited = Inherited { task, scheduled_at: context.scheduled_at, step: Some(link) };
-        Ok(RunContext { trace: context.trace.clone(), inherited: Some(Box::new(inherited)), ..keys })
+        Ok(RunContext {
+            trace: context.trace.clone(),
+            cause: context.cause.clone(),
+            inherited: Some(Box::new(inherited)),
+            ..keys
+        })
     }
 
     /// Starts the run of a step that has a `target`. Without a payload, the run uses the workflow's.
@@ -178,6 +189,7 @@ impl Driver<'_, '_> {
                 ancestors: self.run.ancestors.iter().copied().chain([self.run.id]).collect(),
                 starters: self.run.context.starters.clone(),
                 retry: resumed.map(|run| self.retry_source(run.id)).transpose()?.flatten(),
+                events_from: None,
             };
             sometimes!(ChildWorkflowStarted);
         }

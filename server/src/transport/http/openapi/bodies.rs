@@ -220,6 +220,10 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         ("HttpTarget", "url", json!({"maxLength": limits::URL_BYTES, "pattern": url})),
         ("HttpTarget", "headers", texts),
         ("HttpTarget", "signing_secret", string_or_secret(&["string", "object", "null"])),
+        ("BrokerSpec", "password", string_or_secret(&["string", "object", "null"])),
+        ("BrokerSpec", "token", string_or_secret(&["string", "object", "null"])),
+        ("BrokerTls", "key", string_or_secret(&["string", "object", "null"])),
+        ("TaskSpec", "triggers", json!({ "maxItems": limits::TRIGGERS })),
         ("ExecTarget", "env", variables),
         ("QueueTarget", "name", queue.clone()),
         ("HandlerTarget", "name", queue.clone()),
@@ -278,8 +282,11 @@ pub fn add_constraints(schemas: &mut Value) {
 }
 
 /// The request bodies that accept the result of a `GET` unchanged, with the read-only fields that they ignore.
-const ROUND_TRIP_BODIES: [(&str, &[&str]); 5] = [
+const ROUND_TRIP_BODIES: [(&str, &[&str]); 8] = [
     ("CalendarSpec", campanile_model::api::CALENDAR_READ_ONLY_FIELDS),
+    ("HookSpec", &["name"]),
+    ("BrokerSpec", &["name"]),
+    ("SourceSpec", campanile_model::api::SOURCE_READ_ONLY_FIELDS),
     ("TaskSpec", &READ_ONLY_FIELDS),
     ("QueueSettings", &QUEUE_READ_ONLY_FIELDS),
     ("PutNamespace", &NAMESPACE_READ_ONLY_FIELDS),

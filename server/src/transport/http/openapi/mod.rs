@@ -98,7 +98,7 @@ pub fn build_document() -> serde_json::Result<Value> {
             }
         }
     }
-    // Assume that authentication is on. Public routes are not in the document.
+    // Assume that authentication is on. An operation that needs no token says so itself.
     document["components"]["securitySchemes"] = json!({"token": {"type": "http", "scheme": "bearer"}});
     document["security"] = json!([{"token": []}]);
     Ok(document)

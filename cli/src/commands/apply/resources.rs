@@ -1,0 +1,73 @@
+//! The kinds of definitions that connect a namespace with other systems: brokers, sources and hooks.
+
+use std::collections::BTreeMap;
+
+use campanile_client::Client;
+use campanile_model::{BrokerSpec, HookSpec, Labels, SourceSpec};
+use serde::Serialize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    Task,
+    Queue,
+    Calendar,
+    Broker,
+    Source,
+    Hook,
+}
+
+impl Kind {
+    pub const ALL: [Self; 6] = [Self::Task, Self::Queue, Self::Calendar, Self::Broker, Self::Source, Self::Hook];
+}
+
+impl std::fmt::Display for Kind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&super::super::output::json_name(self))
+    }
+}
+
+/// Resources by their kinds and names.
+pub type Resources<T = Resource> = BTreeMap<(Kind, String), T>;
+
+#[derive(Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum Resource {
+    Broker(Box<BrokerSpec>),
+    Source(SourceSpec),
+    Hook(HookSpec),
+}
+
+impl Resource {
+    pub fn labels(&self) -> &Labels {
+        match self {
+            Self::Broker(broker) => &broker.labels,
+            Self::Source(source) => &source.labels,
+            Self::Hook(hook) => &hook.labels,
+        }
+    }
+
+    pub fn labels_mut(&mut self) -> &mut Labels {
+        match self {
+            Self::Broker(broker) => &mut broker.labels,
+            Self::Source(source) => &mut source.labels,
+            Self::Hook(hook) => &mut hook.labels,
+        }
+    }
+
+    pub async fn put(&self, client: &Client, name: &str) -> campanile_client::Result<()> {
+        match self {
+            Self::Broker(broker) => client.put_broker(name, broker).await,
+            Self::Source(source) => client.put_source(name, source).await,
+            Self::Hook(hook) => client.put_hook(name, hook).await,
+        }
+        .map(drop)
+    }
+}
+
+/// Reads the namespace's sources and hooks.
+pub async fn read_own(client: &Client) -> campanile_client::Result<Resources> {
+    let (sources, hooks) = futures::try_join!(client.list_sources(), client.list_hooks())?;
+    let sources = sources.into_iter().map(|view| ((Kind::Source, view.name), Resource::Source(view.spec)));
+    Ok(sources.chain(hooks.into_iter().map(|view| ((Kind::Hook, view.name), Resource::Hook(view.spec)))).collect())
+}

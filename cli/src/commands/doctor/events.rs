@@ -1,0 +1,41 @@
+//! The checks of `doctor` about sources.
+
+use campanile_client::Client;
+use campanile_model::api::SourceView;
+use campanile_model::{Millis, Timestamp};
+use futures::{StreamExt, stream};
+
+use super::{Finding, problem, warning};
+
+/// The lag of a source, in messages, above which to warn.
+const MAX_LAG: u64 = 10_000;
+/// For how long to warn after a source has rejected a message.
+const RECENT: Millis = Millis::from_days(1);
+const CONCURRENT_READS: usize = 8;
+
+/// Checks the sources of every namespace that the caller may read.
+pub async fn check_sources(client: &Client, now: Timestamp) -> Vec<Finding> {
+    let read = async |name: String| {
+        let sources = client.with_namespace(&name).list_sources().await.unwrap_or_default();
+        sources.iter().flat_map(|source| check_source(&name, source, now)).collect::<Vec<_>>()
+    };
+    let namespaces = client.list_namespaces().await.unwrap_or_default().into_iter().map(|namespace| namespace.name);
+    stream::iter(namespaces).map(read).buffered(CONCURRENT_READS).concat().await
+}
+
+fn check_source(namespace: &str, source: &SourceView, now: Timestamp) -> impl Iterator<Item = Finding> {
+    let name = format!("source {} of namespace {namespace}", source.name);
+    let last_reject = source.rejects.last().filter(|reject| now.since(reject.at) < RECENT);
+    [
+        source.error.as_ref().map(|error| problem(None, format!("{name} is failing: {error}"))),
+        (source.lag() > MAX_LAG).then(|| warning(None, format!("{name} is {} messages behind", source.lag()))),
+        last_reject.map(|reject| {
+            warning(
+                None,
+                format!("{name} has rejected {} of its messages, the last because {}", source.rejected, reject.detail),
+            )
+        }),
+    ]
+    .into_iter()
+    .flatten()
+}

@@ -1,0 +1,126 @@
+//! The commands on events, hooks and sources.
+
+use bincode::{Decode, Encode};
+
+use crate::{
+    Candidate, CloudEvent, Delay, EventKey, HookSpec, InboxCursor, LogPosition, Rejection, ShardOwner, SourcePosition,
+    SourceSpec,
+};
+
+/// The delayed matches that one step fires, the waiters that it wakes, and the rows of the index that it tidies.
+pub const EVENT_STEP: usize = 1000;
+/// The expired events that one step removes.
+pub const EVENT_TRIM_STEP: usize = 4000;
+/// The most tasks that an event fires in the entry that accepts it.
+pub const FIRES_AT_INTAKE: usize = 2;
+/// The ids that a fire may allocate, for itself and for the runs that it promotes or replaces.
+const FIRE_WEIGHT: usize = 4;
+
+/// A client's command.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum EventAction {
+    /// The reply is [`crate::Reply::Events`].
+    Send(Vec<CloudEvent>),
+    /// Creates, replaces or, with `None`, deletes a hook. The reply is [`crate::Reply::Stored`].
+    SetHook { name: String, hook: Option<HookSpec> },
+    /// The same for a source.
+    SetSource { name: String, source: Option<SourceSpec> },
+}
+
+impl EventAction {
+    pub(super) fn weight(&self) -> usize {
+        2 + if let Self::Send(events) = self { intake_weight(events.len()) } else { 0 }
+    }
+}
+
+fn intake_weight(events: usize) -> usize {
+    events * (1 + FIRES_AT_INTAKE * FIRE_WEIGHT)
+}
+
+/// A node's command.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum EventStep {
+    /// Applies the matches of consecutive events. A no-op unless the inbox is at `from` and has this `revision`. It may
+    /// stop early, and leaves the cursor where it did.
+    Match { from: InboxCursor, revision: u64, events: Vec<EventMatches> },
+    /// Fires the delayed matches that are due.
+    FireDelayed,
+    /// Removes expired events and unused rows of the index. The reply counts 1 if more are left.
+    Tidy,
+    /// Records what a source's holder has read. The reply is [`crate::Reply::Revision`].
+    Read(SourceRead),
+}
+
+impl EventStep {
+    pub(super) fn weight(&self) -> usize {
+        2 + match self {
+            Self::Match { events, .. } => {
+                EVENT_STEP + events.iter().map(|event| 1 + event.matches.len() * FIRE_WEIGHT).sum::<usize>()
+            }
+            Self::FireDelayed => EVENT_STEP * FIRE_WEIGHT,
+            Self::Tidy => EVENT_STEP + EVENT_TRIM_STEP,
+            Self::Read(read) => intake_weight(read.messages.len()),
+        }
+    }
+}
+
+/// The matches of one event, in the order of their candidates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct EventMatches {
+    pub matches: Vec<(Candidate, Match)>,
+    /// The last candidate that was evaluated, if others are left.
+    pub stopped_at: Option<Candidate>,
+}
+
+/// What an event means for a candidate.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Match {
+    /// For a listener: the value of its `match`.
+    Key(EventKey),
+    Fire,
+    Delay(Box<Delay>),
+    /// An expression of the trigger raised this error.
+    Error(String),
+}
+
+/// A no-op unless `holder` owns the source's shard, and the source is still at `revision`.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SourceRead {
+    pub name: String,
+    pub holder: ShardOwner,
+    pub revision: LogPosition,
+    /// Each message as an event, or its id and why it is none.
+    pub messages: Vec<Result<CloudEvent, (String, Rejection)>>,
+    /// The position after the messages, or why the source cannot be read.
+    pub position: Result<SourcePosition, String>,
+}
+
+/// What became of an event that was accepted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Intake {
+    pub duplicate: bool,
+    /// The tasks that have a trigger for the event's type.
+    pub matched: u64,
+}
+
+/// The effect of writing a hook, a broker or a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Stored {
+    Created,
+    Updated,
+    Unchanged,
+    Deleted,
+}
+
+impl Stored {
+    /// Compares a definition before and after a write. Returns `None` for the deletion of one that does not exist.
+    pub fn between<T: PartialEq>(before: Option<&T>, after: Option<&T>) -> Option<Self> {
+        Some(match (before, after) {
+            (None, None) => return None,
+            (None, Some(_)) => Self::Created,
+            (Some(_), None) => Self::Deleted,
+            _ if before == after => Self::Unchanged,
+            _ => Self::Updated,
+        })
+    }
+}

@@ -1,0 +1,206 @@
+//! The stored state of events: a namespace's inbox, the index of what waits for each type, and delayed matches.
+//!
+//! A namespace numbers its events from 0. The leader matches them in that order.
+
+use bincode::{Decode, Encode};
+
+use super::codec::Versioned;
+use crate::{CloudEvent, EventWait, Json, Millis, TaskId, Timestamp, Trigger};
+
+/// The progress of a namespace's events. A missing row equals the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Inbox {
+    /// The number of the next event.
+    pub next: u64,
+    pub cursor: InboxCursor,
+    /// No stored event has a smaller number.
+    pub kept_from: u64,
+    /// The stored events that came from outside, and those that the cluster made.
+    pub sent: u64,
+    pub own: u64,
+    /// Delayed matches, and events that are kept for steps that have not started.
+    pub pending: u64,
+    /// No delayed match is due earlier.
+    pub next_due: Option<Timestamp>,
+    /// The rows of the index, and those whose patterns select the cluster's own events.
+    pub indexed: u64,
+    pub indexed_own: u64,
+    /// Counts the listeners that were added for events that had already arrived. Matches that were computed before the
+    /// last one are incomplete.
+    pub revision: u64,
+    /// The index has rows to tidy once the cursor has reached this number.
+    pub retired_from: Option<u64>,
+    /// The cluster's own events that found the inbox full, and events that could not be kept for a step.
+    pub dropped: u64,
+}
+
+impl Inbox {
+    /// Returns how many events have yet to be matched.
+    pub fn backlog(&self) -> u64 {
+        self.next - self.cursor.event
+    }
+
+    /// Returns whether the index has rows that no unmatched event needs.
+    pub fn has_rows_to_tidy(&self) -> bool {
+        self.retired_from.is_some_and(|from| from <= self.cursor.event)
+    }
+}
+
+impl Versioned for Inbox {
+    const NAME: &'static str = "inbox";
+}
+
+/// How far matching has come: all earlier events are done, and so are this event's candidates up to `after`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct InboxCursor {
+    pub event: u64,
+    pub after: Option<Candidate>,
+}
+
+/// Something that an event may match. Listeners come first, so that an event cannot withdraw its own match.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum Candidate {
+    Listener(ListenerId),
+    Task(TaskId),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StoredEvent {
+    pub event: CloudEvent,
+    pub accepted_at: Timestamp,
+    /// 0 for an event from outside. An event about a run is one deeper than the event that started the run.
+    pub depth: u8,
+}
+
+impl Versioned for StoredEvent {
+    const NAME: &'static str = "event";
+}
+
+/// The event that caused a run, without its data.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Cause {
+    pub event: CloudEvent,
+    /// See [`StoredEvent::depth`].
+    pub depth: u8,
+}
+
+/// What a task's row holds about its triggers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct TaskTriggers {
+    /// The first event that the current triggers apply to. `None` if the task has none.
+    pub since: Option<u64>,
+    /// Whether each run needs its keys rendered from its payload.
+    pub has_templates: bool,
+    /// The numbers of the first event of the task's latest pause, and of the first event after it.
+    pub paused: (u64, u64),
+}
+
+/// A row of the index of event types.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum IndexRow {
+    Triggers(IndexedTriggers),
+    /// A listener's `match`.
+    Listener(Option<String>),
+}
+
+impl Versioned for IndexRow {
+    const NAME: &'static str = "trigger index row";
+}
+
+/// The triggers of one task that have one pattern.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct IndexedTriggers {
+    /// The triggers apply to the events from `since`, and before `until` once the task has changed.
+    pub since: u64,
+    pub until: Option<u64>,
+    /// The task's `start_at` and `end_at`.
+    pub start_at: Option<Timestamp>,
+    pub end_at: Option<Timestamp>,
+    /// Each trigger, with its position in the task.
+    pub triggers: Vec<(u8, Trigger)>,
+}
+
+/// Returns the triggers of one task's rows that apply to an event, apart from their `if`, in the task's order.
+pub fn triggers_for<'r>(rows: &'r [IndexRow], number: u64, stored: &StoredEvent) -> Vec<&'r Trigger> {
+    let in_force = rows.iter().filter_map(|row| match row {
+        IndexRow::Triggers(row) if row.covers(number, stored.accepted_at) => Some(&row.triggers),
+        _ => None,
+    });
+    let mut triggers: Vec<_> =
+        in_force.flatten().filter(|(_, trigger)| trigger.takes_source_of(&stored.event)).collect();
+    triggers.sort_by_key(|(position, _)| *position);
+    triggers.into_iter().map(|(_, trigger)| trigger).collect()
+}
+
+impl IndexedTriggers {
+    /// Returns whether the triggers were in force when an event was accepted.
+    fn covers(&self, number: u64, accepted_at: Timestamp) -> bool {
+        (self.since..self.until.unwrap_or(u64::MAX)).contains(&number)
+            && self.start_at.is_none_or(|start| start <= accepted_at)
+            && self.end_at.is_none_or(|end| accepted_at < end)
+    }
+}
+
+/// A hash of a wait's type and `match`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct ListenerId(pub u64);
+
+impl ListenerId {
+    pub fn of(wait: &EventWait) -> Self {
+        let matcher = wait.matcher.as_deref().unwrap_or_default();
+        Self(xxhash_rust::xxh3::xxh3_64(&[wait.kind.as_bytes(), &[0], matcher.as_bytes()].concat()))
+    }
+}
+
+/// Stands for all waits with one type and one `match`, so that the expression is evaluated once for each event.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Listener {
+    pub pattern: String,
+    /// The delayed matches and the steps that wait for a key.
+    pub waiters: u64,
+    /// The steps that have not started, and so do not know their keys. Events are kept for them.
+    pub interests: u64,
+    /// The number of those events. No such event and no interest has a number below `kept_from`.
+    pub kept: u64,
+    pub kept_from: u64,
+}
+
+impl Listener {
+    pub fn is_used(&self) -> bool {
+        self.waiters + self.interests > 0
+    }
+}
+
+impl Versioned for Listener {
+    const NAME: &'static str = "listener";
+}
+
+/// A hash of the value of a `key` or a `match`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct EventKey(pub u128);
+
+impl EventKey {
+    /// Hashes a value, whatever its notation. No value stands for a wait without a key.
+    pub fn of(value: Option<&Json>) -> Self {
+        value.map_or_else(Self::default, |value| Self(xxhash_rust::xxh3::xxh3_128(value.canonical().as_bytes())))
+    }
+}
+
+/// How a match waits before it fires.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Delay {
+    pub wait: Millis,
+    pub debounce: Option<EventKey>,
+    pub unless: Option<(EventWait, EventKey)>,
+}
+
+/// A match that waits. It has a copy of its event, which the inbox may drop meanwhile.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct DelayedMatch {
+    pub event: StoredEvent,
+    pub delay: Delay,
+}
+
+impl Versioned for DelayedMatch {
+    const NAME: &'static str = "delayed match";
+}

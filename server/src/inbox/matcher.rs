@@ -1,0 +1,167 @@
+//! Evaluates the expressions of an inbox's next events against their candidates, for one proposal.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use campanile_model::{
+    Candidate, Delay, EVENT_STEP, EventKey, EventMatches, EventStep, Inbox, IndexRow, Json, Match, StoredEvent,
+    Trigger, limits, triggers_for,
+};
+use campanile_seam::knob;
+use campanile_store::{Candidates, StoreResult, View};
+
+use crate::expression::{Engine, Scope, Template, Variable};
+
+/// The candidates that one proposal evaluates for each match that it may hold. Most filters are false.
+const CANDIDATES_PER_MATCH: usize = 4;
+/// The bytes of events and of errors that one proposal handles.
+const MAX_BYTES: usize = 2 << 20;
+
+pub(super) struct Matcher {
+    engine: Engine,
+    view: View,
+    namespace: String,
+    templates: BTreeMap<String, Result<Arc<Template>, String>>,
+    /// What the proposal has used so far.
+    matches: usize,
+    candidates: usize,
+    bytes: usize,
+    cost: u64,
+}
+
+impl Matcher {
+    pub fn new(engine: Engine, view: View, namespace: &str) -> Self {
+        let (namespace, templates) = (namespace.to_owned(), BTreeMap::new());
+        Self { engine, view, namespace, templates, matches: 0, candidates: 0, bytes: 0, cost: 0 }
+    }
+
+    fn is_full(&self) -> bool {
+        let max = knob!(EventStep, EVENT_STEP);
+        self.matches >= max
+            || self.candidates >= max * CANDIDATES_PER_MATCH
+            || self.bytes >= MAX_BYTES
+            || self.cost >= limits::EXPRESSION_COST
+    }
+
+    /// Matches from the inbox's cursor on, until the proposal is full. Always makes progress.
+    pub fn next_step(mut self, inbox: Inbox) -> StoreResult<EventStep> {
+        let (view, max, mut events) = (self.view.clone(), knob!(EventStep, EVENT_STEP), Vec::new());
+        let (mut after, mut by_type) = (inbox.cursor.after, BTreeMap::<String, Rc<Candidates>>::new());
+        for row in view.events(&self.namespace, inbox.cursor.event..inbox.next, false).take(max) {
+            let (number, stored) = row?;
+            let kind = &stored.event.kind;
+            let candidates = match by_type.get(kind) {
+                Some(candidates) => candidates.clone(),
+                None => Rc::new(view.candidates(&self.namespace, kind, after, max + 1)?),
+            };
+            if after.take().is_none() {
+                by_type.insert(kind.clone(), candidates.clone());
+            }
+            let matches = self.match_event(number, &stored, &candidates, max);
+            let is_last = matches.stopped_at.is_some();
+            events.push(matches);
+            self.bytes += stored.event.bytes();
+            if is_last || self.is_full() {
+                break;
+            }
+        }
+        Ok(EventStep::Match { from: inbox.cursor, revision: inbox.revision, events })
+    }
+
+    /// Evaluates at most `max` candidates for an event.
+    fn match_event(&mut self, number: u64, stored: &StoredEvent, candidates: &Candidates, max: usize) -> EventMatches {
+        let (mut result, mut event) = (EventMatches::default(), EventScope { stored, scope: None });
+        for (position, (candidate, rows)) in candidates.iter().enumerate() {
+            let matched = match (candidate, rows.first()) {
+                // An event for which `match` raises an error is not the one that anything waits for.
+                (Candidate::Listener(_), Some(IndexRow::Listener(matcher))) => {
+                    self.key(&mut event, "match", matcher.as_deref()).ok().map(Match::Key)
+                }
+                _ => self.first_match(&mut event, &triggers_for(rows, number, stored)),
+            };
+            self.bytes += if let Some(Match::Error(error)) = &matched { error.len() } else { 0 };
+            (self.candidates, self.matches) = (self.candidates + 1, self.matches + usize::from(matched.is_some()));
+            result.matches.extend(matched.map(|matched| (*candidate, matched)));
+            if position + 1 < candidates.len() && (self.is_full() || position + 1 == max) {
+                result.stopped_at = Some(*candidate);
+                break;
+            }
+        }
+        result
+    }
+
+    /// Returns the match of the first trigger that holds. If none does, returns the first error.
+    fn first_match(&mut self, event: &mut EventScope<'_>, triggers: &[&Trigger]) -> Option<Match> {
+        let mut first_error = None;
+        for trigger in triggers {
+            match self.match_trigger(event, trigger) {
+                Ok(Some(matched)) => return Some(matched),
+                Ok(None) => {}
+                Err(error) => first_error = first_error.or(Some(Match::Error(error))),
+            }
+        }
+        first_error
+    }
+
+    fn match_trigger(&mut self, event: &mut EventScope<'_>, trigger: &Trigger) -> Result<Option<Match>, String> {
+        if let Some(condition) = &trigger.event.condition
+            && !self.evaluate(event, "if", condition, Scope::is_true)?
+        {
+            return Ok(None);
+        }
+        let Some(wait) = trigger.wait() else { return Ok(Some(Match::Fire)) };
+        let mut delay = Delay { wait, debounce: None, unless: None };
+        if let Some(debounce) = &trigger.debounce {
+            delay.debounce = Some(self.key(event, "debounce.key", debounce.key.as_deref())?);
+        }
+        if let Some(unless) = &trigger.unless {
+            self.bytes += unless.matcher.as_ref().map_or(0, String::len);
+            let key = self.key(event, "unless.key", unless.key.as_deref())?;
+            let mut later = unless.clone();
+            later.key = None;
+            delay.unless = Some((later, key));
+        }
+        Ok(Some(Match::Delay(Box::new(delay))))
+    }
+
+    fn key(&mut self, event: &mut EventScope<'_>, field: &str, expression: Option<&str>) -> Result<EventKey, String> {
+        let value =
+            expression.map(|expression| self.evaluate(event, field, expression, Scope::evaluate)).transpose()?;
+        Ok(EventKey::of(value.as_ref()))
+    }
+
+    fn evaluate<T>(
+        &mut self,
+        event: &mut EventScope<'_>,
+        field: &str,
+        expression: &str,
+        evaluate: fn(&mut Scope, &Template) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let template = self.templates.get(expression).cloned().unwrap_or_else(|| {
+            let parsed = Template::expression(expression).map(Arc::new).map_err(|error| error.message);
+            self.templates.insert(expression.to_owned(), parsed.clone());
+            parsed
+        });
+        let scope = event.scope(&self.engine);
+        let result = template.and_then(|template| evaluate(scope, &template));
+        self.cost += std::mem::take(&mut scope.cost);
+        result.map_err(|error| format!("{field}: {error}"))
+    }
+}
+
+/// An event, and its scope once an expression has needed one.
+struct EventScope<'e> {
+    stored: &'e StoredEvent,
+    scope: Option<Scope>,
+}
+
+impl EventScope<'_> {
+    fn scope(&mut self, engine: &Engine) -> &mut Scope {
+        self.scope.get_or_insert_with(|| {
+            let mut scope = Scope::new(engine, BTreeMap::new());
+            scope.set(Variable::Event, Json::of(&self.stored.event).unwrap_or_else(|_| Json::null()));
+            scope
+        })
+    }
+}

@@ -1,0 +1,148 @@
+//! The leader's work on events: it matches them, fires delayed matches, and removes what has expired.
+//!
+//! A namespace's inbox says what is left to do, so a new leader continues where the last one stopped. Each namespace
+//! has at most one proposal in flight, and namespaces do not wait for each other.
+
+mod matcher;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
+
+use campanile_model::{Command, EventStep, Millis, Reply, Timestamp};
+use campanile_raft::{EffectEvent, Lane, Replica};
+use campanile_seam::{self as seam, Clock};
+use campanile_store::{Effect, StoreResult, View};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use crate::expression::Engine;
+use matcher::Matcher;
+
+const EFFECT_BUFFER: usize = 1024;
+/// The namespaces that are worked on at one time.
+const CONCURRENT_NAMESPACES: usize = 4;
+/// When to look at an inbox again after a proposal, unless its effect comes first.
+const RETRY_DELAY: Millis = Millis(50);
+/// Expired events are removed together, at most this often.
+const TIDY_INTERVAL: Millis = Millis::from_secs(1);
+/// The longest sleep while an inbox waits for a time, because the clock may jump.
+const MAX_SLEEP: Millis = Millis::from_secs(1);
+
+/// Works on the inboxes whenever this node leads, until the node stops.
+pub async fn run(replica: Replica, clock: Clock) -> StoreResult<()> {
+    let mut leadership = replica.leadership();
+    let worker = Worker { replica, clock, engine: OnceLock::new() };
+    loop {
+        let current = *leadership.borrow_and_update();
+        tokio::select! {
+            biased;
+            changed = leadership.changed() => if changed.is_err() { return Ok(()) },
+            result = worker.work_as_leader(), if current.is_leader && current.ready => return result,
+        }
+    }
+}
+
+struct Worker {
+    replica: Replica,
+    clock: Clock,
+    engine: OnceLock<Engine>,
+}
+
+/// When an inbox is looked at next, and when it may be tidied next.
+#[derive(Clone, Copy)]
+struct Turn {
+    at: Option<Timestamp>,
+    tidy_at: Timestamp,
+}
+
+impl Turn {
+    const NONE: Self = Self { at: None, tidy_at: Timestamp::MIN };
+
+    fn no_later_than(&mut self, at: Option<Timestamp>) {
+        self.at = self.at.into_iter().chain(at).min();
+    }
+}
+
+impl Worker {
+    /// Returns the time that the next log entry will have.
+    fn now(&self) -> Timestamp {
+        self.clock.now().max(self.replica.store().view().time())
+    }
+
+    async fn work_as_leader(&self) -> StoreResult<()> {
+        let is_relevant = |effect: &Effect| matches!(effect, Effect::InboxChanged { .. });
+        let mut effects = self.replica.subscribe("inboxes", EFFECT_BUFFER, is_relevant);
+        let mut changed: Vec<String> = self.replica.store().view().namespaces()?.into_keys().collect();
+        let (mut turns, mut busy, mut steps) =
+            (BTreeMap::<String, Turn>::new(), BTreeSet::new(), FuturesUnordered::new());
+        loop {
+            let now = self.now();
+            changed
+                .drain(..)
+                .for_each(|namespace| turns.entry(namespace).or_insert(Turn::NONE).no_later_than(Some(now)));
+            let mut sleep = None;
+            while steps.len() < CONCURRENT_NAMESPACES {
+                let waiting =
+                    turns.iter_mut().filter(|(namespace, turn)| turn.at.is_some() && !busy.contains(*namespace));
+                let Some((namespace, turn)) = waiting.min_by_key(|(_, turn)| turn.at) else { break };
+                if let Some(at) = turn.at.filter(|at| *at > now) {
+                    sleep = Some(at.since(now).min(MAX_SLEEP));
+                    break;
+                }
+                turn.at = None;
+                busy.insert(namespace.clone());
+                let (namespace, tidy_at) = (namespace.clone(), turn.tidy_at);
+                steps.push(async move { self.step(&namespace, tidy_at).await.map(|next| (namespace, next)) });
+            }
+            tokio::select! {
+                biased;
+                Some(stepped) = steps.next(), if !steps.is_empty() => {
+                    let (namespace, mut next) = stepped?;
+                    busy.remove(&namespace);
+                    next.no_later_than(turns.remove(&namespace).and_then(|turn| turn.at));
+                    turns.extend(next.at.is_some().then_some((namespace, next)));
+                }
+                event = effects.next() => match event {
+                    None => return Ok(()),
+                    Some(EffectEvent::Lagged { .. }) => changed.extend(self.replica.store().view().namespaces()?.into_keys()),
+                    Some(EffectEvent::Effects(effects)) => changed.extend(effects.list.iter().filter_map(|effect| match effect {
+                        Effect::InboxChanged { namespace } => Some(namespace.clone()),
+                        _ => None,
+                    })),
+                },
+                () = self.clock.sleep(sleep.unwrap_or_default().to_std()), if sleep.is_some() => {}
+            }
+        }
+    }
+
+    /// Proposes what a namespace's inbox needs now, and returns its next turn.
+    async fn step(&self, namespace: &str, tidy_at: Timestamp) -> StoreResult<Turn> {
+        let (view, now) = (self.replica.store().view(), self.now());
+        let inbox = view.inbox(namespace)?;
+        let first_expiry = first_expiry(&view, namespace, inbox.kept_from..inbox.cursor.event)?;
+        let tidy = if inbox.has_rows_to_tidy() { Some(now) } else { first_expiry }.map(|at| at.max(tidy_at));
+        let mut steps = Vec::new();
+        if inbox.backlog() > 0 {
+            let matcher = Matcher::new(self.engine.get_or_init(Engine::default).clone(), view, namespace);
+            steps.push(seam::run_blocking(move || matcher.next_step(inbox)).await??);
+        }
+        steps.extend(inbox.next_due.is_some_and(|at| at <= now).then_some(EventStep::FireDelayed));
+        let is_tidying = tidy.is_some_and(|at| at <= now);
+        steps.extend(is_tidying.then_some(EventStep::Tidy));
+        if steps.is_empty() {
+            return Ok(Turn { at: inbox.next_due.into_iter().chain(tidy).min(), tidy_at });
+        }
+        let command = |step| Command::EventStep { namespace: namespace.to_owned(), step: Box::new(step) };
+        let replies = self.replica.propose_as_leader(Lane::Outcome, steps.into_iter().map(command).collect()).await;
+        let replies = replies.inspect_err(|error| tracing::debug!(%error, "work on events was not committed"));
+        let is_tidy = is_tidying && replies.is_ok_and(|replies| replies.last() == Some(&Reply::Lines { done: 0 }));
+        let tidy_at = if is_tidy { now.saturating_add(TIDY_INTERVAL) } else { tidy_at };
+        Ok(Turn { at: Some(self.now().saturating_add(RETRY_DELAY)), tidy_at })
+    }
+}
+
+/// Returns when the first of a namespace's events with these numbers expires.
+fn first_expiry(view: &View, namespace: &str, numbers: std::ops::Range<u64>) -> StoreResult<Option<Timestamp>> {
+    let Some((_, first)) = view.events(namespace, numbers, false).next().transpose()? else { return Ok(None) };
+    Ok(view.namespace(namespace)?.map(|row| first.accepted_at.saturating_add(row.quota().window())))
+}

@@ -1,0 +1,126 @@
+//! Handlers for brokers and sources.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use campanile_model::api::{BrokerView, Page, Problem, SOURCE_READ_ONLY_FIELDS, SourceView, Written};
+use campanile_model::{BrokerSpec, SourceSpec};
+use http::StatusCode;
+
+use super::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, json, written};
+use super::{Api, ServiceResult};
+use crate::service::Principal;
+use crate::service::operations as op;
+
+/// Lists all brokers by name.
+#[utoipa::path(get, path = op::LIST_BROKERS.route, operation_id = op::LIST_BROKERS.name, tag = "brokers",
+    responses((status = 200, body = Page<BrokerView>)))]
+pub async fn list(
+    State(api): State<Api>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<Page<BrokerView>>> {
+    Ok(Json(Page { items: api.service.list_brokers(&caller).await?, next_page_token: None }))
+}
+
+/// Reads a broker.
+#[utoipa::path(get, path = op::GET_BROKER.route, operation_id = op::GET_BROKER.name, tag = "brokers",
+    params(("name" = String, Path, description = "Broker")),
+    responses((status = 200, body = BrokerView), (status = 404, body = Problem)))]
+pub async fn get(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(name): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<BrokerView>> {
+    api.service.get_broker(&caller, name).await.map(Json)
+}
+
+/// Creates or replaces a broker. Its sources connect again.
+#[utoipa::path(put, path = op::PUT_BROKER.route, operation_id = op::PUT_BROKER.name, tag = "brokers", request_body = BrokerSpec,
+    params(("name" = String, Path, description = "Broker")),
+    responses((status = 201, body = Written), (status = 200, body = Written)))]
+pub async fn put(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(name): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    _: Unconditional,
+    request: Body,
+) -> ServiceResult<(StatusCode, Json<Written>)> {
+    api.service.put_broker(&caller, name, json(request, &["name"]).await?).await.map(written)
+}
+
+/// Deletes a broker that no source reads from. Runs that publish to it fail from then on.
+#[utoipa::path(delete, path = op::DELETE_BROKER.route, operation_id = op::DELETE_BROKER.name, tag = "brokers",
+    params(("name" = String, Path, description = "Broker")),
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
+        (status = 409, description = "A source reads from the broker", body = Problem)))]
+pub async fn delete(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(name): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    _: Unconditional,
+    _: NoBody,
+) -> ServiceResult<StatusCode> {
+    api.service.delete_broker(&caller, name).await.map(|()| StatusCode::NO_CONTENT)
+}
+
+/// Lists all sources of a namespace by name.
+#[utoipa::path(get, path = op::LIST_SOURCES.route, operation_id = op::LIST_SOURCES.name, tag = "brokers",
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<SourceView>)))]
+pub async fn list_sources(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<Page<SourceView>>> {
+    Ok(Json(Page { items: api.service.list_sources(&caller, &ns).await?, next_page_token: None }))
+}
+
+/// Reads a source with its position, its lag and its rejected messages.
+#[utoipa::path(get, path = op::GET_SOURCE.route, operation_id = op::GET_SOURCE.name, tag = "brokers",
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
+    responses((status = 200, body = SourceView), (status = 404, body = Problem)))]
+pub async fn get_source(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<SourceView>> {
+    let (ns, name) = path.parts();
+    api.service.get_source(&caller, &ns, &name).await.map(Json)
+}
+
+/// Creates or replaces a source. It keeps its position unless its broker or its topic changes.
+#[utoipa::path(put, path = op::PUT_SOURCE.route, operation_id = op::PUT_SOURCE.name, tag = "brokers", request_body = SourceSpec,
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
+    responses((status = 201, body = Written), (status = 200, body = Written)))]
+pub async fn put_source(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    _: Unconditional,
+    request: Body,
+) -> ServiceResult<(StatusCode, Json<Written>)> {
+    let (ns, name) = path.parts();
+    api.service.put_source(&caller, ns, name, json(request, SOURCE_READ_ONLY_FIELDS).await?).await.map(written)
+}
+
+/// Deletes a source and its position.
+#[utoipa::path(delete, path = op::DELETE_SOURCE.route, operation_id = op::DELETE_SOURCE.name, tag = "brokers",
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
+pub async fn delete_source(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    _: Unconditional,
+    _: NoBody,
+) -> ServiceResult<StatusCode> {
+    let (ns, name) = path.parts();
+    api.service.delete_source(&caller, ns, name).await.map(|()| StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,89 @@
+//! Handlers for hooks.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use campanile_model::api::{EventResults, HookView, Page, Problem, Written};
+use campanile_model::{HookSpec, limits};
+use http::{HeaderMap, StatusCode};
+
+use super::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, body, json, written};
+use super::{Api, ServiceResult};
+use crate::secrets::signature::SignedRequest;
+use crate::service::Principal;
+use crate::service::operations as op;
+
+/// Lists all hooks by name.
+#[utoipa::path(get, path = op::LIST_HOOKS.route, operation_id = op::LIST_HOOKS.name, tag = "events",
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<HookView>)))]
+pub async fn list(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<Page<HookView>>> {
+    Ok(Json(Page { items: api.service.list_hooks(&caller, &ns).await?, next_page_token: None }))
+}
+
+/// Reads a hook.
+#[utoipa::path(get, path = op::GET_HOOK.route, operation_id = op::GET_HOOK.name, tag = "events",
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
+    responses((status = 200, body = HookView), (status = 404, body = Problem)))]
+pub async fn get(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<HookView>> {
+    let (ns, name) = path.parts();
+    api.service.get_hook(&caller, &ns, name).await.map(Json)
+}
+
+/// Creates or replaces a hook. A `POST` to the same path needs no token, and becomes an event if its signature holds.
+#[utoipa::path(put, path = op::PUT_HOOK.route, operation_id = op::PUT_HOOK.name, tag = "events", request_body = HookSpec,
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
+    responses((status = 201, body = Written), (status = 200, body = Written)))]
+pub async fn put(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    _: Unconditional,
+    request: Body,
+) -> ServiceResult<(StatusCode, Json<Written>)> {
+    let (ns, name) = path.parts();
+    api.service.put_hook(&caller, ns, name, json(request, &["name"]).await?).await.map(written)
+}
+
+/// Deletes a hook.
+#[utoipa::path(delete, path = op::DELETE_HOOK.route, operation_id = op::DELETE_HOOK.name, tag = "events",
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
+    responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]
+pub async fn delete(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    _: Unconditional,
+    _: NoBody,
+) -> ServiceResult<StatusCode> {
+    let (ns, name) = path.parts();
+    api.service.delete_hook(&caller, ns, name).await.map(|()| StatusCode::NO_CONTENT)
+}
+
+/// Receives a signed webhook. The query is ignored, because senders may add their own.
+#[utoipa::path(post, path = op::RECEIVE_HOOK.route, operation_id = op::RECEIVE_HOOK.name, tag = "events", security(()),
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
+    request_body(content = Object, description = "The event's data, signed as the hook's scheme requires"),
+    responses((status = 202, body = EventResults), (status = 404, body = Problem),
+        (status = 401, description = "The signature is missing, wrong or too old", body = Problem)))]
+pub async fn receive(
+    State(api): State<Api>,
+    Segments(path): Segments<ResourcePath>,
+    headers: HeaderMap,
+    request: Body,
+) -> ServiceResult<(StatusCode, Json<EventResults>)> {
+    let ((ns, name), body) = (path.parts(), body(request, limits::BODY_BYTES).await?);
+    let results = api.service.receive_hook(ns, &name, SignedRequest { headers: &headers, body: &body }).await?;
+    Ok((StatusCode::ACCEPTED, Json(results)))
+}

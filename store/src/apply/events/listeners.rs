@@ -1,0 +1,140 @@
+//! Waits for a later event, by delayed matches (`unless`) and by workflow steps.
+//!
+//! A step sees the events since its run began, but knows its key only when it starts. Until then it has an *interest*
+//! in its listener, and the listener keeps every event under the value of its `match`.
+
+use campanile_model::{Candidate, EventKey, EventWait, IndexRow, Json, Listener, ListenerId, Reason, StoredEvent};
+use campanile_seam::sometimes;
+
+use crate::apply::context::Apply;
+use crate::apply::notice::Notice;
+use crate::error::StoreResult;
+use crate::schema::{self, IndexKey, ListenerKey, Wait, Waiter};
+
+/// Passing this many bytes to a step counts as waking one more waiter.
+const BYTES_PER_WAKE: usize = 4 << 10;
+
+fn index_key(id: ListenerId, listener: &Listener) -> IndexKey {
+    IndexKey { pattern: listener.pattern.clone(), candidate: Candidate::Listener(id), since: 0 }
+}
+
+impl Apply<'_> {
+    fn listener_key<'k>(&self, namespace: &'k str, id: ListenerId) -> ListenerKey<'k> {
+        ListenerKey { inbox: self.inbox_key(namespace), id }
+    }
+
+    /// Adds a waiter or an interest, and its listener if that is new.
+    pub fn add_wait(&mut self, namespace: &str, event: &EventWait, wait: Wait) -> StoreResult<()> {
+        let key = self.listener_key(namespace, ListenerId::of(event));
+        let mut listener = match schema::listener(&self.read(), key)? {
+            Some(listener) => listener,
+            None => {
+                let listener = Listener { pattern: event.kind.clone(), ..Listener::default() };
+                self.add_index_row(
+                    namespace,
+                    &index_key(key.id, &listener),
+                    &IndexRow::Listener(event.matcher.clone()),
+                )?;
+                let inbox = self.inbox_mut(namespace);
+                inbox.revision += u64::from(wait.from < inbox.next);
+                listener
+            }
+        };
+        if wait.key.is_some() {
+            listener.waiters += 1;
+        } else {
+            let is_first = listener.interests + listener.kept == 0;
+            listener.kept_from = if is_first { wait.from } else { listener.kept_from.min(wait.from) };
+            listener.interests += 1;
+        }
+        schema::set_wait(self.overlay, key, wait, true);
+        schema::set_listener(self.overlay, key, Some(&listener));
+        Ok(())
+    }
+
+    /// Removes a waiter or an interest, if it exists.
+    pub fn remove_wait(&mut self, namespace: &str, id: ListenerId, wait: Wait) -> StoreResult<()> {
+        let key = self.listener_key(namespace, id);
+        let exists = schema::has_wait(&self.read(), key, wait)?;
+        let Some(mut listener) = schema::listener(&self.read(), key)?.filter(|_| exists) else { return Ok(()) };
+        *if wait.key.is_some() { &mut listener.waiters } else { &mut listener.interests } -= 1;
+        schema::set_wait(self.overlay, key, wait, false);
+        schema::set_listener(self.overlay, key, Some(&listener));
+        if !listener.is_used() || (wait.key.is_none() && listener.kept > 0) {
+            self.tidy_later(namespace, &index_key(id, &listener));
+        }
+        Ok(())
+    }
+
+    /// Returns the data of the first event with a key that was kept for a step.
+    pub fn kept_event(&self, namespace: &str, id: ListenerId, value: EventKey, from: u64) -> StoreResult<Option<Json>> {
+        schema::kept_event(&self.read(), self.listener_key(namespace, id), value, from)
+    }
+
+    /// Gives an event to the waiters for its key, as far as `wakes_left` allows. Returns whether all have it.
+    pub(super) fn wake_waiters(
+        &mut self,
+        namespace: &str,
+        (id, value): (ListenerId, EventKey),
+        (number, stored): (u64, &StoredEvent),
+        wakes_left: &mut usize,
+    ) -> StoreResult<bool> {
+        let key = self.listener_key(namespace, id);
+        let data = stored.event.data.clone().unwrap_or_else(Json::null);
+        for wait in schema::waits(&self.read(), key, Some(value), 0..number + 1, *wakes_left + 1)? {
+            if *wakes_left == 0 {
+                return Ok(false);
+            }
+            *wakes_left = wakes_left.saturating_sub(1 + data.len() / BYTES_PER_WAKE);
+            self.remove_wait(namespace, id, wait)?;
+            match wait.waiter {
+                Waiter::Step(run, step) => self.notify(run, Notice::Event(step, data.clone())),
+                Waiter::Delayed(delayed) => {
+                    if let Some(mut task) = self.undeleted_task(delayed.task)? {
+                        self.cancel_delayed(&mut task, delayed, stored, Reason::Withdrawn)?;
+                        self.save_task(&task);
+                    }
+                }
+            }
+        }
+        let is_wanted = |listener: &Listener| listener.interests > 0 && listener.kept_from <= number;
+        let Some(mut listener) = schema::listener(&self.read(), key)?.filter(is_wanted) else { return Ok(true) };
+        if !self.has_room_to_wait(namespace) {
+            self.inbox_mut(namespace).dropped += 1;
+            return Ok(true);
+        }
+        sometimes!(EventKeptForStep);
+        schema::put_kept_event(self.overlay, key, value, number, &data);
+        listener.kept += 1;
+        schema::set_listener(self.overlay, key, Some(&listener));
+        self.inbox_mut(namespace).pending += 1;
+        Ok(true)
+    }
+
+    /// Removes the kept events that no step can still see, as far as `rows_left` allows, and then the listener if it is
+    /// unused. Returns whether that is done.
+    pub(super) fn tidy_listener(
+        &mut self,
+        namespace: &str,
+        id: ListenerId,
+        rows_left: &mut usize,
+    ) -> StoreResult<bool> {
+        let key = self.listener_key(namespace, id);
+        let Some(mut listener) = schema::listener(&self.read(), key)? else { return Ok(true) };
+        let oldest_interest = schema::waits(&self.read(), key, None, listener.kept_from..u64::MAX, 1)?.pop();
+        let needed_from = oldest_interest.map_or(u64::MAX, |interest| interest.from);
+        let mut unneeded = schema::kept_events(&self.read(), key, listener.kept_from..needed_from, *rows_left + 1)?;
+        let first_left = (unneeded.len() > *rows_left).then(|| unneeded.pop()).flatten();
+        unneeded.iter().for_each(|(number, value)| schema::delete_kept_event(self.overlay, key, *value, *number));
+        *rows_left -= unneeded.len();
+        listener.kept -= unneeded.len() as u64;
+        listener.kept_from = first_left.map_or(needed_from, |(number, _)| number);
+        self.inbox_mut(namespace).pending -= unneeded.len() as u64;
+        let stays = listener.is_used() || listener.kept > 0;
+        schema::set_listener(self.overlay, key, stays.then_some(&listener));
+        if !stays {
+            self.delete_index_row(namespace, &index_key(id, &listener))?;
+        }
+        Ok(first_left.is_none())
+    }
+}

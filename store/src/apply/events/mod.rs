@@ -1,0 +1,122 @@
+//! Events: their intake into a namespace's inbox, and what their matches do.
+//!
+//! `apply` evaluates no expression. The leader matches the inbox's events in order, and proposes the results from the
+//! inbox's cursor on, so that each event meets each candidate exactly once. An event whose few candidates need no
+//! expression fires them in the entry that accepts it.
+
+mod delays;
+mod fire;
+mod index;
+mod intake;
+mod listeners;
+mod own;
+mod sources;
+mod tidy;
+
+use campanile_model::{
+    Candidate, EVENT_STEP, EventAction, EventMatches, EventStep, HookSpec, Inbox, InboxCursor, Match, Reply, SourceRow,
+    limits,
+};
+use campanile_seam::{knob, sometimes};
+
+use super::context::{Apply, ApplyResult};
+use crate::effect::Effect;
+use crate::schema::{self, InboxKey};
+
+/// A step stops once it has written this many bytes: one event's data may be copied to many runs.
+const STEP_BYTES: usize = 4 << 20;
+
+impl Apply<'_> {
+    pub fn handle_event_action(&mut self, namespace: &str, action: &EventAction) -> ApplyResult {
+        match action {
+            EventAction::Send(events) => self.accept_events(namespace, events.iter()).map(Reply::Events),
+            EventAction::SetHook { name, hook } => self.set_hook(namespace, name, hook.as_ref()),
+            EventAction::SetSource { name, source } => self.set_source(namespace, name, source.as_ref()),
+        }
+    }
+
+    pub fn handle_event_step(&mut self, namespace: &str, step: &EventStep) -> ApplyResult {
+        self.check_namespace(namespace)?;
+        let done = match step {
+            EventStep::Match { from, revision, events } => self.apply_matches(namespace, (*from, *revision), events)?,
+            EventStep::FireDelayed => self.fire_delayed(namespace)?,
+            EventStep::Tidy => u32::from(self.tidy_inbox(namespace)?),
+            EventStep::Read(read) => return self.record_read(namespace, read),
+        };
+        Ok(Reply::Lines { done })
+    }
+
+    fn inbox_key<'k>(&self, namespace: &'k str) -> InboxKey<'k> {
+        InboxKey { partition: self.partition, namespace }
+    }
+
+    /// Returns a namespace's inbox, which is empty if the namespace is gone.
+    pub fn inbox(&self, namespace: &str) -> Inbox {
+        self.cached.namespaces.get(namespace).map(|cached| cached.inbox).unwrap_or_default()
+    }
+
+    /// Returns the inbox for a change. It is written once, with the batch, and the leader then looks at it.
+    pub fn inbox_mut(&mut self, namespace: &str) -> &mut Inbox {
+        let cached = self.cached.namespaces.get_mut(namespace).expect("a namespace with rows about events exists");
+        cached.inbox_changed = true;
+        &mut cached.inbox
+    }
+
+    /// Applies matches from the cursor on, and returns how many events that has finished.
+    fn apply_matches(
+        &mut self,
+        namespace: &str,
+        expected: (InboxCursor, u64),
+        events: &[EventMatches],
+    ) -> ApplyResult<u32> {
+        let (mut cursor, revision) = expected;
+        let (key, max_bytes) = (self.inbox_key(namespace), self.overlay.bytes() + STEP_BYTES);
+        let (mut wakes_left, mut done) = (knob!(EventStep, EVENT_STEP), 0);
+        for EventMatches { matches, stopped_at } in events {
+            let inbox = self.inbox(namespace);
+            if (inbox.cursor, inbox.revision) != (cursor, revision) || inbox.backlog() == 0 {
+                sometimes!(MatchWasStale);
+                break;
+            }
+            let number = cursor.event;
+            let stored = schema::unmatched_event(&self.read(), key, number)?;
+            for (candidate, matched) in matches {
+                let is_applied = match (candidate, matched) {
+                    _ if self.overlay.bytes() > max_bytes => false,
+                    (Candidate::Listener(id), Match::Key(value)) => {
+                        self.wake_waiters(namespace, (*id, *value), (number, &stored), &mut wakes_left)?
+                    }
+                    (Candidate::Task(task), _) => self.apply_match(*task, (number, &stored), matched).map(|()| true)?,
+                    (Candidate::Listener(_), _) => true,
+                };
+                if !is_applied {
+                    return Ok(done);
+                }
+                self.inbox_mut(namespace).cursor.after = Some(*candidate);
+            }
+            sometimes!(EventMatchedInSteps, stopped_at.is_some());
+            cursor = InboxCursor { event: number + u64::from(stopped_at.is_none()), after: *stopped_at };
+            self.inbox_mut(namespace).cursor = cursor;
+            if stopped_at.is_some() {
+                break;
+            }
+            done += 1;
+            // An own event has no duplicates to recognise, so it need not stay.
+            if stored.event.is_own() && inbox.own > limits::OWN_EVENTS_KEPT {
+                schema::delete_event(self.overlay, key, number);
+                self.inbox_mut(namespace).own -= 1;
+            }
+        }
+        Ok(done)
+    }
+
+    /// Deletes the events, the index, the hooks and the sources of a namespace that is being removed.
+    pub fn delete_namespace_events(&mut self, namespace: &str) {
+        for family in [schema::EVENTS, schema::TRIGGERS] {
+            self.inbox_key(namespace).delete_all(self.overlay, family);
+        }
+        schema::delete_named_rows::<HookSpec>(self.overlay, self.partition, namespace);
+        schema::delete_named_rows::<SourceRow>(self.overlay, self.partition, namespace);
+        self.emit(Effect::SourcesChanged);
+    }
+}

@@ -1,0 +1,83 @@
+//! Makes the cluster's own events. While nothing in a namespace listens for them, that costs one look at the cache.
+
+use campanile_model::api::EndedRun;
+use campanile_model::{
+    OwnEventData, OwnEventType, Reason, Run, RunState, StoredEvent, TaskChange, TaskState, Timestamp, limits,
+};
+use campanile_seam::sometimes;
+
+use crate::apply::context::Apply;
+use crate::error::StoreResult;
+use crate::schema::{self, RunBlob};
+
+impl Apply<'_> {
+    /// Announces the end of a run, unless it was cancelled or is a step or a part of another run.
+    pub fn announce_run(&mut self, run: &Run, namespace: &str) -> StoreResult<()> {
+        let kind = match run.state {
+            RunState::Succeeded => OwnEventType::RunSucceeded,
+            RunState::Failed | RunState::TimedOut => OwnEventType::RunFailed,
+            RunState::Missed => OwnEventType::OccurrenceMissed,
+            _ => return Ok(()),
+        };
+        if !run.is_listed() || !self.is_listened_for(namespace, kind)? {
+            return Ok(());
+        }
+        let task = &schema::required_task(&self.read(), run.task)?.display_name();
+        let data = if run.state == RunState::Missed {
+            let (scheduled_at, reason) = (run.scheduled_at, Reason::NotStarted);
+            OwnEventData::Missed { task, reason, scheduled_at, last: scheduled_at, count: 1 }
+        } else {
+            let output =
+                if run.may_have_output() { schema::run_blob(&self.read(), run.id, RunBlob::Output)? } else { None };
+            OwnEventData::Run(EndedRun::new(run, task.clone(), output))
+        };
+        self.announce(namespace, kind, (task, run.cause().map_or(0, |cause| cause.depth)), &data);
+        Ok(())
+    }
+
+    /// Announces that `count` scheduled occurrences were missed.
+    pub fn announce_missed(
+        &mut self,
+        task: &TaskState,
+        (scheduled_at, last): (Timestamp, Timestamp),
+        count: u64,
+        reason: Reason,
+    ) -> StoreResult<()> {
+        let kind = OwnEventType::OccurrenceMissed;
+        if self.is_listened_for(&task.namespace, kind)? {
+            let name = &task.display_name();
+            let data = OwnEventData::Missed { task: name, reason, scheduled_at, last, count };
+            self.announce(&task.namespace, kind, (name, 0), &data);
+        }
+        Ok(())
+    }
+
+    pub fn announce_change(&mut self, task: &TaskState, change: TaskChange) -> StoreResult<()> {
+        let kind = OwnEventType::TaskChanged;
+        if self.is_listened_for(&task.namespace, kind)? {
+            let name = &task.display_name();
+            let data = OwnEventData::Changed { task: name, id: task.id, version: task.version, change };
+            self.announce(&task.namespace, kind, (name, 0), &data);
+        }
+        Ok(())
+    }
+
+    fn is_listened_for(&self, namespace: &str, kind: OwnEventType) -> StoreResult<bool> {
+        let may_listen = |cached: &crate::apply::CachedNamespace| cached.inbox.indexed_own > 0 && !cached.row.closing;
+        Ok(self.cached.namespaces.get(namespace).is_some_and(may_listen)
+            && schema::type_index(&self.read(), self.inbox_key(namespace), kind.as_str())?.counts.rows > 0)
+    }
+
+    /// Adds an event to the inbox. The leader matches it, because firing here would re-enter the caller.
+    fn announce(&mut self, namespace: &str, kind: OwnEventType, (task, depth): (&str, u8), data: &OwnEventData<'_>) {
+        let inbox = self.inbox(namespace);
+        if inbox.backlog() >= limits::OWN_EVENT_BACKLOG {
+            self.inbox_mut(namespace).dropped += 1;
+            return;
+        }
+        sometimes!(OwnEventMade);
+        let event = kind.event(inbox.next, self.time, task, data);
+        self.store_event(namespace, &StoredEvent { event, accepted_at: self.time, depth: depth.saturating_add(1) });
+        self.inbox_mut(namespace).own += 1;
+    }
+}

@@ -1,0 +1,51 @@
+//! Reads inboxes, the index of triggers, hooks, brokers and sources.
+
+use std::ops::Range;
+
+use campanile_model::{Candidate, Inbox, StoredEvent};
+
+use super::View;
+use crate::error::StoreResult;
+use crate::schema::{self, Candidates, InboxKey, NamedRow};
+
+impl View {
+    fn inbox_key<'k>(&self, namespace: &'k str) -> InboxKey<'k> {
+        InboxKey { partition: self.partition(), namespace }
+    }
+
+    pub fn inbox(&self, namespace: &str) -> StoreResult<Inbox> {
+        schema::inbox(self.read(), self.inbox_key(namespace))
+    }
+
+    /// Iterates over a namespace's stored events with these numbers.
+    pub fn events<'v>(
+        &'v self,
+        namespace: &str,
+        numbers: Range<u64>,
+        newest_first: bool,
+    ) -> impl Iterator<Item = StoreResult<(u64, StoredEvent)>> + use<'v> {
+        schema::events(self.read(), self.inbox_key(namespace), numbers, newest_first)
+    }
+
+    /// Reads the first `max` candidates of a type after `after`.
+    pub fn candidates(
+        &self,
+        namespace: &str,
+        kind: &str,
+        after: Option<Candidate>,
+        max: usize,
+    ) -> StoreResult<Candidates> {
+        let key = self.inbox_key(namespace);
+        schema::candidates(self.read(), key, &schema::type_index(self.read(), key, kind)?, after, max)
+    }
+
+    /// Reads a hook or a source, or a broker from the empty namespace.
+    pub fn named<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
+        schema::named_row(self.read(), self.partition(), namespace, name)
+    }
+
+    /// Lists the hooks, sources or brokers of one namespace or of all, each with its namespace and its name.
+    pub fn all_named<T: NamedRow>(&self, namespace: Option<&str>) -> StoreResult<Vec<(String, String, T)>> {
+        schema::named_rows(self.read(), self.partition(), namespace)
+    }
+}
