@@ -16,7 +16,9 @@ use campanile_seam::sim::Bound;
 use super::index::{At, Facts, ReplicaEvent, TaskFacts};
 use super::report::Report;
 use super::tables::Tables;
-use crate::history::{CATCH_UP_RATE, Event, History, NodeEvent, Rows, RunRow, TaskRow, TaskRows, WorkflowEvent};
+use crate::history::{
+    CATCH_UP_RATE, Event, History, InboxEvent, NodeEvent, Rows, RunRow, TaskRow, TaskRows, WorkflowEvent,
+};
 use crate::verdict::Finding;
 
 /// How soon expired data is removed when nothing disturbs the cluster. A new leader first reads its tables, and
@@ -101,7 +103,7 @@ struct Expectations<'f> {
     workflows: WorkflowRows,
 }
 
-/// What the workflow workload has stored. Its tasks and runs have no rows in the history.
+/// What the workflow and event workloads have stored. Their tasks and runs have no rows in the history.
 #[derive(Default)]
 struct WorkflowRows {
     /// For each run of a step with a `target`: the indexes of the entries that ended it and that removed it.
@@ -114,15 +116,16 @@ impl WorkflowRows {
     fn new(history: &History) -> Self {
         let (mut rows, mut tasks) = (Self::default(), BTreeMap::new());
         for timed in &history.events {
-            let Event::Workflow(event) = &timed.event else { continue };
-            match event {
-                WorkflowEvent::WorkflowStarted { run, task, .. } => _ = tasks.insert(run, *task),
-                WorkflowEvent::Deleted { task } => _ = rows.deleted.insert(*task, timed.t),
-                WorkflowEvent::Ended { index, run, .. } => match tasks.get(run) {
+            match &timed.event {
+                Event::Workflow(WorkflowEvent::WorkflowStarted { run, task, .. }) => _ = tasks.insert(run, *task),
+                Event::Workflow(WorkflowEvent::Deleted { task }) => _ = rows.deleted.insert(*task, timed.t),
+                Event::Workflow(WorkflowEvent::Ended { index, run, .. })
+                | Event::Inbox(InboxEvent::StepEnded { index, run }) => match tasks.get(run) {
                     Some(task) => _ = rows.deleted.entry(*task).and_modify(|t| *t = timed.t),
                     None => _ = rows.step_runs.insert(*run, *index..u64::MAX),
                 },
-                WorkflowEvent::StepRemoved { index, run } => {
+                Event::Workflow(WorkflowEvent::StepRemoved { index, run })
+                | Event::Inbox(InboxEvent::StepRemoved { index, run }) => {
                     rows.step_runs.entry(*run).and_modify(|stored| stored.end = *index);
                 }
                 _ => {}

@@ -129,7 +129,7 @@ mod tests {
     use crate::checks::{ALL, ORACLES};
 
     /// Checkers that the final phase alone does not exercise.
-    const WITHOUT_MINIMUM: [&str; 35] = [
+    const WITHOUT_MINIMUM: [&str; 36] = [
         // Applies only after the cluster has reached its feature level.
         "postconditions",
         "caught_up_first",
@@ -165,6 +165,7 @@ mod tests {
         "calendars",
         "backfills",
         "rollbacks",
+        "triggers",
         "idle_log",
     ];
 

@@ -95,6 +95,7 @@ mod tables;
 mod task_ends;
 #[cfg(test)]
 mod testing;
+mod triggers;
 mod unique_fire;
 mod urgent_first;
 mod work_counted;
@@ -199,6 +200,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("calendars", calendars::decisions::check),
     ("backfills", calendars::backfills::check),
     ("rollbacks", calendars::rollbacks::check),
+    ("triggers", triggers::check),
 ];
 
 /// The checkers that follow each task or client through the whole history, with their own indexes.
@@ -235,7 +237,8 @@ mod tests {
     use super::*;
 
     /// Checkers that have nothing to check in a short, calm history.
-    const IDLE_WHEN_CALM: [&str; 31] = [
+    const IDLE_WHEN_CALM: [&str; 32] = [
+        "triggers",
         "workflows",
         "calendars",
         "backfills",

@@ -182,6 +182,8 @@ fn policy_mismatch(spec: &TaskSpec, reason: Reason) -> Option<String> {
         Reason::Calendar => !spec.calendars().is_empty(),
         // These reasons belong to occurrences that fired, never to skipped ones.
         Reason::NotStarted | Reason::Replaced => false,
+        // These belong to events, never to schedules.
+        Reason::Debounced | Reason::Withdrawn | Reason::FilterError | Reason::ChainTooDeep | Reason::Rejected => false,
     };
     (!possible).then(|| format!("its policies are overlap {:?} and catch-up {:?}", spec.overlap, spec.catch_up.policy))
 }
@@ -310,6 +312,12 @@ impl<'h> ReasonChecker<'h> {
                     Reason::Paused => (!self.paused.contains(&skip.task)).then(|| "the task was not paused".into()),
                     // Only the worker workload uses deduplication keys, and `shared_keys` checks them.
                     Reason::Deduplicated | Reason::NotStarted | Reason::Replaced | Reason::Calendar => None,
+                    // `policy_mismatch` reports these.
+                    Reason::Debounced
+                    | Reason::Withdrawn
+                    | Reason::FilterError
+                    | Reason::ChainTooDeep
+                    | Reason::Rejected => None,
                     Reason::BeyondWindow => refute_overdue(overdue, spec.catch_up.window, "window"),
                     Reason::PolicySkip => refute_overdue(overdue, spec.catch_up.grace, "grace"),
                     Reason::Coalesced => refute_overdue(overdue, spec.catch_up.grace, "grace")

@@ -46,7 +46,7 @@ fn ledger_key(run: &RunFacts) -> (Timestamp, u32) {
     let occurrence = run.rows[0].value.occurrence;
     let origin = match occurrence.origin {
         Origin::Schedule => 0,
-        Origin::Manual(nth) => nth,
+        Origin::Manual(nth) | Origin::Event(nth) => nth,
     };
     (occurrence.scheduled_at, origin)
 }

@@ -199,6 +199,7 @@ pub fn view(row: &RunRow) -> RunView {
         steps: None,
         workflow: None,
         backfill: false,
+        event: None,
     }
 }
 
@@ -616,6 +617,8 @@ impl Script {
             run: Some(run.run),
             run_state: Some(RunState::Succeeded),
             backfill: false,
+            detail: None,
+            event: None,
         };
         let tally = Tally { fired: runs.len() as u64, ..Tally::default() };
         let (items, folded) = (runs.iter().map(entry).collect(), Tally::default());

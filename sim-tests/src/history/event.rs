@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::access::AuthEvent;
 use super::action::{Action, Outcome};
 use super::calendar::CalendarEvent;
+use super::inbox::InboxEvent;
 use super::operator::{ChangeOutcome, ClusterChange, Members};
 use super::rows::{RaftState, Rows, RunRow, TaskRow};
 use super::work::WorkEvent;
@@ -290,6 +291,8 @@ pub enum Event {
     Workflow(WorkflowEvent),
     /// An event of the calendar workload.
     Calendar(CalendarEvent),
+    /// An event of the event workload.
+    Inbox(InboxEvent),
     /// The entry wrote rows of another workload's tasks, or removed a task's rows. The history has neither.
     #[serde(rename = "neighbour")]
     UnrecordedRows {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    Actor, AuditRow, Code, Command, Level, NamespaceChange, Reply, Right, TaskChange, TaskId, Timestamp, limits,
+    Actor, AuditRow, Code, Command, Level, NamespaceChange, Reply, Right, Stored, TaskChange, TaskId, Timestamp, limits,
 };
 use campanile_store::schema::{self, NAMES, Subspace};
 
@@ -67,7 +67,7 @@ fn expected_row(step: &Step) -> Option<AuditRow> {
         Reply::Rejected(rejection) => (None, Some(rejection.code)),
         _ if super::keys::stored_reply(step).is_some() => return None,
         Reply::Task(reply) if reply.change == TaskChange::Unchanged => return None,
-        Reply::Namespace(NamespaceChange::Unchanged) => return None,
+        Reply::Namespace(NamespaceChange::Unchanged) | Reply::Stored(Stored::Unchanged) => return None,
         Reply::Namespace(_) if matches!(step.command, Command::FinishNamespace { .. }) => return None,
         Reply::Lines { done: 0 } if matches!(step.command, Command::PutCalendar { .. }) => return None,
         _ if matches!(step.command, Command::CancelBackfill { task, id } if !step.before.is_backfill_running(task, *id)) =>

@@ -117,7 +117,9 @@ fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
 fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) -> usize {
     let entries = step.old_rows().rows::<LedgerRow>(LEDGER, &schema::task_key(task.id));
     let is_old = |(key, row): &(&[u8], LedgerRow)| match row {
-        LedgerRow::Fired { .. } => schema::parse_ledger_key(key).is_some_and(|entry| entry.scheduled_at < before),
+        LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } => {
+            schema::parse_ledger_key(key).is_some_and(|entry| entry.scheduled_at < before)
+        }
         LedgerRow::Range { last, .. } => *last < before,
     };
     let run_of = |row: &LedgerRow| if let LedgerRow::Fired { run } = row { Some(*run) } else { None };

@@ -152,7 +152,7 @@ fn check_workload(scenario: &Scenario) -> Result {
         && !workload.workers
         && !workload.auth
         && !has_workflows
-        && workload.random_calendars == 0;
+        && (workload.random_calendars, workload.random_events) == (0, 0);
     require(!is_empty, &["workload"], || {
         "the workload is empty; set `tasks`, `clients`, `operations`, `workers`, `auth` or `workflows`".into()
     })?;
@@ -162,12 +162,15 @@ fn check_workload(scenario: &Scenario) -> Result {
     require(workload.random_workflows <= 100, &path("random_workflows"), || {
         "`random_workflows` is a percentage of the seeds; use 0 to 100".into()
     })?;
-    require(workload.random_calendars <= 100, &path("random_calendars"), || {
-        "`random_calendars` is a percentage of the seeds; use 0 to 100".into()
-    })?;
-    require(workload.random_calendars == 0 || scenario.time_scale == TimeScale::Normal, &["time_scale"], || {
-        "calendars cannot be combined with `time_scale = \"coarse\"`, because worker timeouts are not scaled".into()
-    })?;
+    for (what, percentage) in [("calendars", workload.random_calendars), ("events", workload.random_events)] {
+        let field = format!("random_{what}");
+        require(percentage <= 100, &["workload", &field], || {
+            format!("`{field}` is a percentage of the seeds; use 0 to 100")
+        })?;
+        require(percentage == 0 || scenario.time_scale == TimeScale::Normal, &["time_scale"], || {
+            format!("{what} cannot be combined with `time_scale = \"coarse\"`, because worker timeouts are not scaled")
+        })?;
+    }
     require(!workload.workers || scenario.time_scale == TimeScale::Normal, &path("workers"), || {
         "`workers` cannot be combined with `time_scale = \"coarse\"`, because worker timeouts are not scaled".into()
     })?;

@@ -89,7 +89,7 @@ pub const KINDS: &[Kind] = &[
 
 /// The names of the node components that the `panic` fault can target. A random component is chosen by its position
 /// here, so a different order changes what a seed does.
-pub const COMPONENTS: [&str; 31] = [
+pub const COMPONENTS: [&str; 33] = [
     "heartbeats",
     "log-compaction",
     "bootstrap",
@@ -121,6 +121,8 @@ pub const COMPONENTS: [&str; 31] = [
     "raft-monitor",
     "evaluator",
     "background",
+    "inboxes",
+    "sources",
 ];
 
 /// The fields that every fault has.

@@ -55,6 +55,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         workflows,
         random_workflows,
         random_calendars,
+        random_events,
         operations,
     } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
@@ -92,6 +93,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             workflows,
             random_workflows,
             random_calendars,
+            random_events,
             operations,
         },
         faults,
@@ -146,6 +148,7 @@ struct FileWorkload {
     workflows: Scripts,
     random_workflows: u32,
     random_calendars: u32,
+    random_events: u32,
     operations: Vec<PlannedOperation>,
 }
 

@@ -321,6 +321,8 @@ mod tests {
             run_state: None,
             backfill: false,
             version: Some(1),
+            detail: None,
+            event: None,
         };
         let outcome = |items| {
             let (tally, folded) = (Tally::default(), Tally::default());

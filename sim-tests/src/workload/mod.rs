@@ -6,12 +6,14 @@
 pub mod auth;
 pub mod calendars;
 pub mod clients;
+pub mod events;
 pub mod final_state;
 pub mod generate;
 pub mod namespace_churn;
 mod nodes;
 pub mod operators;
 mod pages;
+mod plain_worker;
 pub mod receiver;
 mod receiver_responses;
 pub mod recorder;

@@ -1,9 +1,11 @@
 //! Sends the requests of a workload to one node after another.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, Error, ErrorKind};
+use campanile_model::Level;
 
 use super::clients::connect;
 
@@ -39,6 +41,18 @@ impl Nodes {
             self.rotate();
         }
         result
+    }
+
+    /// Returns whether the cluster reaches the newest feature level before `stop` is set. A lost voter with the old
+    /// build keeps the level down for good.
+    pub async fn wait_for_newest_level(&mut self, stop: &AtomicBool) -> Result<bool, Error> {
+        while self.call_with_retry(|client| async move { client.cluster().await }).await?.level < Level::NEWEST {
+            if stop.load(Ordering::Relaxed) {
+                return Ok(false);
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Ok(true)
     }
 
     /// Tries one node after another until the call succeeds or is rejected permanently.

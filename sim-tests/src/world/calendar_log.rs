@@ -91,7 +91,9 @@ impl CalendarLog {
                 Some(match run.origin {
                     Origin::Schedule => CalendarEvent::Decided { at, task, first, last: first, count: 1, reason: None },
                     // The workload triggers nothing else.
-                    Origin::Manual(_) => CalendarEvent::BackfillRun { at, task, scheduled_at: first },
+                    Origin::Manual(_) | Origin::Event(_) => {
+                        CalendarEvent::BackfillRun { at, task, scheduled_at: first }
+                    }
                 })
             }
             _ => None,

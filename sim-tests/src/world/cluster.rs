@@ -169,6 +169,8 @@ pub struct Cluster {
     /// Whether nodes authenticate clients and peers.
     pub auth_enabled: bool,
     pub keyring: Keyring,
+    /// The fake message broker.
+    pub connector: Option<Arc<dyn campanile_seam::broker::Connector>>,
 }
 
 /// Everything that one incarnation of a node needs.
@@ -211,6 +213,7 @@ impl Cluster {
                 wall_shift_ms,
                 newest_level,
                 auth_enabled: false,
+                connector: None,
                 keyring: Keyring::default(),
             },
             exits,
@@ -351,6 +354,7 @@ impl Cluster {
             vault: vault.unwrap_or_default(),
             networks: Networks::default(),
             egress: Egress::default(),
+            connector: self.connector.clone(),
             audit_kept: limits::AUDIT_KEPT,
             trusted_proxies: Vec::new(),
             requests_per_caller: Some(knob!(RequestsPerCaller, 0)).filter(|allowed| *allowed > 0),

@@ -5,9 +5,9 @@
 
 pub mod allocator;
 mod calendar_log;
-mod calendar_machine;
 mod cluster;
 mod converge;
+mod event_log;
 mod keyring;
 mod livelock;
 mod nemesis;
@@ -18,6 +18,7 @@ mod run_stages;
 mod trace;
 mod workflow_log;
 mod workflow_machine;
+mod workload_machine;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -39,6 +40,7 @@ use crate::plan::{Fault, Plan, PlannedOperation};
 use crate::scenario::{Scenario, TimeScale};
 use crate::workload::auth;
 use crate::workload::clients::{self, Clients};
+use crate::workload::events::Broker;
 use crate::workload::final_state;
 use crate::workload::generate;
 use crate::workload::namespace_churn;
@@ -46,12 +48,12 @@ use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
 use crate::workload::workers::{self, ActiveWindow};
 
-use calendar_machine::CalendarMachine;
 use cluster::Cluster;
 use keyring::Keyring;
 use nemesis::Nemesis;
 use observe::NodeIds;
 use workflow_machine::WorkflowMachine;
+use workload_machine::WorkloadMachine;
 
 /// Runs one simulation. Call it once per process.
 ///
@@ -184,6 +186,8 @@ impl World {
         cluster.webhook_secret = webhook_secret;
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
         cluster.auth_enabled = auth_rng.is_some();
+        let broker = Broker::new(seed, recorder.clone());
+        cluster.connector = Some(Arc::new(broker.clone()));
         let receiver = start_receiver(recorder.clone());
         for id in 1..=u64::from(scenario.nodes) {
             cluster.add(NodeId(id));
@@ -204,7 +208,9 @@ impl World {
         let workers = workers_rng.map(|rng| WorkerMachine::start(scenario.nodes, rng, &recorder));
         let auth = auth_rng.map(|rng| AuthMachine::start(scenario.nodes, rng, &nemesis.cluster.keyring, &recorder));
         let workflows = WorkflowMachine::start(&scenario, seed, &recorder);
-        let calendars = CalendarMachine::start(&scenario, seed, &recorder);
+        let calendars = WorkloadMachine::calendars(&scenario, seed, &recorder);
+        let events = WorkloadMachine::events(&scenario, seed, broker, &recorder);
+        let others: Vec<_> = calendars.into_iter().chain(events).collect();
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;
 
@@ -219,7 +225,7 @@ impl World {
         workers.iter().for_each(|workers| workers.window.stop_producing());
         auth.iter().for_each(|auth| auth.stop.store(true, Ordering::Relaxed));
         workflows.iter().for_each(WorkflowMachine::stop);
-        calendars.iter().for_each(CalendarMachine::stop);
+        others.iter().for_each(WorkloadMachine::stop);
         let converged = converge::wait(&mut nemesis, &nodes, bound, &recorder).await;
         if let Some(churn) = churn
             && converged
@@ -232,8 +238,8 @@ impl World {
         if let Some(workflows) = workflows {
             finish_workload("workflow", workflows.task, &mut nemesis, &recorder).await;
         }
-        if let Some(calendars) = calendars {
-            finish_workload("calendar", calendars.task, &mut nemesis, &recorder).await;
+        for other in others {
+            finish_workload(other.name, other.task, &mut nemesis, &recorder).await;
         }
         // Operators retry failed membership changes for a long time. Wait for them, or the final phase could send
         // requests to a node that is then removed.

@@ -14,12 +14,13 @@ use campanile_seam::sim::{self, Applied, Execution, Grant, Row};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::calendar_log::CalendarLog;
+use super::event_log::EventLog;
 use super::run_stages::StageTracker;
 use super::workflow_log::WorkflowLog;
 use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, WorkEvent};
 use crate::postconditions::{CheckResult, Tracker};
 use crate::workload::recorder::Recorder;
-use crate::workload::{auth, calendars, namespace_churn, workers, workflows};
+use crate::workload::{auth, calendars, events, namespace_churn, workers, workflows};
 
 /// A leader's own lease is recorded again only after it has been extended by this many microseconds.
 const MIN_LEASE_EXTENSION_US: u64 = 500;
@@ -104,7 +105,7 @@ pub fn start(recorder: Recorder, node_ids: NodeIds) -> Gauges {
     });
     let (mut seen_indexes, mut ignored_tasks, mut stages) = (BTreeSet::new(), BTreeSet::new(), StageTracker::default());
     let (counters, mut tracker, mut workflow_log) = (gauges.clone(), Tracker::default(), WorkflowLog::default());
-    let mut calendar_log = CalendarLog::default();
+    let (mut calendar_log, mut event_log) = (CalendarLog::default(), EventLog::default());
     sim::observe(move |applied| {
         let (node, index, hash) = (node_ids.current(), applied.index, hash(&applied));
         if seen_indexes.insert(index) {
@@ -113,6 +114,7 @@ pub fn start(recorder: Recorder, node_ids: NodeIds) -> Gauges {
             stages.record_changes(&recorder, &applied);
             workflow_log.record_changes(&recorder, &applied);
             calendar_log.record_changes(&recorder, &applied);
+            event_log.record_changes(&recorder, &applied);
             let CheckResult { held, violations } =
                 tracker.check_entry(index, applied.entry, applied.replies, applied.rows);
             counters.postconditions.fetch_add(held, Ordering::Relaxed);
@@ -175,7 +177,7 @@ fn watch_messages(recorder: Recorder, node_ids: NodeIds) {
 }
 
 /// Records an entry and its rows. Omits the rows of `ignored_tasks`, which belong to the namespace churn, worker,
-/// auth, workflow and calendar workloads.
+/// auth, workflow, calendar and event workloads.
 fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut BTreeSet<TaskId>) {
     let index = applied.index;
     ignored_tasks.extend(applied.rows.iter().filter_map(|row| {
@@ -187,6 +189,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
                     auth::NAMESPACE,
                     workflows::NAMESPACE,
                     calendars::NAMESPACE,
+                    events::NAMESPACE,
                 ]
                 .contains(&task.namespace.as_str()) =>
             {
@@ -243,8 +246,8 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
     }
 }
 
-/// Returns whether a command may write queue, worker, token, audit, calendar or index rows, which the history
-/// does not record.
+/// Returns whether a command may write queue, worker, token, audit, calendar, event or index rows, which the
+/// history does not record.
 fn writes_unrecorded_rows(command: &Command) -> bool {
     matches!(
         command,
@@ -263,6 +266,9 @@ fn writes_unrecorded_rows(command: &Command) -> bool {
             | Command::RearmTasks { .. }
             | Command::CancelBackfill { .. }
             | Command::IndexRuns { .. }
+            | Command::EventAction { .. }
+            | Command::EventStep { .. }
+            | Command::SetBroker { .. }
     )
 }
 

@@ -115,6 +115,7 @@ impl<'h> Facts<'h> {
             | Event::Access(_)
             | Event::Workflow(_)
             | Event::Calendar(_)
+            | Event::Inbox(_)
             | Event::Links { .. }
             | Event::Rows(_)
             | Event::Skipped { .. }

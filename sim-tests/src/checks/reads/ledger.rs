@@ -54,6 +54,7 @@ pub fn check_page(
 fn sort_key(entry: &LedgerLineView) -> Result<LedgerKey, String> {
     match (entry.origin, entry.occurrence_id) {
         (OriginView::Schedule, _) => Ok((entry.scheduled_at, 0)),
+        (OriginView::Event, _) => Err(format!("the ledger entry at {} comes from an event", entry.scheduled_at)),
         (OriginView::Manual, Some(occurrence)) => Ok(ledger_key(occurrence)),
         (OriginView::Manual, None) => {
             Err(format!("the ledger entry of the manual trigger at {} has no occurrence id", entry.scheduled_at))

@@ -19,7 +19,7 @@ pub type LedgerKey = (Timestamp, u32);
 pub fn ledger_key(occurrence: OccurrenceId) -> LedgerKey {
     let origin = match occurrence.origin {
         Origin::Schedule => 0,
-        Origin::Manual(nth) => nth,
+        Origin::Manual(nth) | Origin::Event(nth) => nth,
     };
     (occurrence.scheduled_at, origin)
 }

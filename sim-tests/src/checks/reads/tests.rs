@@ -351,6 +351,8 @@ fn fired_entry(row: &RunRow) -> LedgerLineView {
         run: Some(row.run),
         run_state: Some(row.state),
         backfill: false,
+        detail: None,
+        event: None,
     }
 }
 
@@ -368,6 +370,8 @@ fn skipped_entry(first: i64, last: i64, count: u64, reason: Reason) -> LedgerLin
         run: None,
         run_state: None,
         backfill: false,
+        detail: None,
+        event: None,
     }
 }
 

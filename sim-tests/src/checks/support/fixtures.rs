@@ -312,6 +312,8 @@ fn final_state(lines: Vec<i64>, folded: u64) -> History {
         run: Some(RunId(k.unsigned_abs())),
         run_state: Some(RunState::Succeeded),
         backfill: false,
+        detail: None,
+        event: None,
     };
     let items = lines.into_iter().map(line).collect();
     let ledger = LedgerView { task_id: TASK, decided_until, tally, folded, items, next_page_token: None };

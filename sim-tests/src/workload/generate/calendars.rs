@@ -10,11 +10,11 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use serde_json::{Value, json};
 
+use super::QUEUE;
 use crate::oracle::calendars::local_time;
 
 /// The calendar for `only_in`, and the two for `except_in`.
 pub const CALENDARS: [&str; 3] = ["open", "closed", "holidays"];
-pub const QUEUE: &str = "work";
 
 /// Some seeds start just before a clock change in one of these zones.
 const ZONES: [&str; 4] = ["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe"];

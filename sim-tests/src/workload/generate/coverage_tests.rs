@@ -16,7 +16,22 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 69] = [
+const UNPLANNED_ROUTES: [(&str, &str); 84] = [
+    ("post /v1/namespaces/{ns}/cloudevents", "event workload"),
+    ("get /v1/namespaces/{ns}/cloudevents", "event workload"),
+    ("get /v1/namespaces/{ns}/hooks", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/hooks/{name}", "tested with real processes"),
+    ("put /v1/namespaces/{ns}/hooks/{name}", "tested with real processes"),
+    ("delete /v1/namespaces/{ns}/hooks/{name}", "tested with real processes"),
+    ("post /v1/namespaces/{ns}/hooks/{name}", "sends an event, as the event workload does"),
+    ("get /v1/namespaces/{ns}/sources", "tested with real brokers"),
+    ("get /v1/namespaces/{ns}/sources/{name}", "tested with real brokers"),
+    ("put /v1/namespaces/{ns}/sources/{name}", "event workload"),
+    ("delete /v1/namespaces/{ns}/sources/{name}", "sources are deleted with their namespace"),
+    ("get /v1/brokers", "tested with real brokers"),
+    ("get /v1/brokers/{name}", "tested with real brokers"),
+    ("put /v1/brokers/{name}", "event workload"),
+    ("delete /v1/brokers/{name}", "tested with real brokers"),
     ("get /v1/namespaces/{ns}/secrets", "no checker needs the list"),
     ("put /v1/namespaces/{ns}/secrets/{name}", "auth workload"),
     ("delete /v1/namespaces/{ns}/secrets/{name}", "secrets are deleted with their namespace"),
@@ -89,7 +104,13 @@ const UNPLANNED_ROUTES: [(&str, &str); 69] = [
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 61] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 67] = [
+    ("get /v1/namespaces/{ns}/cloudevents", "type", "route not planned"),
+    ("get /v1/namespaces/{ns}/cloudevents", "source", "route not planned"),
+    ("get /v1/namespaces/{ns}/cloudevents", "from", "route not planned"),
+    ("get /v1/namespaces/{ns}/cloudevents", "wait", "route not planned"),
+    ("get /v1/namespaces/{ns}/cloudevents", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/cloudevents", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "step", "workflow workload"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "limit", "workflow workload"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "page_token", "workflow workload"),
@@ -176,6 +197,9 @@ const WORKER_WORKLOAD_FIELDS: [&str; 14] = [
 const CALENDAR_WORKLOAD_FIELDS: [&str; 4] =
     ["schedules.only_in", "schedules.except_in", "schedules.shift", "keep_versions"];
 
+/// Task fields that only the event workload uses.
+const EVENT_WORKLOAD_FIELDS: [&str; 2] = ["triggers", "target.publish"];
+
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
 const UNUSED_FIELDS: [(&str, &str); 11] = [
     ("target.exec.capture", "simulated programs print nothing"),
@@ -192,7 +216,8 @@ const UNUSED_FIELDS: [(&str, &str); 11] = [
 ];
 
 /// Prefixes of the fields of a workflow and of a step that no generated workflow uses, each with the reason.
-const UNUSED_WORKFLOW_FIELDS: [(&str, &str); 9] = [
+const UNUSED_WORKFLOW_FIELDS: [(&str, &str); 10] = [
+    ("event", "the event workload has a step that waits for an event"),
     ("target.", "a step's target is that of a task, and the workload replaces it with its own"),
     ("undo.target.", "as target"),
     ("concurrency", "a step's run is admitted like any other; the worker workload covers that"),
@@ -455,6 +480,23 @@ fn calendar_workload_uses_every_field_of_calendars() {
 }
 
 #[test]
+fn event_workload_uses_every_field_of_triggers() {
+    let (mut all, mut used) = (all_fields(&campanile_server::openapi().unwrap()), BTreeSet::new());
+    all.retain(|field| EVENT_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
+    for (field, why) in [
+        ("target.publish.exchange", "only RabbitMQ has exchanges"),
+        ("target.publish.format=payload", "the default is not written"),
+    ] {
+        assert!(all.remove(field), "{field} no longer exists; it was excepted because {why}");
+    }
+    let mut generator = events::Generator::new(SmallRng::seed_from_u64(1));
+    for spec in events::fixed_tasks().map(|(_, spec)| spec).into_iter().chain((0..SEEDS).map(|_| generator.task())) {
+        collect_value_fields(&serde_json::to_value(spec).unwrap(), "", &mut used);
+    }
+    assert_eq!(all.difference(&used).next(), None);
+}
+
+#[test]
 fn plans_cover_every_route_parameter_and_field() {
     let document = campanile_server::openapi().unwrap();
     let mut all = all_fields(&document);
@@ -464,6 +506,9 @@ fn plans_cover_every_route_parameter_and_field() {
     }
     all.retain(|field| !WORKER_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     all.retain(|field| !CALENDAR_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
+    all.retain(|field| !EVENT_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
+    // It changes only the body of a request, which real processes test.
+    all.retain(|field| !field.starts_with("target.http.format"));
     // Another test covers the fields of workflows.
     all.retain(|field| !field.starts_with("target.workflow"));
     for (field, why) in [

@@ -3,6 +3,7 @@
 pub mod calendars;
 #[cfg(test)]
 mod coverage_tests;
+pub mod events;
 mod faults;
 mod final_phase;
 mod operations;
@@ -124,6 +125,16 @@ pub fn workflow_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     let is_selected =
         faults::world_stream(seed, *b"undo----").random_range(0..100) < scenario.workload.random_workflows;
     is_selected.then(|| faults::variant_stream(seed, *b"graphs--"))
+}
+
+/// The queue of the calendar and event workloads.
+pub const QUEUE: &str = "work";
+
+/// Returns the random stream of the event workload, for the share of the seeds that the scenario asks for.
+pub fn event_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
+    // This factor spreads the seeds evenly, and leaves out those of the corpus.
+    let is_selected = world_seed(seed) * 17 % 100 < u64::from(scenario.workload.random_events);
+    is_selected.then(|| faults::variant_stream(seed, *b"events--"))
 }
 
 /// Returns the random stream of the calendar workload, for the share of the seeds that the scenario asks for.

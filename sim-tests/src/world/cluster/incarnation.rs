@@ -137,8 +137,7 @@ async fn poll(
             term: status.term,
             voted_for: Some(status.voted_for).filter(|node| node.0 != 0),
             elected: status.elected,
-            // The leadership is published after the status, so it can still describe the previous term.
-            leads: leadership.is_leader && leadership.term == status.term,
+            leads: leadership.is_leader,
             last: status.last_log,
             committed: status.committed,
             applied: status.applied,

@@ -4,8 +4,6 @@
 //!
 //! The history has this namespace's tasks and runs only as [`CalendarEvent`]s, so other checkers do not see them.
 
-mod worker;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,13 +11,15 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, DeleteTask, Error, RunsOnDelete};
 use campanile_model::api::BackfillState;
-use campanile_model::{Level, Millis, NodeId, QueueSettings, TaskId, Timestamp};
+use campanile_model::{Millis, NodeId, QueueSettings, TaskId, Timestamp};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
-use super::generate::calendars::{CALENDARS, Generator, QUEUE};
+use super::generate::QUEUE;
+use super::generate::calendars::{CALENDARS, Generator};
 use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
+use super::plain_worker;
 use super::recorder::Recorder;
 use crate::history::{CalendarEvent, Event};
 
@@ -57,12 +57,8 @@ struct KnownTask {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        while self.nodes.call_with_retry(|client| async move { client.cluster().await }).await?.level < Level::V16 {
-            // A lost voter with the old build keeps the level down for good.
-            if stop.load(Ordering::Relaxed) {
-                return Ok(());
-            }
-            sleep(RETRY_DELAY).await;
+        if !self.nodes.wait_for_newest_level(stop).await? {
+            return Ok(());
         }
         self.set_up().await?;
         while !stop.load(Ordering::Relaxed) {
@@ -85,7 +81,7 @@ impl Driver {
         let settings = &QueueSettings::default();
         let put_queue = |client: Client| async move { client.put_queue_in_set(QUEUE, settings, "set").await };
         self.nodes.call_with_retry(put_queue).await?;
-        campanile_seam::spawn(worker::work(self.nodes.clone(), SmallRng::from_rng(&mut self.generator.rng)));
+        campanile_seam::spawn(plain_worker::work(self.nodes.clone(), SmallRng::from_rng(&mut self.generator.rng)));
         for name in CALENDARS {
             self.put_calendar(name).await?;
         }

@@ -1,4 +1,4 @@
-//! The worker that executes the calendar workload's runs. It releases some of them with a delay first.
+//! The worker of the calendar and event workloads. It completes every run, and releases some with a delay first.
 
 use campanile_client::Client;
 use campanile_model::Millis;
@@ -7,8 +7,8 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
 
-use crate::workload::generate::calendars::QUEUE;
-use crate::workload::nodes::{Nodes, RETRY_DELAY};
+use super::generate::QUEUE;
+use super::nodes::{Nodes, RETRY_DELAY};
 
 const WORKER: &str = "worker";
 const LEASE: Millis = Millis::from_secs(4);

@@ -1,0 +1,221 @@
+//! Checks the event workload against a model of its triggers (P17).
+//!
+//! - Every event that was acknowledged, and every message of the broker, reaches the log.
+//! - An event is a duplicate exactly if its identity was accepted within the window.
+//! - An accepted event fires each task that it matches exactly once, or stands in its ledger with the right reason.
+//! - A step that waits for an event ends with it, and not without it.
+//! - A run that publishes succeeds only after the broker has its message.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use campanile_model::{Millis, Reason, TaskId, Timestamp, Trigger};
+
+use super::index::Facts;
+use super::report::Report;
+use crate::history::{Event, InboxEvent, Sample};
+use crate::verdict::Finding;
+use crate::workload::generate::events::{ORDER, PAYMENT};
+
+pub fn check(facts: &Facts) -> Finding {
+    let (mut report, mut model) = (Report::new("triggers"), Model::default());
+    for timed in &facts.history.events {
+        if let Event::Inbox(event) = &timed.event {
+            let fault = model.apply(event).err();
+            report.check(fault.is_none(), timed.t, || fault.unwrap_or_default());
+        }
+    }
+    report.finish_if_any("events")
+}
+
+#[derive(Default)]
+struct Model<'h> {
+    window: Millis,
+    tasks: BTreeMap<TaskId, Task<'h>>,
+    /// When each identity was last accepted.
+    accepted_at: BTreeMap<(&'h str, &'h str), Timestamp>,
+    sent: BTreeSet<&'h str>,
+    logged: BTreeSet<&'h str>,
+    published: BTreeSet<&'h str>,
+    /// The matches that are not decided.
+    open: Vec<Match<'h>>,
+    /// The accepted events in order, and whether the cluster is known to have matched each.
+    accepted: Vec<(Timestamp, &'h Sample, bool)>,
+}
+
+#[derive(Default)]
+struct Task<'h> {
+    triggers: &'h [Trigger],
+    /// Whether any version has had an overlap policy that skips.
+    may_skip: bool,
+    is_paused: bool,
+}
+
+#[derive(Debug)]
+struct Match<'h> {
+    task: TaskId,
+    event: &'h Sample,
+    trigger: &'h Trigger,
+    accepted_at: Timestamp,
+    due_at: Timestamp,
+    /// Why it must not fire.
+    reason: Option<Reason>,
+    /// Whether its task has been paused since the event was accepted.
+    may_be_paused: bool,
+    /// Whether it was accepted before the client began to wait for an empty inbox.
+    is_awaited: bool,
+}
+
+/// Fails with `message` unless `holds`.
+fn require(holds: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(message()) }
+}
+
+fn selects(pattern: &str, event: &Sample) -> bool {
+    pattern.strip_suffix('*').map_or(pattern == event.kind, |prefix| event.kind.starts_with(prefix))
+}
+
+impl<'h> Model<'h> {
+    fn apply(&mut self, event: &'h InboxEvent) -> Result<(), String> {
+        match event {
+            InboxEvent::Window { window } => self.window = *window,
+            InboxEvent::StepEnded { .. } | InboxEvent::StepRemoved { .. } => {}
+            InboxEvent::Defined { task, triggers, may_skip } => {
+                let task = self.tasks.entry(*task).or_default();
+                (task.triggers, task.may_skip) = (triggers, task.may_skip || *may_skip);
+            }
+            InboxEvent::Paused { task, is_paused } => {
+                self.tasks.entry(*task).or_default().is_paused = *is_paused;
+                self.open.iter_mut().filter(|open| open.task == *task).for_each(|open| open.may_be_paused = true);
+            }
+            InboxEvent::Sent { id } => _ = self.sent.insert(id),
+            InboxEvent::Rejected { id } => _ = self.logged.insert(id),
+            InboxEvent::Published { id } => _ = self.published.insert(id),
+            InboxEvent::Made { at, event } => self.accept(*at, event),
+            InboxEvent::Offered { at, event, is_duplicate } => return self.offer(*at, event, *is_duplicate),
+            InboxEvent::Decided { at, task, id, scheduled_at, reason } => {
+                return self.decide(*at, (*task, id, *scheduled_at), *reason);
+            }
+            InboxEvent::WorkflowEnded { id, scheduled_at, has_succeeded } => {
+                return self.end_workflow(id, *scheduled_at, *has_succeeded);
+            }
+            InboxEvent::PublishSucceeded { id } => {
+                let message = || format!("the run of {id} succeeded, but the broker has no message of it");
+                return require(self.published.contains(id.as_str()), message);
+            }
+            InboxEvent::Draining => {
+                self.open.iter_mut().for_each(|open| open.is_awaited = true);
+                let lost = self.sent.difference(&self.logged).next();
+                return lost.map_or(Ok(()), |id| Err(format!("event {id} was sent, but is not in the log")));
+            }
+            InboxEvent::Drained => {
+                let lost = self.open.iter().find(|open| open.is_awaited);
+                return lost
+                    .map_or(Ok(()), |lost| Err(format!("a match neither fired nor is in the ledger: {lost:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn offer(&mut self, at: Timestamp, event: &'h Sample, claim: Option<bool>) -> Result<(), String> {
+        let identity = (event.source.as_str(), event.id.as_str());
+        let is_duplicate = self.accepted_at.get(&identity).is_some_and(|first| at.since(*first) < self.window);
+        self.logged.insert(&event.id);
+        if !is_duplicate {
+            self.accepted_at.insert(identity, at);
+            self.accept(at, event);
+        }
+        require(claim.is_none_or(|claim| claim == is_duplicate), || {
+            format!(
+                "event {} is {}a duplicate, unlike the cluster says",
+                event.id,
+                if is_duplicate { "" } else { "not " }
+            )
+        })
+    }
+
+    fn accept(&mut self, at: Timestamp, event: &'h Sample) {
+        self.accepted.push((at, event, false));
+        let can_cancel = |open: &&mut Match| open.reason.is_none() && at < open.due_at && open.event.key == event.key;
+        for open in self.open.iter_mut().filter(can_cancel) {
+            if open.trigger.unless.as_ref().is_some_and(|unless| selects(&unless.kind, event)) {
+                open.reason = Some(Reason::Withdrawn);
+            }
+        }
+        for (id, task) in &self.tasks {
+            let Some((trigger, reason)) = first_match(task.triggers, event) else { continue };
+            if trigger.debounce.is_some() && reason.is_none() {
+                let earlier = self.open.iter_mut().filter(can_cancel).filter(|open| open.task == *id);
+                earlier.for_each(|open| open.reason = Some(Reason::Debounced));
+            }
+            let waits = trigger.delay.iter().chain(trigger.debounce.as_ref().map(|debounce| &debounce.wait));
+            let due_at = waits.fold(at, |due_at, wait| due_at.saturating_add(*wait));
+            let (task, may_be_paused) = (*id, task.is_paused);
+            self.open.push(Match {
+                task,
+                event,
+                trigger,
+                accepted_at: at,
+                due_at,
+                reason,
+                may_be_paused,
+                is_awaited: false,
+            });
+        }
+    }
+
+    fn decide(
+        &mut self,
+        at: Timestamp,
+        (task, id, scheduled_at): (TaskId, &str, Timestamp),
+        reason: Option<Reason>,
+    ) -> Result<(), String> {
+        let is_meant = |open: &Match| {
+            let time = if reason.is_none() { open.due_at } else { open.accepted_at };
+            (open.task, open.event.id.as_str(), time) == (task, id, scheduled_at)
+        };
+        let Some(position) = self.open.iter().position(is_meant) else {
+            return Err(format!("task {task} decided event {id} for {scheduled_at} again, or without a match"));
+        };
+        let (open, task) = (self.open.remove(position), &self.tasks[&task]);
+        let accepted = self.accepted.iter_mut().rfind(|(at, event, _)| (*at, *event) == (open.accepted_at, open.event));
+        accepted.into_iter().for_each(|(_, _, is_matched)| *is_matched = true);
+        let is_right = match (reason, open.reason) {
+            (None, None) => at >= open.due_at && !task.is_paused,
+            (Some(Reason::Paused), None) => open.may_be_paused,
+            (Some(Reason::Overlap), None) => task.may_skip,
+            (reason, expected) => reason == expected,
+        };
+        require(is_right, || format!("a match was decided at {at} with the reason {reason:?}: {open:?}"))
+    }
+
+    fn end_workflow(&self, id: &str, accepted_at: Timestamp, has_succeeded: bool) -> Result<(), String> {
+        let is_order =
+            |at: Timestamp, event: &Sample| (at, event.id.as_str(), &*event.kind) == (accepted_at, id, ORDER);
+        let mut later = self.accepted.iter().skip_while(|(at, event, _)| !is_order(*at, event));
+        let key = later.next().map(|(_, order, _)| order.key);
+        let mut payments = later.filter(|(_, event, _)| event.kind == PAYMENT && Some(event.key) == key);
+        match has_succeeded {
+            true => {
+                require(payments.next().is_some(), || format!("the workflow of order {id} ended without a payment"))
+            }
+            // A step may time out while the inbox holds a payment that is not matched yet.
+            false => require(!payments.any(|(_, _, is_matched)| *is_matched), || {
+                format!("the workflow of order {id} missed its payment")
+            }),
+        }
+    }
+}
+
+/// Returns the first trigger that holds for an event. If none does, returns the first whose filter raises an error.
+fn first_match<'h>(triggers: &'h [Trigger], event: &Sample) -> Option<(&'h Trigger, Option<Reason>)> {
+    let mut candidates = triggers.iter().filter(|trigger| {
+        selects(&trigger.event.kind, event)
+            && trigger.event.source.as_ref().is_none_or(|source| *source == event.source)
+    });
+    let holds = candidates.clone().find(|trigger| trigger.event.condition.is_none() || event.passes == Some(true));
+    let fails = candidates.next().filter(|_| event.passes.is_none());
+    holds.map(|trigger| (trigger, None)).or(fails.map(|trigger| (trigger, Some(Reason::FilterError))))
+}

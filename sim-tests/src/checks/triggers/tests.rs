@@ -1,0 +1,81 @@
+use campanile_model::{Millis, Reason};
+use serde_json::{Value, json};
+
+use crate::checks::testing::{Script, TASK, accepts, refuses, second};
+use crate::history::InboxEvent::{self, Drained, Draining};
+use crate::history::{Event, Sample};
+use crate::workload::generate::events::{ORDER, PAYMENT};
+
+const NAME: &str = "triggers";
+
+/// Returns a history with a window of ten seconds, and one task with one trigger.
+fn history(trigger: &Value, events: impl IntoIterator<Item = InboxEvent>) -> Script {
+    let triggers = vec![serde_json::from_value(trigger.clone()).unwrap()];
+    let start = [
+        InboxEvent::Window { window: Millis::from_secs(10) },
+        InboxEvent::Defined { task: TASK, triggers, may_skip: false },
+    ];
+    start.into_iter().chain(events).map(Event::Inbox).fold(Script::new(), Script::event)
+}
+
+fn offered(at_s: i64, id: &str, kind: &str, passes: Option<bool>) -> InboxEvent {
+    let event = Sample { id: id.into(), kind: kind.into(), passes, ..Sample::default() };
+    InboxEvent::Offered { at: second(at_s), event, is_duplicate: None }
+}
+
+fn order(at_s: i64, id: &str) -> InboxEvent {
+    offered(at_s, id, ORDER, Some(true))
+}
+
+fn decided(at_s: i64, id: &str, reason: Option<Reason>) -> InboxEvent {
+    InboxEvent::Decided { at: second(at_s), task: TASK, id: id.into(), scheduled_at: second(at_s), reason }
+}
+
+#[test]
+fn an_event_fires_its_task_exactly_once() {
+    let on = &json!({"event": {"type": "shop.*"}});
+    accepts(NAME, history(on, [order(1, "a"), order(2, "a"), decided(1, "a", None), Draining, Drained]));
+    refuses(NAME, history(on, [order(1, "a"), Draining, Drained]));
+    refuses(NAME, history(on, [order(1, "a"), decided(1, "a", None), decided(1, "a", None)]));
+    refuses(NAME, history(on, [order(1, "a"), order(2, "a"), decided(2, "a", None)]));
+    accepts(NAME, history(on, [order(1, "a"), order(11, "a"), decided(11, "a", None)]));
+    refuses(NAME, history(on, [order(1, "a"), decided(1, "a", Some(Reason::Paused))]));
+    refuses(NAME, history(on, [InboxEvent::Sent { id: "a".into() }, Draining]));
+}
+
+#[test]
+fn a_filter_decides_whether_an_event_matches() {
+    let on = &json!({"event": {"type": ORDER, "if": "event.data.passes"}});
+    let with = |passes, reason| history(on, [offered(1, "a", ORDER, passes), decided(1, "a", reason)]);
+    accepts(NAME, with(Some(true), None));
+    refuses(NAME, with(Some(false), None));
+    accepts(NAME, with(None, Some(Reason::FilterError)));
+    refuses(NAME, with(None, None));
+}
+
+#[test]
+fn a_later_event_cancels_a_match_only_until_it_is_due() {
+    let unless = &json!({"event": {"type": ORDER}, "delay": "3s", "unless": {"type": PAYMENT}});
+    let paid = |at_s, last| history(unless, [order(1, "a"), offered(at_s, "b", PAYMENT, None), last]);
+    accepts(NAME, paid(3, decided(1, "a", Some(Reason::Withdrawn))));
+    refuses(NAME, paid(3, decided(4, "a", None)));
+    accepts(NAME, paid(4, decided(4, "a", None)));
+    refuses(NAME, paid(4, decided(1, "a", Some(Reason::Withdrawn))));
+    let debounce = &json!({"event": {"type": ORDER}, "debounce": {"wait": "3s"}});
+    let twice = |last| history(debounce, [order(1, "a"), order(2, "b"), last]);
+    accepts(NAME, twice(decided(1, "a", Some(Reason::Debounced))));
+    refuses(NAME, twice(decided(4, "a", None)));
+}
+
+#[test]
+fn a_step_ends_with_its_event_and_a_publication_with_its_message() {
+    let on = &json!({"event": {"type": PAYMENT}});
+    let ended = |has_succeeded| InboxEvent::WorkflowEnded { id: "a".into(), scheduled_at: second(1), has_succeeded };
+    let paid = |last| history(on, [order(1, "a"), offered(2, "b", PAYMENT, None), decided(2, "b", None), last]);
+    accepts(NAME, paid(ended(true)));
+    refuses(NAME, paid(ended(false)));
+    refuses(NAME, history(on, [offered(0, "b", PAYMENT, None), order(1, "a"), ended(true)]));
+    let succeeded = || InboxEvent::PublishSucceeded { id: "x".into() };
+    accepts(NAME, history(on, [InboxEvent::Published { id: "x".into() }, succeeded()]));
+    refuses(NAME, history(on, [succeeded()]));
+}

@@ -1,0 +1,167 @@
+//! The event workload. In a namespace of its own, one client sends events over HTTP and through a fake broker, sends
+//! some of them again, and changes and pauses the tasks that they fire. At the end it waits until the inbox is empty,
+//! and deletes the namespace.
+//!
+//! The history has this namespace's tasks and runs only as [`InboxEvent`]s, so other checkers do not see them.
+
+mod broker;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use campanile_client::{Client, CloudEventQuery, Condition, Error};
+use campanile_model::api::PutNamespace;
+use campanile_model::{BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, SourceSpec, TaskSpec};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use tokio::time::sleep;
+
+pub use self::broker::Broker;
+use super::generate::QUEUE;
+use super::generate::events::{BROKER, CHANGING_TASKS, Generator, LOG_TOPIC, PING_TASK, QUEUE_TOPIC, fixed_tasks};
+use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
+use super::plain_worker;
+use super::recorder::Recorder;
+use crate::history::{Event, InboxEvent};
+
+pub const NAMESPACE: &str = "events";
+/// The longest wait between two actions, in milliseconds.
+const LONGEST_WAIT_MS: u64 = 900;
+
+/// Runs until `stop` is set and the inbox is empty.
+pub async fn run(nodes: Vec<String>, broker: Broker, rng: SmallRng, recorder: Recorder, stop: Arc<AtomicBool>) {
+    let (nodes, generator) = (Nodes::new(nodes, NAMESPACE), Generator::new(rng));
+    let driver = Driver { nodes, generator, broker, recorder: recorder.clone(), sent: Vec::new() };
+    if let Err(error) = driver.run(&stop).await {
+        let (what, error) = ("the result of the event workload".to_owned(), error.to_string());
+        recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
+    }
+}
+
+struct Driver {
+    nodes: Nodes,
+    generator: Generator,
+    broker: Broker,
+    recorder: Recorder,
+    /// The events that were sent over HTTP.
+    sent: Vec<CloudEvent>,
+}
+
+impl Driver {
+    async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
+        if !self.nodes.wait_for_newest_level(stop).await? {
+            return Ok(());
+        }
+        self.set_up().await?;
+        while !stop.load(Ordering::Relaxed) {
+            sleep(Duration::from_millis(self.generator.rng.random_range(0..LONGEST_WAIT_MS))).await;
+            self.act().await?;
+        }
+        self.finish().await
+    }
+
+    fn record(&self, event: InboxEvent) {
+        self.recorder.record(Event::Inbox(event));
+    }
+
+    async fn set_up(&mut self) -> Result<(), Error> {
+        let window = Millis::from_secs(self.generator.pick([10, 3600]));
+        let quota = Some(Quota { event_window: Some(window), ..Quota::default() });
+        let put = &PutNamespace { quota, networks: None };
+        self.nodes.call_with_retry(|client| async move { client.put_namespace(NAMESPACE, put).await }).await?;
+        self.record(InboxEvent::Window { window });
+        let settings = &QueueSettings::default();
+        self.nodes.call_with_retry(|client| async move { client.put_queue(QUEUE, settings).await }).await?;
+        campanile_seam::spawn(plain_worker::work(self.nodes.clone(), SmallRng::from_rng(&mut self.generator.rng)));
+        let mut broker = BrokerSpec::new(BrokerKind::Nats, "nats://broker");
+        broker.namespaces = vec![NAMESPACE.to_owned()];
+        let broker = &broker;
+        self.nodes.call_with_retry(|client| async move { client.put_broker(BROKER, broker).await }).await?;
+        for (name, spec) in fixed_tasks() {
+            self.put_task(name, &spec).await?;
+        }
+        for name in CHANGING_TASKS {
+            let spec = self.generator.task();
+            self.put_task(name, &spec).await?;
+        }
+        self.put_source(LOG_TOPIC).await?;
+        self.put_source(QUEUE_TOPIC).await
+    }
+
+    async fn put_task(&mut self, name: &str, spec: &TaskSpec) -> Result<(), Error> {
+        let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
+        self.nodes.call_with_retry(put).await.map(drop)
+    }
+
+    /// Creates a source, or changes its label, which makes its holder's next read stale.
+    async fn put_source(&mut self, name: &str) -> Result<(), Error> {
+        let mut spec = SourceSpec::new(BROKER, name);
+        spec.labels.insert("changed".to_owned(), self.recorder.now().to_string());
+        let spec = &spec;
+        self.nodes.call_with_retry(|client| async move { client.put_source(name, spec).await }).await.map(drop)
+    }
+
+    /// Does one random thing.
+    async fn act(&mut self) -> Result<(), Error> {
+        let (topic, count) = (self.generator.pick([LOG_TOPIC, QUEUE_TOPIC]), self.generator.pick([1, 1, 1, 2, 6]));
+        let task = self.generator.pick([PING_TASK, CHANGING_TASKS[0]]);
+        match self.generator.rng.random_range(0..20) {
+            0..8 => self.send(count).await,
+            8..14 => {
+                for _ in 0..count {
+                    let (event, is_poison) = (self.generator.event(), self.generator.rng.random_bool(0.1));
+                    self.broker.add(topic, &event, is_poison);
+                    self.record(InboxEvent::Sent { id: event.id });
+                }
+                Ok(())
+            }
+            14..16 => {
+                let (name, spec) = (self.generator.pick(CHANGING_TASKS), self.generator.task());
+                self.put_task(name, &spec).await
+            }
+            16 => self.put_source(topic).await,
+            17 => {
+                self.nodes.call_with_retry(|client| async move { client.pause_task(task, None).await }).await.map(drop)
+            }
+            _ => {
+                self.nodes.call_with_retry(|client| async move { client.resume_task(task, None).await }).await.map(drop)
+            }
+        }
+    }
+
+    /// Sends a batch of new events and, at times, an earlier one. It does not wait for a leader.
+    async fn send(&mut self, count: usize) -> Result<(), Error> {
+        let mut events: Vec<CloudEvent> = (0..count).map(|_| self.generator.event()).collect();
+        self.sent.extend(events.clone());
+        if self.generator.rng.random_bool(0.3) {
+            events.push(self.sent[self.generator.rng.random_range(0..self.sent.len())].clone());
+        }
+        let events = &events;
+        match self.nodes.call_once(|client| async move { client.send_events(events).await }).await {
+            Ok(_) => events.iter().for_each(|event| self.record(InboxEvent::Sent { id: event.id.clone() })),
+            Err(error) if is_transient(&error) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    async fn finish(mut self) -> Result<(), Error> {
+        while !self.broker.is_read() {
+            sleep(RETRY_DELAY).await;
+        }
+        self.record(InboxEvent::Draining);
+        let query = &CloudEventQuery::default();
+        loop {
+            let page =
+                self.nodes.call_with_retry(|client| async move { client.list_cloud_events(query).await }).await?;
+            if page.inbox.backlog + page.inbox.pending == 0 {
+                break;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        self.record(InboxEvent::Drained);
+        let delete = |client: Client| async move { client.delete_namespace(NAMESPACE, true).await };
+        unless("namespace_not_found", self.nodes.call_with_retry(delete).await).map(drop)
+    }
+}
