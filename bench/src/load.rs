@@ -53,6 +53,8 @@ pub enum Endpoint {
     Single,
     /// Many tasks in each request, one on each line.
     Batch,
+    /// A batch of CloudEvents in each request.
+    Events,
 }
 
 impl Endpoint {
@@ -60,13 +62,14 @@ impl Endpoint {
         match self {
             Self::Single => "/v1/namespaces/default/tasks",
             Self::Batch => "/v1/namespaces/default/tasks:batch",
+            Self::Events => "/v1/namespaces/default/cloudevents",
         }
     }
 
     /// Counts the created and rejected tasks in a response. Reads only the start of each line, to save CPU.
     fn count_tasks(self, response: &[u8]) -> TaskCounts {
-        if self == Self::Single {
-            return TaskCounts { created: 1, rejected: 0 };
+        if self != Self::Batch {
+            return TaskCounts { created: u64::from(self == Self::Single), rejected: 0 };
         }
         let (mut created, mut rejected) = (0, 0);
         for line in response.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
@@ -81,6 +84,7 @@ impl Endpoint {
         HeaderValue::from_static(match self {
             Self::Single => "application/json",
             Self::Batch => "application/x-ndjson",
+            Self::Events => "application/cloudevents-batch+json",
         })
     }
 }

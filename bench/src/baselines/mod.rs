@@ -7,7 +7,7 @@
 pub mod beanstalkd;
 mod disk;
 mod echo;
-mod external;
+pub(crate) mod external;
 mod redis;
 mod rocksdb;
 

@@ -4,6 +4,7 @@
 //! guarantee, it fails instead of reporting a result.
 
 mod deliver;
+mod events;
 mod everyday;
 mod failover;
 mod fire;
@@ -121,6 +122,9 @@ enum Scenario {
     WorkflowWaiting,
     Definitions,
     FailedRuns,
+    EventIntake,
+    EventToWorker,
+    EventSource,
     Pending,
     Overdue,
     Growth,
@@ -128,7 +132,7 @@ enum Scenario {
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 38] = [
+const SCENARIOS: [Scenario; 41] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
@@ -163,6 +167,9 @@ const SCENARIOS: [Scenario; 38] = [
     Scenario::WorkflowWaiting,
     Scenario::Definitions,
     Scenario::FailedRuns,
+    Scenario::EventIntake,
+    Scenario::EventToWorker,
+    Scenario::EventSource,
     Scenario::Pending,
     Scenario::Overdue,
     Scenario::Growth,
@@ -216,6 +223,9 @@ impl Scenario {
                 [everyday::APPLY, everyday::UNCHANGED, everyday::EXPORT, everyday::REHEARSAL].map(String::from).into()
             }
             Self::FailedRuns => vec![everyday::FAILED_RUNS.into()],
+            Self::EventIntake => [events::INTAKE, events::FILTERED, events::OTHER_TRIGGERS].map(String::from).into(),
+            Self::EventToWorker => vec![events::TO_WORKER.into()],
+            Self::EventSource => vec![events::NATS.into()],
             Self::Overdue => vec![overdue::OVERDUE.into(), overdue::RSS.into(), overdue::LATENESS.into()],
             Self::Growth => growth::names(),
             Self::Soak => {
@@ -245,7 +255,8 @@ impl Scenario {
         match self {
             Self::SubmitSingle { .. } => baselines::APPENDS,
             Self::SubmitBatch { .. } | Self::FireBurst | Self::FireScattered | Self::QueueBatches => baselines::PUTS,
-            Self::QueueSingle => baselines::APPENDS,
+            Self::EventIntake | Self::EventSource => baselines::PUTS,
+            Self::QueueSingle | Self::EventToWorker => baselines::APPENDS,
             Self::DeliverBurst | Self::DeliverLargeBurst => baselines::ECHO,
             // The remaining scenarios have no closer baseline, and most report no rates.
             Self::PacedLateness | Self::Overload | Self::Failover | Self::DeadReceiver | Self::Reads => {
@@ -296,6 +307,9 @@ impl Scenario {
             Self::WorkflowWaiting => workflows::waiting(options).await,
             Self::Definitions => everyday::definitions(options).await,
             Self::FailedRuns => everyday::failed_runs(options).await,
+            Self::EventIntake => events::intake(options).await,
+            Self::EventToWorker => events::to_worker(options).await,
+            Self::EventSource => events::nats(options).await,
             Self::Overdue => overdue::measure(options).await,
             Self::Growth => growth::measure(options).await,
             Self::Soak => soak::measure(options).await,

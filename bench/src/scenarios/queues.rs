@@ -36,12 +36,12 @@ pub const RATE: &str = "rate_limited";
 pub const RATE_CPU: &str = "rate_limited_cpu";
 pub const FAIRNESS: &str = "fairness";
 
-const QUEUE: &str = "work";
+pub(super) const QUEUE: &str = "work";
 const SETTLE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(50);
 
 /// A minimal worker that completes its runs without doing any work, so one connection is enough.
-struct BenchWorker {
+pub(super) struct BenchWorker {
     connection: Connection,
     name: String,
     /// Fails the first of every so many runs of a claim, permanently.
@@ -49,7 +49,7 @@ struct BenchWorker {
 }
 
 impl BenchWorker {
-    async fn connect(nodes: &[String], number: usize) -> Result<Self> {
+    pub async fn connect(nodes: &[String], number: usize) -> Result<Self> {
         let connection = Connection::open(&nodes[number % nodes.len()], Endpoint::Single).await?;
         Ok(Self { connection, name: format!("hand-{number}"), fails_one_in: None })
     }
@@ -64,13 +64,13 @@ impl BenchWorker {
         serde_json::from_slice(&response).context("parsing the response to a worker request")
     }
 
-    async fn claim(&mut self, max: u32, wait: Millis) -> Result<Vec<ClaimedRun>> {
+    pub async fn claim(&mut self, max: u32, wait: Millis) -> Result<Vec<ClaimedRun>> {
         let request = ClaimRequest { max, wait, ..ClaimRequest::new(self.name.clone(), vec![QUEUE.into()]) };
         let claimed: Claimed = self.post("/v1/namespaces/default/claims", &request).await?;
         Ok(claimed.runs)
     }
 
-    async fn complete(&mut self, runs: &[ClaimedRun]) -> Result<()> {
+    pub async fn complete(&mut self, runs: &[ClaimedRun]) -> Result<()> {
         let fails_one_in = self.fails_one_in;
         let done = |(index, run): (usize, &ClaimedRun)| {
             let fails = fails_one_in.is_some_and(|one_in| index.is_multiple_of(one_in));
