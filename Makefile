@@ -43,7 +43,7 @@ run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run,test) --wor
 # Release builds link RocksDB statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
 release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 RUSTFLAGS="$${RUSTFLAGS:-}" cargo
 
-.PHONY: build install demo check check-sim test test-long lint unit usage openapi console console-test compat sim sim-build sim-unit stories scenarios \
+.PHONY: build install demo check check-sim test test-long lint unit usage brokers openapi console console-test compat sim sim-build sim-unit stories scenarios \
 	regressions hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
@@ -66,7 +66,7 @@ check: setup
 check-sim: stories
 	"$(SIMULATOR)" sweep --seeds 8
 
-test: lint unit usage openapi console-test sim licences
+test: lint unit usage brokers openapi console-test sim licences
 
 test-long: compat regressions hunt
 	$(MAKE) sim SEEDS=300
@@ -90,6 +90,10 @@ unit: setup
 # Uses the binary as operators and applications do, and opens the data of earlier releases with it.
 usage: unit
 	tests/usage/run "$(TARGET)/debug/campanile"
+
+# Reads from and publishes to real message brokers, which it installs.
+brokers: unit
+	tests/brokers/run "$(TARGET)/debug/campanile"
 
 # Generates a Python client from the served OpenAPI document, and calls a node with it.
 openapi: unit

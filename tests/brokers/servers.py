@@ -1,0 +1,416 @@
+"""Message brokers on loopback, each with an independent client. Nothing here uses Campanile."""
+
+import asyncio
+import atexit
+import ctypes
+import os
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+import tempfile
+import threading
+import unittest
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import confluent_kafka
+import nats
+import pika
+from confluent_kafka.admin import AdminClient, NewTopic
+from harness import DEADLINE_SECONDS, HOST, environment, expect, free_ports, unique, wait_for
+from paho.mqtt import client as mqtt
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
+
+PATH = os.pathsep.join(filter(None, [os.environ.get("CAMPANILE_TEST_SERVERS"), os.environ["PATH"]]))
+USER, PASSWORD = "tester", f"password-{unique()}"
+
+
+@dataclass
+class Message:
+    body: bytes
+    id: str | None = None
+    content_type: str | None = None
+    headers: dict[str, str] = field(default_factory=dict)
+
+    def headers_with(self, id_name, type_name):
+        """The headers, and the id and the content type under these names. A name of None leaves its value out."""
+        own = [(id_name, self.id), (type_name, self.content_type)]
+        return self.headers | {name: value for name, value in own if name and value}
+
+
+class Server:
+    """A broker that requires `USER` and `PASSWORD`. With TLS, it also requires a client certificate.
+
+    Subclasses have `start`, `create_topic`, `delete_topic`, `publish(topic, messages)`, which waits for confirmations,
+    and `consume(topic, count)`, which waits for the first messages of a topic.
+    """
+
+    username = USER
+
+    def __init__(self):
+        self.directory = Path(tempfile.mkdtemp(prefix="campanile-broker-"))
+        self.port, self.tls_port, *self.other_ports = free_ports(4)
+        self.url = f"{self.kind}://{HOST}:{self.port}"
+        self.processes = []
+        atexit.register(self.close)
+        self.ca, self.certificate, self.key = (self.directory / name for name in ("ca.pem", "cert.pem", "key.pem"))
+        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
+        leaf = f"-CA ca.pem -CAkey ca.key -addext subjectAltName=IP:{HOST} -addext basicConstraints=CA:FALSE"
+        for rest in ("-subj /CN=ca -keyout ca.key -out ca.pem", f"-subj /CN=test -keyout key.pem -out cert.pem {leaf}"):
+            subprocess.run(f"{request} {rest}".split(), cwd=self.directory, check=True, capture_output=True)
+
+    def __enter__(self):
+        self.start()
+        return self
+
+    def __exit__(self, *_):
+        self.close()
+
+    def program(self, name):
+        if path := shutil.which(name, path=PATH):
+            return path
+        raise unittest.SkipTest(f"{name} is not installed")
+
+    def write(self, name, *lines):
+        (self.directory / name).write_text("\n".join([*lines, ""]))
+        return str(self.directory / name)
+
+    def spawn(self, port, name, *arguments, **variables):
+        """Starts a program, and waits until it listens on `port`."""
+        log, variables = self.directory / "log", environment() | {"PATH": PATH} | variables
+        with log.open("ab") as output:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+            process = subprocess.Popen([self.program(name), *arguments], cwd=self.directory, env=variables, **streams)
+        self.processes.append(process)
+
+        def is_listening():
+            expect(process.poll() is None, f"{name} has exited:\n{log.read_text()[-3000:]}")
+            with socket.socket() as probe:
+                return probe.connect_ex((HOST, port)) == 0
+
+        wait_for(name, is_listening)
+
+    def stop(self, how=signal.SIGTERM):
+        """Stops the broker. `start` brings it back with its data and its ports."""
+        while self.processes:
+            self.processes[-1].send_signal(how)
+            self.processes[-1].wait(DEADLINE_SECONDS)
+            self.processes.pop()
+
+    def close(self):
+        self.stop(signal.SIGKILL)
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+    @contextmanager
+    def tls(self):
+        """Yields the URL for TLS. `publish` and `consume` may not work meanwhile."""
+        yield f"{self.kind}s://{HOST}:{self.tls_port}"
+
+
+class Nats(Server):
+    """A topic is a subject with a stream of its own. With `token`, `PASSWORD` is a token and clients need no key."""
+
+    kind, attribute_prefix = "nats", "ce-"
+
+    def __init__(self, token=False):
+        super().__init__()
+        self.login = {"token": PASSWORD} if token else {"user": USER, "password": PASSWORD}
+
+    def start(self):
+        login = ", ".join(f'{name}: "{value}"' for name, value in self.login.items())
+        verify = "true" if "user" in self.login else "false"
+        tls = f'tls {{cert_file: "cert.pem", key_file: "key.pem", ca_file: "ca.pem", verify: {verify}}}'
+        config = self.write("nats.conf", f"authorization {{{login}}}", tls, "allow_non_tls: true")
+        self.spawn(self.port, "nats-server", "-c", config, "-a", HOST, "-p", str(self.port), "-js", "-sd", "data")
+
+    @contextmanager
+    def tls(self):
+        yield f"tls://{HOST}:{self.port}"
+
+    def call(self, action):
+        async def connected():
+            async with await nats.connect(self.url, allow_reconnect=False, **self.login) as client:
+                return await action(client.jetstream(timeout=DEADLINE_SECONDS))
+
+        return asyncio.run(connected())
+
+    def create_topic(self, topic):
+        self.call(lambda stream: stream.add_stream(name=topic, subjects=[topic]))
+
+    def delete_topic(self, topic):
+        self.call(lambda stream: stream.delete_stream(topic))
+
+    def publish(self, topic, messages):
+        async def send(stream):
+            for one in messages:
+                await stream.publish(topic, one.body, headers=one.headers_with("Nats-Msg-Id", "Content-Type") or None)
+
+        self.call(send)
+
+    def consume(self, topic, count):
+        wait_for("messages", lambda: self.call(lambda stream: stream.stream_info(topic)).state.messages >= count)
+        stored = [self.call(lambda stream, n=n: stream.get_msg(topic, n + 1)) for n in range(count)]
+        return [from_headers(one.data, (one.headers or {}).items(), "nats-msg-id") for one in stored]
+
+
+def from_headers(body, pairs, id_name):
+    headers = {name.lower(): value for name, value in pairs}
+    return Message(body, headers.pop(id_name, None), headers.pop("content-type", None), headers)
+
+
+class RabbitMq(Server):
+    """A topic is a quorum queue."""
+
+    kind, attribute_prefix = "amqp", "cloudEvents_"
+
+    def start(self):
+        self.program("rabbitmq-server")
+        epmd_port, distribution_port = self.other_ports
+        settings = {
+            "listeners.tcp.1": f"{HOST}:{self.port}",
+            "listeners.ssl.1": f"{HOST}:{self.tls_port}",
+            "distribution.listener.interface": HOST,
+            "default_user": USER,
+            "default_pass": PASSWORD,
+            "ssl_options.cacertfile": self.ca,
+            "ssl_options.certfile": self.certificate,
+            "ssl_options.keyfile": self.key,
+            "ssl_options.verify": "verify_peer",
+            "ssl_options.fail_if_no_peer_cert": "true",
+        }
+        variables = {
+            "HOME": str(self.directory),
+            "ERL_EPMD_ADDRESS": HOST,
+            "ERL_EPMD_PORT": str(epmd_port),
+            "RABBITMQ_NODENAME": "test@localhost",
+            "RABBITMQ_DIST_PORT": str(distribution_port),
+            "RABBITMQ_CONFIG_FILE": self.write("rabbitmq.conf", *(f"{k} = {v}" for k, v in settings.items())),
+            "RABBITMQ_ENABLED_PLUGINS_FILE": self.write("plugins", "[]."),
+            "RABBITMQ_MNESIA_BASE": str(self.directory / "data"),
+            "RABBITMQ_LOG_BASE": str(self.directory),
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+sbwt none +sbwtdcpu none +sbwtdio none",
+            # Makes the start script replace itself with the server, so that signals reach it.
+            "RUNNING_UNDER_SYSTEMD": "true",
+        }
+        self.spawn(epmd_port, "epmd", **variables)
+        self.spawn(self.tls_port, "rabbitmq-server", **variables)
+
+    @contextmanager
+    def channel(self):
+        login = pika.PlainCredentials(USER, PASSWORD)
+        with pika.BlockingConnection(pika.ConnectionParameters(HOST, self.port, credentials=login)) as connection:
+            yield connection.channel()
+
+    def create_topic(self, topic):
+        with self.channel() as channel:
+            channel.queue_declare(topic, durable=True, arguments={"x-queue-type": "quorum"})
+
+    def delete_topic(self, topic):
+        with self.channel() as channel:
+            channel.queue_delete(topic)
+
+    def publish(self, topic, messages):
+        with self.channel() as channel:
+            channel.confirm_delivery()
+            for one in messages:
+                properties = pika.BasicProperties(one.content_type, headers=one.headers, message_id=one.id)
+                channel.basic_publish("", topic, one.body, properties, mandatory=True)
+
+    def consume(self, topic, count):
+        with self.channel() as channel:
+            deliveries = channel.consume(topic, auto_ack=True, inactivity_timeout=DEADLINE_SECONDS)
+            taken = [next(deliveries) for _ in range(count)]
+        expect(all(method for method, _, _ in taken), "timed out waiting for messages")
+        return [Message(body, one.message_id, one.content_type, one.headers or {}) for _, one, body in taken]
+
+
+class Mosquitto(Server):
+    """MQTT has no topics to create. A topic is a kept session that collects its messages for `consume`."""
+
+    kind, attribute_prefix = "mqtt", ""
+
+    def start(self):
+        users = self.directory / "users"
+        subprocess.run([self.program("mosquitto_passwd"), "-c", "-b", users, USER, PASSWORD], check=True)
+        # `user root` keeps a server that root starts from changing its user. It has no effect for other users.
+        general = ["user root", f"password_file {users}", "persistence true", "max_queued_messages 0"]
+        tls = [f"cafile {self.ca}", f"certfile {self.certificate}", f"keyfile {self.key}", "require_certificate true"]
+        listeners = [f"listener {self.port} {HOST}", f"listener {self.tls_port} {HOST}", *tls]
+        self.spawn(self.tls_port, "mosquitto", "-c", self.write("mosquitto.conf", *general, *listeners))
+
+    @contextmanager
+    def session(self, name="", keep=False):
+        """Yields a client, and a list that gets its messages and the confirmations of its subscriptions."""
+        client, received = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, name, protocol=mqtt.MQTTv5), []
+        client.username_pw_set(USER, PASSWORD)
+        client.on_message = lambda _client, _data, message: received.append(message)
+        client.on_subscribe = lambda _client, _data, _id, codes, _properties: received.append(codes)
+        properties = Properties(PacketTypes.CONNECT)
+        properties.SessionExpiryInterval = 3600 if keep else 0
+        client.connect(HOST, self.port, clean_start=not keep, properties=properties)
+        client.loop_start()
+        try:
+            yield client, received
+        finally:
+            client.disconnect()
+            client.loop_stop()
+
+    def create_topic(self, topic):
+        with self.session(topic, keep=True) as (client, received):
+            client.subscribe(topic, qos=1)
+            wait_for("the subscription", lambda: received)
+
+    def delete_topic(self, topic):
+        with self.session(topic) as (client, _):
+            wait_for("the connection", client.is_connected)
+
+    def publish(self, topic, messages, retain=False):
+        with self.session() as (client, _):
+            wait_for("the connection", client.is_connected)
+            sent = []
+            for one in messages:
+                properties = Properties(PacketTypes.PUBLISH)
+                properties.UserProperty = list(one.headers_with("message-id", None).items())
+                if one.content_type:
+                    properties.ContentType = one.content_type
+                sent.append(client.publish(topic, one.body, qos=1, retain=retain, properties=properties))
+            wait_for("confirmations", lambda: all(one.is_published() for one in sent))
+
+    def consume(self, topic, count):
+        with self.session(topic, keep=True) as (_, received):
+            wait_for("messages", lambda: len(received) >= count)
+        own = [(one.payload, one.properties) for one in received]
+        pairs = [(body, [*its.UserProperty, ("content-type", its.ContentType)]) for body, its in own]
+        return [from_headers(body, headers, "message-id") for body, headers in pairs]
+
+
+class Kafka(Server):
+    """The cluster that CAMPANILE_TEST_KAFKA names, without credentials. The tests cannot stop it."""
+
+    kind, attribute_prefix, username, partitions = "kafka", "ce_", None, 3
+
+    def start(self):
+        self.use(os.environ["CAMPANILE_TEST_KAFKA"])
+
+    def use(self, hosts):
+        self.url, self.settings = f"kafka://{hosts}", {"bootstrap.servers": hosts, "log_level": 0}
+
+    def tls(self):
+        raise unittest.SkipTest("CAMPANILE_TEST_KAFKA names no address for TLS")
+
+    def create_topic(self, topic):
+        admin = AdminClient(self.settings)
+        admin.create_topics([NewTopic(topic, self.partitions)])[topic].result(DEADLINE_SECONDS)
+
+    def delete_topic(self, topic):
+        admin = AdminClient(self.settings)
+        with suppress(confluent_kafka.KafkaException):
+            admin.delete_topics([topic])[topic].result(DEADLINE_SECONDS)
+
+    def publish(self, topic, messages):
+        producer, errors = confluent_kafka.Producer(self.settings | {"enable.idempotence": True}), []
+        for n, one in enumerate(messages):
+            place = {"partition": n % self.partitions, "headers": one.headers_with("message-id", "content-type")}
+            producer.produce(topic, one.body, on_delivery=lambda error, _: errors.append(error), **place)
+        expect(producer.flush(DEADLINE_SECONDS) == 0 and not any(errors), f"cannot produce: {errors}")
+
+    def consume(self, topic, count):
+        consumer = confluent_kafka.Consumer(self.settings | {"group.id": unique(), "enable.auto.commit": False})
+        start = confluent_kafka.OFFSET_BEGINNING
+        consumer.assign([confluent_kafka.TopicPartition(topic, n, start) for n in range(self.partitions)])
+        records = consumer.consume(count, DEADLINE_SECONDS)
+        consumer.close()
+        pairs = [(one.value(), [(name, value.decode()) for name, value in one.headers()]) for one in records]
+        return [from_headers(body, headers, "message-id") for body, headers in pairs]
+
+
+class KafkaMock(Kafka):
+    """librdkafka's mock cluster, in this process. The Python package hides its controls, so ctypes calls them."""
+
+    BROKERS = (1, 2, 3)
+
+    def __init__(self):
+        super().__init__()
+        self.library = library = ctypes.CDLL(confluent_kafka.cimpl.__file__)
+        for name in ("conf_new", "new", "mock_cluster_new"):
+            getattr(library, f"rd_kafka_{name}").restype = ctypes.c_void_p
+        library.rd_kafka_mock_cluster_bootstraps.restype = ctypes.c_char_p
+        settings, error = ctypes.c_void_p(library.rd_kafka_conf_new()), ctypes.create_string_buffer(512)
+        library.rd_kafka_conf_set(settings, b"log_level", b"0", error, len(error))
+        owner = ctypes.c_void_p(library.rd_kafka_new(0, settings, error, len(error)))
+        self.cluster = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(owner, len(self.BROKERS)))
+        hosts = library.rd_kafka_mock_cluster_bootstraps(self.cluster).decode()
+        self.ports = [int(host.split(":")[1]) for host in hosts.split(",")]
+        self.use(hosts)
+
+    def control(self, name, *arguments):
+        return getattr(self.library, f"rd_kafka_mock_{name}")(self.cluster, *arguments)
+
+    def start(self):
+        for broker in self.BROKERS:
+            self.control("broker_set_up", broker)
+
+    def stop(self, how=None):
+        """Closes all connections and refuses new ones."""
+        for broker in self.BROKERS:
+            self.control("broker_set_down", broker)
+
+    def create_topic(self, topic):
+        self.control("topic_create", topic.encode(), self.partitions, len(self.BROKERS))
+
+    def delete_topic(self, topic):
+        self.control("topic_delete", topic.encode())
+
+    def advertise(self, ports):
+        for broker, port in zip(self.BROKERS, ports, strict=True):
+            self.control("broker_set_host_port", broker, HOST.encode(), port)
+
+    @contextmanager
+    def tls(self):
+        """The mock has no TLS, so each broker advertises a proxy that has."""
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self.ca)
+        context.load_cert_chain(self.certificate, self.key)
+        context.verify_mode = ssl.CERT_REQUIRED
+        with tls_proxies(context, self.ports) as ports:
+            self.advertise(ports)
+            try:
+                yield f"kafkas://{HOST}:{ports[0]}"
+            finally:
+                self.advertise(self.ports)
+
+
+@contextmanager
+def tls_proxies(context, targets):
+    """Yields a port for each target port."""
+    ports, is_ready, is_done = free_ports(len(targets)), threading.Event(), threading.Event()
+
+    async def copy(reader, writer):
+        with suppress(OSError):
+            while data := await reader.read(1 << 16):
+                writer.write(data)
+                await writer.drain()
+        writer.close()
+
+    async def forward(reader, writer):
+        target = targets[ports.index(writer.get_extra_info("sockname")[1])]
+        with suppress(asyncio.CancelledError):
+            target_reader, target_writer = await asyncio.open_connection(HOST, target)
+            await asyncio.gather(copy(reader, target_writer), copy(target_reader, writer))
+
+    async def serve():
+        servers = [await asyncio.start_server(forward, HOST, port, ssl=context) for port in ports]
+        is_ready.set()
+        await asyncio.to_thread(is_done.wait)
+        for server in servers:
+            server.close()
+
+    threading.Thread(target=asyncio.run, args=(serve(),), daemon=True).start()
+    try:
+        wait_for("the proxies", is_ready.is_set)
+        yield ports
+    finally:
+        is_done.set()
