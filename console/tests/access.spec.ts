@@ -49,7 +49,14 @@ test('a token is created, limited to its namespace, and revoked', async ({ page,
     'Tasks',
     'Runs',
     'Queues',
+    'Events',
     'Access',
+  ]);
+  await link(other, 'Events').click();
+  await expect(other.getByRole('navigation', { name: 'Sections' }).getByRole('link')).toHaveText([
+    'Recent',
+    'Sources',
+    'Hooks',
   ]);
 
   await button(page, 'Revoke').click();

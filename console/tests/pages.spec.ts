@@ -1,10 +1,8 @@
 // Properties of every page: accessibility, the viewer's role, and hostile text.
 import { expect, expectAccessible, test } from './support/fixtures';
+import { HOSTILE, LONG, SHOWN } from './support/hostile';
 import { QUEUE, type Namespace } from './support/namespace';
 
-const HOSTILE = `<script>alert(1)</script><img src=x onerror=alert(2)>\u202egnp.exe`;
-const SHOWN = `<script>alert(1)</script><img src=x onerror=alert(2)>\\u202egnp.exe`;
-const LONG = 'x'.repeat(10_000);
 const NAME = `a/b.${'c'.repeat(190)}`;
 const ACTIONS =
   /^(New|Trigger|Pause|Resume|Delete|Save|Create|Roll back|Cancel|Retry|Change|Approve|Reject|Replay|Purge|Drain|Make|Edit|Revoke)\b/;
@@ -94,6 +92,10 @@ test('empty pages say how to begin', async ({ page, open }) => {
     tasks: 'Create the first task',
     runs: 'No runs yet',
     queues: 'No queues yet',
+    events: 'campanile event send',
+    'events?tab=sources': 'campanile source put',
+    'events?tab=hooks': 'campanile hook put',
+    'events?tab=brokers': 'campanile broker put',
   })) {
     await open(path);
     await expect(page.getByRole('main')).toContainText(text);

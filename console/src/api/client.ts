@@ -21,7 +21,7 @@ export class ApiError extends Error {
 }
 
 /** The console is served at `console/`, next to `v1/`, under whatever prefix. */
-const API_ROOT = new URL('..', location.href).href.replace(/\/$/, '');
+export const API_ROOT = new URL('..', location.href).href.replace(/\/$/, '');
 
 /** Responses that `JSON.parse` would read with less precision, by their text. */
 const longNumbers = new WeakMap<Response, string>();

@@ -16,7 +16,25 @@ export function describeTarget(target: Schemas['Target']): string {
   if ('queue' in target) return `Queue ${target.queue.name}`;
   if ('exec' in target) return `Command ${target.exec.argv.join(' ')}`;
   if ('handler' in target) return `Handler ${target.handler.name}`;
+  if ('publish' in target) return `Topic ${target.publish.topic} of ${target.publish.broker}`;
   return `Workflow of ${Object.keys(target.workflow.steps).length} steps`;
+}
+
+export function describeTrigger({ event, ...rest }: Schemas['Trigger']): string {
+  // A definition that is being edited may have the other fields inside `event`.
+  const { type, source, if: condition, debounce, delay, unless } = { ...event, ...rest };
+  const clauses = [
+    `on ${type}${source ? ` from ${source}` : ''}${condition ? ` if ${condition.trim()}` : ''}`,
+    debounce && `debounced for ${debounce.wait}`,
+    delay && `after ${delay}`,
+    unless && `unless ${unless.type} follows`,
+  ];
+  return clauses.filter(Boolean).join(', ');
+}
+
+/** Says when a task fires. The node puts the schedules into words. Empty if the task fires only on request. */
+export function describeFiring(schedules?: string[], triggers?: Schemas['Trigger'][]): string {
+  return [...(schedules ?? []), ...(triggers ?? []).map(describeTrigger)].join('; ');
 }
 
 /** Returns whether a definition's own target is a command, which only the `exec` permission may write. */

@@ -16,6 +16,38 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/brokers": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_brokers"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/brokers/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_broker"];
+put: operations["put_broker"];
+post?: never;
+delete: operations["delete_broker"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/cluster": {
 parameters: {
 query?: never;
@@ -224,6 +256,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/cloudevents": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_events"];
+put?: never;
+post: operations["send_events"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/completions": {
 parameters: {
 query?: never;
@@ -267,6 +315,38 @@ get: operations["forecast"];
 put?: never;
 post?: never;
 delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/hooks": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_hooks"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/hooks/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_hook"];
+put: operations["put_hook"];
+post?: never;
+delete: operations["delete_hook"];
 options?: never;
 head?: never;
 patch?: never;
@@ -651,6 +731,38 @@ get?: never;
 put: operations["put_secret"];
 post?: never;
 delete: operations["delete_secret"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/sources": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_sources"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/sources/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_source"];
+put: operations["put_source"];
+post?: never;
+delete: operations["delete_source"];
 options?: never;
 head?: never;
 patch?: never;
@@ -1204,6 +1316,58 @@ state: components["schemas"]["Holding"];
 Broadcast: {
 labels?: components["schemas"]["BTreeMap"];
 };
+/** @enum {string} */
+BrokerKind: "nats" | "kafka" | "amqp" | "mqtt";
+BrokerSpec: {
+kind: components["schemas"]["BrokerKind"];
+labels?: components["schemas"]["BTreeMap"];
+namespaces?: string[];
+/** Secret */
+password?: string | {
+secret: string;
+} | null;
+sasl?: null | components["schemas"]["SaslMechanism"];
+secrets_from?: string | null;
+tls?: null | components["schemas"]["BrokerTls"];
+/** Secret */
+token?: string | {
+secret: string;
+} | null;
+url: string;
+username?: string | null;
+};
+BrokerTls: {
+/** @default null */
+ca?: string | null;
+/** @default null */
+certificate?: string | null;
+/**
+* Secret
+* @default null
+*/
+key?: string | {
+secret: string;
+} | null;
+};
+BrokerView: {
+kind: components["schemas"]["BrokerKind"];
+labels?: components["schemas"]["BTreeMap"];
+namespaces?: string[];
+/** Secret */
+password?: string | {
+secret: string;
+} | null;
+sasl?: null | components["schemas"]["SaslMechanism"];
+secrets_from?: string | null;
+tls?: null | components["schemas"]["BrokerTls"];
+/** Secret */
+token?: string | {
+secret: string;
+} | null;
+url: string;
+username?: string | null;
+name: string;
+};
 /**
 * @example {
 *       "weekdays": [
@@ -1295,6 +1459,7 @@ ClaimedRun: {
 /** Format: int64 */
 attempt: number;
 checkpoint?: null | components["schemas"]["Json"];
+event?: null | components["schemas"]["CloudEvent"];
 expires_in: components["schemas"]["Millis"];
 occurrence: components["schemas"]["OccurrenceId"];
 part?: null | components["schemas"]["Part"];
@@ -1307,6 +1472,27 @@ token: components["schemas"]["Token"];
 traceparent?: string | null;
 tracestate?: string | null;
 workflow?: null | components["schemas"]["StepContext"];
+};
+CloudEvent: {
+data?: components["schemas"]["Json"];
+data_base64?: string;
+datacontenttype?: string;
+id: string;
+source: string;
+/** @example 1.0 */
+specversion: string;
+subject?: string;
+time?: string;
+type: string;
+} & {
+[key: string]: unknown;
+};
+CloudEventPage: {
+inbox: components["schemas"]["InboxView"];
+items: components["schemas"]["CloudEvent"][];
+/** Format: int64 */
+next: number;
+next_page_token?: string | null;
 };
 ClusterView: {
 /** Format: int64 */
@@ -1388,6 +1574,10 @@ code?: string | null;
 replayed_as?: null | components["schemas"]["RunId"];
 run: components["schemas"]["RunId"];
 };
+Debounce: {
+key?: string | null;
+wait: components["schemas"]["Millis"];
+};
 Dedup: {
 key: string;
 mode?: components["schemas"]["DedupMode"];
@@ -1419,8 +1609,32 @@ state: components["schemas"]["RunState"];
 status?: number | null;
 task: string;
 };
+EventFilter: {
+if?: string | null;
+source?: string | null;
+type: string;
+};
+/** @enum {string} */
+EventFormat: "payload" | "cloudevents";
 /** @example 1234-0 */
 EventId: string;
+EventResult: {
+code?: string | null;
+detail?: string | null;
+duplicate: boolean;
+field?: string | null;
+id?: string | null;
+/** Format: int64 */
+matched: number;
+};
+EventResults: {
+results: components["schemas"]["EventResult"][];
+};
+EventWait: {
+key?: string | null;
+match?: string | null;
+type: string;
+};
 ExecLimits: {
 /** @default null */
 cpu?: null | components["schemas"]["Millis"];
@@ -1502,11 +1716,25 @@ token: components["schemas"]["Token"];
 };
 /** @enum {string} */
 Holding: "ok" | "cancel" | "lost" | "refused";
+HookSpec: {
+labels?: components["schemas"]["BTreeMap"];
+scheme?: components["schemas"]["SignatureScheme"];
+secret: string;
+type: string;
+};
+HookView: {
+labels?: components["schemas"]["BTreeMap"];
+scheme?: components["schemas"]["SignatureScheme"];
+secret: string;
+type: string;
+name: string;
+};
 /** @enum {string} */
 HttpMethod: "POST" | "GET" | "PUT" | "PATCH" | "DELETE";
 HttpTarget: {
 capture?: boolean;
 follow_redirects?: boolean;
+format?: components["schemas"]["EventFormat"];
 headers?: {
 [key: string]: string | {
 secret: string;
@@ -1520,6 +1748,16 @@ secret: string;
 } | null;
 url: string;
 };
+InboxView: {
+/** Format: int64 */
+backlog: number;
+/** Format: int64 */
+dropped: number;
+/** Format: int64 */
+pending: number;
+/** Format: int64 */
+stored: number;
+};
 Join: ("all" | "strict" | "always") | number;
 Json: unknown;
 /** @enum {string} */
@@ -1528,6 +1766,8 @@ LedgerLineView: {
 backfill?: boolean;
 /** Format: int64 */
 count: number;
+detail?: string | null;
+event?: null | components["schemas"]["CloudEvent"];
 kind: components["schemas"]["Kind"];
 last: components["schemas"]["Timestamp"];
 occurrence_id?: null | components["schemas"]["OccurrenceId"];
@@ -1637,7 +1877,7 @@ OccurrenceId: string;
 /** @enum {string} */
 OnFinish: "keep" | "delete";
 /** @enum {string} */
-OriginView: "schedule" | "manual";
+OriginView: "schedule" | "manual" | "event";
 Outage: {
 from: components["schemas"]["Timestamp"];
 until: components["schemas"]["Timestamp"];
@@ -1648,8 +1888,16 @@ Page_BackfillView: {
 items: components["schemas"]["BackfillView"][];
 next_page_token?: string | null;
 };
+Page_BrokerView: {
+items: components["schemas"]["BrokerView"][];
+next_page_token?: string | null;
+};
 Page_CalendarView: {
 items: components["schemas"]["CalendarView"][];
+next_page_token?: string | null;
+};
+Page_HookView: {
+items: components["schemas"]["HookView"][];
 next_page_token?: string | null;
 };
 Page_NodeLoad: {
@@ -1682,6 +1930,10 @@ next_page_token?: string | null;
 };
 Page_SecretView: {
 items: components["schemas"]["SecretView"][];
+next_page_token?: string | null;
+};
+Page_SourceView: {
+items: components["schemas"]["SourceView"][];
 next_page_token?: string | null;
 };
 Page_StepView: {
@@ -1748,6 +2000,12 @@ type: string;
 } & {
 [key: string]: unknown;
 };
+PublishTarget: {
+broker: string;
+exchange?: string | null;
+format?: components["schemas"]["EventFormat"];
+topic: string;
+};
 PutNamespace: {
 /** @default null */
 networks?: null | components["schemas"]["NetworkRules"];
@@ -1804,6 +2062,13 @@ waiting: number;
 weak_after?: null | components["schemas"]["Millis"];
 };
 Quota: {
+/** @default null */
+event_window?: null | components["schemas"]["Millis"];
+/**
+* Format: int64
+* @default null
+*/
+events?: number | null;
 /**
 * Format: int64
 * @default null
@@ -1814,6 +2079,11 @@ live_runs?: number | null;
 * @default null
 */
 payload_bytes?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+pending_events?: number | null;
 /**
 * Format: int64
 * @default null
@@ -1839,7 +2109,7 @@ rate: components["schemas"]["Rate"];
 /** @example 0.2 */
 Ratio: number;
 /** @enum {string} */
-Reason: "overlap" | "buffer_full" | "beyond_window" | "policy_skip" | "coalesced" | "paused" | "deduplicated" | "not_started" | "replaced" | "calendar";
+Reason: "overlap" | "buffer_full" | "beyond_window" | "policy_skip" | "coalesced" | "paused" | "deduplicated" | "not_started" | "replaced" | "calendar" | "debounced" | "withdrawn" | "filter_error" | "chain_too_deep" | "rejected";
 RecentRun: {
 id: components["schemas"]["RunId"];
 scheduled_at: components["schemas"]["Timestamp"];
@@ -1849,6 +2119,12 @@ RefusedQueue: {
 code: string;
 detail: string;
 queue: string;
+};
+RejectedMessage: {
+at: components["schemas"]["Timestamp"];
+code: string;
+detail: string;
+id: string;
 };
 ResultsView: {
 /** Format: int64 */
@@ -1964,6 +2240,7 @@ cancelled_by?: null | components["schemas"]["Timestamp"];
 caused_by?: null | components["schemas"]["RunId"];
 due_at: components["schemas"]["Timestamp"];
 ending?: null | components["schemas"]["RunState"];
+event?: null | components["schemas"]["CloudEvent"];
 fencing_token: components["schemas"]["Token"];
 finished_at?: null | components["schemas"]["Timestamp"];
 fired_at: components["schemas"]["Timestamp"];
@@ -1996,6 +2273,8 @@ version: number;
 worker?: string | null;
 workflow?: null | components["schemas"]["StepContext"];
 };
+/** @enum {string} */
+SaslMechanism: "plain" | "scram-sha-256" | "scram-sha-512";
 Schedule: {
 at: components["schemas"]["Timestamp"];
 } | {
@@ -2047,9 +2326,56 @@ SignalRequest: {
 /** @default null */
 output?: null | components["schemas"]["Json"];
 };
+/** @enum {string} */
+SignatureScheme: "standard_webhooks" | "github";
+SourcePartition: {
+/** Format: int64 */
+id: number;
+/** Format: int64 */
+lag: number;
+/** Format: int64 */
+next: number;
+};
+SourceSpec: {
+broker: string;
+content_type?: string | null;
+labels?: components["schemas"]["BTreeMap"];
+paused?: boolean;
+start?: components["schemas"]["SourceStart"];
+topic: string;
+type?: string | null;
+};
+/** @enum {string} */
+SourceStart: "earliest" | "latest";
+/** @enum {string} */
+SourceState: "starting" | "reading" | "failing" | "paused";
+SourceView: {
+broker: string;
+content_type?: string | null;
+labels?: components["schemas"]["BTreeMap"];
+paused?: boolean;
+start?: components["schemas"]["SourceStart"];
+topic: string;
+type?: string | null;
+/** Format: int64 */
+accepted: number;
+/** Format: int64 */
+duplicates: number;
+error?: string | null;
+failing_since?: null | components["schemas"]["Timestamp"];
+name: string;
+node: components["schemas"]["NodeId"];
+partitions: components["schemas"]["SourcePartition"][];
+/** Format: int64 */
+rejected: number;
+rejects: components["schemas"]["RejectedMessage"][];
+state: components["schemas"]["SourceState"];
+};
 Step: {
 /** @default null */
 concurrency?: null | components["schemas"]["Concurrency"];
+/** @default null */
+event?: null | components["schemas"]["EventWait"];
 /** @default null */
 for_each?: null | components["schemas"]["ForEach"];
 /** @default null */
@@ -2155,9 +2481,17 @@ buffer_full: number;
 /** Format: int64 */
 calendar?: number;
 /** Format: int64 */
+chain_too_deep?: number;
+/** Format: int64 */
 coalesced: number;
 /** Format: int64 */
+debounced?: number;
+/** Format: int64 */
 deduplicated?: number;
+/** Format: int64 */
+events?: number;
+/** Format: int64 */
+filter_error?: number;
 /** Format: int64 */
 fired: number;
 /** Format: int64 */
@@ -2169,7 +2503,11 @@ paused: number;
 /** Format: int64 */
 policy_skip: number;
 /** Format: int64 */
+rejected?: number;
+/** Format: int64 */
 triggered: number;
+/** Format: int64 */
+withdrawn?: number;
 };
 Target: {
 http: components["schemas"]["HttpTarget"];
@@ -2181,6 +2519,8 @@ exec: components["schemas"]["ExecTarget"];
 handler: components["schemas"]["HandlerTarget"];
 } | {
 workflow: components["schemas"]["Workflow"];
+} | {
+publish: components["schemas"]["PublishTarget"];
 };
 /** @example t81923 */
 TaskId: string;
@@ -2249,6 +2589,7 @@ success_ratio?: null | components["schemas"]["Ratio"];
 target: components["schemas"]["Target"];
 /** @example 30s */
 timeout?: components["schemas"]["Millis"];
+triggers?: components["schemas"]["Trigger"][];
 };
 /** @enum {string} */
 TaskStatus: "active" | "paused" | "finished" | "deleted";
@@ -2296,6 +2637,7 @@ success_ratio?: null | components["schemas"]["Ratio"];
 target: components["schemas"]["Target"];
 /** @example 30s */
 timeout?: components["schemas"]["Millis"];
+triggers?: components["schemas"]["Trigger"][];
 created_at: components["schemas"]["Timestamp"];
 decided_until?: null | components["schemas"]["Timestamp"];
 id: components["schemas"]["TaskId"];
@@ -2358,6 +2700,12 @@ used_at?: null | components["schemas"]["Timestamp"];
 };
 TransferLeader: {
 to: components["schemas"]["NodeId"];
+};
+Trigger: {
+debounce?: null | components["schemas"]["Debounce"];
+delay?: null | components["schemas"]["Millis"];
+event: components["schemas"]["EventFilter"];
+unless?: null | components["schemas"]["EventWait"];
 };
 TriggerRequest: {
 /** @default null */
@@ -2444,6 +2792,7 @@ success_ratio?: null | components["schemas"]["Ratio"];
 target: components["schemas"]["Target"];
 /** @example 30s */
 timeout?: components["schemas"]["Millis"];
+triggers?: components["schemas"]["Trigger"][];
 };
 Warning: {
 code: string;
@@ -2495,6 +2844,10 @@ steps: {
 [key: string]: components["schemas"]["Step"];
 };
 };
+Written: {
+change: components["schemas"]["Change"];
+name: string;
+};
 /**
 * @example {
 *       "weekdays": [
@@ -2525,6 +2878,51 @@ windows?: components["schemas"]["TimeWindow"][];
 name?: unknown;
 version?: unknown;
 updated_at?: unknown;
+};
+HookSpecSentBack: {
+labels?: components["schemas"]["BTreeMap"];
+scheme?: components["schemas"]["SignatureScheme"];
+secret: string;
+type: string;
+name?: unknown;
+};
+BrokerSpecSentBack: {
+kind: components["schemas"]["BrokerKind"];
+labels?: components["schemas"]["BTreeMap"];
+namespaces?: string[];
+/** Secret */
+password?: string | {
+secret: string;
+} | null;
+sasl?: null | components["schemas"]["SaslMechanism"];
+secrets_from?: string | null;
+tls?: null | components["schemas"]["BrokerTls"];
+/** Secret */
+token?: string | {
+secret: string;
+} | null;
+url: string;
+username?: string | null;
+name?: unknown;
+};
+SourceSpecSentBack: {
+broker: string;
+content_type?: string | null;
+labels?: components["schemas"]["BTreeMap"];
+paused?: boolean;
+start?: components["schemas"]["SourceStart"];
+topic: string;
+type?: string | null;
+name?: unknown;
+state?: unknown;
+node?: unknown;
+partitions?: unknown;
+accepted?: unknown;
+duplicates?: unknown;
+rejected?: unknown;
+rejects?: unknown;
+error?: unknown;
+failing_since?: unknown;
 };
 /**
 * @example {
@@ -2591,6 +2989,7 @@ success_ratio?: null | components["schemas"]["Ratio"];
 target: components["schemas"]["Target"];
 /** @example 30s */
 timeout?: components["schemas"]["Millis"];
+triggers?: components["schemas"]["Trigger"][];
 id?: unknown;
 namespace?: unknown;
 name?: string;
@@ -2695,6 +3094,154 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["AuditPage"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_brokers: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_BrokerView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_broker: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["BrokerView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_broker: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["BrokerSpecSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_broker: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
 };
 };
 default: {
@@ -3298,6 +3845,92 @@ content: {
 };
 };
 };
+list_events: {
+parameters: {
+query?: {
+type?: string;
+source?: string;
+from?: number;
+wait?: string;
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["CloudEventPage"];
+};
+};
+410: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+send_events: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/cloudevents+json": components["schemas"]["CloudEvent"];
+"application/cloudevents-batch+json": components["schemas"]["CloudEvent"][];
+};
+};
+responses: {
+202: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["EventResults"];
+};
+};
+429: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
 complete: {
 parameters: {
 query?: never;
@@ -3394,6 +4027,151 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["Forecast"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_hooks: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_HookView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_hook: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["HookView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_hook: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["HookSpecSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_hook: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
 };
 };
 default: {
@@ -4447,6 +5225,151 @@ content: {
 };
 };
 delete_secret: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_sources: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_SourceView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_source: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["SourceView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_source: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["SourceSpecSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_source: {
 parameters: {
 query?: never;
 header?: never;

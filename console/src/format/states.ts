@@ -3,13 +3,13 @@ import type { Schemas } from '../api/client';
 export type Tone = 'good' | 'bad' | 'warning' | 'active' | 'neutral';
 
 const STATES_BY_TONE: Record<Exclude<Tone, 'neutral'>, string[]> = {
-  good: ['succeeded', 'active', 'alive', 'up'],
+  good: ['succeeded', 'active', 'alive', 'up', 'reading'],
   bad: ['failed', 'timed_out', 'lost', 'down', 'failing'],
   warning: ['missed', 'retrying', 'paused', 'weak', 'blocked', 'outcome_unknown', 'draining'],
   active: ['running', 'leader'],
 };
 
-/** Returns the tone of a state of a task, run, step, attempt, worker or node. */
+/** Returns the tone of a state of a task, run, step, attempt, worker, source or node. */
 export function toneOf(state: string): Tone {
   const match = Object.entries(STATES_BY_TONE).find(([, states]) => states.includes(state));
   return (match?.[0] as Tone | undefined) ?? 'neutral';

@@ -54,6 +54,8 @@ export class Cluster {
       return `[${role}]\nhash = "${createHash('sha256').update(secret).digest('hex')}"\ngrants = [{ role = "${role}" }]\n`;
     });
     writeFileSync(join(this.#directory, 'tokens.toml'), entries.join('\n'), { mode: 0o600 });
+    const keys = `active = "k1"\n[keys]\nk1 = "${randomBytes(32).toString('base64')}"\n`;
+    writeFileSync(join(this.#directory, 'secrets.toml'), keys, { mode: 0o600 });
     await this.startAll();
   }
 
@@ -69,6 +71,7 @@ export class Cluster {
         peer: peer(id),
         cluster: this.ids.map((other) => `${other}=${peer(other)}`).join(),
         tokens: join(this.#directory, 'tokens.toml'),
+        'secret-keys': join(this.#directory, 'secrets.toml'),
         'exec-allow': '/bin/*,/usr/bin/*',
         'exec-shell': true,
       };

@@ -1,4 +1,6 @@
 // A test's own namespace, filled through the API. The test itself plays the worker.
+import { randomUUID } from 'node:crypto';
+
 import { expect } from '@playwright/test';
 
 import type { Cluster, Schemas } from './cluster';
@@ -34,6 +36,18 @@ export class Namespace {
 
   async trigger(name: string): Promise<string> {
     return (await this.send<Schemas['Triggered']>('POST', `tasks/${encodeURIComponent(name)}/trigger`)).run;
+  }
+
+  /** Sends an event, with a new id unless `more` has one. */
+  async emit(type: string, data?: unknown, more: object = {}): Promise<void> {
+    await this.send('POST', 'cloudevents', {
+      specversion: '1.0',
+      type,
+      source: '/shop',
+      id: randomUUID(),
+      data,
+      ...more,
+    });
   }
 
   /** Claims the next run of the queue, and ends it. */

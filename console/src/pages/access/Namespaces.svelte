@@ -18,6 +18,12 @@
     ['webhooks_in_flight', 'Webhooks in flight'],
     ['payload_bytes', 'Payload bytes'],
   ] as const;
+  /** These apply even if they are not set. Each has its default. */
+  const EVENT_QUOTAS = [
+    ['events', 'Stored events', 10_000_000],
+    ['pending_events', 'Pending events', 1_000_000],
+  ] as const;
+  const EVENT_WINDOW = '1h';
 
   const namespaces = new Live(() => call(api.GET('/v1/namespaces')));
   let form = $state<{ isNew: boolean; ns: string; quota: Schemas['Quota'] }>();
@@ -26,7 +32,7 @@
   async function save({ isNew, ns, quota }: NonNullable<typeof form>): Promise<string> {
     if (isNew && namespaces.value?.items.some(({ name }) => name === ns))
       throw new Error(`The namespace ${ns} exists.`);
-    const limits = Object.fromEntries(Object.entries(quota).filter(([, limit]) => typeof limit === 'number'));
+    const limits = Object.fromEntries(Object.entries(quota).filter(([, limit]) => limit || limit === 0));
     await call(api.PUT('/v1/namespaces/{ns}', { params: { path: { ns } }, body: { quota: limits } }));
     return isNew ? `Created ${ns}.` : `Saved the quotas of ${ns}.`;
   }
@@ -59,7 +65,7 @@
                   class={['number', { 'wide-only': index > 1 }]}
                 >
                   {title}
-                </th>{/each}<td></td>
+                </th>{/each}<th class="number wide-only">Events</th><td></td>
             </tr>
           </thead>
           <tbody>
@@ -75,6 +81,13 @@
                   {const limit = $derived(quota?.[key])}
                   <td class="number muted wide-only">{typeof limit === 'number' ? `at most ${count(limit)}` : '–'}</td>
                 {/each}
+                <td class="number muted wide-only">
+                  {#if typeof quota?.events === 'number'}<div>at most {count(quota.events)} stored</div>{/if}
+                  {#if typeof quota?.pending_events === 'number'}<div>
+                      at most {count(quota.pending_events)} pending
+                    </div>{/if}
+                  kept for {quota?.event_window ?? EVENT_WINDOW}
+                </td>
                 <td class="number">
                   {#if session.may('namespaces') && state === 'active'}
                     {#if name !== 'default'}<button class="small danger" onclick={() => (deleting = name)}>
@@ -120,6 +133,14 @@
           <span>{title}</span><input type="number" min="0" placeholder="no limit" bind:value={form.quota[key]} />
         </label>
       {/each}
+      {#each EVENT_QUOTAS as [key, title, fallback] (key)}
+        <label class="field grow">
+          <span>{title}</span><input type="number" min="0" placeholder={count(fallback)} bind:value={form.quota[key]} />
+        </label>
+      {/each}
+      <label class="field grow">
+        <span>Event window</span><input placeholder={EVENT_WINDOW} bind:value={form.quota.event_window} />
+      </label>
     </div>
   </Dialog>
 {:else if deleting}

@@ -11,14 +11,21 @@
   import { route } from '../../state/route.svelte';
   import { SHOWN, type Failing, type Stuck } from './problems';
 
-  type Props = { failing: Failing[]; late?: Schemas['TaskView'][]; stuck?: Stuck[]; nodes?: Schemas['NodeView'][] };
-  let { failing, late = [], stuck = [], nodes = [] }: Props = $props();
+  type Props = {
+    failing: Failing[];
+    late?: Schemas['TaskView'][];
+    stuck?: Stuck[];
+    nodes?: Schemas['NodeView'][];
+    sources: Schemas['SourceView'][];
+  };
+  let { failing, late = [], stuck = [], nodes = [], sources }: Props = $props();
 
   type Problem = {
     kind: string;
     tone: Tone;
     name: string;
     page: string[];
+    query?: Record<string, string>;
     cause: string;
     at?: string | null;
     runs?: Schemas['RecentRun'][];
@@ -34,6 +41,15 @@
         page: ['cluster'],
         cause: 'It delivers no runs.',
       })),
+    ...sources.slice(0, SHOWN).map(({ name, error, failing_since }): Problem => ({
+      kind: 'failing',
+      tone: 'bad',
+      name: `Source ${name}`,
+      page: ['events'],
+      query: { tab: 'sources', search: name },
+      cause: error ?? 'It reads nothing.',
+      at: failing_since,
+    })),
     ...failing.slice(0, SHOWN).map(({ name, status, error }): Problem => ({
       kind: 'failing',
       tone: 'bad',
@@ -65,10 +81,10 @@
 {#if problems.length}
   <Card title="Needs attention">
     <ul>
-      {#each problems as { kind, tone, name, page, cause, at, runs } (`${kind} ${name} ${page.join()}`)}
+      {#each problems as { kind, tone, name, page, query, cause, at, runs } (`${kind} ${name} ${page.join()}`)}
         <li>
           <span><Badge state={kind} {tone} /></span>
-          <a class="strong" href={route.to(page)}><Text value={name} clip={28} /></a>
+          <a class="strong" href={route.to(page, query)}><Text value={name} clip={28} /></a>
           <span class="muted cause"><Text value={cause} /></span>
           <span class="wide-only">
             {#if runs}<RunStrip {runs} />{/if}

@@ -37,8 +37,10 @@
     () => call(api.GET('/v1/namespaces/{ns}/queues', { params: { path, query: { include: 'age' } } })),
     5000,
   );
+  const sources = new Live(() => call(api.GET('/v1/namespaces/{ns}/sources', { params: { path } })), 5000);
   const cluster = new Live(async () => (mayObserve ? call(api.GET('/v1/cluster')) : undefined));
 
+  const failingSources = $derived(sources.value?.items.filter(({ state }) => state === 'failing') ?? []);
   const failed = $derived(
     counts.value?.items.reduce((sum, minute) => sum + minute.failed + minute.timed_out + minute.missed, 0),
   );
@@ -90,16 +92,16 @@
       />
       <Stat label="Tasks" hint="in this namespace" value={tasks} href={route.to(['tasks'])} />
     </div>
-    {#if tasks === 0}
-      <Card title="Get started" hideTitle><FirstTask /></Card>
-    {:else if failing.value}
+    {#if failing.value && (tasks || failingSources.length)}
       <Attention
         failing={failing.value.items}
         late={late.value?.items}
         stuck={stuck.value?.items}
         nodes={cluster.value?.nodes}
+        sources={failingSources}
       />
     {/if}
+    {#if tasks === 0}<Card title="Get started" hideTitle><FirstTask /></Card>{/if}
     <Activity {counts} {since} />
     <div class="columns">
       <Upcoming />

@@ -11,6 +11,7 @@
   import { explanation } from '../../format/time';
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
+  import Attributes from '../events/Attributes.svelte';
   import Workflow from '../workflow/Workflow.svelte';
   import Attempts from './Attempts.svelte';
   import CommandOutput from './CommandOutput.svelte';
@@ -54,6 +55,7 @@
       <p class="notice error" data-tone="bad"><Text value={error} /></p>
     {/if}
     <RunFacts {run} />
+    {#if run.event}<Card title="Event"><Attributes event={run.event} /></Card>{/if}
     {#if run.steps}
       <Workflow {path} {run} />
     {:else if run.parts}

@@ -9,6 +9,8 @@
 
   let { run }: { run: Schemas['RunView'] } = $props();
 
+  const ORIGINS = { schedule: 'Scheduled', manual: 'Triggered', event: 'Triggered by an event' };
+
   const related = $derived(
     Object.entries({
       'Retry of': [run.retry_of],
@@ -23,7 +25,7 @@
 <Card title="Summary" hideTitle>
   <dl class="facts">
     <div>
-      <dt>{run.backfill ? 'Backfill of' : run.origin === 'manual' ? 'Triggered' : 'Scheduled'}</dt>
+      <dt>{run.backfill ? 'Backfill of' : ORIGINS[run.origin]}</dt>
       <dd><Time at={run.scheduled_at} /></dd>
     </div>
     {#if run.origin === 'schedule'}

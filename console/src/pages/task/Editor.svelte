@@ -3,7 +3,7 @@
   import { untrack } from 'svelte';
 
   import { api, ApiError, call, type Schemas } from '../../api/client';
-  import { runsCommand } from '../../api/definition';
+  import { describeFiring, runsCommand } from '../../api/definition';
   import Card from '../../components/Card.svelte';
   import Code from '../../components/Code.svelte';
   import Text from '../../components/Text.svelte';
@@ -124,8 +124,9 @@
         {#if checked?.error}
           <p class="notice error" data-tone="bad"><Text value={checked.error} /></p>
         {:else if checked?.preview}
+          {const firing = $derived(describeFiring(checked.preview.schedules, checked.body?.triggers))}
           <p class="strong">
-            <Text value={checked.preview.schedules?.join('; ') ?? 'No schedule: it runs when triggered.'} />
+            <Text value={firing || 'No schedule: it runs when triggered.'} />
           </p>
         {/if}
       </div>

@@ -2,7 +2,7 @@
   import { Pause, Play, Zap } from 'lucide';
 
   import { api, call } from '../../api/client';
-  import { definitionOf, describeTarget } from '../../api/definition';
+  import { definitionOf, describeTarget, describeTrigger } from '../../api/definition';
   import Card from '../../components/Card.svelte';
   import Dialog from '../../components/Dialog.svelte';
   import Icon from '../../components/Icon.svelte';
@@ -84,7 +84,9 @@
       <dl class="facts">
         <div>
           <dt>Schedule</dt>
-          <dd><Text value={task.status?.schedules?.join('; ') ?? 'when triggered'} /></dd>
+          <dd>
+            <Text value={task.status?.schedules?.join('; ') ?? (task.triggers?.length ? 'none' : 'when triggered')} />
+          </dd>
         </div>
         <div>
           <dt>Target</dt>
@@ -112,6 +114,18 @@
           <dt>Version</dt>
           <dd>{task.version}, written <Time at={task.updated_at} /></dd>
         </div>
+        {#if task.triggers?.length}
+          <div class="whole">
+            <dt>Triggers</dt>
+            {#each task.triggers as trigger, index (index)}
+              <dd>
+                <a href={route.to(['events'], { type: trigger.event.type })}>
+                  <Text value={describeTrigger(trigger)} />
+                </a>
+              </dd>
+            {/each}
+          </div>
+        {/if}
       </dl>
     </Card>
     <Tabs tabs={['timeline', 'runs', 'definition', 'versions', 'backfills']} />
@@ -124,7 +138,7 @@
     {:else if route.get('tab') === 'backfills'}
       <Backfills {path} />
     {:else}
-      <Timeline {path} {isPaused} />
+      <Timeline {path} {isPaused} hasTriggers={!!task.triggers?.length} />
     {/if}
 
     {#if dialog === 'trigger'}

@@ -6,15 +6,16 @@
   import Empty from '../../components/Empty.svelte';
   import Loaded from '../../components/Loaded.svelte';
   import More, { rowCount } from '../../components/More.svelte';
+  import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
-  import { toneOf } from '../../format/states';
+  import { toneOf, type Tone } from '../../format/states';
   import { plural, sentenceCase } from '../../format/text';
   import { absoluteTime } from '../../format/time';
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
   import Durations from './Durations.svelte';
 
-  let { path, isPaused }: { path: NamePath; isPaused: boolean } = $props();
+  let { path, isPaused, hasTriggers }: { path: NamePath; isPaused: boolean; hasTriggers: boolean } = $props();
 
   const REASONS: Record<Schemas['Reason'], string> = {
     overlap: 'An earlier run had not ended.',
@@ -27,7 +28,14 @@
     not_started: 'No worker or limit let the run start in time.',
     replaced: 'A later run with the same dedup key replaced it.',
     calendar: 'A calendar excludes the time.',
+    debounced: 'A later event with the same debounce key replaced it.',
+    withdrawn: 'A later event withdrew it.',
+    filter_error: 'An expression of a trigger raised an error.',
+    chain_too_deep: "The cluster's own events had started too many runs in a row.",
+    rejected: 'A quota was full, or the data lacks a value for one of the keys of the task.',
   };
+  /** The reasons that point to a mistake, and not to a policy. */
+  const FAULTS: Schemas['Reason'][] = ['filter_error', 'chain_too_deep', 'rejected'];
 
   const ledger = new Live(() =>
     collect(rowCount(), (page) =>
@@ -44,6 +52,8 @@
   const next = $derived(isPaused ? [] : (upcoming.value?.items ?? []));
 
   const stateOf = (entry: Schemas['LedgerLineView']): string => entry.run_state ?? entry.kind;
+  const toneOfEntry = (entry: Schemas['LedgerLineView']): Tone =>
+    FAULTS.some((fault) => fault === entry.reason) ? 'warning' : toneOf(stateOf(entry));
 
   function explain({ reason, backfill, origin }: Schemas['LedgerLineView']): string {
     if (reason) return REASONS[reason];
@@ -64,7 +74,7 @@
             <a
               href={entry.run ? route.to(['runs', entry.run]) : undefined}
               tabindex="-1"
-              data-tone={toneOf(stateOf(entry))}
+              data-tone={toneOfEntry(entry)}
               class={{ hollow: !entry.run }}
               title="{sentenceCase(stateOf(entry))}, {absoluteTime(Date.parse(entry.scheduled_at))}. {explain(entry)}"
             ></a>
@@ -81,20 +91,34 @@
             {#each list.items as entry, index (index)}
               <tr>
                 <td><Time at={entry.scheduled_at} /></td>
-                <td><Badge state={stateOf(entry)} /></td>
+                <td><Badge state={stateOf(entry)} tone={toneOfEntry(entry)} /></td>
                 <td>
                   {#if entry.run}<a class="mono" href={route.to(['runs', entry.run])}>{entry.run}</a>{/if}
                 </td>
                 <td class="muted why">
                   {explain(entry)}
                   {#if entry.count > 1}{plural(entry.count, 'occurrence')}, the last <Time at={entry.last} />.{/if}
+                  {#if entry.event}
+                    <div class="detail">
+                      Event <Text value={entry.event.id} clip={24} /> of type <Text
+                        value={entry.event.type}
+                        clip={32}
+                      />
+                      from <Text value={entry.event.source} clip={24} />
+                    </div>
+                  {/if}
+                  {#if entry.detail}<div class="mono detail"><Text value={entry.detail} /></div>{/if}
                 </td>
               </tr>
             {/each}
           </tbody>
         </table>
       {:else}
-        <Empty title="No occurrences">Trigger the task, or add a schedule to its definition.</Empty>
+        <Empty title="No occurrences">
+          {hasTriggers
+            ? 'No event has matched its triggers yet.'
+            : 'Trigger the task, or add a schedule to its definition.'}
+        </Empty>
       {/if}
       <More {list} />
     {/snippet}
@@ -129,5 +153,10 @@
 
   .why {
     width: 50%;
+  }
+
+  .detail {
+    min-width: 280px;
+    overflow-wrap: anywhere;
   }
 </style>

@@ -2,6 +2,7 @@
   import { Plus } from 'lucide';
 
   import { api, call, collect, nodeTime, repeated, type Page, type Schemas } from '../../api/client';
+  import { describeFiring } from '../../api/definition';
   import type { operations } from '../../api/schema';
   import Bulk from '../../components/Bulk.svelte';
   import Card from '../../components/Card.svelte';
@@ -130,9 +131,14 @@
                 </td>
                 <td><TaskBadge {task} /></td>
                 <td class="muted wide-only">
-                  <Text value={task.status?.schedules?.join('; ') ?? 'when triggered'} clip={42} />
+                  <Text value={describeFiring(task.status?.schedules, task.triggers) || 'when triggered'} clip={42} />
                 </td>
-                <td class="next"><Time isNext at={task.state === 'active' ? task.next?.due_at : undefined} /></td>
+                <td class="next">
+                  {#if task.state === 'active' && !task.next && task.triggers?.length}<span class="muted">
+                      on an event
+                    </span>{:else}
+                    <Time isNext at={task.state === 'active' ? task.next?.due_at : undefined} />{/if}
+                </td>
                 <td class="wide-only"><RunStrip runs={task.status?.recent_runs} /></td>
               </tr>
             {/each}
