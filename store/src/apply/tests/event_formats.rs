@@ -12,7 +12,7 @@ pub(super) fn script_events() -> Machine {
         Quota { event_window: Some(Millis(5000)), events: Some(9), pending_events: Some(8), ..Quota::default() };
     m.run(Command::SetQuota { namespace: "default".into(), quota });
     let broker = json!({
-        "kind": "kafka", "url": "kafkas://bus", "username": "me", "password": {"secret": "bus"}, "sasl": "scram_sha256",
+        "kind": "kafka", "url": "kafkas://bus", "username": "me", "password": {"secret": "bus"}, "sasl": "scram-sha-256",
         "tls": {"ca": "PEM"}, "secrets_from": "default", "labels": {"team": "a"},
     });
     m.run(Command::SetBroker { name: "bus".into(), broker: Some(serde_json::from_value(broker).unwrap()) });
