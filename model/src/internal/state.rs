@@ -275,7 +275,8 @@ impl Encode for Tally {
 impl<Context> Decode<Context> for Tally {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         type Base = (u64, u64, u64, u64, u64, u64, u64, u64);
-        let (base, extra): (Base, Option<(u64, codec::Marked<[u64; 7]>, u64)>) = decode_extended(decoder)?;
+        type Extra = (u64, codec::Marked<[u64; 7]>, u64);
+        let (base, extra): (Base, Option<Extra>) = decode_extended(decoder)?;
         let (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused) = base;
         let (deduplicated, codec::Marked(level_16), not_started) = extra.unwrap_or_default();
         let [calendar, events, debounced, withdrawn, filter_error, chain_too_deep, rejected] = level_16;
