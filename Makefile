@@ -40,8 +40,9 @@ sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROF
 	CARGO_PROFILE_RELEASE_INCREMENTAL=true cargo
 run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run,test) --workspace --locked --no-fail-fast
 
-# Release builds link RocksDB statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
-release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 RUSTFLAGS="$${RUSTFLAGS:-}" cargo
+# Release builds link RocksDB and OpenSSL statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
+release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 \
+	$(if $(wildcard /usr/lib/*/libssl.a),OPENSSL_STATIC=1) RUSTFLAGS="$${RUSTFLAGS:-}" cargo
 
 .PHONY: build install demo check check-sim test test-long lint unit usage brokers openapi console console-test compat sim sim-build sim-unit stories scenarios \
 	regressions hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
@@ -73,7 +74,7 @@ test-long: compat regressions hunt
 
 # The only files with unsafe code.
 UNSAFE := bench/src/cluster/launcher.rs cli/src/allocator.rs cli/src/commands/serve.rs raft/tests/memory.rs \
-	runner/src/process/child.rs sim-tests/src/world/allocator.rs
+	connectors/src/kafka/topic_id.rs runner/src/process/child.rs sim-tests/src/world/allocator.rs
 
 lint: setup
 	cargo fmt --all --check

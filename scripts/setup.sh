@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks for the tools that RocksDB needs besides a Rust toolchain: a C++ compiler and libclang. As root, installs
-# missing ones with apt. Otherwise prints the command to run and fails. Prints nothing if all are present.
+# Checks for what RocksDB and the Kafka client need besides a Rust toolchain: a C++ compiler, libclang and OpenSSL. As
+# root, installs missing ones with apt. Otherwise prints the command to run and fails. Prints nothing if all are present.
 set -euo pipefail
 
 if ! command -v cargo >/dev/null; then
@@ -25,6 +25,7 @@ has_clang_headers() {
 packages=()
 command -v g++ >/dev/null || command -v c++ >/dev/null || packages+=(g++)
 command -v make >/dev/null || packages+=(make)
+pkg-config --exists openssl 2>/dev/null || packages+=(libssl-dev pkg-config)
 has_libclang || packages+=(libclang-dev)
 has_clang_headers || packages+=(clang)
 [ ${#packages[@]} -eq 0 ] && exit 0

@@ -28,7 +28,9 @@ const STREAM_PAUSE: Duration = Duration::from_millis(20);
 /// Sends events, in the binary, structured or batch mode of CloudEvents. A bad event of a batch is refused alone.
 #[utoipa::path(post, path = op::SEND_EVENTS.route, operation_id = op::SEND_EVENTS.name, tag = "events",
     params(("ns" = String, Path, description = "Namespace")),
-    request_body(content((CloudEvent = "application/cloudevents+json"), (Vec<CloudEvent> = "application/cloudevents-batch+json"))),
+    // The Python generator writes invalid code for a body with several media types.
+    request_body(content = Vec<CloudEvent>, content_type = "application/cloudevents-batch+json",
+        description = "A batch. A single event is also accepted, as `application/cloudevents+json` or with `ce-` headers"),
     responses((status = 202, body = EventResults),
         (status = 429, description = "A quota is full, and no event was accepted", body = Problem)))]
 pub async fn send(

@@ -222,6 +222,8 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         ("HttpTarget", "signing_secret", string_or_secret(&["string", "object", "null"])),
         ("BrokerSpec", "password", string_or_secret(&["string", "object", "null"])),
         ("BrokerSpec", "token", string_or_secret(&["string", "object", "null"])),
+        // Generators name the object after its title, and `password` has the default title.
+        ("BrokerSpec", "token", json!({"title": "TokenSecret"})),
         ("BrokerTls", "key", string_or_secret(&["string", "object", "null"])),
         ("TaskSpec", "triggers", json!({ "maxItems": limits::TRIGGERS })),
         ("ExecTarget", "env", variables),

@@ -1,0 +1,37 @@
+//! Reads a topic's id, which changes when the topic is created again. rdkafka has no safe call for it.
+
+use std::ffi::CString;
+use std::time::Duration;
+
+use rdkafka::ClientContext;
+use rdkafka::bindings as c;
+use rdkafka::client::Client;
+
+/// Returns `None` if no broker answers in time, or the topic does not exist. Brokers before Kafka 2.8 answer 0.
+pub fn topic_id<C: ClientContext>(client: &Client<C>, topic: &str, timeout: Duration) -> Option<u128> {
+    let topic = CString::new(topic).ok()?;
+    // SAFETY: the client outlives the call, and librdkafka copies the name. Each object that is created here is
+    // destroyed once, and the description is read before its event is destroyed. Every pointer that librdkafka may
+    // leave null is checked.
+    unsafe {
+        let queue = c::rd_kafka_queue_new(client.native_ptr());
+        let names = c::rd_kafka_TopicCollection_of_topic_names([topic.as_ptr()].as_mut_ptr(), 1);
+        c::rd_kafka_DescribeTopics(client.native_ptr(), names, std::ptr::null(), queue);
+        c::rd_kafka_TopicCollection_destroy(names);
+        let event = c::rd_kafka_queue_poll(queue, timeout.as_millis() as i32);
+        c::rd_kafka_queue_destroy(queue);
+        event.as_ref()?;
+        let read = || {
+            let (result, mut count) = (c::rd_kafka_event_DescribeTopics_result(event).as_ref()?, 0);
+            let descriptions = c::rd_kafka_DescribeTopics_result_topics(result, &mut count);
+            let description = (count == 1).then(|| *descriptions)?;
+            c::rd_kafka_TopicDescription_error(description).is_null().then_some(())?;
+            let id = c::rd_kafka_TopicDescription_topic_id(description).as_ref()?;
+            let [high, low] = [c::rd_kafka_Uuid_most_significant_bits(id), c::rd_kafka_Uuid_least_significant_bits(id)];
+            Some(u128::from(high as u64) << 64 | u128::from(low as u64))
+        };
+        let id = read();
+        c::rd_kafka_event_destroy(event);
+        id
+    }
+}
