@@ -1,0 +1,26 @@
+# From the repository's root: docker build -f deploy/Dockerfile -t campanile .
+
+FROM rust:1.95-bookworm AS build
+WORKDIR /src
+COPY scripts/setup.sh scripts/
+RUN scripts/setup.sh
+COPY . .
+# The cache mounts keep RocksDB and the dependencies between builds.
+RUN --mount=type=cache,target=/root/.cache/campanile \
+    --mount=type=cache,target=/usr/local/cargo/registry \
+    --mount=type=cache,target=/src/target \
+    make build && install --strip target/release/campanile /usr/local/bin/
+
+FROM debian:bookworm-slim
+# A new volume takes its owner from the directory that it is mounted on.
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates libstdc++6 \
+    && rm -rf /var/lib/apt/lists/* \
+    && useradd --uid 10001 --user-group --home-dir /var/lib/campanile --shell /usr/sbin/nologin campanile \
+    && install -d -m 750 -o campanile -g campanile /etc/campanile /var/lib/campanile
+COPY --from=build /usr/local/bin/campanile /usr/local/bin/
+COPY LICENSE /usr/share/doc/campanile/copyright
+COPY server/dist/licenses.txt /usr/share/doc/campanile/console-licenses.txt
+USER 10001:10001
+EXPOSE 7701 7801
+ENTRYPOINT ["campanile"]
+CMD ["serve", "--config", "/etc/campanile/campanile.toml"]

@@ -1,0 +1,232 @@
+"""The tarball, the .deb, the compose file and the Helm chart. No container and no systemd service is started."""
+
+import gzip
+import http.client
+import json
+import os
+import re
+import shutil
+import socket
+import ssl
+import subprocess
+import tempfile
+import tomllib
+import unittest
+from pathlib import Path
+from unittest import mock
+
+import yaml
+from harness import DEADLINE_SECONDS, HOST, Node, Unavailable, environment, free_ports, run, wait_for
+from support import BINARY, Case
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+CHART = REPOSITORY / "deploy/helm/campanile"
+
+
+def needs(*programs):
+    missing = [program for program in programs if not shutil.which(program)]
+    return unittest.skipIf(missing, f"not installed: {', '.join(missing)}")
+
+
+def output(*command, **variables):
+    result = subprocess.run(command, env=environment() | variables, capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise AssertionError(f"{command} failed:\n{result.stdout}{result.stderr}")
+    return result.stdout
+
+
+@needs("strip")
+class Packages(Case):
+    @classmethod
+    def setUpClass(cls):
+        cls.packages = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        output(REPOSITORY / "scripts/package.sh", BINARY, cls.packages, GZIP_LEVEL="1")
+
+    def test_tarball(self):
+        (tarball,) = self.packages.glob("campanile-*-linux.tar.gz")
+        output("tar", "-xf", tarball, "-C", self.directory)
+        root = self.directory / tarball.name.removesuffix(".tar.gz")
+        self.check_files(root, "/usr/local")
+        self.check_node(root / "bin/campanile", root / "etc/campanile/campanile.toml")
+
+    @needs("dpkg-deb", "dpkg-shlibdeps")
+    def test_deb(self):
+        (deb,) = self.packages.glob("*.deb")
+        root = self.directory / "root"
+        output("dpkg-deb", "--raw-extract", deb, root)
+        self.assertRegex(output("dpkg-deb", "--field", deb, "Depends"), r"libc6 \(>= ")
+        self.assertEqual((root / "DEBIAN/conffiles").read_text(), "/etc/campanile/campanile.toml\n")
+        self.check_files(root / "usr", "/usr")
+        self.check_node(root / "usr/bin/campanile", root / "etc/campanile/campanile.toml")
+
+    @needs("systemd-analyze")
+    def test_systemd_accepts_the_unit(self):
+        unit = self.directory / "campanile.service"
+        text = (REPOSITORY / "deploy/systemd" / unit.name).read_text()
+        unit.write_text(text.replace("/usr/bin/campanile", str(BINARY)))
+        result = run(Path("systemd-analyze"), ["verify", "--man=no", str(unit)])
+        # An unknown key is only a warning.
+        self.assertNotIn(unit.name, result.stderr)
+        self.assertEqual(result.returncode, 0, result.stderr)
+
+    def check_files(self, root, prefix):
+        unit = (root / "lib/systemd/system/campanile.service").read_text()
+        self.assertIn(f"\nExecStart={prefix}/bin/campanile serve --config /etc/campanile/campanile.toml\n", unit)
+        self.assertIn("Apache License", (root / "share/doc/campanile/copyright").read_text())
+        for pattern in ("bash-completion/completions/campanile", "zsh/*/_campanile", "fish/*/campanile.fish"):
+            (completions,) = root.glob(f"share/{pattern}")
+            self.assertIn("print-config", completions.read_text())
+        for page in ("campanile", "campanile-serve"):
+            self.assertIn(b".SH SYNOPSIS", gzip.decompress((root / f"share/man/man1/{page}.1.gz").read_bytes()))
+
+    def check_node(self, binary, config):
+        """Runs a node as systemd would, with the packaged configuration on other ports, and awaits a webhook."""
+        ports = free_ports(2)
+        self.assertEqual(tomllib.loads(config.read_text())["data"], "/var/lib/campanile")
+        config.write_text(config.read_text().replace(":7801", f":{ports[1]}"))
+        systemd = self.enterContext(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        systemd.bind(str(self.directory / "notify"))
+        systemd.settimeout(DEADLINE_SECONDS)
+        node = Node(self.directory, ["--config", config, "--data", "data"], ports, "", self.directory / "log")
+        self.addCleanup(node.kill)
+        with mock.patch.dict(os.environ, NOTIFY_SOCKET=systemd.getsockname()):
+            node.start(binary)
+        self.assertIn(b"READY=1", systemd.recv(4096))
+        self.assertEqual(node.send("GET", "/livez")[0], 200)
+
+        node.wait_until_ready()
+        target, received = self.receiver()
+        output(binary, "-e", f"{HOST}:{node.port}", "task", "create", "ping", "--every", "1s", "--url", target["url"])
+        self.assertIn("ping", received.get(timeout=DEADLINE_SECONDS)["campanile-task"])
+
+        node.stop()
+        self.assertIn(b"STOPPING=1", systemd.recv(4096))
+
+
+class Containers(Case):
+    """Runs the containers' command lines as processes, with their paths moved into the test's directory."""
+
+    def moved(self, text):
+        return re.sub(r"/(etc|var/lib)/campanile", lambda path: f"{self.directory}{path[0]}", text)
+
+    def check_cluster(self, containers, hosts, keys):
+        """`containers` has the arguments and variables of nodes 1 to 3. `keys` is None for an insecure cluster."""
+        ports = free_ports(6)
+        cluster = ",".join(f"{n + 1}={HOST}:{ports[n + 3]}" for n in range(3))
+        for n, (arguments, variables) in enumerate(containers):
+            command = [BINARY, *map(self.moved, arguments)]
+            config = tomllib.loads(output(*command, "--print-config", **variables))
+            self.assertEqual(config["node"], n + 1)
+            self.assertEqual((config["listen"], config["peer"]), ("0.0.0.0:7701", "0.0.0.0:7801"))
+            self.assertEqual(config["cluster"], {str(m + 1): f"{host}:7801" for m, host in enumerate(hosts)})
+            self.assertEqual(config.get("insecure", False), keys is None)
+            command += ["--listen", f"{HOST}:{ports[n]}", "--peer", f"{HOST}:{ports[n + 3]}", "--cluster", cluster]
+            command += ["--data", self.directory / f"data{n}", "--log", "error"]
+            process = self.enterContext(subprocess.Popen(command, env=environment() | variables))
+            self.addCleanup(process.kill)
+
+        def status(port, path):
+            if keys:
+                tls = ssl.create_default_context(cafile=keys / "ca.pem")
+                tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+                connection = http.client.HTTPSConnection(HOST, port, timeout=DEADLINE_SECONDS, context=tls)
+            else:
+                connection = http.client.HTTPConnection(HOST, port, timeout=DEADLINE_SECONDS)
+            try:
+                connection.request("GET", path)
+                return connection.getresponse().status
+            except OSError as error:
+                raise Unavailable(str(error)) from error
+            finally:
+                connection.close()
+
+        for port in ports[:3]:
+            wait_for("/readyz", lambda port=port: status(port, "/readyz") == 200)
+            self.assertEqual((status(port, "/livez"), status(port, "/v1/cluster")), (200, 401 if keys else 200))
+
+
+class Compose(Containers):
+    def check(self, security):
+        text = (REPOSITORY / "deploy/compose.yaml").read_text()
+        text = re.sub(r"\$\{SECURITY:-(.*?)\}", lambda default: security or default[1], text)
+        services = yaml.safe_load(text)["services"]
+        init = services.pop("init")
+        # It runs again at every start.
+        for _ in range(2):
+            output(BINARY, *map(self.moved, init["command"]))
+        containers = [(service["command"], service["environment"]) for service in services.values()]
+        self.check_cluster(containers, services, None if security else self.directory / "etc/campanile")
+
+    def test_secure_by_default(self):
+        self.check(None)
+
+    def test_insecure(self):
+        self.check("--insecure")
+
+
+@needs("helm")
+class Helm(Containers):
+    HOSTS = tuple(f"jobs-{n}.jobs.ops.svc.cluster.local" for n in range(3))
+
+    def values(self, **values):
+        path = self.directory / "values.json"
+        path.write_text(json.dumps({"image": {"repository": "campanile"}, **values}))
+        return path
+
+    def template(self, **values):
+        return output("helm", "template", "jobs", CHART, "--namespace", "ops", "--values", self.values(**values))
+
+    def pods(self, **values):
+        """Writes the ConfigMap's files, and returns each pod's arguments and variables."""
+        objects = {found["kind"]: found for found in yaml.safe_load_all(self.template(**values))}
+        directory = self.directory / "etc/campanile/config"
+        directory.mkdir(parents=True)
+        for name, text in objects["ConfigMap"]["data"].items():
+            (directory / name).write_text(self.moved(text))
+        spec = objects["StatefulSet"]["spec"]
+        (container,) = spec["template"]["spec"]["containers"]
+        self.assertEqual(container["readinessProbe"]["httpGet"]["scheme"], "HTTP" if "insecure" in values else "HTTPS")
+        variables = {variable["name"]: variable["value"] for variable in container["env"] if "value" in variable}
+        return [
+            ([argument.replace("$(POD_NAME)", f"jobs-{n}") for argument in container["args"]], variables)
+            for n in range(spec["replicas"])
+        ]
+
+    @needs("kubernetes-validate")
+    def test_manifests_are_valid(self):
+        extras = {"storage": {"className": "ssd"}, "envFrom": [{"secretRef": {"name": "aws"}}]}
+        for values in ({"insecure": True}, {"keysSecret": "keys", **extras}):
+            self.assertIn("0 chart(s) failed", output("helm", "lint", "--strict", CHART, "-f", self.values(**values)))
+            manifests = self.directory / "manifests.yaml"
+            manifests.write_text(self.template(**values))
+            self.assertEqual(output("kubernetes-validate", "--strict", manifests).count("passed"), 4)
+
+    def test_security_must_be_chosen(self):
+        for values in ({}, {"keysSecret": "keys", "insecure": True}):
+            with self.assertRaisesRegex(AssertionError, "set either keysSecret"):
+                self.template(**values)
+
+    def test_secure(self):
+        pods = self.pods(keysSecret="keys")
+        keys, secret = self.directory / "keys", self.directory / "etc/campanile/keys"
+        cluster = ",".join(f"{n + 1}={host}:7801" for n, host in enumerate(self.HOSTS))
+        output(BINARY, "init", keys, "--cluster", cluster)
+        secret.mkdir()
+        for name in ("ca.pem", "tokens.toml", "secrets.toml"):
+            shutil.copy(keys / name, secret)
+        for file in keys.glob("node-*/node.*"):
+            shutil.copy(file, secret / f"{file.parent.name}{file.suffix}")
+        self.check_cluster(pods, self.HOSTS, keys)
+
+    def test_insecure(self):
+        self.check_cluster(self.pods(insecure=True), self.HOSTS, None)
+
+    def test_settings_reach_the_node(self):
+        common = {"preferred_zone": "a", "catch_up_rate": 1_000_000, "exec_allow": ["/opt/*"], "delivery_weight": 0}
+        own = {"node": 4, "join": True, "zone": "c"}
+        variable = {"name": "CAMPANILE_LOG", "value": "debug"}
+        arguments, variables = self.pods(insecure=True, config=common, pods={"2": own}, env=[variable])[2]
+        config = tomllib.loads(output(BINARY, *map(self.moved, arguments), "--print-config", **variables))
+        expected = common | own | {"log": "debug"}
+        self.assertEqual({key: config.get(key) for key in expected}, expected)
+        self.assertEqual(list(config["cluster"]), ["1", "2", "4"])
