@@ -18,9 +18,21 @@ await fetch(`${endpoint}/v1/namespaces/default/cloudevents`, {
   headers: { 'Content-Type': 'application/cloudevents-batch+json' },
   body: JSON.stringify(events),
 });
+for (const [name, rule] of Object.entries({
+  failing: { when: { consecutive_failures: 1 } },
+  'queue-backlog': { when: { queue_age: '10m' } },
+  'node-down': { when: { node_down: '1m' } },
+})) {
+  await fetch(`${endpoint}/v1/namespaces/default/alerts/${name}`, {
+    method: 'PUT',
+    headers: { 'Content-Type': 'application/json' },
+    body: JSON.stringify(rule),
+  });
+}
 const browser = await chromium.launch(LAUNCH_OPTIONS);
 
 for (const [name, path, colorScheme] of [
+  ['alerts', 'alerts', 'light'],
   ['overview', '', 'light'],
   ['tasks', 'tasks', 'light'],
   ['task', 'tasks/rebuild-search-index', 'light'],
@@ -31,6 +43,7 @@ for (const [name, path, colorScheme] of [
   const page = await browser.newPage({ viewport: { width: 1360, height: 820 }, colorScheme });
   await page.goto(`${endpoint}/console/#/default/${path}`, { waitUntil: 'networkidle' });
   if (name === 'events') await page.getByRole('button', { name: 'shop.payment.received' }).first().click();
+  if (name === 'alerts') await page.getByText('Firing', { exact: true }).waitFor();
   await page.screenshot({ path: fileURLToPath(new URL(`../../docs/images/${name}.png`, import.meta.url)) });
   await page.close();
 }

@@ -1,4 +1,7 @@
-import { button, card, confirm, expect, link, rows, test } from './support/fixtures';
+import { execFileSync, spawn } from 'node:child_process';
+
+import { BINARY, ENVIRONMENT, freeBasePort, stop } from './support/cluster';
+import { button, card, confirm, expect, expectAccessible, link, rows, test } from './support/fixtures';
 
 test.afterEach(({ cluster }) => cluster.startAll());
 
@@ -7,12 +10,51 @@ test('leadership is transferred', async ({ page, cluster, open }) => {
   const next = cluster.ids.find((id) => id !== leader);
   await open('cluster');
   await expect(rows(card(page, 'Nodes'))).toHaveText(cluster.ids.map(() => /GiB/));
+  await expect(card(page, 'Nodes').locator('td:nth-child(3)')).toHaveText(['zone-1', 'zone-2', '–']);
   await expect(page.getByRole('img', { name: /^Load of node \d: [1-9]/ }).first()).toBeVisible();
   const row = rows(card(page, 'Nodes')).filter({ hasText: `Node ${next}` });
   await button(row, 'Make leader').click();
   await confirm(page, 'Transfer leadership');
   await expect(row).toContainText('Leader');
   expect((await cluster.status()).leader).toBe(next);
+});
+
+test('a cluster that is restored from a backup task is held until it is resumed', async ({
+  page,
+  cluster,
+  ns,
+  open,
+}) => {
+  const [to, data] = [cluster.file('backups'), `--data=${cluster.file('restored')}`];
+  await ns.put('backup', { target: { backup: { to, keep: 2 } } });
+  const run = await ns.trigger('backup');
+  await open('tasks/backup');
+  await expect(card(page, 'Summary')).toContainText(`Backup to ${to}, keeping 2`);
+  await expect.poll(async () => (await ns.run(run)).state).toBe('succeeded');
+
+  const port = await freeBasePort();
+  const [api, peer] = [`127.0.0.1:${port}`, `127.0.0.1:${port + 100}`];
+  const flags = [data, '--node=1', `--cluster=1=${peer}`];
+  execFileSync(BINARY, ['restore', to, '--hold', ...flags], { env: ENVIRONMENT, stdio: 'pipe' });
+  const access = [`--tokens=${cluster.file('tokens.toml')}`, `--secret-keys=${cluster.file('secrets.toml')}`];
+  const node = spawn(BINARY, ['serve', ...flags, ...access, `--listen=${api}`, `--peer=${peer}`], {
+    env: ENVIRONMENT,
+    stdio: 'ignore',
+  });
+  try {
+    await expect(async () => expect((await fetch(`http://${api}/readyz`)).status).toBe(200)).toPass();
+    // The cookie of the first cluster is sent to this port too.
+    await page.goto(`http://${api}/console/#/${ns.name}`);
+    await link(card(page, 'Needs attention'), 'Cluster').click();
+    await expect(page.getByText('The cluster is held.')).toBeVisible();
+    await expectAccessible(page);
+    await button(page, 'Resume').click();
+    await confirm(page, 'Resume');
+    await expect(page.getByText('The cluster is held.')).toBeHidden();
+    await expect(rows(card(page, 'Nodes'))).toHaveCount(1);
+  } finally {
+    await stop(node, 'SIGKILL');
+  }
 });
 
 test('the shard map moves when the leader is killed', async ({ page, cluster, open }) => {

@@ -5,7 +5,7 @@ import { QUEUE, type Namespace } from './support/namespace';
 
 const NAME = `a/b.${'c'.repeat(190)}`;
 const ACTIONS =
-  /^(New|Trigger|Pause|Resume|Delete|Save|Create|Roll back|Cancel|Retry|Change|Approve|Reject|Replay|Purge|Drain|Make|Edit|Revoke)\b/;
+  /^(New|Trigger|Pause|Resume|Delete|Save|Create|Roll back|Cancel|Retry|Change|Approve|Reject|Replay|Purge|Drain|Make|Edit|Revoke|Silence)\b/;
 
 /** Fills a namespace with hostile text, and returns each page with a text that it shows once it has loaded. */
 async function fill(ns: Namespace): Promise<[string, string][]> {
@@ -15,6 +15,10 @@ async function fill(ns: Namespace): Promise<[string, string][]> {
   await ns.trigger(NAME);
   const succeeded = await ns.work({ output: HOSTILE + LONG });
   const failed = await ns.fail(NAME, HOSTILE + LONG.slice(0, 400));
+  await ns.send('PUT', `alerts/${encodeURIComponent(NAME)}`, {
+    when: { consecutive_failures: 1 },
+    match: { labels: definition.labels },
+  });
   await ns.putWorkflow('flow', { first: { target: QUEUE }, constructor: { needs: ['first'], signal: {} } });
   const workflow = await ns.trigger('flow');
   await ns.work({ output: HOSTILE });
@@ -42,6 +46,7 @@ async function fill(ns: Namespace): Promise<[string, string][]> {
     ['queues/jobs', 'Longest wait'],
     ['queues/jobs?tab=dead_letters', SHOWN],
     ['queues/@http', 'No dead letters'],
+    ['alerts', SHOWN],
     ['cluster', 'GiB'],
     ['access', ns.name],
     ['tasks/missing', 'there is no task'],
@@ -96,6 +101,7 @@ test('empty pages say how to begin', async ({ page, open }) => {
     'events?tab=sources': 'campanile source put',
     'events?tab=hooks': 'campanile hook put',
     'events?tab=brokers': 'campanile broker put',
+    alerts: 'campanile alert put',
   })) {
     await open(path);
     await expect(page.getByRole('main')).toContainText(text);

@@ -18,6 +18,11 @@ export class ApiError extends Error {
   ) {
     super(message);
   }
+
+  /** The message, after the path of the invalid field if it does not name it. */
+  get messageWithField(): string {
+    return this.field && !this.message.includes(this.field) ? `${this.field}: ${this.message}` : this.message;
+  }
 }
 
 /** The console is served at `console/`, next to `v1/`, under whatever prefix. */

@@ -17,6 +17,7 @@ export function describeTarget(target: Schemas['Target']): string {
   if ('exec' in target) return `Command ${target.exec.argv.join(' ')}`;
   if ('handler' in target) return `Handler ${target.handler.name}`;
   if ('publish' in target) return `Topic ${target.publish.topic} of ${target.publish.broker}`;
+  if ('backup' in target) return `Backup to ${target.backup.to}, keeping ${target.backup.keep ?? 7}`;
   return `Workflow of ${Object.keys(target.workflow.steps).length} steps`;
 }
 
@@ -37,7 +38,7 @@ export function describeFiring(schedules?: string[], triggers?: Schemas['Trigger
   return [...(schedules ?? []), ...(triggers ?? []).map(describeTrigger)].join('; ');
 }
 
-/** Returns whether a definition's own target is a command, which only the `exec` permission may write. */
-export function runsCommand(definition: { target?: object }): boolean {
-  return 'exec' in (definition.target ?? {});
+/** Returns the permission that a writer needs for a definition's own target. */
+export function permissionToWrite({ target = {} }: { target?: object }): Schemas['Right'] {
+  return 'exec' in target ? 'exec' : 'backup' in target ? 'cluster' : 'write';
 }

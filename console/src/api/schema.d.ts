@@ -80,6 +80,38 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/cluster/dumps": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["open_dump"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/cluster/dumps/{id}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["read_dump"];
+put?: never;
+post?: never;
+delete: operations["close_dump"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/cluster/leader": {
 parameters: {
 query?: never;
@@ -144,6 +176,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/cluster/resume": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["resume_cluster"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/cluster/shards": {
 parameters: {
 query?: never;
@@ -187,6 +235,54 @@ get: operations["get_namespace"];
 put: operations["create_namespace"];
 post?: never;
 delete: operations["delete_namespace"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/alerts": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_alerts"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/alerts/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_alert"];
+put: operations["put_alert"];
+post?: never;
+delete: operations["delete_alert"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/alerts/{name}/silence": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["silence_alert"];
+delete: operations["unsilence_alert"];
 options?: never;
 head?: never;
 patch?: never;
@@ -345,7 +441,7 @@ cookie?: never;
 };
 get: operations["get_hook"];
 put: operations["put_hook"];
-post?: never;
+post: operations["receive_hook"];
 delete: operations["delete_hook"];
 options?: never;
 head?: never;
@@ -1209,6 +1305,80 @@ id: components["schemas"]["NodeId"];
 peer: string;
 votes?: boolean;
 };
+AlertCondition: {
+/** Format: int64 */
+consecutive_failures: number;
+} | {
+failure_rate: components["schemas"]["FailureRate"];
+} | {
+missed: boolean;
+} | {
+not_started_within: components["schemas"]["Millis"];
+} | {
+not_finished_within: components["schemas"]["Millis"];
+} | {
+no_success_for: components["schemas"]["Millis"];
+} | {
+queue_age: components["schemas"]["Millis"];
+} | {
+lateness: components["schemas"]["Millis"];
+} | {
+node_down: components["schemas"]["Millis"];
+} | {
+anomaly: components["schemas"]["Anomaly"];
+};
+/** @enum {string} */
+AlertFormat: "json" | "slack" | "dingtalk" | "alertmanager";
+AlertReceiver: {
+format?: components["schemas"]["AlertFormat"];
+headers?: {
+[key: string]: string | {
+secret: string;
+};
+};
+url: string;
+};
+AlertRuleView: {
+labels?: components["schemas"]["BTreeMap"];
+match?: components["schemas"]["AlertSelector"];
+notify?: null | components["schemas"]["AlertReceiver"];
+when: components["schemas"]["AlertCondition"];
+alerts: components["schemas"]["AlertView"][];
+error?: string | null;
+/** Format: int64 */
+firing: number;
+name: string;
+silenced_until?: null | components["schemas"]["Timestamp"];
+/** Format: int64 */
+unsent?: number;
+};
+AlertSelector: {
+labels?: components["schemas"]["BTreeMap"];
+queue?: string | null;
+task?: string | null;
+};
+AlertSpec: {
+labels?: components["schemas"]["BTreeMap"];
+match?: components["schemas"]["AlertSelector"];
+notify?: null | components["schemas"]["AlertReceiver"];
+when: components["schemas"]["AlertCondition"];
+};
+AlertView: {
+node?: null | components["schemas"]["NodeId"];
+queue?: string | null;
+since: components["schemas"]["Timestamp"];
+summary: string;
+task?: string | null;
+};
+Anomaly: {
+/** @default 5 */
+deviations?: components["schemas"]["Ratio"];
+/**
+* Format: int64
+* @default 30
+*/
+runs?: number;
+};
 AttemptRecord: {
 ended_at: components["schemas"]["Timestamp"];
 error?: string;
@@ -1280,6 +1450,12 @@ to: components["schemas"]["Timestamp"];
 /** Format: int64 */
 total: number;
 };
+BackupTarget: {
+/** Format: int64 */
+keep?: number;
+labels?: components["schemas"]["BTreeMap"];
+to: string;
+};
 BatchLine: {
 /** Format: int64 */
 line: number;
@@ -1329,7 +1505,7 @@ secret: string;
 sasl?: null | components["schemas"]["SaslMechanism"];
 secrets_from?: string | null;
 tls?: null | components["schemas"]["BrokerTls"];
-/** Secret */
+/** TokenSecret */
 token?: string | {
 secret: string;
 } | null;
@@ -1360,7 +1536,7 @@ secret: string;
 sasl?: null | components["schemas"]["SaslMechanism"];
 secrets_from?: string | null;
 tls?: null | components["schemas"]["BrokerTls"];
-/** Secret */
+/** TokenSecret */
 token?: string | {
 secret: string;
 } | null;
@@ -1498,6 +1674,7 @@ ClusterView: {
 /** Format: int64 */
 applied: number;
 cluster_id: string;
+held?: boolean;
 insecure?: boolean;
 leader?: null | components["schemas"]["NodeId"];
 leaderless_since?: null | components["schemas"]["Timestamp"];
@@ -1507,6 +1684,7 @@ live_runs: number;
 membership_pending?: boolean;
 node: components["schemas"]["NodeId"];
 nodes: components["schemas"]["NodeView"][];
+preferred_zone?: string | null;
 removed?: boolean;
 stands_until?: null | components["schemas"]["Timestamp"];
 /** Format: int64 */
@@ -1594,6 +1772,19 @@ index: number;
 };
 /** @enum {string} */
 Dst: "vixie" | "skip" | "twice";
+Dump: {
+cluster_id: string;
+created_at: components["schemas"]["Timestamp"];
+/** Format: int64 */
+estimated_rows: number;
+id: string;
+/** Format: int64 */
+index: number;
+/** Format: int64 */
+level: number;
+/** Format: int64 */
+tasks: number;
+};
 EndedRun: {
 /** Format: int64 */
 attempts: number;
@@ -1677,6 +1868,11 @@ shell?: boolean;
 success?: number[];
 umask?: string | null;
 user?: string | null;
+};
+FailureRate: {
+ratio: components["schemas"]["Ratio"];
+/** Format: int64 */
+runs?: number;
 };
 ForEach: {
 items: components["schemas"]["Json"];
@@ -1871,6 +2067,7 @@ role: components["schemas"]["Role"];
 shards: number;
 stalled?: boolean;
 up: boolean;
+zone?: string | null;
 };
 /** @example t81923-1763697600000 */
 OccurrenceId: string;
@@ -1884,6 +2081,10 @@ until: components["schemas"]["Timestamp"];
 };
 /** @enum {string} */
 Overlap: "allow" | "skip" | "buffer_one" | "buffer_all" | "cancel_other";
+Page_AlertRuleView: {
+items: components["schemas"]["AlertRuleView"][];
+next_page_token?: string | null;
+};
 Page_BackfillView: {
 items: components["schemas"]["BackfillView"][];
 next_page_token?: string | null;
@@ -2328,6 +2529,9 @@ output?: null | components["schemas"]["Json"];
 };
 /** @enum {string} */
 SignatureScheme: "standard_webhooks" | "github";
+Silence: {
+for: components["schemas"]["Millis"];
+};
 SourcePartition: {
 /** Format: int64 */
 id: number;
@@ -2521,6 +2725,8 @@ handler: components["schemas"]["HandlerTarget"];
 workflow: components["schemas"]["Workflow"];
 } | {
 publish: components["schemas"]["PublishTarget"];
+} | {
+backup: components["schemas"]["BackupTarget"];
 };
 /** @example t81923 */
 TaskId: string;
@@ -2848,6 +3054,18 @@ Written: {
 change: components["schemas"]["Change"];
 name: string;
 };
+AlertSpecSentBack: {
+labels?: components["schemas"]["BTreeMap"];
+match?: components["schemas"]["AlertSelector"];
+notify?: null | components["schemas"]["AlertReceiver"];
+when: components["schemas"]["AlertCondition"];
+name?: unknown;
+firing?: unknown;
+alerts?: unknown;
+silenced_until?: unknown;
+unsent?: unknown;
+error?: unknown;
+};
 /**
 * @example {
 *       "weekdays": [
@@ -2897,7 +3115,7 @@ secret: string;
 sasl?: null | components["schemas"]["SaslMechanism"];
 secrets_from?: string | null;
 tls?: null | components["schemas"]["BrokerTls"];
-/** Secret */
+/** TokenSecret */
 token?: string | {
 secret: string;
 } | null;
@@ -3308,6 +3526,107 @@ content: {
 };
 };
 };
+open_dump: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Dump"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+read_dump: {
+parameters: {
+query?: {
+page_token?: string;
+};
+header?: never;
+path: {
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/octet-stream": unknown;
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+close_dump: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+id: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
 transfer_leader: {
 parameters: {
 query?: never;
@@ -3404,6 +3723,33 @@ header?: never;
 path: {
 id: number;
 };
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["ClusterView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+resume_cluster: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
 cookie?: never;
 };
 requestBody?: never;
@@ -3598,6 +3944,231 @@ content: {
 };
 };
 409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_alerts: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_AlertRuleView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_alert: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["AlertRuleView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_alert: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["AlertSpecSentBack"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_alert: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+silence_alert: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["Silence"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["AlertRuleView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+unsilence_alert: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["AlertRuleView"];
+};
+};
+404: {
 headers: {
 [name: string]: unknown;
 };
@@ -3900,7 +4471,6 @@ cookie?: never;
 };
 requestBody: {
 content: {
-"application/cloudevents+json": components["schemas"]["CloudEvent"];
 "application/cloudevents-batch+json": components["schemas"]["CloudEvent"][];
 };
 };
@@ -4136,6 +4706,56 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["Written"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+receive_hook: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": Record<string, unknown>;
+};
+};
+responses: {
+202: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["EventResults"];
+};
+};
+401: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
 };
 };
 default: {

@@ -4,12 +4,12 @@ export type Tone = 'good' | 'bad' | 'warning' | 'active' | 'neutral';
 
 const STATES_BY_TONE: Record<Exclude<Tone, 'neutral'>, string[]> = {
   good: ['succeeded', 'active', 'alive', 'up', 'reading'],
-  bad: ['failed', 'timed_out', 'lost', 'down', 'failing'],
-  warning: ['missed', 'retrying', 'paused', 'weak', 'blocked', 'outcome_unknown', 'draining'],
+  bad: ['failed', 'timed_out', 'lost', 'down', 'failing', 'firing'],
+  warning: ['missed', 'retrying', 'paused', 'weak', 'blocked', 'outcome_unknown', 'draining', 'silenced'],
   active: ['running', 'leader'],
 };
 
-/** Returns the tone of a state of a task, run, step, attempt, worker, source or node. */
+/** Returns the tone of a state of a task, run, step, attempt, worker, source, alert rule or node. */
 export function toneOf(state: string): Tone {
   const match = Object.entries(STATES_BY_TONE).find(([, states]) => states.includes(state));
   return (match?.[0] as Tone | undefined) ?? 'neutral';

@@ -7,10 +7,11 @@ export function toYaml(value: object): string {
   return stringify(parse(JSON.stringify(value), { intAsBigInt: true }), { lineWidth: 0, compat: 'yaml-1.1' });
 }
 
-export function fromYaml(text: string): object {
+/** `required` names the field that the definition cannot do without. */
+export function fromYaml(text: string, required = 'a target'): object {
   const value: unknown = parse(text, { intAsBigInt: true, merge: true, logLevel: 'error' });
   if (!value || typeof value !== 'object' || Array.isArray(value)) {
-    throw new Error('A definition is a mapping of fields, with at least a target.');
+    throw new Error(`A definition is a mapping of fields, with at least ${required}.`);
   }
   return parseJson(
     JSON.stringify(value, (_, part) => (typeof part === 'bigint' ? exactNumber(`${part}`) : part)),

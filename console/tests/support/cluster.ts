@@ -74,6 +74,7 @@ export class Cluster {
         'secret-keys': join(this.#directory, 'secrets.toml'),
         'exec-allow': '/bin/*,/usr/bin/*',
         'exec-shell': true,
+        ...(id < 3 && { zone: `zone-${id}` }),
       };
       const flags = Object.entries(settings).map(([name, value]) => `--${name}=${value}`);
       this.#nodes.set(id, spawn(BINARY, ['serve', ...flags], { env: ENVIRONMENT, stdio: ['ignore', log, log] }));

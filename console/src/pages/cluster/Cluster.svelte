@@ -24,7 +24,9 @@
       samples: own.error ? (lastSamples[own.node] ?? []) : (lastSamples[own.node] = own.samples),
     }));
   }, 5000);
+  const hasZones = $derived(cluster.value?.nodes.some(({ zone }) => zone));
   let nextLeader = $state(0);
+  let isResuming = $state(false);
 
   function gibibytes(bytes: number): string {
     return `${(bytes / 2 ** 30).toFixed(1)} GiB`;
@@ -34,12 +36,26 @@
     const { leader } = await call(api.POST('/v1/cluster/leader', { body: { to: nextLeader } }));
     return `Node ${leader ?? nextLeader} is the leader.`;
   }
+
+  async function resume(): Promise<string> {
+    await call(api.POST('/v1/cluster/resume'));
+    return 'Resumed the cluster.';
+  }
 </script>
 
 <PageHeader title="Cluster" />
 
 <Loaded data={cluster}>
   {#snippet children(view)}
+    {#if view.held}
+      <p class="notice row" data-tone="bad">
+        <span class="grow">
+          <strong>The cluster is held.</strong> It was restored with <code>--hold</code>, and fires nothing until it is
+          resumed.
+        </span>
+        {#if session.may('cluster')}<button onclick={() => (isResuming = true)}>Resume</button>{/if}
+      </p>
+    {/if}
     {#if !view.leader}
       <p class="notice" data-tone="bad">
         There is no leader, so nothing fires. A majority of the voting nodes must be up and reach each other.
@@ -84,7 +100,7 @@
       <table>
         <thead>
           <tr>
-            <th>Node</th><th>State</th><th class="wide-only">Address</th>
+            <th>Node</th><th>State</th>{#if hasZones}<th>Zone</th>{/if}<th class="wide-only">Address</th>
             <th class="number" title="Log entries behind the leader">Lag</th>
             <th class="number" title="Its clock minus the leader's">Clock offset</th>
             <th>Free disk</th><td></td>
@@ -101,6 +117,7 @@
                 {#if node.stalled}<Badge state="stalled" tone="bad" />{/if}
                 {#if node.distrust}<Text value={node.distrust} clip={30} />{/if}
               </td>
+              {#if hasZones}<td><Text value={node.zone ?? '–'} clip={20} /></td>{/if}
               <td class="mono muted wide-only"><Text value={node.api} /></td>
               <td class="number">{typeof lag === 'number' ? count(lag) : '–'}</td>
               <td class="number">{typeof skew === 'number' ? `${Math.round(skew) || 0}ms` : '–'}</td>
@@ -123,6 +140,12 @@
     <ShardMap nodes={view.nodes.map(({ id }) => id)} />
   {/snippet}
 </Loaded>
+
+{#if isResuming}
+  <Dialog title="Resume the cluster?" action="Resume" submit={resume} onclose={() => (isResuming = false)}>
+    <p>Tasks begin to fire. If the original cluster still runs, stop it first, or both will run the same tasks.</p>
+  </Dialog>
+{/if}
 
 {#if nextLeader}
   <Dialog

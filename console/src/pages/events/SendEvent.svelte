@@ -11,9 +11,10 @@
   const form = $state({ type: '', source: '/console', id: idempotencyKey()['Idempotency-Key'], data: '' });
 
   async function submit(): Promise<string> {
-    const body = { ...form, specversion: '1.0', type: form.type.trim(), data: parseField(form.data, 'data') };
+    const body = [{ ...form, specversion: '1.0', type: form.type.trim(), data: parseField(form.data, 'data') }];
+    const headers = { 'Content-Type': 'application/cloudevents-batch+json' };
     const { results } = await call(
-      api.POST('/v1/namespaces/{ns}/cloudevents', { params: { path: { ns: route.ns } }, body }),
+      api.POST('/v1/namespaces/{ns}/cloudevents', { params: { path: { ns: route.ns } }, headers, body }),
     );
     if (results[0]?.duplicate)
       throw new Error('An event with this source and id was accepted before. Nothing fired again.');

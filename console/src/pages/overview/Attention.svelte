@@ -9,16 +9,18 @@
   import { plural } from '../../format/text';
   import { explanation } from '../../format/time';
   import { route } from '../../state/route.svelte';
+  import { subjectOf, type AlertRule } from '../alerts/rules';
   import { SHOWN, type Failing, type Stuck } from './problems';
 
   type Props = {
     failing: Failing[];
     late?: Schemas['TaskView'][];
     stuck?: Stuck[];
-    nodes?: Schemas['NodeView'][];
+    cluster?: Schemas['ClusterView'];
+    firing: AlertRule[];
     sources: Schemas['SourceView'][];
   };
-  let { failing, late = [], stuck = [], nodes = [], sources }: Props = $props();
+  let { failing, late = [], stuck = [], cluster, firing, sources }: Props = $props();
 
   type Problem = {
     kind: string;
@@ -31,8 +33,27 @@
     runs?: Schemas['RecentRun'][];
   };
 
+  const HELD: Problem = {
+    kind: 'held',
+    tone: 'bad',
+    name: 'Cluster',
+    page: ['cluster'],
+    cause: 'It was restored, and fires nothing until it is resumed.',
+  };
+
   const problems: Problem[] = $derived([
-    ...nodes
+    ...(cluster?.held ? [HELD] : []),
+    ...firing.slice(0, SHOWN).map(({ name, firing, silenced_until, alerts: [first] }): Problem => ({
+      kind: silenced_until ? 'silenced' : 'firing',
+      tone: silenced_until ? 'warning' : 'bad',
+      name: `Alert ${name}`,
+      page: ['alerts', name],
+      cause: first
+        ? `${subjectOf(first).name}${firing > 1 ? ` and ${firing - 1} more` : ''}: ${explanation(first.summary)}`
+        : '',
+      at: first?.since,
+    })),
+    ...(cluster?.nodes ?? [])
       .filter((node) => !node.up && !node.answers)
       .map(({ id }): Problem => ({
         kind: 'down',

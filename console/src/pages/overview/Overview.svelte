@@ -13,6 +13,7 @@
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
+  import { firingFirst } from '../alerts/rules';
   import FirstTask from '../tasks/FirstTask.svelte';
   import Activity from './Activity.svelte';
   import Attention from './Attention.svelte';
@@ -38,9 +39,11 @@
     5000,
   );
   const sources = new Live(() => call(api.GET('/v1/namespaces/{ns}/sources', { params: { path } })), 5000);
+  const rules = new Live(() => call(api.GET('/v1/namespaces/{ns}/alerts', { params: { path } })), 5000);
   const cluster = new Live(async () => (mayObserve ? call(api.GET('/v1/cluster')) : undefined));
 
   const failingSources = $derived(sources.value?.items.filter(({ state }) => state === 'failing') ?? []);
+  const firing = $derived(firingFirst(rules.value?.items.filter(({ firing }) => firing) ?? []));
   const failed = $derived(
     counts.value?.items.reduce((sum, minute) => sum + minute.failed + minute.timed_out + minute.missed, 0),
   );
@@ -92,12 +95,13 @@
       />
       <Stat label="Tasks" hint="in this namespace" value={tasks} href={route.to(['tasks'])} />
     </div>
-    {#if failing.value && (tasks || failingSources.length)}
+    {#if failing.value && (tasks || failingSources.length || firing.length)}
       <Attention
         failing={failing.value.items}
         late={late.value?.items}
         stuck={stuck.value?.items}
-        nodes={cluster.value?.nodes}
+        cluster={cluster.value}
+        {firing}
         sources={failingSources}
       />
     {/if}

@@ -3,7 +3,7 @@
   import { untrack } from 'svelte';
 
   import { api, ApiError, call, type Schemas } from '../../api/client';
-  import { describeFiring, runsCommand } from '../../api/definition';
+  import { describeFiring, permissionToWrite } from '../../api/definition';
   import Card from '../../components/Card.svelte';
   import Code from '../../components/Code.svelte';
   import Text from '../../components/Text.svelte';
@@ -28,7 +28,7 @@
   let base = $state.raw<{ text: string; definition: object; version?: number }>();
   let text = $state('');
   let checked = $state.raw<Checked>();
-  const mayEdit = $derived(session.may('write') && (session.may('exec') || !runsCommand(definition)));
+  const mayEdit = $derived(session.may('write') && session.may(permissionToWrite(definition)));
   const isEdited = $derived(!!base && text !== base.text);
 
   async function reset(): Promise<void> {
@@ -54,14 +54,7 @@
       }
       return { text, body, preview };
     } catch (error) {
-      const { message } = error as Error;
-      return {
-        text,
-        error:
-          error instanceof ApiError && error.field && !message.includes(error.field)
-            ? `${error.field}: ${message}`
-            : message,
-      };
+      return { text, error: error instanceof ApiError ? error.messageWithField : (error as Error).message };
     }
   }
 

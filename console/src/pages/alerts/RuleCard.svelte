@@ -1,0 +1,78 @@
+<!-- @component A rule and its firing alerts. `children` are its buttons. -->
+<script lang="ts">
+  import type { Snippet } from 'svelte';
+
+  import Badge from '../../components/Badge.svelte';
+  import Card from '../../components/Card.svelte';
+  import Text from '../../components/Text.svelte';
+  import Time from '../../components/Time.svelte';
+  import { count, plural } from '../../format/text';
+  import { explanation } from '../../format/time';
+  import { route } from '../../state/route.svelte';
+  import { describeCondition, describeMatch, subjectOf, type AlertRule } from './rules';
+
+  let { rule, children }: { rule: AlertRule; children: Snippet } = $props();
+
+  const { name, when, notify, firing, alerts, silenced_until, unsent, error } = $derived(rule);
+  const facts = $derived({
+    'Fires when': describeCondition(when),
+    Matches: describeMatch(rule),
+    // The path of a webhook's URL is often its credential.
+    Notifies: notify ? `${notify.url.split(/[/?]/)[2]} (${notify.format ?? 'json'})` : 'No receiver',
+  });
+</script>
+
+<Card title="Rule {name}">
+  {#snippet actions()}
+    <Badge state={firing ? 'firing' : 'not_firing'} />
+    {#if silenced_until}<Badge state="silenced" />{/if}
+    {@render children()}
+  {/snippet}
+  {#if error}
+    <p class="notice" data-tone="bad">{plural(unsent ?? 1, 'notification')} not sent: <Text value={error} /></p>
+  {/if}
+  <dl class="facts">
+    {#each Object.entries(facts) as [title, value] (title)}
+      <div>
+        <dt>{title}</dt>
+        <dd><Text {value} /></dd>
+      </div>
+    {/each}
+    {#if silenced_until}
+      <div>
+        <dt>Silence ends</dt>
+        <dd><Time isNext at={silenced_until} /></dd>
+      </div>
+    {/if}
+  </dl>
+  {#if alerts.length}
+    <ul class="stack tight" aria-label="Firing alerts">
+      {#each alerts as alert (subjectOf(alert).name)}
+        {const subject = $derived(subjectOf(alert))}
+        <li class="row">
+          <a class="strong" href={route.to(subject.page)}><Text value={subject.name} clip={28} /></a>
+          <span class="muted grow"><Text value={explanation(alert.summary)} /></span>
+          <span class="muted"><Time at={alert.since} /></span>
+        </li>
+      {/each}
+    </ul>
+  {/if}
+  {#if firing > alerts.length}<a href={route.to(['alerts', name])}>Show all {count(firing)} alerts</a>{/if}
+</Card>
+
+<style>
+  .facts {
+    grid-template-columns: repeat(auto-fill, minmax(220px, 1fr));
+  }
+
+  ul {
+    margin: 0;
+    padding: 0;
+  }
+
+  li {
+    gap: 0 16px;
+    padding-top: 8px;
+    border-top: 1px solid var(--border);
+  }
+</style>

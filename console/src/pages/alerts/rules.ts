@@ -1,0 +1,49 @@
+import type { Schemas } from '../../api/client';
+import { plural } from '../../format/text';
+
+export type AlertRule = Schemas['AlertRuleView'];
+
+/** Puts firing rules first, and the silenced ones last among them. */
+export function firingFirst(rules: AlertRule[]): AlertRule[] {
+  const rank = ({ firing, silenced_until }: AlertRule): number => (firing ? (silenced_until ? 1 : 0) : 2);
+  return rules.toSorted((a, b) => rank(a) - rank(b));
+}
+
+export function describeCondition(when: Schemas['AlertCondition']): string {
+  if ('consecutive_failures' in when) {
+    return when.consecutive_failures === 1
+      ? 'A run fails'
+      : `${plural(when.consecutive_failures, 'run')} fail in a row`;
+  }
+  if ('failure_rate' in when) {
+    const { ratio, runs = 10 } = when.failure_rate;
+    return `At least ${Math.round(ratio * 1000) / 10}% of the last ${plural(runs, 'run')} failed`;
+  }
+  if ('missed' in when) return 'An occurrence is missed';
+  if ('not_started_within' in when) return `A run has not started ${when.not_started_within} after it was due`;
+  if ('not_finished_within' in when) return `A run has not finished ${when.not_finished_within} after it was due`;
+  if ('no_success_for' in when) return `No run has succeeded for ${when.no_success_for}`;
+  if ('queue_age' in when) return `A run has waited in a queue for ${when.queue_age}`;
+  if ('lateness' in when) return `An occurrence fires more than ${when.lateness} late`;
+  if ('node_down' in when) return `A node has been down for ${when.node_down}`;
+  const { deviations = 5, runs = 30 } = when.anomaly;
+  return `A run's duration is more than ${plural(deviations, 'deviation')} from the median of the last ${runs} runs`;
+}
+
+export function describeMatch({ when, match: { task, labels = {}, queue } = {} }: AlertRule): string {
+  if ('node_down' in when) return 'All nodes';
+  if ('queue_age' in when) return queue ? `Queue ${queue}` : 'All queues';
+  const pairs = Object.entries(labels).map(([key, value]) => `${key}=${value}`);
+  const clauses = [
+    task ? `Task ${task}` : 'All tasks',
+    pairs.length && `with ${pairs.join(', ')}`,
+    queue && `of queue ${queue}`,
+  ];
+  return clauses.filter(Boolean).join(' ');
+}
+
+/** Returns the name and the page of what an alert is about. */
+export function subjectOf({ task, queue, node }: Schemas['AlertView']): { name: string; page: string[] } {
+  if (task) return { name: task, page: ['tasks', task] };
+  return queue ? { name: `Queue ${queue}`, page: ['queues', queue] } : { name: `Node ${node}`, page: ['cluster'] };
+}
