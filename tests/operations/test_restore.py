@@ -1,0 +1,198 @@
+"""New clusters from backups and from the directories of nodes."""
+
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+
+from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, wait_for
+from support import BINARY
+
+from test_backup import BackupCase, files
+
+TASKS = f"{DEFAULT}/tasks"
+
+
+def number(identifier):
+    return int(identifier[1:])
+
+
+class Restore(BackupCase):
+    @contextmanager
+    def load(self):
+        """Creates the tasks `load-0`, `load-1` and so on, one after another. Yields the acknowledged ones."""
+        written, stop = [], threading.Event()
+
+        def write():
+            for n in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
+                written.append(self.put(f"load-{n}"))
+
+        with ThreadPoolExecutor() as pool:
+            writer = pool.submit(write)
+            try:
+                wait_for("some writes", lambda: len(written) >= 20 or writer.done())
+                yield written
+            finally:
+                stop.set()
+                writer.result()
+
+    def contents(self, task):
+        paths = [f"{TASKS}/{task}{suffix}" for suffix in ("", "/runs", "/ledger", "/versions")]
+        return {path: self.node.get(path) for path in [*paths, f"{DEFAULT}/secrets", "/v1/roles"]}
+
+    def expect_equal_digests(self):
+        wait_for("equal digests", lambda: len({str(node.get("/v1/cluster/digest")) for node in self.nodes}) == 1)
+
+    def check_recovery(self):
+        self.start(count=3)
+        hook, received = self.receiver()
+        target = {"http": hook | {"headers": {"authorization": "{{ secrets.key }}"}}}
+        self.node.call("PUT", f"{DEFAULT}/secrets/key", {"value": "sesame"})
+        for version in (1, 2):
+            self.put("hook", target, payload=version)
+            self.ended("hook", "succeeded")
+            tag = received.get_nowait()["webhook-id"].split("_")[1]
+        contents, old_id = self.contents("hook"), self.node.get("/v1/cluster")["cluster_id"]
+        with self.load() as written:
+            acknowledged = len(written)
+            backup = self.backup()
+        lost = self.ended("hook", "succeeded")
+        received.get_nowait()
+
+        self.restore(self.location, count=3)
+        self.assertEqual(self.contents("hook"), contents)
+        kept = backup["tasks"] - 1
+        self.assertGreaterEqual(kept, acknowledged)
+        restored = {task["name"]: task["id"] for task in self.node.items(TASKS) if task["name"] != "hook"}
+        self.assertEqual(restored, {task["name"]: task["id"] for task in written[:kept]})
+        self.assertNotEqual(self.node.get("/v1/cluster")["cluster_id"], old_id)
+
+        created = self.put("new", target, schedules=[{"delay": "100ms"}])
+        headers = received.get(timeout=DEADLINE_SECONDS)
+        self.assertEqual((headers["authorization"], headers["webhook-id"].split("_")[1]), ("sesame", tag))
+        self.assertGreater(number(created["id"]), 1000 * number(lost["id"]))
+        self.assertGreater(int(headers["campanile-fencing-token"]), 1000 * lost["fencing_token"])
+        self.expect_equal_digests()
+
+    def expect_healthy(self):
+        doctor = ["-e", ",".join(f"{HOST}:{node.port}" for node in self.nodes), "--token", self.token, "doctor"]
+        wait_for("doctor", lambda: run(BINARY, doctor).returncode == 0)
+
+    def add_node(self):
+        ports = free_ports(2)
+        own = ["--node", "4", "--data", "joined", "--cluster", self.cluster, "--join", *KEY_ARGUMENTS]
+        self.nodes.append(self.spawn(own, ports))
+        self.cli("cluster", "add", "4", f"{HOST}:{ports[1]}")
+        self.nodes[-1].wait_until_ready()
+        self.expect_equal_digests()
+        self.expect_healthy()
+
+    def test_a_backup_in_a_directory_becomes_a_cluster_that_adds_a_node(self):
+        self.check_recovery()
+        self.add_node()
+
+    def test_a_backup_in_a_bucket_becomes_a_cluster_that_survives_its_leader(self):
+        self.use_minio()
+        self.check_recovery()
+        self.expect_healthy()
+        leader = self.nodes.pop(self.node.get("/v1/cluster")["leader"] - 1)
+        leader.kill()
+        self.node = self.nodes[0]
+        self.ended("hook", "succeeded")
+        leader.start(BINARY)
+        self.nodes.append(leader)
+        self.expect_equal_digests()
+
+    def test_a_killed_survivor_of_a_lost_majority_has_every_acknowledged_write(self):
+        self.start(count=3)
+        with self.load() as written:
+            leader = self.node.get("/v1/cluster")["leader"]
+        for node in self.nodes:
+            node.kill()
+        old, source = self.nodes[1], self.directory / f"data{leader}"
+        before = files(source)
+        self.restore(source, count=3)
+        self.assertEqual(self.names(), {task["name"] for task in written})
+        self.assertEqual(files(source), before)
+        self.expect_equal_digests()
+
+        # Node 2 of the old cluster returns at the address of the new node 2.
+        new = self.nodes.pop(1)
+        new.kill()
+        old.arguments = [*new.arguments]
+        old.arguments[old.arguments.index("--data") + 1] = "data2"
+        old.start(BINARY)
+        self.assertNotEqual(old.process.wait(DEADLINE_SECONDS), 0)
+        self.assertIn("belongs to cluster", old.log.read_text())
+        self.put("after")
+        self.assertEqual(len(self.names()), len(written) + 1)
+
+    def test_existing_data_and_a_running_source_are_refused(self):
+        self.start()
+        self.put("first")
+        self.backup()
+        self.put("second")
+        source = self.directory / "data1"
+        self.assertIn("a node is running", self.restore_node(source, "new", status=1))
+        self.assertIn("there is no backup", self.restore_node(self.directory / "absent", "new", status=1))
+        self.assertIn("does not list node 2", self.restore_node(self.location, "new", node=2, status=2))
+        self.assertFalse((self.directory / "new").exists())
+        self.node.stop()
+        before = files(source)
+        self.assertIn("already has a node's data", self.restore_node(self.location, "data1", status=1))
+        self.assertEqual(files(source), before)
+        self.restore(source)
+        self.assertEqual(self.names(), {"first", "second"})
+
+
+class Gap(BackupCase):
+    """Each task has five occurrences, which are all due between the backup and the restore."""
+
+    def setUp(self):
+        super().setUp()
+        self.start()
+        start = (datetime.now(UTC) + timedelta(seconds=2)).isoformat(timespec="milliseconds")
+        schedules = [{"repeat": f"R5/{start}/PT0.1S"}]
+        self.put("left", schedules=schedules, catch_up={"grace": "1h"})
+        for name in ("paused", "deleted"):
+            self.put(name, schedules=[*schedules, {"every": "1d"}], catch_up={"grace": "1h"})
+        self.backup()
+        if self.runs("left"):
+            self.skipTest("the machine is too busy: the backup was not written before the first occurrence")
+        wait_for("the occurrences to pass", lambda: len(self.runs("left")) == 5)
+
+    def decided(self):
+        tally = self.node.get(f"{TASKS}/left")["tally"]
+        return {outcome: count for outcome, count in tally.items() if count}
+
+    def expect_decisions(self, **expected):
+        wait_for("five decisions", lambda: sum(self.decided().values()) == 5)
+        self.assertEqual(self.decided(), expected)
+
+    def test_a_held_cluster_fires_nothing_until_it_is_resumed(self):
+        self.restore(self.location, "--hold")
+        self.node.stop()
+        self.node.start(BINARY)
+        self.node.wait_until_ready()
+        self.assertIn("cluster resume", self.cli("cluster", "status"))
+        self.node.call("POST", f"{TASKS}/paused/pause")
+        self.node.call("DELETE", f"{TASKS}/deleted")
+        self.put("manual", {"http": self.receiver()[0]})
+        self.ended("manual", "succeeded")
+        self.assertEqual((self.decided(), self.node.get("/v1/cluster")["live_runs"]), ({}, 0))
+
+        self.cli("cluster", "resume")
+        self.expect_decisions(fired=5)
+        cluster = self.node.get("/v1/cluster")
+        self.assertEqual((cluster.get("held"), cluster["live_runs"]), (None, 5))
+
+    def test_catch_up_overrides_the_policies_of_tasks_for_the_gap_only(self):
+        self.restore(self.location, "--catch-up", "skip")
+        self.expect_decisions(policy_skip=5)
+        self.put("later", schedules=[{"every": "100ms"}], remaining=2)
+        wait_for("later occurrences to fire", lambda: len(self.runs("later")) == 2)
+
+        self.restore(self.location, "--catch-up", "fire_once", "--hold")
+        self.cli("cluster", "resume")
+        self.expect_decisions(fired=1, coalesced=4)
