@@ -1,0 +1,449 @@
+"""Alert rules: their conditions, notifications, events and commands. Every receiver is on loopback."""
+
+import json
+import re
+import shutil
+import subprocess
+import threading
+import unittest
+from datetime import UTC, datetime, timedelta
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from event_support import EventCase, on
+from harness import HOST, Node, free_ports, wait_for
+from support import BINARY
+from workflow_support import FAIL, fence, succeed
+
+FAILED = {"consecutive_failures": 1}
+BOTH = ["firing", "resolved"]
+
+
+class Receiver(ThreadingHTTPServer):
+    """Records each request, and responds with `status` and `reply`."""
+
+    status, reply = 200, b""
+
+    def __init__(self, port):
+        super().__init__((HOST, port), Handler)
+        self.url, self.requests, self.accepted = f"http://{HOST}:{self.server_port}", [], []
+
+    def bodies(self, count):
+        """Waits for this many accepted requests, and returns the bodies of all."""
+        wait_for(f"{count} notifications", lambda: len(self.accepted) >= count)
+        return list(self.accepted)
+
+    def statuses(self, count):
+        return [body["status"] for body in self.bodies(count)]
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["content-length"])) or "null")
+        status, reply = self.server.status, self.server.reply
+        self.server.requests.append((self.path, self.headers))
+        if status == 200:
+            self.server.accepted.append(body)
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(reply)
+
+    def log_message(self, *_):
+        pass
+
+
+class AlertCase(EventCase):
+    def setUp(self):
+        super().setUp()
+        self.sink = self.new_receiver()
+        self.put("t", labels={"team": "billing"})
+        self.addCleanup(self.delete_rules)
+
+    def delete_rules(self):
+        for rule in self.get("alerts")["items"]:
+            self.call("DELETE", f"alerts/{rule['name']}")
+
+    def new_receiver(self, port=0):
+        receiver = self.enterContext(Receiver(port))
+        threading.Thread(target=receiver.serve_forever, args=(0.05,), daemon=True).start()
+        self.addCleanup(receiver.shutdown)
+        return receiver
+
+    def rule(self, when=FAILED, name="a", **fields):
+        return self.call("PUT", f"alerts/{name}", {"when": when, "notify": {"url": self.sink.url}, **fields})
+
+    def rule_with(self, name="a", **expected):
+        """Waits until a rule has these fields, and returns it. `None` stands for a missing field."""
+
+        def probe():
+            rule = self.get(f"alerts/{name}")
+            return all(rule.get(field) == value for field, value in expected.items()) and rule
+
+        return wait_for(f"rule {name} to have {expected}", probe)
+
+    def error(self, text):
+        wait_for(f"an error with {text!r}", lambda: text in self.get("alerts/a").get("error", ""))
+        return self.get("alerts/a")["error"]
+
+    def lease(self):
+        return [fence(lease) for lease in wait_for("a run to claim", lambda: self.claim("1s", 1))]
+
+    def end(self, leases, result):
+        self.node.complete(self.path, "w", leases, result)
+
+    def execute(self, *results, task="t"):
+        """Runs a task once for each result."""
+        for result in results:
+            self.trigger(task)
+            self.end(self.lease(), result)
+
+    def fire_and_resolve(self, name="a"):
+        self.execute(FAIL)
+        self.rule_with(name, firing=1)
+        self.execute(succeed())
+        self.rule_with(name, firing=0)
+
+    def assert_fires(self, summary, **subject):
+        alert = self.sink.bodies(1)[0]
+        self.assertRegex(alert["summary"], summary)
+        self.assertEqual(alert, alert | {"status": "firing", **(subject or {"task": "t"})})
+        return alert
+
+    def assert_resolves(self):
+        self.sink.bodies(2)
+        self.rule_with(firing=0, alerts=[], unsent=None)
+        self.assertEqual(self.sink.statuses(2), BOTH)
+
+
+class Conditions(AlertCase):
+    def test_consecutive_failures_of_the_matching_tasks(self):
+        self.put("other", labels={"team": "search"})
+        self.rule({"consecutive_failures": 2}, match={"labels": {"team": "billing"}}, labels={"severity": "page"})
+        self.execute(FAIL, FAIL, task="other")
+        self.execute(FAIL, succeed(), FAIL, FAIL)
+        alert = self.assert_fires("^2 runs in a row failed, .*: boom$")
+        shown = {"task": "t", "since": alert["at"], "summary": alert["summary"]}
+        fixed = {"alert": "a", "namespace": self.namespace, "status": "firing", "condition": "consecutive_failures"}
+        self.assertEqual(alert, {**fixed, **shown, "at": alert["since"], "labels": {"severity": "page"}})
+        self.assertEqual(self.get("alerts/a")["alerts"], [shown])
+        self.execute(FAIL, succeed())
+        self.assert_resolves()
+
+    def test_failure_rate(self):
+        self.rule({"failure_rate": {"ratio": 0.5, "runs": 4}})
+        self.execute(FAIL, succeed(), FAIL, succeed())
+        self.assert_fires("^2 of the last 4 runs failed$")
+        self.execute(succeed())
+        self.assert_resolves()
+
+    def test_missed(self):
+        self.rule({"missed": True})
+        self.put("t", schedules=[{"every": "1s"}], start_by="200ms")
+        self.assert_fires("^the occurrence of .* was missed$")
+        self.put("t", {"http": {"url": self.new_receiver().url}}, schedules=[{"every": "1s"}])
+        self.assert_resolves()
+
+    def test_not_started_within(self):
+        self.rule({"not_started_within": "200ms"}, match={"queue": "q"})
+        self.assert_fires(f"^run {self.trigger('t')} .* has not started within 200ms$")
+        self.lease()
+        self.assert_resolves()
+
+    def test_not_finished_within(self):
+        self.rule({"not_finished_within": "200ms"}, match={"task": "t"})
+        run, leases = self.trigger("t"), self.lease()
+        self.assert_fires(f"^run {run} .* has not finished within 200ms$")
+        self.end(leases, succeed())
+        self.assert_resolves()
+
+    def test_no_success_for(self):
+        self.rule({"no_success_for": "3s"})
+        self.assert_fires("^no run has succeeded for more than 3s$")
+        self.put("t", {"http": {"url": self.new_receiver().url}}, schedules=[{"every": "200ms"}])
+        self.assert_resolves()
+
+    def test_queue_age(self):
+        self.rule({"queue_age": "200ms"})
+        self.trigger("t")
+        self.assert_fires("^its oldest run has waited for ", queue="q", task=None)
+        self.lease()
+        self.assert_resolves()
+
+    def test_lateness_after_an_outage(self):
+        self.rule({"lateness": "1s"})
+        due = datetime.now(UTC) + timedelta(seconds=3)
+        self.put("t", schedules=[{"at": due.isoformat(timespec="milliseconds")}])
+        self.node.kill()
+        wait_for("the occurrence to be overdue", lambda: datetime.now(UTC) > due + timedelta(seconds=1))
+        self.node.start(BINARY)
+        self.assert_fires("fired .*s after it was due$")
+        self.put("t", schedules=[{"every": "500ms"}], overlap="allow")
+        self.assert_resolves()
+
+    def test_anomaly_does_not_count_the_wait_for_a_worker(self):
+        self.execute(*[succeed()] * 5)
+        self.rule({"not_started_within": "1s"}, "waiting", notify=None)
+        self.rule({"not_finished_within": "5s"}, "slow", notify=None)
+        run = self.trigger("t")
+        self.rule_with("waiting", firing=1)
+        leases = self.lease()
+        self.rule_with("slow", firing=1)
+        self.end(leases, succeed())
+        self.rule({"anomaly": {}})
+        summary = self.assert_fires(f"^run {run} took .* slower than usual: the 5 runs before it")["summary"]
+        number, unit = re.search(r"took (\d+)(ms|s)", summary).groups()
+        fired, finished = (datetime.fromisoformat(self.get(f"runs/{run}")[at]) for at in ("fired_at", "finished_at"))
+        took = timedelta(milliseconds=int(number) * (1 if unit == "ms" else 1000))
+        self.assertLessEqual(took, finished - fired - timedelta(seconds=1), summary)
+        self.execute(succeed())
+        self.assert_resolves()
+
+    def test_changing_the_rule_or_deleting_the_task_resolves(self):
+        self.execute(FAIL)
+        for when, count in [(FAILED, 1), ({"consecutive_failures": 2}, 2), (FAILED, 3)]:
+            self.rule(when)
+            self.sink.bodies(count)
+        self.call("DELETE", "tasks/t")
+        self.assertEqual(self.sink.statuses(4), BOTH * 2)
+
+
+class Notifications(AlertCase):
+    def test_a_silence_holds_back_an_alert_until_it_ends(self):
+        self.rule()
+        self.assertIn("silenced_until", self.call("POST", "alerts/a/silence", {"for": "1h"}))
+        self.fire_and_resolve()
+        self.execute(FAIL)
+        self.rule_with(firing=1, unsent=None)
+        self.assertEqual(self.sink.requests, [])
+        self.call("POST", "alerts/a/silence", {"for": "100ms"})
+        self.assert_fires("boom")
+        self.assertNotIn("silenced_until", self.get("alerts/a"))
+        # An alert that was announced resolves even during a silence.
+        self.call("POST", "alerts/a/silence", {"for": "1h"})
+        self.execute(succeed())
+        self.assert_resolves()
+
+    def test_events_trigger_a_task(self):
+        tasks = self.new_receiver()
+        trigger = on("campanile.alert.*", "event.subject == 'a'", "/campanile/alerts/a")
+        self.listen("react", trigger, target={"http": {"url": tasks.url}})
+        self.rule(match={"task": "t"})
+        self.fire_and_resolve()
+        self.assertCountEqual(tasks.bodies(2), self.sink.bodies(2))
+        types = [headers["campanile-event-type"] for _, headers in tasks.requests]
+        self.assertCountEqual(types, ["campanile.alert.firing", "campanile.alert.resolved"])
+
+    def test_slack_gets_no_markup_from_an_error(self):
+        self.rule(notify={"url": self.sink.url, "format": "slack"})
+        self.execute(FAIL | {"error": "<!channel> & co"})
+        text = self.sink.bodies(1)[0]["text"]
+        self.assertRegex(text, rf"^\[FIRING\] {self.namespace}/a, task t: .* &lt;!channel&gt; &amp; co$")
+        self.execute(succeed())
+        self.assertEqual(self.sink.bodies(2)[1], {"text": f"[RESOLVED] {self.namespace}/a, task t", "mrkdwn": False})
+
+    def test_dingtalk_refuses_with_the_status_200(self):
+        self.sink.reply = b'{"errcode": 310000, "errmsg": "keywords not in content"}'
+        self.rule(notify={"url": self.sink.url, "format": "dingtalk"})
+        self.execute(FAIL)
+        self.error("310000")
+        self.sink.reply = b'{"errcode": 0}'
+        self.rule_with(unsent=None, error=None)
+        body = self.sink.accepted[-1]
+        self.assertEqual(body["msgtype"], "text")
+        self.assertRegex(body["text"]["content"], rf"^Campanile \[FIRING\] {self.namespace}/a, task t: .*boom$")
+
+    def test_an_alert_for_alertmanager_ends_when_it_resolves(self):
+        self.rule(notify={"url": self.sink.url, "format": "alertmanager"})
+        self.fire_and_resolve()
+        self.rule_with(unsent=None)
+        [firing], *_, [resolved] = self.sink.accepted
+        self.assertEqual({path for path, _ in self.sink.requests}, {"/api/v2/alerts"})
+        self.assertEqual(firing["labels"], {"alertname": "a", "namespace": self.namespace, "task": "t"})
+        self.assertEqual(resolved, firing | {"endsAt": resolved["endsAt"]})
+        self.assertLess(resolved["endsAt"], firing["endsAt"])
+
+    @unittest.skipUnless(shutil.which("prometheus-alertmanager"), "prometheus-alertmanager is not in PATH")
+    def test_alertmanager_lists_the_alert_while_it_fires(self):
+        config, [port] = self.directory / "alertmanager.yml", free_ports(1)
+        config.write_text("route: {receiver: none}\nreceivers: [{name: none}]\n")
+        flags = [f"--config.file={config}", f"--web.listen-address={HOST}:{port}", "--cluster.listen-address="]
+        command = ["prometheus-alertmanager", *flags, f"--storage.path={self.directory / 'alertmanager'}"]
+        process = self.enterContext(subprocess.Popen(command, stderr=subprocess.PIPE, text=True))
+        self.addCleanup(process.kill)
+        alertmanager = Node(self.directory, [], [port, 0], "", config)
+        wait_for("Alertmanager", lambda: process.poll() is not None or alertmanager.send("GET", "/-/ready")[0] == 200)
+        if process.poll() is not None:
+            self.assertIn("default.tmpl: no such file", process.stderr.read())
+            self.skipTest("Debian's Alertmanager finds its templates only if its package is installed")
+        self.rule(notify={"url": f"http://{HOST}:{port}", "format": "alertmanager"}, labels={"on-call": "db"})
+        self.execute(FAIL)
+        [alert] = wait_for("the alert", lambda: alertmanager.get("/api/v2/alerts"))
+        self.assertEqual(alert["labels"], {"alertname": "a", "namespace": self.namespace, "task": "t", "on_call": "db"})
+        self.assertIn("boom", alert["annotations"]["summary"])
+        self.execute(succeed())
+        self.rule_with(firing=0, unsent=None)
+        self.assertEqual(alertmanager.get("/api/v2/alerts"), [])
+
+    def test_secrets_are_sent_but_never_shown(self):
+        self.sink.status = 403
+        url, headers = self.sink.url + "/{{ secrets.key }}?k={{ secrets.key }}", {"Authorization": {"secret": "key"}}
+        self.rule(notify={"url": url, "headers": headers})
+        self.execute(FAIL)
+        self.error("key")
+        self.call("PUT", "secrets/key", {"value": "hush&1"})
+        self.error("403")
+        path, headers = self.sink.requests[0]
+        self.assertEqual((path, headers["authorization"]), ("/hush%261?k=hush%261", "hush&1"))
+        shown = json.dumps(self.get("alerts")) + self.cli("export") + self.node.log.read_text()
+        self.assertNotIn("hush", shown)
+
+    def test_a_secret_goes_only_to_its_hosts(self):
+        self.call("PUT", "secrets/key", {"value": "hush", "hosts": ["hooks.example"]})
+        self.rule(notify={"url": self.sink.url + "/{{ secrets.key }}"})
+        self.execute(FAIL)
+        self.error("key")
+        self.assertEqual(self.sink.requests, [])
+
+    def test_a_receiver_that_is_down_loses_nothing_and_delays_nothing_else(self):
+        [port] = free_ports(1)
+        self.rule(notify={"url": f"http://{HOST}:{port}"})
+        self.rule(name="b")
+        self.fire_and_resolve()
+        self.execute(FAIL)
+        self.assertEqual(self.sink.statuses(3), [*BOTH, "firing"])
+        self.rule_with(firing=1, unsent=3)
+        self.assertIn(self.error("refused"), self.cli("alert", "get", "a"))
+        self.assertEqual(self.new_receiver(port).statuses(3), [*BOTH, "firing"])
+        self.rule_with(unsent=None, error=None)
+
+    def test_unsent_notifications_go_to_a_corrected_url_with_the_same_id(self):
+        broken = self.new_receiver()
+        broken.status = 404
+        self.rule(notify={"url": broken.url})
+        self.execute(FAIL)
+        self.assertEqual(self.error("404"), "receiver answered 404 Not Found")
+        self.rule()
+        self.assert_fires("boom")
+        self.assertEqual(len({headers["webhook-id"] for _, headers in broken.requests + self.sink.requests}), 1)
+
+
+class Rules(AlertCase):
+    def test_an_invalid_rule_names_the_field(self):
+        url = self.sink.url
+        for field, rule in [
+            ("when", {"when": {}}),
+            ("when", {"when": {"failures": 1}}),
+            ("when", {"when": {"missed": True, "lateness": "1s"}}),
+            ("when.consecutive_failures", {"when": {"consecutive_failures": 0}}),
+            ("when.missed", {"when": {"missed": False}}),
+            ("when.lateness", {"when": {"lateness": "soon"}}),
+            ("when.queue_age", {"when": {"queue_age": "401d"}}),
+            ("when.failure_rate.ratio", {"when": {"failure_rate": {"ratio": 50}}}),
+            ("when.failure_rate.runs", {"when": {"failure_rate": {"ratio": 1, "runs": 101}}}),
+            ("when.anomaly.runs", {"when": {"anomaly": {"runs": 4}}}),
+            ("match", {"when": {"node_down": "1s"}, "match": {"task": "t"}}),
+            ("match", {"when": {"queue_age": "1s"}, "match": {"task": "t"}}),
+            ("match.task", {"match": {"task": "a b"}}),
+            ("notify.format", {"notify": {"url": url, "format": "mail"}}),
+            ("notify.url", {"notify": {"url": url.replace("http", "ftp")}}),
+            ("notify.url", {"notify": {"url": "http://{{ secrets.host }}/"}}),
+            ("notify.url", {"notify": {"url": url + "/{{ secret.key }}"}}),
+            ("notify.headers.Authorization", {"notify": {"url": url, "headers": {"Authorization": "Bearer hush"}}}),
+        ]:
+            with self.subTest(rule=rule):
+                status, problem = self.node.send("PUT", f"{self.path}/alerts/a", {"when": FAILED, **rule})
+                self.assertEqual((status // 100, problem.get("field")), (4, field), problem)
+        self.refused(404, "alert_not_found", "GET", "alerts/a")
+        self.refused(404, "alert_not_found", "POST", "alerts/a/silence", {"for": "1h"})
+
+    def test_a_rule_can_be_written_back_but_not_by_a_viewer(self):
+        self.rule()
+        self.execute(FAIL)
+        rule = self.rule_with(firing=1, unsent=None)
+        self.call("PUT", "alerts/a", rule)
+        self.assertEqual(self.get("alerts")["items"], [rule])
+        _, token = self.caller("viewer")
+        for method, path, body in [("PUT", "a", rule), ("DELETE", "a", None), ("POST", "a/silence", {"for": "1h"})]:
+            self.assertEqual(self.send_as(token, method, f"{self.path}/alerts/{path}", body)[0], 403)
+
+    def test_commands(self):
+        flags = ["--when", "consecutive_failures=1", "--match", "team=billing", "--notify", self.sink.url]
+        self.assertIn("created", self.cli("alert", "put", "a", *flags))
+        self.assertIn("silenced until", self.cli("alert", "silence", "a", "--for", "2h"))
+        self.execute(FAIL)
+        self.rule_with(firing=1)
+        self.assertRegex(self.cli("alert", "list"), r"a +1 firing, silenced .* consecutive_failures=1 +team=billing")
+        self.assertRegex(self.cli("alert", "get", "a"), r"\nt .*boom")
+        self.assertNotIn("silenced", self.cli("alert", "unsilence", "a"))
+        self.assert_fires("boom")
+        for flag, when in [
+            ("missed", {"missed": True}),
+            ("queue-age=5m", {"queue_age": "5m"}),
+            ("anomaly=3", {"anomaly": {"deviations": 3, "runs": 30}}),
+            ("failure_rate=0.5", {"failure_rate": {"ratio": 0.5, "runs": 10}}),
+        ]:
+            self.cli("alert", "put", "a", "--when", flag)
+            self.assertEqual(json.loads(self.cli("alert", "get", "a", "--json"))["when"], when)
+        self.assertIn("consecutive_failures", self.cli("alert", "put", "a", "--when", "failures=2", status=2))
+        self.cli("alert", "delete", "a")
+        self.assertIn("alert_not_found", self.cli("alert", "get", "a", status=1))
+
+    def test_apply_diff_export_and_prune(self):
+        def files(command, text, *flags, status=0):
+            return self.cli(command, "-f", "-", *flags, stdin=text, status=status)
+
+        kept = f"kind: alert\nname: a\nwhen:\n  consecutive_failures: 1\nnotify:\n  url: {self.sink.url}\n"
+        both = kept + "---\nkind: alert\nname: b\nwhen: {anomaly: {}}\n"
+        self.assertIn("2 alert rules", files("validate", both))
+        self.assertIn("when.consecutive_failures", files("validate", kept.replace(": 1", ": 0"), status=1))
+        self.assertIn("+ alert b", files("diff", both, status=1))
+        files("apply", both, "--set", "s")
+        self.execute(FAIL)
+        self.assert_fires("boom")
+        files("diff", both, "--set", "s", "--prune")
+        self.assertEqual((exported := self.cli("export")).count("kind: alert"), 2)
+        files("diff", exported)
+        self.assertIn("when.consecutive_failures: 1 -> 3", files("diff", kept.replace(": 1", ": 3"), status=1))
+        self.rule(name="manual")
+        files("apply", kept, "--set", "s", "--prune", "--force")
+        self.assertEqual([rule["name"] for rule in self.get("alerts")["items"]], ["a", "manual"])
+
+
+class Cluster(AlertCase):
+    node_count = 3
+
+    def kill_leader(self):
+        """Kills the leader, and continues with another node. Returns the leader's id."""
+        leader = wait_for("a leader", lambda: self.node.get("/v1/cluster").get("leader"))
+        self.nodes[leader - 1].kill()
+        self.node = self.nodes[leader % 3]
+        return leader
+
+    def restart(self, number):
+        self.nodes[number - 1].start(BINARY)
+        self.nodes[number - 1].wait_until_ready()
+
+    def test_an_alert_fires_once_and_resolves_once_across_leader_changes(self):
+        self.listen("react", on("campanile.alert.*"), target={"queue": {"name": "reactions"}})
+        self.rule()
+        self.execute(FAIL)
+        fired = self.rule_with(firing=1, unsent=None)["alerts"]
+        self.restart(self.kill_leader())
+        self.sink.status = 503
+        self.rule(name="witness", notify=None)
+        self.rule_with("witness", firing=1)
+        self.assertEqual(self.get("alerts/a")["alerts"], fired)
+        self.execute(succeed())
+        self.error("503")
+        leader = self.kill_leader()
+        self.sink.status = 200
+        self.assert_resolves()
+        self.restart(leader)
+        self.rule_with("witness", firing=0)
+        self.assertEqual(len(self.ledger("react")), 4, "two rules have each fired and resolved")
+
+    def test_node_down(self):
+        self.rule({"node_down": "1s"})
+        leader = self.kill_leader()
+        self.assert_fires("^it has been down for 1s$", node=leader, task=None)
+        self.restart(leader)
+        self.assert_resolves()
