@@ -60,6 +60,8 @@ pub struct ClusterOptions {
     pub networks: Vec<NodeNetwork>,
     /// Extra arguments for every `campanile serve`.
     pub serve_args: Vec<String>,
+    /// Extra environment variables for every node.
+    pub environment: Vec<(&'static str, String)>,
     /// Whether to enable authentication and TLS, with keys from `campanile init`.
     pub secure: bool,
 }
@@ -76,6 +78,7 @@ impl ClusterOptions {
             base_port: None,
             networks: Vec::new(),
             serve_args: Vec::new(),
+            environment: Vec::new(),
             secure: false,
         }
     }
@@ -288,7 +291,7 @@ impl ProcessCluster {
         let peers: Vec<String> = self.nodes.iter().map(|node| format!("{}={}", node.id, node.peer)).collect();
         let peers = peers.join(",");
         let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) else { bail!("there is no node {id}") };
-        node.spawn(&self.launcher, &self.options.binary, &peers, &self.options.serve_args)
+        node.spawn(&self.launcher, &self.options, &peers)
     }
 
     /// Replaces [`ClusterOptions::serve_args`] for nodes that are started from now on.

@@ -11,6 +11,7 @@ use campanile_client::Client;
 use campanile_model::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::ClusterOptions;
 use super::launcher::Launcher;
 
 /// How much of a log an error message quotes.
@@ -48,7 +49,8 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     /// Starts the process, appending to its existing log.
-    pub(super) fn spawn(&mut self, launcher: &Launcher, binary: &Path, cluster: &str, extra: &[String]) -> Result<()> {
+    pub(super) fn spawn(&mut self, launcher: &Launcher, options: &ClusterOptions, cluster: &str) -> Result<()> {
+        let ClusterOptions { binary, serve_args, environment, .. } = options;
         ensure!(self.child.is_none(), "node {} is already running", self.id);
         fs::create_dir_all(&self.data).with_context(|| format!("creating {}", self.data.display()))?;
         let log = File::options().create(true).append(true).open(&self.log);
@@ -73,7 +75,12 @@ impl NodeProcess {
             None if !self.exec_prefix.is_empty() => drop(command.arg("--insecure")),
             None => {}
         }
-        command.args(extra).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command
+            .args(serve_args)
+            .envs(environment.iter().cloned())
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
         let child = launcher.spawn(command).with_context(|| format!("starting {}", binary.display()))?;
         self.child = Some(child);
         self.paused = false;

@@ -10,6 +10,7 @@ mod failover;
 mod fire;
 mod growth;
 mod neighbours;
+mod operations;
 mod overdue;
 mod overload;
 mod pending;
@@ -125,6 +126,9 @@ enum Scenario {
     EventIntake,
     EventToWorker,
     EventSource,
+    TracedSubmit,
+    AlertRules,
+    Backup,
     Pending,
     Overdue,
     Growth,
@@ -132,7 +136,7 @@ enum Scenario {
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 41] = [
+const SCENARIOS: [Scenario; 44] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
@@ -170,6 +174,9 @@ const SCENARIOS: [Scenario; 41] = [
     Scenario::EventIntake,
     Scenario::EventToWorker,
     Scenario::EventSource,
+    Scenario::TracedSubmit,
+    Scenario::AlertRules,
+    Scenario::Backup,
     Scenario::Pending,
     Scenario::Overdue,
     Scenario::Growth,
@@ -226,6 +233,9 @@ impl Scenario {
             Self::EventIntake => [events::INTAKE, events::FILTERED, events::OTHER_TRIGGERS].map(String::from).into(),
             Self::EventToWorker => vec![events::TO_WORKER.into()],
             Self::EventSource => vec![events::NATS.into()],
+            Self::TracedSubmit => vec![operations::TRACED.into()],
+            Self::AlertRules => vec![operations::ALERTS.into()],
+            Self::Backup => [operations::BACKUP, operations::LATENESS, operations::RESTORE].map(String::from).into(),
             Self::Overdue => vec![overdue::OVERDUE.into(), overdue::RSS.into(), overdue::LATENESS.into()],
             Self::Growth => growth::names(),
             Self::Soak => {
@@ -247,7 +257,7 @@ impl Scenario {
     fn is_long(self) -> bool {
         let is_short = matches!(self, Self::SubmitSingle { .. } | Self::SubmitBatch { .. } | Self::DeliverBurst);
         let is_short_workflow = matches!(self, Self::WorkflowChain | Self::WorkflowDiamonds | Self::WorkflowFanOut);
-        !is_short && !is_short_workflow && self != Self::SecuredSubmit
+        !is_short && !is_short_workflow && !matches!(self, Self::SecuredSubmit | Self::TracedSubmit)
     }
 
     /// Returns the baseline that the scenario's rates are compared with.
@@ -269,6 +279,7 @@ impl Scenario {
             Self::WorkflowChain | Self::WorkflowDiamonds | Self::WorkflowFanOut => baselines::APPENDS,
             Self::WorkflowLarge | Self::WorkflowFile | Self::WorkflowWaiting => baselines::APPENDS,
             Self::Definitions | Self::FailedRuns => baselines::APPENDS,
+            Self::TracedSubmit | Self::AlertRules | Self::Backup => baselines::APPENDS,
             Self::Pending | Self::Overdue | Self::Growth | Self::Soak => baselines::APPENDS,
         }
     }
@@ -310,6 +321,9 @@ impl Scenario {
             Self::EventIntake => events::intake(options).await,
             Self::EventToWorker => events::to_worker(options).await,
             Self::EventSource => events::nats(options).await,
+            Self::TracedSubmit => operations::traced(options).await,
+            Self::AlertRules => operations::alerts(options).await,
+            Self::Backup => operations::backup(options).await,
             Self::Overdue => overdue::measure(options).await,
             Self::Growth => growth::measure(options).await,
             Self::Soak => soak::measure(options).await,

@@ -44,25 +44,26 @@ pub async fn single(options: &BenchOptions, connections: usize) -> Result<Vec<Ro
     Ok(vec![if connections == 64 { row.floor(Floor::AtLeast(10_000.0)) } else { row }])
 }
 
-/// Compares single submits at 64 connections on a secure and an insecure cluster. The two alternate, so that a
-/// temporary slowdown of the machine affects both.
 pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
-    const TURNS: u32 = 4;
     let clusters = [options.cluster().await?, options.secured_cluster().await?];
-    let (mut rates, mut latencies) = ([0.0; 2], Latencies::default());
+    Ok(vec![compare(options, &clusters, SECURED, "tokens and TLS").await?.floor(Floor::AtLeast(0.85))])
+}
+
+/// Compares single submits at 64 connections on a plain cluster and on a second with a `feature`. The two alternate, so
+/// that a temporary slowdown of the machine affects both.
+pub async fn compare(options: &BenchOptions, clusters: &[ProcessCluster; 2], name: &str, feature: &str) -> Result<Row> {
+    const TURNS: u32 = 4;
+    let mut results: [(f64, Latencies); 2] = Default::default();
     for _ in 0..TURNS {
-        for (cluster, rate) in clusters.iter().zip(&mut rates) {
+        for (cluster, (rate, latencies)) in clusters.iter().zip(&mut results) {
             let submitted = submit(cluster, 64, options.size(FULL_TIME, QUICK_TIME) / TURNS).await?;
             *rate += submitted.per_second() / f64::from(TURNS);
-            if cluster.keys_dir().is_some() {
-                latencies.add(&submitted.latencies);
-            }
+            latencies.add(&submitted.latencies);
         }
     }
-    let [plain, secured] = rates;
-    let row = Row::new(SECURED, secured / plain, "of plain").latencies(&latencies);
-    let detail = format!("{secured:.0} tasks/s with tokens and TLS, {plain:.0} without, measured alternately");
-    Ok(vec![row.detail(detail).floor(Floor::AtLeast(0.85))])
+    let [(plain, _), (rate, latencies)] = results;
+    let detail = format!("{rate:.0} tasks/s with {feature}, {plain:.0} without, measured alternately");
+    Ok(Row::new(name, rate / plain, "of plain").latencies(&latencies).detail(detail))
 }
 
 async fn submit(cluster: &ProcessCluster, connections: usize, within: Duration) -> Result<Submitted> {
