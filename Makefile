@@ -6,6 +6,7 @@
 #   make demo SECURE=1  the same with tokens and TLS
 #   make build          builds target/release/campanile
 #   make install        the same, and installs it as `cargo install` does
+#   make package        builds a stripped tarball and a .deb in target/package
 #
 #   make check          the fast loop: format, clippy and unit tests
 #   make check-sim      the fast loop of the simulator: the stories and 8 seeds
@@ -38,13 +39,15 @@ SIM_CRATES := campanile-model campanile-seam campanile-timer campanile-client ca
 SIM_PACKAGES := $(addprefix -p ,$(SIM_CRATES))
 sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROFILE_RELEASE_DEBUG=false \
 	CARGO_PROFILE_RELEASE_INCREMENTAL=true cargo
+# With the tests, the dependencies have the same features as in `unit`, and are not built a second time.
+build-debug = cargo build --workspace --locked --bins --tests
 run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run,test) --workspace --locked --no-fail-fast
 
 # Release builds link RocksDB and OpenSSL statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
 release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 \
 	$(if $(wildcard /usr/lib/*/libssl.a),OPENSSL_STATIC=1) RUSTFLAGS="$${RUSTFLAGS:-}" cargo
 
-.PHONY: build install demo check check-sim test test-long lint unit usage brokers openapi console console-test compat sim sim-build sim-unit stories scenarios \
+.PHONY: build install demo check check-sim test test-long lint unit usage brokers operations package openapi console console-test compat sim sim-build sim-unit stories scenarios \
 	regressions hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
@@ -55,6 +58,9 @@ build: tools
 
 install: tools
 	$(release-cargo) install --locked --path cli --target-dir "$(TARGET)"
+
+package: build
+	scripts/package.sh target/release/campanile target/package
 
 demo: build
 	target/release/campanile demo $(if $(FOR),--for $(FOR)s) $(if $(SECURE),--secure)
@@ -67,7 +73,7 @@ check: setup
 check-sim: stories
 	"$(SIMULATOR)" sweep --seeds 8
 
-test: lint unit usage brokers openapi console-test sim licences
+test: lint unit usage brokers operations openapi console-test sim licences
 
 test-long: compat regressions hunt
 	$(MAKE) sim SEEDS=300
@@ -96,6 +102,10 @@ usage: unit
 brokers: unit
 	tests/brokers/run "$(TARGET)/debug/campanile"
 
+# Backs up to MinIO, and checks metrics, traces, alerts and packages with real programs, which it installs.
+operations: unit
+	tests/operations/run "$(TARGET)/debug/campanile"
+
 # Generates a Python client from the served OpenAPI document, and calls a node with it.
 openapi: unit
 	tests/openapi/run "$(TARGET)/debug/campanile"
@@ -105,14 +115,14 @@ console:
 
 console-test: setup
 	console/run check
-	cargo build --workspace --bins --locked
+	$(build-debug)
 	console/run test "$(TARGET)/debug/campanile"
 
 # A cluster of the last release and this build, upgraded and rolled back.
 RELEASE := a1c7896
 
 compat: setup
-	cargo build --workspace --bins --locked
+	$(build-debug)
 	old=$$(scripts/build-release.sh $(RELEASE)) && \
 		python3 tests/compat/mixed.py "$$old" "$(TARGET)/debug/campanile" && \
 		python3 tests/compat/levels.py "$$old" "$(TARGET)/debug/campanile"

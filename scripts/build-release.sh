@@ -13,7 +13,7 @@ if [ ! -x "$binary" ]; then
     git archive "$commit" | tar -x -C "$tree"
     cp -r .cargo "$tree/"
     (cd "$tree" && CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-        cargo build --locked -p campanile-cli --target-dir target >&2)
+        cargo build --locked --bin campanile --target-dir target >&2)
     mv "$tree/target/debug/campanile" "$binary"
 fi
 echo "$binary"

@@ -96,6 +96,14 @@ pub struct Settings {
     #[arg(long, env = "CAMPANILE_LABELS", value_name = "KEY=VALUE,...")]
     pub labels: Option<NodeLabels>,
 
+    /// Zone of this node, such as a data centre or a rack. It is also the node's label zone
+    #[arg(long, env = "CAMPANILE_ZONE", value_name = "NAME")]
+    pub zone: Option<String>,
+
+    /// Zone in which the leader should be while a voter there is healthy; give all nodes the same
+    #[arg(long, env = "CAMPANILE_PREFERRED_ZONE", value_name = "NAME")]
+    pub preferred_zone: Option<String>,
+
     /// Programs that tasks may run on this node, as comma-separated absolute paths; * matches anything but /. If empty,
     /// no program is allowed
     #[arg(long, env = "CAMPANILE_EXEC_ALLOW", value_name = "PATTERN,...")]
@@ -339,6 +347,8 @@ impl Settings {
             http_connections,
             http_connections_per_host,
             labels,
+            zone,
+            preferred_zone,
             exec_allow,
             exec_users,
             exec_shell,

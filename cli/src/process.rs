@@ -9,10 +9,12 @@ use campanile_seam::Clock;
 use campanile_server::{CommandsConfig, Handlers, Node, NodeConfig, NodeError, Proxies, Rules};
 use campanile_store::engine::FsDisk;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::ServeConfig;
 use crate::keys::{KeyError, Keys};
+use crate::traces::Otlp;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
@@ -24,6 +26,10 @@ pub enum ServeError {
     Program(std::io::Error),
     #[error("{0}")]
     Proxy(String),
+    #[error("OTEL_* variables: {0}")]
+    Traces(String),
+    #[error("a restore into {0} has not finished; run it again")]
+    Restoring(String),
     #[error(transparent)]
     Keys(#[from] KeyError),
     #[error(transparent)]
@@ -43,13 +49,18 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
     let hangup = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
     let proxies =
         config.webhook_proxy.as_deref().map_or_else(Proxies::try_from_env, Proxies::all).map_err(ServeError::Proxy)?;
+    if config.data.join(campanile_backup::STAGING).exists() {
+        return Err(ServeError::Restoring(config.data.display().to_string()));
+    }
+    let spans = Otlp::from_env(config.node).map_err(ServeError::Traces)?.map(Arc::new);
     let disk = FsDisk::open(&config.data)
         .map_err(|source| ServeError::Data { path: config.data.display().to_string(), source })?;
     restrict_data_dir(&config.data);
     let (node_id, drain_timeout) = (config.node, config.drain_timeout.to_std());
     let commands = commands_config(&config)?;
     let keys = Keys::load(&config)?;
-    let node_config = node_config(config, commands, &keys, proxies);
+    let node_config =
+        NodeConfig { spans: spans.clone().map(|spans| spans as _), ..node_config(config, commands, &keys, proxies) };
     let start = Node::start(node_config, Arc::new(disk), Clock::system());
     let node = tokio::select! {
         node = start => node?,
@@ -60,17 +71,28 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
     // Without the watcher, a token that is removed from the file would stay valid.
     node.replica().supervisor().start("key-reload", keys.watch(hangup, node.unusable_files_reporter()));
     tracing::info!(node = %node_id, api = node.api_address().map(tracing::field::display), "serving");
+    notify_systemd(NotifyState::Ready);
     tokio::select! {
         error = node.failed() => return Err(error.into()),
         _ = terminate.recv() => tracing::info!("SIGTERM: draining"),
         _ = interrupt.recv() => tracing::info!("SIGINT: draining"),
     }
+    notify_systemd(NotifyState::Stopping);
     tokio::select! {
         result = node.shutdown(drain_timeout) => result?,
         _ = terminate.recv() => tracing::warn!("second signal: stopping at once"),
         _ = interrupt.recv() => tracing::warn!("second signal: stopping at once"),
     }
+    spans.inspect(|spans| spans.flush());
     Ok(())
+}
+
+/// Does nothing unless systemd has started this process. A node is ready once it listens: if it waited for a leader, a
+/// cluster whose machines start one after another would never form.
+fn notify_systemd(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
 }
 
 /// Raises the soft limit on open files to the hard limit, up to [`MAX_OPEN_FILES`]. Connections count as files, and
@@ -120,6 +142,9 @@ fn commands_config(config: &ServeConfig) -> Result<Option<CommandsConfig>, Serve
 fn node_config(config: ServeConfig, commands: Option<CommandsConfig>, keys: &Keys, proxies: Proxies) -> NodeConfig {
     NodeConfig {
         connector: Some(std::sync::Arc::new(campanile_connectors::Connectors)),
+        backups: Some(Arc::new(crate::backups::Backups)),
+        spans: None,
+        preferred_zone: config.preferred_zone,
         trusted_proxies: config.trusted_proxies,
         listen: Some(config.listen),
         tls: keys.api.clone(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use campanile_model::NodeId;
-use campanile_model::api::{AddNode, ClusterView, DigestView, TransferLeader};
+use campanile_model::api::{AddNode, ClusterView, DigestView, Dump, TransferLeader};
 use http::Method;
 
 use crate::call::{Call, Idempotency};
@@ -14,6 +14,9 @@ use crate::path::PathBuilder;
 /// A membership change may include a snapshot transfer. After a minute the node responds that the change is still in
 /// progress, so the client waits a little longer than that.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(70);
+
+/// A busy node reads a dump only when it has nothing more urgent to do.
+const DUMP_PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
     /// Returns the cluster's members and leader, as the responding node sees them.
@@ -42,6 +45,28 @@ impl Client {
         let call = Call::new(Method::POST, "/v1/cluster/leader".into(), Idempotency::Idempotent)
             .min_timeout(MEMBERSHIP_TIMEOUT);
         self.send(call.json(&TransferLeader { to })?).await?.json()
+    }
+
+    /// Starts the firing of a cluster that was restored with `--hold`.
+    pub async fn resume_cluster(&self) -> Result<ClusterView> {
+        self.send(Call::new(Method::POST, "/v1/cluster/resume".into(), Idempotency::Idempotent)).await?.json()
+    }
+
+    /// Has the responding node keep its current state readable, for a backup.
+    pub async fn open_dump(&self) -> Result<Dump> {
+        self.send(Call::new(Method::POST, "/v1/cluster/dumps".into(), Idempotency::Idempotent)).await?.json()
+    }
+
+    /// Reads a page of a dump, in the binary format of backups. The first page has the empty token.
+    pub async fn read_dump(&self, id: &str, page_token: &str) -> Result<Vec<u8>> {
+        let target = PathBuilder::new("/v1/cluster/dumps").segment(id).query("page_token", Some(page_token));
+        Ok(self.send(Call::get(target.finish()).min_timeout(DUMP_PAGE_TIMEOUT)).await?.body.into())
+    }
+
+    /// Lets the node release the state of a dump.
+    pub async fn close_dump(&self, id: &str) -> Result<()> {
+        let target = PathBuilder::new("/v1/cluster/dumps").segment(id).finish();
+        self.send(Call::new(Method::DELETE, target, Idempotency::Idempotent)).await.map(drop)
     }
 
     /// Returns a hash of the responding node's replicated state. Nodes at the same log index have the same hash, unless

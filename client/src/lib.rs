@@ -38,6 +38,7 @@
 
 mod access;
 mod activity;
+mod alerts;
 mod backfills;
 mod brokers;
 mod calendars;

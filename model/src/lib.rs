@@ -15,6 +15,7 @@ pub use base::json::Json;
 pub use base::ratio::Ratio;
 pub use base::time::{Millis, ParseTimeError, Timestamp};
 pub use base::{json, limits, text};
+pub use spec::alert::*;
 pub use spec::broker::*;
 pub use spec::calendar::{CalendarRules, CalendarSpec, Shift, TimeWindow};
 pub use spec::event::*;
@@ -47,8 +48,8 @@ pub use {
     base::ids::LogPosition,
     deprecated::*,
     internal::{
-        access::*, audit::*, backfill::*, calendar::*, codec, command::*, history::*, inbox::*, namespace::*,
-        own_event::*, run::*, secret::*, source::*, state::*, tokens::*, work::*, workflow::*,
+        access::*, alert::*, audit::*, backfill::*, calendar::*, cluster::*, codec, command::*, history::*, inbox::*,
+        namespace::*, own_event::*, run::*, secret::*, source::*, state::*, tokens::*, work::*, workflow::*,
     },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},

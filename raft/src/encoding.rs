@@ -184,8 +184,8 @@ pub fn record_bytes(entry: &Entry) -> usize {
     HEADER_BYTES + body
 }
 
-/// Decodes a record, after verifying its checksum.
-pub fn decode_record(mut record: Bytes) -> Result<Entry, RecordError> {
+/// Verifies a record's checksum, and returns its log id, kind and body.
+fn split_record(mut record: Bytes) -> Result<(LogId, u8, Bytes), RecordError> {
     if record.len() < HEADER_BYTES {
         return Err(RecordError::Short(record.len()));
     }
@@ -193,15 +193,25 @@ pub fn decode_record(mut record: Bytes) -> Result<Entry, RecordError> {
     if crc32fast::hash(&record) != crc {
         return Err(RecordError::Checksum);
     }
-    let index = record.get_u64();
-    let term = record.get_u64();
-    let payload = match record.get_u8() {
+    let (index, term, kind) = (record.get_u64(), record.get_u64(), record.get_u8());
+    Ok((log_id(term, index), kind, record))
+}
+
+/// Returns a record's index and, unless it is one of Raft's own, its undecoded commands.
+pub fn record_content(record: Bytes) -> Result<(u64, Option<Bytes>), RecordError> {
+    let (id, kind, body) = split_record(record)?;
+    Ok((id.index, (kind == KIND_NORMAL).then_some(body)))
+}
+
+pub fn decode_record(record: Bytes) -> Result<Entry, RecordError> {
+    let (log_id, kind, record) = split_record(record)?;
+    let payload = match kind {
         KIND_BLANK => EntryPayload::Blank,
         KIND_NORMAL => EntryPayload::Normal(Content::from_bytes(record)?),
         KIND_MEMBERSHIP => EntryPayload::Membership(codec::decode::<StoredMembers>(&record)?.try_into()?),
         kind => return Err(RecordError::Kind(kind)),
     };
-    Ok(Entry { log_id: log_id(term, index), payload })
+    Ok(Entry { log_id, payload })
 }
 
 #[cfg(test)]

@@ -33,6 +33,13 @@ impl ClusterId {
         Self(if level >= Level::V16 { random >> 32 << 32 | u128::from(TAGGED) } else { random })
     }
 
+    /// Returns the id of a cluster that is restored from this one. It keeps the digits that `webhook-id`s depend on. The
+    /// others come from `seed`, so that all of its nodes compute the same id.
+    pub(crate) fn successor(self, seed: &[u8]) -> Self {
+        let hash = xxhash_rust::xxh3::xxh3_64(&[&self.0.to_be_bytes()[..], seed].concat());
+        Self(self.0 ^ u128::from(hash | 1) << 32)
+    }
+
     /// Returns the feature level at which the cluster starts: the highest that all its founders allowed.
     pub fn initial_level(self) -> Level {
         if self.0 as u32 == TAGGED { Level::V16 } else { Level::BASELINE }
@@ -76,6 +83,19 @@ struct File {
     /// and writes that the cluster depends on, and must not vote. `None`: there is no log yet.
     #[serde(default)]
     log_until: Option<u64>,
+}
+
+/// Reads the cluster of a disk on which no node runs, and the index that its log must reach.
+pub fn read_stopped(disk: &dyn Disk) -> Result<Option<(ClusterId, u64)>, StartError> {
+    let Some(content) = disk.read_file(FILE)? else { return Ok(None) };
+    let file: File = serde_json::from_slice(&content).map_err(|error| StartError::BadIdentity(error.to_string()))?;
+    Ok(file.cluster.and_then(|text| text.parse().ok()).map(|cluster| (cluster, file.log_until.unwrap_or(0))))
+}
+
+/// Writes the identity of a restored disk, whose log ends at `log_until`.
+pub fn write_restored(disk: &dyn Disk, node: NodeId, cluster: ClusterId, log_until: u64) -> std::io::Result<()> {
+    let file = File { version: 1, node: node.0, cluster: Some(cluster.to_string()), log_until: Some(log_until) };
+    disk.write_file(FILE, &serde_json::to_vec(&file)?)
 }
 
 /// The data that a disk holds besides the identity file.

@@ -38,6 +38,7 @@ pub mod peer_server;
 mod proposer;
 mod read_index;
 mod replica;
+pub mod restore;
 mod running;
 pub mod runtime;
 mod self_check;

@@ -14,6 +14,7 @@ use campanile_store::{Effect, PendingRearm, StoreResult, View, backfill_waits};
 use futures::FutureExt;
 
 use crate::definition::plan_cache::{PlanCache, PlanError};
+use crate::leading::{wait_for_resume, while_leading};
 use crate::policy::occurrence::rearm_item;
 
 const EFFECT_BUFFER: usize = 16;
@@ -28,18 +29,11 @@ const POLL_INTERVAL: Millis = Millis(100);
 
 /// Does the background work whenever this node leads, until the node stops.
 pub async fn run(replica: Replica, clock: Clock, plans: Arc<PlanCache>) -> StoreResult<()> {
-    let mut leadership = replica.leadership();
-    loop {
-        let current = *leadership.borrow_and_update();
-        tokio::select! {
-            biased;
-            changed = leadership.changed() => if changed.is_err() { return Ok(()) },
-            result = work_as_leader(&replica, &clock, &plans), if current.is_leader && current.ready => return result,
-        }
-    }
+    while_leading(&replica, || work_as_leader(&replica, &clock, &plans)).await
 }
 
 async fn work_as_leader(replica: &Replica, clock: &Clock, plans: &Arc<PlanCache>) -> StoreResult<()> {
+    wait_for_resume(replica).await;
     let mut effects = replica.subscribe("background", EFFECT_BUFFER, |effect| *effect == Effect::BackgroundWork);
     let mut turn = 0_usize;
     loop {

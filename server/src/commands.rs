@@ -29,6 +29,7 @@ macro_rules! node_commands {
             | Command::AdvanceBackfill { .. }
             | Command::IndexRuns { .. }
             | Command::EventStep { .. }
+            | Command::ClusterStep(_)
     };
 }
 

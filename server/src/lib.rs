@@ -3,8 +3,10 @@
 //! This is the only crate that serves the HTTP API and sends webhooks. It writes by proposing to the log through
 //! `raft`, reads from `store` views, and computes due times with `timer`.
 
+mod alerts;
 mod auth;
 mod background;
+mod backups;
 mod brokers;
 mod capture;
 mod cloudevents;
@@ -18,6 +20,7 @@ mod events;
 mod executor;
 mod expression;
 mod inbox;
+mod leading;
 mod node;
 mod output;
 mod policy;
@@ -31,11 +34,13 @@ mod testing;
 mod ticker;
 mod transport;
 mod workflows;
+mod zones;
 
 pub use auth::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
+pub use backups::BackupWriter;
 pub use campanile_runner::Rules;
 pub use definition::json_errors::humanize;
-pub use definition::{check_broker, check_hook, check_source, unify_urls};
+pub use definition::{check_alert, check_broker, check_hook, check_source, unify_urls};
 pub use egress::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
 pub use executor::{CommandsConfig, HandlerContext, HandlerError, Handlers};
 pub use node::bind_check::{Exposed, Port, Ports};
@@ -43,6 +48,7 @@ pub use node::{Node, NodeConfig, NodeError};
 use secrets::redact;
 pub use secrets::vault::{Vault, VaultError, VaultKeys};
 pub use service::run_view;
+pub use telemetry::traces::{Span, SpanContext, SpanExporter, SpanKind};
 use transport::http;
 
 /// Validates a task's name and definition as the API would, without a cluster. `now` is the time of the intended write.

@@ -183,6 +183,7 @@ impl Preparer {
             | Command::AddQueueToSet { .. }
             | Command::EventAction { .. }
             | Command::SetBroker { .. }
+            | Command::ResumeCluster
             | Command::ReplaceFileToken { .. }
             | node_commands!() => Ok(()),
         }
@@ -432,7 +433,7 @@ impl Preparation<'_> {
         if !self.is_due(task) {
             return Ok(());
         }
-        let decisions = decide(task, &compiled.spec, &compiled.plan, self.time);
+        let decisions = decide(task, &compiled.spec, &compiled.plan, self.time, self.view.restored());
         let limit = knob!(CatchUpPerEntry, limits::CATCH_UP_PER_ENTRY);
         if decisions.more || self.settled.len() + decisions.lines.len() > limit {
             return Err(Rejection::new(

@@ -251,7 +251,7 @@ fn warnings_about_past_instants_match_the_fires() {
         let view = store.view();
         let task = view.task(reply.id).expect("the read succeeds").expect("the task exists");
         let compiled = preparer.plans.get(&view, &task).expect("the schedules compile");
-        let lines = decide(&task, &compiled.spec, &compiled.plan, time).lines;
+        let lines = decide(&task, &compiled.spec, &compiled.plan, time, None).lines;
         let fires = lines.iter().filter(|line| line.decision == campanile_model::Decision::Fire).count();
         (warned, fires.min(task.remaining.map_or(usize::MAX, |left| left as usize)))
     };

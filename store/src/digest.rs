@@ -1,13 +1,12 @@
 //! A hash of the logical content of a state, for comparing replicas at the same index.
 
 use std::fmt;
-use std::ops::Bound;
 
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::dump::{self, DumpPage};
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::schema;
 
 /// A hash of every replicated row. The applied position is excluded: its Raft metadata describes how the log was
 /// replicated, not what it contains.
@@ -21,24 +20,37 @@ impl fmt::Display for Digest {
 }
 
 pub(crate) fn compute(read: &dyn Read) -> StoreResult<Digest> {
-    let mut hash = Xxh3::new();
-    for family in schema::FAMILIES {
-        let mut rows = read.scan(family, Bound::Unbounded, Bound::Unbounded, false).peekable();
-        // An unused table of a newer level must not change the digest: nodes of an earlier release lack it.
-        if family.is_lazy && rows.peek().is_none() {
-            continue;
+    let (mut digester, mut cursor) = (Digester::default(), Some(Vec::new()));
+    while let Some(from) = cursor {
+        let page = dump::read_page(read, &from)?.expect("a page's own cursor is valid");
+        digester.add(&page);
+        cursor = page.next;
+    }
+    Ok(digester.finish())
+}
+
+/// Computes the digest of a state from the pages of its dump.
+#[derive(Default)]
+pub struct Digester {
+    hash: Xxh3,
+    family: String,
+}
+
+impl Digester {
+    pub fn add(&mut self, page: &DumpPage) {
+        if self.family != page.family {
+            self.family.clone_from(&page.family);
+            hash_field(&mut self.hash, page.family.as_bytes());
         }
-        hash_field(&mut hash, family.name.as_bytes());
-        for row in rows {
-            let (key, value) = row?;
-            if family == schema::META && key.ends_with(schema::POSITION) {
-                continue;
-            }
-            hash_field(&mut hash, &key);
-            hash_field(&mut hash, &value);
+        for (key, value) in &page.rows {
+            hash_field(&mut self.hash, key);
+            hash_field(&mut self.hash, value);
         }
     }
-    Ok(Digest(hash.digest128()))
+
+    pub fn finish(&self) -> Digest {
+        Digest(self.hash.digest128())
+    }
 }
 
 /// Hashes `bytes` with a length prefix, so that different sequences of fields never produce the same input.

@@ -62,6 +62,35 @@ pub enum Effect {
     InboxChanged { namespace: String },
     /// A source or a broker was written or deleted.
     SourcesChanged,
+    /// An alert rule, its alerts or its notifications have changed.
+    AlertsChanged,
+    /// Sums up a batch for one namespace. It comes after the batch's other effects.
+    Activity { namespace: String, activity: Box<Activity> },
+}
+
+/// What has happened in a namespace, for metrics, traces and alerts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Activity {
+    pub ended: Vec<RunSummary>,
+    /// The occurrences that were decided, indexed by [`campanile_model::Kind`].
+    pub decided: [u64; 5],
+    /// The tasks that have missed occurrences.
+    pub missed: Vec<TaskId>,
+}
+
+/// A run that has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RunSummary {
+    pub run: RunId,
+    pub task: TaskId,
+    pub state: RunState,
+    /// See [`Run::target_kind`].
+    pub target: &'static str,
+    /// From its fire to its end.
+    pub duration: Millis,
+    /// See [`Run::is_listed`].
+    pub is_listed: bool,
+    pub is_step: bool,
 }
 
 #[cfg(madsim)]
@@ -89,6 +118,7 @@ impl Effect {
             Self::ShardsMoved => Hint::ShardsMoved,
             Self::EvaluationNeeded { .. } => Hint::EvaluationNeeded,
             Self::BackgroundWork | Self::InboxChanged { .. } | Self::SourcesChanged => Hint::BackgroundWork,
+            Self::AlertsChanged | Self::Activity { .. } => Hint::BackgroundWork,
         }
     }
 }

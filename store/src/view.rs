@@ -1,6 +1,7 @@
 //! Read access to one consistent state at a known log index. A view stays valid for as long as it is held.
 
 mod backfills;
+mod backlog;
 mod calendars;
 mod claimable;
 mod events;
@@ -449,6 +450,20 @@ impl View {
     /// Hashes the whole state. The result is the same on every node at the same index. Reads every row.
     pub fn digest(&self) -> StoreResult<Digest> {
         digest::compute(self.read())
+    }
+
+    /// Reads a page of all rows. The first page has the empty cursor. Returns `None` for a cursor that no page gave.
+    pub fn dump_page(&self, cursor: &[u8]) -> StoreResult<Option<crate::DumpPage>> {
+        crate::dump::read_page(self.read(), cursor)
+    }
+
+    pub fn restored(&self) -> Option<campanile_model::Restored> {
+        self.inner.globals.restored.0
+    }
+
+    /// Returns whether this is a restored cluster that may not fire yet.
+    pub fn is_held(&self) -> bool {
+        self.restored().is_some_and(|restored| restored.resumed_at.is_none())
     }
 }
 

@@ -149,8 +149,9 @@ class Cluster(WorkflowCase):
             self.assertEqual(promtool("check", "metrics", stdin=node.get("/metrics")), (0, ""))
 
     def test_openmetrics_is_served_on_request(self):
-        self.assertNotIn("# EOF", self.node.get("/metrics"))
+        self.assertIn("# TYPE campanile_runs_finished_total counter", self.node.get("/metrics"))
         text = self.node.call("GET", "/metrics", None, {"accept": "application/openmetrics-text; version=1.0.0"})
+        self.assertIn("# TYPE campanile_runs_finished counter", text)
         self.assertTrue(text.endswith("# EOF\n"), text[-200:])
 
     def start_prometheus(self):

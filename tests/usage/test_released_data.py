@@ -135,7 +135,5 @@ class ReleasedData(Case):
         self.assertEqual(restricted(self.node.call(**recorded["request"]), recorded["answer"]), recorded["answer"])
         self.assertEqual(len(self.node.items(f"{DEFAULT}/tasks")), 1)
 
-    def test_a_killed_node_of_60dc9e7_is_refused(self):
-        self.unpack("60dc9e7/killed")
-        self.assertIn("not stopped cleanly", self.restore(status=1))
-        self.assertFalse((self.directory / "data").exists())
+    def test_restoring_a_killed_node_of_60dc9e7(self):
+        self.migrate("60dc9e7/killed")

@@ -18,6 +18,8 @@ const ADD_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub const MEMBERSHIP_PENDING: &str =
     "a membership change is pending: it needs a majority of the old voters and a majority of the new ones";
 
+pub const HELD: &str = "the cluster was restored with --hold, and fires nothing until `campanile cluster resume`";
+
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
     /// Show the cluster's state, as seen by the node that responds
@@ -43,6 +45,8 @@ pub enum Cluster {
         #[arg(value_name = "ID")]
         node: u64,
     },
+    /// Start firing in a cluster that was restored with --hold
+    Resume,
     /// Transfer leadership to a node
     TransferLeader {
         /// Id of the new leader
@@ -58,6 +62,7 @@ impl Cluster {
             Self::Add { node, peer, learner } => {
                 add(client, &AddNode { id: NodeId(node), peer, votes: !learner }, output).await?
             }
+            Self::Resume => client.resume_cluster().await?,
             Self::Remove { node } => client.remove_node(NodeId(node)).await?,
             Self::TransferLeader { node } => client.transfer_leader(NodeId(node)).await?,
         };
@@ -132,9 +137,22 @@ fn describe(cluster: &ClusterView) -> String {
     ];
     let insecure = cluster.insecure.then(|| ("insecure", "anyone who can reach this node has full access".to_owned()));
     let pending = cluster.membership_pending.then(|| ("members", MEMBERSHIP_PENDING.to_owned()));
-    let mut text = key_values(removed.into_iter().chain(rows).chain(pending).chain(frozen).chain(insecure).collect());
+    let held = cluster.held.then(|| ("held", HELD.to_owned()));
+    let preferred = cluster.preferred_zone.clone().map(|zone| ("preferred zone", zone));
+    let has_zones = cluster.nodes.iter().any(|node| node.zone.is_some());
+    let mut text = key_values(
+        removed
+            .into_iter()
+            .chain(rows)
+            .chain(preferred)
+            .chain(held)
+            .chain(pending)
+            .chain(frozen)
+            .chain(insecure)
+            .collect(),
+    );
     let rows = cluster.nodes.iter().map(|node| {
-        vec![
+        let row = [
             node.id.to_string(),
             json_name(node.role),
             state(node, cluster.leader.is_some()).into(),
@@ -143,10 +161,12 @@ fn describe(cluster: &ClusterView) -> String {
             or_dash(node.lag),
             node.clock_skew_ms.map_or_else(|| "-".into(), |skew| format!("{skew:.1} ms")),
             node.shards.to_string(),
-        ]
+        ];
+        row.into_iter().chain(has_zones.then(|| or_dash(node.zone.as_ref()))).collect()
     });
     text.push('\n');
-    text.push_str(&table(&["NODE", "ROLE", "STATE", "API", "PEER", "LAG", "SKEW", "SHARDS"], rows));
+    let header = ["NODE", "ROLE", "STATE", "API", "PEER", "LAG", "SKEW", "SHARDS", "ZONE"];
+    text.push_str(&table(&header[..header.len() - usize::from(!has_zones)], rows));
     for (node, why) in cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?))) {
         text.push_str(&format!("\nTLS trust failed between nodes {} and {node}: {why}\n", cluster.node));
     }

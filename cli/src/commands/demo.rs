@@ -11,7 +11,7 @@ use super::documents::read_text;
 use super::failure::Failure;
 
 /// The crontab to import unless `--crontab` is given.
-const CRONTAB: &str = include_str!("../../../examples/crontab");
+const CRONTAB: &str = include_str!("../../demo.crontab");
 
 #[derive(Debug, Args)]
 pub struct Demo {

@@ -1,6 +1,7 @@
 //! The `doctor` command: checks a cluster and each of its nodes, and reports problems, warnings and notes.
 
 mod events;
+mod zones;
 
 use campanile_client::Client;
 use campanile_model::api::ClusterView;
@@ -9,7 +10,7 @@ use campanile_seam::Clock;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use super::cluster::{MEMBERSHIP_PENDING, nodes_without_auth};
+use super::cluster::{HELD, MEMBERSHIP_PENDING, nodes_without_auth};
 use super::connection::Connection;
 use super::failure::Failure;
 use super::output::{Output, json_name, table};
@@ -72,7 +73,7 @@ pub async fn run(connection: &Connection, client: &Client, output: &mut Output) 
         }
     }
     if cluster.leader.is_some() {
-        findings.extend(events::check_sources(client, Clock::system().now()).await);
+        findings.extend(events::check_namespaces(client, Clock::system().now()).await);
     }
     findings.extend(checks.join_all().await.into_iter().flatten());
     findings.sort_by_key(|finding| (finding.severity, finding.node));
@@ -108,6 +109,8 @@ fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
     } else if cluster.leader.is_none() {
         findings.push(problem(None, "there is no leader, so nothing fires and writes fail"));
     }
+    findings.extend(cluster.held.then(|| problem(None, HELD)));
+    findings.extend(zones::check_zones(cluster));
     if cluster.membership_pending {
         findings.push(problem(None, MEMBERSHIP_PENDING));
     }
@@ -139,9 +142,13 @@ fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
 /// Reports the nodes whose heartbeats reach the leader, but to which the leader cannot send the log.
 fn check_stalled(cluster: &ClusterView) -> impl Iterator<Item = Finding> {
     cluster.nodes.iter().filter(|node| node.stalled).map(|node| {
-let message = format!("sends heartbeats but does not receive the log: check that it listens at {} (--peer), and that the leader can reach it there", node.peer);
-problem(Some(node.id), message)
-})
+        let message = format!(
+            "sends heartbeats but does not receive the log: check that it listens at {} (--peer), and that the leader \
+             can reach it there",
+            node.peer
+        );
+        problem(Some(node.id), message)
+    })
 }
 
 /// Reports the peers with which this node's TLS handshake fails, because either side rejects the other's certificate.

@@ -179,6 +179,20 @@ pub const EVENT: &str = "Examples:
   campanile event send --file events.jsonl
   campanile event tail --type 'shop.*'";
 
+pub const ALERT: &str = "Examples:
+  campanile alert put nightly --match team=billing --when consecutive_failures=2 --notify https://alerts.example/hook
+  campanile alert put backups --task backup --when no_success_for=26h
+  campanile alert silence nightly --for 2h";
+
+pub const BACKUP: &str = "Examples:
+  campanile backup create /var/backups/campanile
+  campanile backup create s3://backups/campanile --keep 14
+  campanile backup verify /var/backups/campanile";
+
+pub const RESTORE: &str = "Examples:
+  campanile restore s3://backups/campanile --data ./data --node 1 --cluster 1=10.0.0.1:7801,2=10.0.0.2:7801,3=10.0.0.3:7801
+  campanile restore ./old-data --data ./data --node 1 --cluster 1=127.0.0.1:7801 --hold --catch-up skip";
+
 pub const HOOK: &str = "Examples:
   campanile hook put github --type github.delivery --scheme github --secret github-hook";
 

@@ -233,6 +233,7 @@ pub fn target_of(target: &Target) -> String {
         Target::Exec(exec) => format!("{} {}", if exec.shell { "shell" } else { "exec" }, exec.argv.join(" ")),
         Target::Handler(handler) => format!("handler {}", handler.name),
         Target::Publish(publish) => format!("publish {} to {}", publish.topic, publish.broker),
+        Target::Backup(backup) => format!("backup to {}, keeping {}", backup.to, backup.keep),
         Target::Workflow(workflow) => format!("workflow of {}", count_steps(workflow.steps.len())),
     }
 }

@@ -5,7 +5,9 @@
 //! cluster's response or a closed pipe, and must never write anything that the user did not ask for.
 
 mod access;
+mod alert;
 mod apply;
+mod backup;
 mod bench;
 mod broker;
 mod calendar;
@@ -31,6 +33,7 @@ mod output;
 mod queue;
 #[cfg(test)]
 mod reference;
+mod restore;
 mod run;
 mod secret;
 mod serve;
@@ -137,6 +140,15 @@ enum Command {
     /// Show the cluster's state, and change its members or leader
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    /// Manage alert rules, and see which are firing
+    #[command(subcommand, after_help = examples::ALERT)]
+    Alert(alert::Alert),
+    /// Create, list and verify backups
+    #[command(subcommand, after_help = examples::BACKUP)]
+    Backup(backup::Backup),
+    /// Make a node of a new cluster from a backup, or from a stopped node's data directory
+    #[command(after_help = examples::RESTORE)]
+    Restore(restore::Restore),
     /// Check the cluster and its nodes for problems
     #[command(after_help = examples::DOCTOR)]
     Doctor,
@@ -165,6 +177,11 @@ enum Command {
     Completions {
         /// The shell to print it for
         shell: clap_complete::Shell,
+    },
+    /// Write the manual pages into a directory, for packages
+    #[command(hide = true)]
+    Manual {
+        directory: std::path::PathBuf,
     },
 }
 
@@ -204,6 +221,11 @@ impl Command {
             Self::Bench(bench) => bench.run(output),
             Self::Next(next) => next.run(output),
             Self::Runner => runner(),
+            Self::Manual { directory } => clap_mangen::generate_to(Cli::command(), &directory)
+                .map_err(|error| Failure::unreadable(&directory.display().to_string(), &error)),
+            Self::Alert(alert) => connection.block_on(async |client| alert.run(client, output).await),
+            Self::Backup(backup) => backup.run(connection, output),
+            Self::Restore(restore) => restore.run(output),
             Self::Completions { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Cli::command(), "campanile", &mut script);

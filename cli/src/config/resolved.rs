@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use campanile_model::{Labels, Level, Millis, NodeId};
+use campanile_model::{Labels, Level, Millis, NodeId, ZONE_LABEL};
 use campanile_seam::tls::TlsFiles;
 use campanile_server::Networks;
 
 use super::values::{parse_networks, tls_files};
 use super::{ConfigError, LogFormat, Settings, required};
+
+const ZONE_BYTES: usize = 63;
 
 /// A node's configuration, with defaults filled in and all checks passed.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,6 +43,7 @@ pub struct ServeConfig {
     pub http_connections_per_host: usize,
     /// The labels by which commands and handlers select nodes.
     pub labels: Labels,
+    pub preferred_zone: Option<String>,
     /// Path patterns of the programs that tasks may run on this node.
     pub exec_allow: Vec<String>,
     pub exec_users: Vec<String>,
@@ -99,6 +102,22 @@ impl Settings {
         let peer_tls = tls_files(("peer_cert", &self.peer_cert), ("peer_key", &self.peer_key), peer_ca, true)?;
         let insecure = self.insecure == Some(true);
         let merged = self.with_fallback(Self::defaults());
+        let mut labels = merged.labels.unwrap_or_default().0;
+        for (key, zone) in [("zone", &merged.zone), ("preferred_zone", &merged.preferred_zone)] {
+            let Some(zone) = zone else { continue };
+            let is_plain = zone.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+            if !is_plain || !(1..=ZONE_BYTES).contains(&zone.len()) {
+                return Err(ConfigError::invalid(
+                    key,
+                    format!("must be 1 to {ZONE_BYTES} letters, digits, dots, hyphens and underscores"),
+                ));
+            }
+        }
+        if let Some(zone) = merged.zone
+            && let Some(label) = labels.insert(ZONE_LABEL.to_owned(), zone.clone()).filter(|label| *label != zone)
+        {
+            return Err(ConfigError::invalid("zone", format!("is {zone:?}, but the label zone is {label:?}")));
+        }
         let mut config = ServeConfig {
             node: NodeId(required("node", node)?),
             data: required("data", data)?,
@@ -118,7 +137,8 @@ impl Settings {
             delivery_weight: required("delivery_weight", merged.delivery_weight)?,
             http_connections: required("http_connections", merged.http_connections)?,
             http_connections_per_host: required("http_connections_per_host", merged.http_connections_per_host)?,
-            labels: merged.labels.unwrap_or_default().0,
+            labels,
+            preferred_zone: merged.preferred_zone,
             exec_allow: required("exec_allow", merged.exec_allow)?.0,
             exec_users: required("exec_users", merged.exec_users)?.0,
             exec_shell: required("exec_shell", merged.exec_shell)?,

@@ -46,6 +46,14 @@ const COMMANDS: &[(&str, &str)] = &[
     ("hook get", "a"),
     ("hook list", ""),
     ("hook delete", "a"),
+    ("alert put", "a --when missed"),
+    ("alert get", "a"),
+    ("alert list", ""),
+    ("alert silence", "a"),
+    ("alert unsilence", "a"),
+    ("alert delete", "a"),
+    ("backup create", "/dev/null/a"),
+    ("cluster resume", ""),
     ("source put", "a --broker a --topic a"),
     ("source get", "a"),
     ("source list", ""),
@@ -124,7 +132,10 @@ const COMMANDS: &[(&str, &str)] = &[
 ];
 
 /// The commands that call no cluster.
-const OFFLINE: [&str; 12] = [
+const OFFLINE: [&str; 15] = [
+    "backup list",
+    "backup verify",
+    "restore",
     "validate",
     "schema",
     "import cronjob",

@@ -40,6 +40,12 @@ pub struct ClusterView {
     /// voters and a majority of the new ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub membership_pending: bool,
+    /// The cluster was restored with `--hold`, and fires nothing until it is resumed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
+    /// The zone in which the responding node wants the leader to be.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preferred_zone: Option<String>,
     pub nodes: Vec<NodeView>,
     pub tasks: u64,
     pub live_runs: u64,
@@ -74,6 +80,25 @@ pub struct NodeView {
     pub asks_callers: Option<bool>,
     /// The number of shards that the node owns.
     pub shards: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+}
+
+/// A state that a node keeps readable for a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Dump {
+    /// Known only to the node that has responded.
+    pub id: String,
+    pub cluster_id: String,
+    /// The log index of the state. It has every write that was acknowledged before the request.
+    pub index: u64,
+    pub created_at: Timestamp,
+    pub level: u16,
+    pub tasks: u64,
+    /// A rough number, for showing progress.
+    pub estimated_rows: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 mod access;
 mod activity;
+mod alerts;
 mod backfills;
 mod brokers;
 mod calendars;
@@ -26,6 +27,7 @@ mod workflows;
 
 pub use access::*;
 pub use activity::*;
+pub use alerts::*;
 pub use backfills::*;
 pub use brokers::*;
 pub use calendars::*;

@@ -92,6 +92,9 @@ pub enum Code {
     BrokerNotFound,
     BrokerInUse,
     SourceNotFound,
+    // Alerts and backups.
+    AlertNotFound,
+    DumpNotFound,
 }
 
 impl Code {

@@ -313,3 +313,22 @@ pub const SOURCES: usize = 100;
 pub const TOPIC_BYTES: usize = 249;
 /// Rejected messages remembered of one source.
 pub const REJECTS_KEPT: usize = 20;
+
+/// Alert rules of one namespace.
+pub const ALERT_RULES: usize = 1000;
+/// Alerts of one rule that fire at once.
+pub const ALERTS_FIRING: u32 = 1000;
+/// Notifications of one rule that wait to be sent. Beyond that, the oldest is dropped.
+pub const NOTIFICATIONS: u64 = 2000;
+/// How long a notification is retried.
+pub const NOTIFICATION_KEPT: Millis = Millis::from_days(1);
+/// Runs of one task that a condition judges.
+pub const ALERT_RUNS: u32 = 100;
+/// The longest silence, and the longest span in a condition.
+pub const ALERT_SPAN_MAX: Millis = Millis::from_days(400);
+/// Largest `keep` of a backup target.
+pub const BACKUPS_KEPT_MAX: u32 = 1000;
+/// Dumps that one node keeps readable. A further one replaces the dump that was read longest ago.
+pub const DUMPS: usize = 4;
+/// How long a dump stays readable without a request.
+pub const DUMP_IDLE: Millis = Millis::from_mins(5);

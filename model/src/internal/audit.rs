@@ -112,7 +112,12 @@ impl Command {
                 EventAction::SetHook { name, hook: None } => ("delete_hook", Operate, namespace, name.clone()),
                 EventAction::SetSource { name, source: Some(_) } => ("put_source", Write, namespace, name.clone()),
                 EventAction::SetSource { name, source: None } => ("delete_source", Write, namespace, name.clone()),
+                EventAction::SetAlert { name, spec: Some(_) } => ("put_alert", Write, namespace, name.clone()),
+                EventAction::SetAlert { name, spec: None } => ("delete_alert", Write, namespace, name.clone()),
+                EventAction::SilenceAlert { name, span: Some(_) } => ("silence_alert", Write, namespace, name.clone()),
+                EventAction::SilenceAlert { name, span: None } => ("unsilence_alert", Write, namespace, name.clone()),
             },
+            Self::ResumeCluster => return Some(AuditAction::cluster_wide("resume_cluster", Right::Cluster, "")),
             Self::SetBroker { name, broker } => {
                 let did = if broker.is_some() { "put_broker" } else { "delete_broker" };
                 return Some(AuditAction::cluster_wide(did, Right::Cluster, name));
@@ -164,6 +169,7 @@ impl Command {
             | Self::RearmTasks { .. }
             | Self::AdvanceBackfill { .. }
             | Self::IndexRuns { .. }
+            | Self::ClusterStep(_)
             | Self::EventStep { .. }
             | Self::SealTask { .. } => return None,
         };
@@ -175,8 +181,14 @@ impl Command {
         let Self::PutTask(put) = self else { return Vec::new() };
         let is_exec = put.spec.targets().any(|target| matches!(target, Target::Exec(_)));
         let captures = put.spec.targets().any(|target| matches!(target, Target::Http(http) if http.capture));
-        let candidates =
-            [(is_exec, Right::Exec), (put.spec.reaches_denied(), Right::Reach), (captures, Right::Capture)];
+        // A backup has the data of all namespaces.
+        let backs_up = put.spec.targets().any(|target| matches!(target, Target::Backup(_)));
+        let candidates = [
+            (is_exec, Right::Exec),
+            (put.spec.reaches_denied(), Right::Reach),
+            (captures, Right::Capture),
+            (backs_up, Right::Cluster),
+        ];
         candidates.into_iter().filter_map(|(is_needed, right)| is_needed.then_some(right)).collect()
     }
 

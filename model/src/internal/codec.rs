@@ -257,7 +257,7 @@ fn take_marker<D: Decoder>(decoder: &mut D) -> bool {
 ///
 /// The default value writes no bytes, and any other follows a marker. The next field must therefore be one that could
 /// start a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Marked<T>(pub T);
 
 impl<T> std::ops::Deref for Marked<T> {

@@ -3,9 +3,11 @@
 //! The codec is positional, so the order of fields and variants must never change.
 
 pub(crate) mod access;
+pub(crate) mod alert;
 pub(crate) mod audit;
 pub(crate) mod backfill;
 pub(crate) mod calendar;
+pub(crate) mod cluster;
 pub mod codec;
 pub(crate) mod command;
 #[cfg(feature = "fixtures")]

@@ -1,4 +1,4 @@
-//! The events that the cluster makes about its own tasks and runs. `apply` stores them, so changing a type or a field
+//! The events that the cluster makes about its tasks, runs and alerts. `apply` stores them, so changing a type or a field
 //! needs a feature level.
 
 use serde::Serialize;
@@ -17,6 +17,10 @@ pub enum OwnEventType {
     OccurrenceMissed,
     #[strum(serialize = "campanile.task.changed")]
     TaskChanged,
+    #[strum(serialize = "campanile.alert.firing")]
+    AlertFiring,
+    #[strum(serialize = "campanile.alert.resolved")]
+    AlertResolved,
 }
 
 impl OwnEventType {
@@ -26,11 +30,12 @@ impl OwnEventType {
         self.into()
     }
 
-    /// Builds the event with a namespace's `number` about a task.
-    pub fn event(self, number: u64, at: Timestamp, task: &str, data: &OwnEventData<'_>) -> CloudEvent {
+    /// Builds the event with a namespace's `number` about a task or an alert rule.
+    pub fn event(self, number: u64, at: Timestamp, name: &str, data: &OwnEventData<'_>) -> CloudEvent {
         let id = format!("{}-{number}", at.as_millis());
-        let event = CloudEvent::new(self.as_str(), format!("/campanile/tasks/{task}"), id);
-        let event = event.with_attribute("subject", task).with_attribute("time", &at.to_string());
+        let kind = if matches!(data, OwnEventData::Alert(_)) { "alerts" } else { "tasks" };
+        let event = CloudEvent::new(self.as_str(), format!("/campanile/{kind}/{name}"), id);
+        let event = event.with_attribute("subject", name).with_attribute("time", &at.to_string());
         CloudEvent { data: Json::of(data).ok(), ..event }
     }
 }
@@ -40,6 +45,7 @@ impl OwnEventType {
 #[serde(untagged)]
 pub enum OwnEventData<'a> {
     Run(EndedRun),
+    Alert(crate::api::AlertMessage),
     /// `count` occurrences from `scheduled_at` to `last`.
     Missed {
         task: &'a str,

@@ -112,6 +112,22 @@ impl Run {
         self.flow.as_ref().is_some_and(|flow| flow.flow.is_workflow)
     }
 
+    /// The values of [`Self::target_kind`].
+    pub const TARGET_KINDS: [&str; 8] = ["http", "queue", "exec", "handler", "workflow", "publish", "backup", "parts"];
+
+    /// Returns the kind of the run's target, or `parts` for a run whose work is split into parts.
+    pub fn target_kind(&self) -> &'static str {
+        match self.work.as_ref().map(|work| work.route.queue.as_str()) {
+            _ if self.is_workflow() => "workflow",
+            _ if self.shards().is_some() => "parts",
+            None => "http",
+            Some(queue) => {
+                let is_its_queue = |kind: &&str| queue.strip_prefix('@').is_some_and(|name| name.starts_with(kind));
+                Self::TARGET_KINDS.into_iter().find(is_its_queue).unwrap_or("queue")
+            }
+        }
+    }
+
     /// Returns the error for a request that needs a workflow run, and got this run.
     pub fn not_a_workflow(&self) -> crate::Rejection {
         let hint = self.step().map_or_else(String::new, |link| format!("; it is a step of run {}", link.run));

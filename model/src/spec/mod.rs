@@ -1,5 +1,6 @@
 //! Task definitions, as users write them: schedules, targets and policies.
 
+pub(crate) mod alert;
 pub(crate) mod broker;
 pub(crate) mod calendar;
 pub(crate) mod event;

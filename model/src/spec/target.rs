@@ -1,4 +1,5 @@
-//! Targets, which say where a task's runs go: a webhook, a queue, a command, a handler, a workflow or a broker.
+//! Targets, which say where a task's runs go: a webhook, a queue, a command, a handler, a workflow, a broker or a
+//! backup.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +28,8 @@ pub enum Target {
     Workflow(Box<crate::Workflow>),
     /// A message to a broker.
     Publish(crate::PublishTarget),
+    /// A backup of the whole cluster, which a node writes.
+    Backup(BackupTarget),
 }
 
 impl Target {
@@ -38,6 +41,7 @@ impl Target {
             Self::Queue(queue) => Some(queue.name.clone()),
             Self::Exec(_) => Some(EXEC_QUEUE.to_owned()),
             Self::Publish(_) => Some(PUBLISH_QUEUE.to_owned()),
+            Self::Backup(_) => Some(BACKUP_QUEUE.to_owned()),
             Self::Handler(handler) => Some(format!("{HANDLER_QUEUE}{}", handler.name)),
         }
     }
@@ -47,7 +51,7 @@ impl Target {
         match self {
             Self::Http(http) => http.capture,
             Self::Exec(exec) => exec.capture,
-            Self::Queue(_) | Self::Handler(_) | Self::Workflow(_) | Self::Publish(_) => false,
+            Self::Queue(_) | Self::Handler(_) | Self::Workflow(_) | Self::Publish(_) | Self::Backup(_) => false,
         }
     }
 
@@ -63,6 +67,7 @@ impl Target {
             Self::Queue(queue) => Some(&queue.labels),
             Self::Exec(exec) => Some(&exec.labels),
             Self::Handler(handler) => Some(&handler.labels),
+            Self::Backup(backup) => Some(&backup.labels),
         }
     }
 
@@ -73,6 +78,7 @@ impl Target {
             Self::Queue(queue) => Some(&mut queue.labels),
             Self::Exec(exec) => Some(&mut exec.labels),
             Self::Handler(handler) => Some(&mut handler.labels),
+            Self::Backup(backup) => Some(&mut backup.labels),
         }
     }
 }
@@ -81,6 +87,8 @@ impl Target {
 pub const EXEC_QUEUE: &str = "@exec";
 /// The queue of all messages that a namespace publishes.
 pub const PUBLISH_QUEUE: &str = "@publish";
+/// The queue of a namespace's backups.
+pub const BACKUP_QUEUE: &str = "@backup";
 /// The prefix of the queue names of handlers.
 pub const HANDLER_QUEUE: &str = "@handler.";
 /// The pseudo-queue that holds a namespace's webhook dead letters. No run ever waits in it.
@@ -309,6 +317,32 @@ fn is_default_success(codes: &Vec<i32>) -> bool {
 
 fn is_false(value: &bool) -> bool {
     !value
+}
+
+/// Where a node writes a backup. Writing such a task requires the `cluster` permission.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct BackupTarget {
+    /// An absolute path on the node, or `s3://BUCKET/PREFIX`.
+    pub to: String,
+    /// After a backup, all but this many of the backups there are deleted. Default: 7.
+    #[serde(default = "default_keep")]
+    pub keep: u32,
+    /// Only nodes that have all of these labels write it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: Labels,
+}
+
+impl BackupTarget {
+    pub fn new(to: impl Into<String>) -> Self {
+        Self { to: to.into(), keep: default_keep(), labels: Labels::new() }
+    }
+}
+
+fn default_keep() -> u32 {
+    7
 }
 
 /// A function that a service has registered with the node that it embeds.

@@ -8,6 +8,7 @@
 //!    openraft and, through the [`Supervisor`], the node. A node must not vote with a log that it cannot trust.
 
 mod cache;
+pub mod offline;
 mod writer;
 
 use std::fmt::Debug;
@@ -19,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use campanile_model::{NodeId, Partition, codec};
 use campanile_seam::{self as seam, Supervisor, clock, knob, planted, sometimes};
-use campanile_store::engine::{Batch, Disk, Engine, Family, Purpose, Statistic};
+use campanile_store::engine::{Batch, Disk, Engine, Family, Statistic};
 use futures::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
@@ -90,7 +91,13 @@ impl LogStore {
         metrics: Arc<Metrics>,
         supervisor: Supervisor,
     ) -> io::Result<Self> {
-        let engine = disk.open("log", Purpose::Log, &[ENTRIES, META])?;
+        let engine = offline::open(disk)?;
+        if offline::is_format_1(&*engine)? {
+            return Err(io::Error::other(
+                "the first release wrote this data directory, in storage format 1; convert it with `campanile restore \
+                 OLD_DIR --data NEW_DIR --node N --cluster SPEC`, from the same OLD_DIR for every node",
+            ));
+        }
         let Build { partition, levels, .. } = build.clone();
         let read_id = |name: &[u8]| -> io::Result<Option<LogId>> {
             let Some(bytes) = engine.get(META, &meta_key(partition, name))? else { return Ok(None) };

@@ -105,6 +105,7 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         | Command::AddQueueToSet { .. }
         | Command::EventAction { .. }
         | Command::SetBroker { .. }
+        | Command::ResumeCluster
         | Command::ResumeSkipping(_)
         | node_commands!() => Ok(()),
     }

@@ -60,7 +60,7 @@ fn held_sources(service: &Service) -> StoreResult<BTreeMap<(String, String), Set
     let shards = view.shards()?.shards;
     for (namespace, name, row) in view.all_named::<SourceRow>(None)? {
         let holder = shards[usize::from(row.shard().0)];
-        if holder.owner == service.node && !row.spec.paused {
+        if holder.owner == service.node && !row.spec.paused && !view.is_held() {
             let broker = view.named("", &row.spec.broker)?;
             held.insert((namespace, name), (row.id, row.spec, broker, holder));
         }

@@ -1,5 +1,6 @@
 //! Parses and validates task definitions. An error names the field, and the rule or limit that it breaks.
 
+mod alerts;
 mod ancestors;
 mod brokers;
 mod calendar_cache;
@@ -16,13 +17,14 @@ use campanile_model::api::{READ_ONLY_FIELDS, Warning};
 use campanile_model::json::{Fields, MAX_DEPTH, Text, check as check_json, object};
 use campanile_model::secrets::has_malformed_reference;
 use campanile_model::{
-    Code, ExecTarget, Labels, Level, Millis, NODE_LABEL, OnFinish, Rejection, Schedule, Target, TaskId, TaskSpec,
-    TaskStatus, Timestamp, limits,
+    BackupTarget, Code, ExecTarget, Labels, Level, Millis, NODE_LABEL, OnFinish, Rejection, Schedule, Target, TaskId,
+    TaskSpec, TaskStatus, Timestamp, limits,
 };
 use campanile_timer::{Anchors, Plan, unify_zone};
 
 use crate::auth::check_no_token;
 use crate::secrets::vault::is_sealed;
+pub use alerts::{ANOMALY_MIN_RUNS, check_alert};
 pub use brokers::{check_broker, check_source};
 use json_errors::{invalid_body, invalid_json};
 use policies::check_policies;
@@ -237,6 +239,10 @@ fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
             brokers::check_publish(publish)?;
             limits::TIMEOUT_MAX
         }
+        Target::Backup(backup) => {
+            check_backup(backup)?;
+            limits::WORK_TIMEOUT_MAX
+        }
         Target::Workflow(workflow) => {
             workflow::check_workflow(spec, workflow)?;
             limits::WORK_TIMEOUT_MAX
@@ -264,6 +270,18 @@ fn check_secret_placeholders(field: &str, text: &str) -> Result<(), Rejection> {
         return Err(invalid(field, "invalid secret placeholder: write it as {{ secrets.NAME }}"));
     }
     Ok(())
+}
+
+fn check_backup(BackupTarget { to, keep, labels, .. }: &BackupTarget) -> Result<(), Rejection> {
+    check_max("target.backup.to", "the length in bytes", to.len(), limits::URL_BYTES)?;
+    let is_bucket = to.strip_prefix("s3://").is_some_and(|path| path.starts_with(|c: char| c.is_ascii_alphanumeric()));
+    if !(is_bucket || to.starts_with('/')) || to.contains(char::is_control) {
+        return Err(invalid("target.backup.to", format!("{to:?} is neither an absolute path nor s3://BUCKET/PREFIX")));
+    }
+    if !(1..=limits::BACKUPS_KEPT_MAX).contains(keep) {
+        return Err(limit("target.backup.keep", format!("{keep} is not between 1 and {}", limits::BACKUPS_KEPT_MAX)));
+    }
+    check_labels("target.backup.labels", labels)
 }
 
 /// Validates a command, as far as that is possible without knowing the node that will run it.

@@ -82,6 +82,9 @@ fn check_fan_out(spec: &TaskSpec) -> Result<(), Rejection> {
         if let Target::Publish(_) = &spec.target {
             return Err(invalid("broadcast", "broadcast cannot be used with publish, which sends one message"));
         }
+        if let Target::Backup(_) = &spec.target {
+            return Err(invalid("broadcast", "broadcast cannot be used with a backup, which one node writes"));
+        }
         if spec.shards.is_some() {
             return Err(invalid(
                 "broadcast",

@@ -37,6 +37,7 @@ use crate::policy;
 use crate::policy::attempt::{ResultKind, SendResult};
 use crate::secrets::vault::{Secrets, Vault};
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::traces::{SpanExporter, Tracer};
 use crate::ticker::AdaptiveTicker;
 use host_queues::{Destination, HostQueues, QueueLimits};
 pub use inspect::DispatcherHandle;
@@ -46,7 +47,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use reload::Reload;
 use specs::DefinitionCache;
-use targets::Targets;
+pub use targets::Targets;
 
 /// Batches of effects that may be queued. On overflow the dispatcher reloads from the tables.
 const MAX_EFFECTS: usize = 4096;
@@ -85,6 +86,7 @@ pub struct DispatcherConfig {
     pub vault: Vault,
     /// The polling interval for changes that no effect announces, mainly the lease.
     pub tick: Duration,
+    pub spans: Option<Arc<dyn SpanExporter>>,
 }
 
 /// One attempt to be sent.
@@ -113,6 +115,7 @@ pub struct Dispatcher {
     replica: Replica,
     clock: Clock,
     metrics: Arc<Metrics>,
+    tracer: Tracer,
     targets: Targets,
     rng: SmallRng,
     effects: EffectStream,
@@ -191,6 +194,7 @@ impl Dispatcher {
                 bytes: knob!(DispatcherQueueBytes, limits::DEFINITIONS_BYTES),
             }),
             key_generation: config.vault.generation(),
+            tracer: Tracer::new(replica.clone(), config.spans.clone()),
             config,
             replica,
             clock,
@@ -212,6 +216,10 @@ impl Dispatcher {
             specs: DefinitionCache::default(),
             draining: None,
         }
+    }
+
+    pub fn targets(&self) -> Targets {
+        self.targets.clone()
     }
 
     /// Runs until the node drains. Then it takes no new attempts, and returns once its own have ended and been
@@ -466,6 +474,7 @@ impl Dispatcher {
         }
         let (targets, reports, ended_sender) = (self.targets.clone(), self.reports.sender(), self.ended.clone());
         let (clock, metrics, random) = (self.clock.clone(), self.metrics.clone(), self.rng.next_u64());
+        let attempt = Attempt { run: self.tracer.with_attempt_context(attempt.run), ..attempt };
         seam::spawn(async move {
             let lateness_ms = clock.now().millis_from(attempt.run.due_at).max(0);
             if attempt.run.attempt == 1 {

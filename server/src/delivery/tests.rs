@@ -10,6 +10,7 @@ use crate::testing::{OneNode, vault_keys, webhook};
 
 fn dispatcher(node: &OneNode) -> Dispatcher {
     let config = DispatcherConfig {
+        spans: None,
         node: NodeId(1),
         weight: 100,
         connections: 9,

@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Instant;
 
 use campanile_model::api::RetryAsked;
-use campanile_model::{Completion, ExecTarget, HandlerTarget, Json, Millis, PublishTarget, limits};
+use campanile_model::{BackupTarget, Completion, ExecTarget, HandlerTarget, Json, Millis, PublishTarget, limits};
 use campanile_runner::{self as runner, End, Program, Rules, Stream};
 use campanile_seam::{Clock, Threads, panic_message, sometimes};
 use futures::FutureExt;
@@ -19,10 +19,11 @@ use tokio::sync::{oneshot, watch};
 
 use super::handlers::{HandlerContext, HandlerError, Handlers};
 use super::unrunnable::Unrunnable;
+use crate::backups::BackupWriter;
 use crate::brokers::Publishers;
 use crate::capture::Captured;
 use crate::output::Logs;
-use crate::service::LocalRun;
+use crate::service::{LocalRun, Service};
 
 /// Which programs a node runs, and how.
 #[derive(Clone, Debug)]
@@ -80,6 +81,7 @@ pub(super) struct Backends {
     pub commands: Option<runner::Commands>,
     pub handlers: Handlers,
     pub publishers: Option<Publishers>,
+    pub backups: Option<Arc<dyn BackupWriter>>,
     pub logs: Logs,
     pub clock: Clock,
     /// The threads of the embedding service. Handlers run there.
@@ -184,6 +186,26 @@ impl Backends {
             }
         };
         self.call(claimed, "publish", publish, deadline).await
+    }
+
+    /// Writes a backup, under the same rules as a handler.
+    pub async fn back_up(
+        &self,
+        service: &Service,
+        claimed: &LocalRun,
+        target: &BackupTarget,
+        deadline: watch::Receiver<AttemptDeadline>,
+    ) -> Option<Completion> {
+        let Some(writer) = self.backups.clone() else { return Some(Completion::Released) };
+        let (service, target) = (service.clone(), target.clone());
+        let write = |mut context: HandlerContext, _| async move {
+            tokio::select! {
+                biased;
+                result = service.write_backup(writer, target) => result.map(Some).map_err(HandlerError::Failed),
+                () = context.cancelled() => Err(HandlerError::Failed("the backup was stopped".to_owned())),
+            }
+        };
+        self.call(claimed, "backup", write, deadline).await
     }
 
     async fn call<F: Future<Output = Result<Option<Json>, HandlerError>> + Send>(

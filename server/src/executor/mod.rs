@@ -166,7 +166,11 @@ impl Executor {
         service: Service,
         labels: Labels,
         commands: Option<&CommandsConfig>,
-        (handlers, publishers): (Handlers, Option<crate::brokers::Publishers>),
+        (handlers, publishers, backups): (
+            Handlers,
+            Option<crate::brokers::Publishers>,
+            Option<Arc<dyn crate::backups::BackupWriter>>,
+        ),
         effects: EffectStream,
         metrics: Arc<Metrics>,
     ) -> Self {
@@ -182,6 +186,7 @@ impl Executor {
         let backends = Backends {
             commands: commands.map(runner),
             handlers,
+            backups,
             publishers,
             logs: service.logs.clone(),
             clock: clock.clone(),
@@ -511,8 +516,9 @@ impl Executor {
             return;
         }
         let (backends, results_tx) = (self.backends.clone(), self.results_tx.clone());
-        let secrets = self.service.secrets.clone();
+        let service = self.service.clone();
         seam::spawn(async move {
+            let secrets = &service.secrets;
             let work = async {
                 match &claimed.spec.target {
                     Target::Exec(exec) => match secrets.fill_in_variables(&secret_namespace, &exec.env) {
@@ -526,6 +532,7 @@ impl Executor {
                     },
                     Target::Handler(handler) => backends.call_handler(&claimed, handler, deadline_rx).await,
                     Target::Publish(target) => backends.publish(&secret_namespace, &claimed, target, deadline_rx).await,
+                    Target::Backup(target) => backends.back_up(&service, &claimed, target, deadline_rx).await,
                     Target::Http(_) | Target::Queue(_) | Target::Workflow(_) => None,
                 }
             };
@@ -556,7 +563,7 @@ mod tests {
     fn executor(node: &OneNode) -> Executor {
         let service = Service::new(crate::service::Deps::for_test(node));
         let effects = node.replica.subscribe("a test", EFFECT_BUFFER, is_relevant);
-        Executor::new(service, Labels::new(), None, (Handlers::default(), None), effects, Arc::default())
+        Executor::new(service, Labels::new(), None, (Handlers::default(), None, None), effects, Arc::default())
     }
 
     #[tokio::test(flavor = "multi_thread")]

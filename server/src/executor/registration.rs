@@ -24,6 +24,7 @@ impl Executor {
         match queue.strip_prefix(HANDLER_QUEUE) {
             Some(name) => self.backends.handlers.get(name).is_some(),
             None if queue == campanile_model::PUBLISH_QUEUE => self.backends.publishers.is_some(),
+            None if queue == campanile_model::BACKUP_QUEUE => self.backends.backups.is_some(),
             None => queue == EXEC_QUEUE && self.backends.commands.is_some(),
         }
     }

@@ -16,6 +16,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use crate::expression::Engine;
+use crate::leading::{wait_for_resume, while_leading};
 use matcher::Matcher;
 
 const EFFECT_BUFFER: usize = 1024;
@@ -30,16 +31,12 @@ const MAX_SLEEP: Millis = Millis::from_secs(1);
 
 /// Works on the inboxes whenever this node leads, until the node stops.
 pub async fn run(replica: Replica, clock: Clock) -> StoreResult<()> {
-    let mut leadership = replica.leadership();
     let worker = Worker { replica, clock, engine: OnceLock::new() };
-    loop {
-        let current = *leadership.borrow_and_update();
-        tokio::select! {
-            biased;
-            changed = leadership.changed() => if changed.is_err() { return Ok(()) },
-            result = worker.work_as_leader(), if current.is_leader && current.ready => return result,
-        }
-    }
+    let work = || async {
+        wait_for_resume(&worker.replica).await;
+        worker.work_as_leader().await
+    };
+    while_leading(&worker.replica, work).await
 }
 
 struct Worker {

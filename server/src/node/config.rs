@@ -55,6 +55,12 @@ pub struct NodeConfig {
     pub handlers: Handlers,
     /// The clients for message brokers. Without them, the node publishes nothing, and the sources that it holds fail.
     pub connector: Option<std::sync::Arc<dyn campanile_seam::broker::Connector>>,
+    /// Writes the backups of `backup` tasks. Without it, the node claims none of their runs.
+    pub backups: Option<std::sync::Arc<dyn crate::backups::BackupWriter>>,
+    /// Samples and exports traces. Without it, the node only passes trace contexts on.
+    pub spans: Option<std::sync::Arc<dyn crate::telemetry::traces::SpanExporter>>,
+    /// As the leader, this node hands over to a healthy voter in this zone. A node's zone is its label `zone`.
+    pub preferred_zone: Option<String>,
     /// Writes are rejected while the disk has fewer free bytes than this.
     pub min_free_disk_bytes: u64,
 }
@@ -95,6 +101,9 @@ impl NodeConfig {
             commands: None,
             handlers: Handlers::default(),
             connector: None,
+            backups: None,
+            spans: None,
+            preferred_zone: None,
             min_free_disk_bytes: 256 << 20,
         }
     }

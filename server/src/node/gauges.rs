@@ -14,11 +14,8 @@ use campanile_store::engine::Disk;
 
 use crate::service::{TIME_AHEAD_TOLERANCE, time_ahead};
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::runs::MAX_NAMESPACES;
 
-/// Maximum queues with their own gauges. A cluster can have more queues than a metrics collector should store.
-const MAX_QUEUES: usize = 1000;
-/// Maximum namespaces with their own gauges. Those with the most tasks are chosen.
-const MAX_NAMESPACES: usize = 100;
 /// Maximum sources with their own metrics.
 const MAX_SOURCES: usize = 1000;
 /// How often the gauges and the disk's free space are refreshed.
@@ -61,9 +58,10 @@ pub async fn watch(
         let counts = view.counts()?;
         metrics.tasks.set(counts.tasks as i64);
         metrics.live_runs.set(counts.live_runs as i64);
-        metrics.set_queues(view.first_queues(MAX_QUEUES)?);
+        metrics.held.set(view.is_held().into());
         let mut namespaces: Vec<_> = view.namespaces()?.into_iter().map(|(name, row)| (name, row.counts)).collect();
         namespaces.sort_by_key(|(_, counts)| Reverse((counts.tasks, counts.live_runs)));
+        metrics.runs.set_namespaces(&namespaces);
         namespaces.truncate(MAX_NAMESPACES);
         let inboxes = namespaces.iter().map(|(name, _)| Ok((name.clone(), view.inbox(name)?)));
         let mut inboxes = inboxes.collect::<Result<Vec<_>, StoreError>>()?;

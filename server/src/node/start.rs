@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use campanile_model::{NodeInfo, ZONE_LABEL};
 use campanile_raft::{Replica, ReplicaConfig, RunQuery, RunQueryReply};
 use campanile_seam::{self as seam, Clock, Supervisor, ThreadPool, Threads, knob};
 use campanile_store::StoreError;
@@ -30,6 +31,8 @@ use crate::service::claims::waiters;
 use crate::service::{self, Service, read_local_output};
 use crate::telemetry::certificates::Certificates;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::observer;
+use crate::telemetry::traces::Tracer;
 use crate::transport::http::{self, ApiState};
 use crate::transport::listener;
 use crate::transport::listener::LocalRouter;
@@ -114,6 +117,8 @@ impl Node {
         });
 
         let supervisor = replica.supervisor();
+        let tracer = Tracer::new(replica.clone(), config.spans.clone());
+        let (targets_sender, targets) = oneshot::channel();
         let dispatcher = {
             let config = DispatcherConfig {
                 node,
@@ -127,9 +132,14 @@ impl Node {
                 egress: config.egress.clone(),
                 vault: config.vault.clone(),
                 tick: config.replica.timing.tick,
+                spans: config.spans.clone(),
             };
             let (replica, clock, metrics) = (replica.clone(), clock.clone(), metrics.clone());
-            async move { Dispatcher::new(config, replica, clock, metrics, seam::rng()).run(dispatcher_drain, queries).await }
+            async move {
+                let dispatcher = Dispatcher::new(config, replica, clock, metrics, seam::rng());
+                drop(targets_sender.send(dispatcher.targets()));
+                dispatcher.run(dispatcher_drain, queries).await
+            }
         };
         let dispatcher_ended = start(&deliveries, supervisor, "dispatcher", dispatcher);
         let scheduler = scheduler::run(
@@ -148,6 +158,19 @@ impl Node {
         );
         start(&consensus, supervisor, "evaluator", crate::workflows::run(replica.clone(), clock.clone()));
         start(&consensus, supervisor, "inboxes", crate::inbox::run(replica.clone(), clock.clone()));
+        start(&scans, supervisor, "alerts", crate::alerts::evaluate(replica.clone(), metrics.clone()));
+        let notifying = replica.clone();
+        start(&deliveries, supervisor, "notifications", async move {
+            let Ok(targets) = targets.await else { return Ok(()) };
+            crate::alerts::notify(notifying, targets).await
+        });
+        start(&deliveries, supervisor, "observer", observer::run(replica.clone(), metrics.clone(), tracer.clone()));
+        let info = NodeInfo {
+            api: config.replica.api_advertise.clone(),
+            zone: config.labels.get(ZONE_LABEL).cloned(),
+            preferred_zone: config.preferred_zone.clone(),
+        };
+        start(&consensus, supervisor, "zones", crate::zones::run(replica.clone(), info, config.replica.timing.beat));
         let gauges = gauges::watch(
             node,
             replica.clone(),
@@ -189,6 +212,8 @@ impl Node {
             logs,
             deliveries: dispatcher_handle,
             requests_per_caller: config.requests_per_caller,
+            tracer,
+            preferred_zone: config.preferred_zone.clone(),
         });
         let executor_effects =
             replica.subscribe("executor", knob!(ExecutorEffects, executor::EFFECT_BUFFER), executor::is_relevant);
@@ -199,6 +224,7 @@ impl Node {
             (
                 config.handlers.clone(),
                 config.connector.clone().map(|connector| Publishers::new(service.clone(), connector)),
+                config.backups.clone(),
             ),
             executor_effects,
             metrics.clone(),

@@ -5,11 +5,15 @@
 //! The functions are pure: the time is an argument, and nothing is written.
 
 use campanile_model::{
-    CatchUp, CatchUpPolicy, Decision, FireItem, Millis, Next, Reason, TaskSpec, TaskState, TaskStatus, Timestamp,
-    limits,
+    CatchUp, CatchUpPolicy, Decision, FireItem, Millis, Next, Reason, Restored, TaskSpec, TaskState, TaskStatus,
+    Timestamp, limits,
 };
 use campanile_seam::{knob, sometimes};
 use campanile_timer::{Plan, following};
+
+/// The occurrences that a change of a task may skip while a restored cluster is held. The scheduler decides none then,
+/// so the change cannot wait for it. They become a single item.
+const SKIPS_WHILE_HELD: usize = 1_000_000;
 
 /// Decisions about the occurrences of one task, in order.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -21,7 +25,7 @@ pub struct Decisions {
 
 /// Decides every occurrence of `task` that is due at `now`, up to [`limits::CATCH_UP_PER_ENTRY`]. For a paused task
 /// with a fixed period, all are counted at once, without that limit.
-pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) -> Decisions {
+pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp, restored: Option<Restored>) -> Decisions {
     let mut occurrences = Vec::new();
     let rearm = rearm_item(task, plan);
     let mut next = rearm.as_ref().map_or(task.next, |item| item.next);
@@ -30,7 +34,11 @@ pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) ->
         return Decisions { lines: skip_paused(task, first, period, now).into_iter().collect(), more: false };
     }
     // The occurrences of a paused task become one item, however many there are.
-    let limit = if paused { limits::CATCH_UP_PER_ENTRY } else { knob!(CatchUpPerEntry, limits::CATCH_UP_PER_ENTRY) };
+    let limit = match restored {
+        Some(Restored { resumed_at: None, .. }) => SKIPS_WHILE_HELD,
+        _ if paused => limits::CATCH_UP_PER_ENTRY,
+        _ => knob!(CatchUpPerEntry, limits::CATCH_UP_PER_ENTRY),
+    };
     while let Some(occurrence) = next.filter(|next| next.due_at <= now) {
         if occurrences.len() == limit {
             break;
@@ -48,7 +56,13 @@ pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) ->
         } else if plan.excludes(occurrence.scheduled_at) {
             Some(Reason::Calendar)
         } else {
-            skip_reason(&spec.catch_up, occurrence, plan, now)
+            match restored.and_then(|restored| restored.policy_at(occurrence.due_at)) {
+                Some(CatchUpPolicy::Skip) => Some(Reason::PolicySkip),
+                Some(policy) => {
+                    skip_reason(&CatchUp { grace: Millis(0), window: Millis(u64::MAX), policy }, occurrence, plan, now)
+                }
+                None => skip_reason(&spec.catch_up, occurrence, plan, now),
+            }
         };
         push(&mut decisions.lines, task, *occurrence, reason, after);
     }
@@ -221,6 +235,24 @@ mod tests {
             events: Default::default(),
         };
         (task, spec, plan)
+    }
+
+    /// Decides in a cluster that was not restored.
+    fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) -> Decisions {
+        super::decide(task, spec, plan, now, None)
+    }
+
+    #[test]
+    fn a_restore_sets_the_policy_for_its_gap_only() {
+        let (task, spec, plan) = every("30s", policy(CatchUpPolicy::FireAll));
+        let decisions = |catch_up, resumed_at| {
+            describe(&super::decide(&task, &spec, &plan, at(125), Some(Restored { hold: true, catch_up, resumed_at })))
+        };
+        assert_eq!(decisions(Some(CatchUpPolicy::Skip), Some(at(100))), ["PolicySkip@30..90x3", "F@120"]);
+        assert_eq!(decisions(Some(CatchUpPolicy::FireOnce), Some(at(125))), ["Coalesced@30..90x3", "F@120"]);
+        assert_eq!(decisions(Some(CatchUpPolicy::FireAll), Some(at(125))), ["F@30", "F@60", "F@90", "F@120"]);
+        assert_eq!(decisions(None, Some(at(125))), ["BeyondWindow@30..60x2", "F@90", "F@120"]);
+        assert_eq!(decisions(Some(CatchUpPolicy::FireAll), None), ["PolicySkip@30..120x4"], "nothing fires while held");
     }
 
     fn policy(policy: CatchUpPolicy) -> CatchUp {

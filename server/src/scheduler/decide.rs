@@ -65,7 +65,9 @@ pub(crate) fn decide_expired(
         let info = DecisionInfo { wake_at, decided_at, urgent };
         match armed {
             // A paused task may have more occurrences due than the one that the timer names.
-            WheelTimer::Task(task, timer) if !timer.paused && now.since(timer.next.due_at) <= timer.grace => {
+            WheelTimer::Task(task, timer)
+                if !timer.paused && now.since(timer.next.due_at) <= timer.grace && !is_in_gap(context, &timer) =>
+            {
                 if let Some(line) = decide_without_read(context, task, &timer) {
                     proposals.fire([line], info);
                 } else {
@@ -96,6 +98,11 @@ pub(crate) fn decide_expired(
         }
     }
     Ok(late)
+}
+
+/// Returns whether a restore has set the policy for the timer's occurrence.
+fn is_in_gap(context: &Context, timer: &TaskTimer) -> bool {
+    context.restored.is_some_and(|restored| restored.policy_at(timer.next.due_at).is_some())
 }
 
 /// Returns whether the burst's next timer must bypass the throttle, because it would soon be too late to fire.
@@ -233,7 +240,7 @@ pub(crate) fn decide_task(
         return Ok(Decisions::default());
     }
     match context.plans.get(view, state) {
-        Ok(compiled) => Ok(decide(state, &compiled.spec, &compiled.plan, now)),
+        Ok(compiled) => Ok(decide(state, &compiled.spec, &compiled.plan, now, view.restored())),
         Err(error) => skip_unusable(error),
     }
 }

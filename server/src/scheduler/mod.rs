@@ -26,7 +26,7 @@ mod window;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use campanile_model::{Command, NodeId, Timestamp, parse_private_queue};
+use campanile_model::{Command, NodeId, Restored, Timestamp, parse_private_queue};
 use campanile_raft::{EffectEvent, EffectStream, Lane, Replica};
 use campanile_seam::{Clock, knob, planted, sometimes};
 use campanile_store::{Effect, Effects, StoreError};
@@ -64,6 +64,8 @@ pub(crate) struct Context {
     pub metrics: Arc<Metrics>,
     /// When this node became leader. Worker heartbeats sent earlier may have reached no leader.
     pub leader_since: Timestamp,
+    /// The cluster's restore, as it was then.
+    pub restored: Option<Restored>,
 }
 
 /// Runs the scheduler whenever this node leads, until the replica stops. Fails only on a storage error.
@@ -75,7 +77,7 @@ pub async fn run(
     metrics: Arc<Metrics>,
 ) -> Result<(), StoreError> {
     let leader_since = Timestamp::MIN;
-    let context = Arc::new(Context { config, replica, clock, plans, metrics, leader_since });
+    let context = Arc::new(Context { config, replica, clock, plans, metrics, leader_since, restored: None });
     let mut leadership = context.replica.leadership();
     // The last other node seen as leader, and its term.
     let mut last_leader: Option<(NodeId, u64)> = None;
@@ -87,7 +89,7 @@ pub async fn run(
                 LeaderTerm::begin(&context, previous_leader(last_leader, current.term))?.run(&mut leadership).await;
             tracing::info!(term = current.term, "scheduler stopped");
             match ended? {
-                TermEnd::Deposed => continue,
+                TermEnd::Deposed | TermEnd::Resumed => continue,
                 TermEnd::Stopped => return Ok(()),
             }
         }
@@ -110,6 +112,8 @@ fn previous_leader(last_leader: Option<(NodeId, u64)>, term: u64) -> Option<Node
 enum TermEnd {
     /// Another node leads, or none.
     Deposed,
+    /// A restored cluster has begun to fire, and its gap is read like that of any outage.
+    Resumed,
     /// The replica has stopped.
     Stopped,
 }
@@ -137,7 +141,7 @@ impl LeaderTerm {
         let effects = context.replica.subscribe("scheduler", knob!(SchedulerEffects, EFFECT_BUFFER), |_| true);
         let view = context.replica.store().view();
         let now = context.clock.now();
-        let context = Arc::new(Context { leader_since: now, ..Context::clone(context) });
+        let context = Arc::new(Context { leader_since: now, restored: view.restored(), ..Context::clone(context) });
         let window = Window::new(now);
         sometimes!(LedAfterSnapshot, context.replica.metrics().snapshots_installed.get() > 0);
         Ok(Self {
@@ -179,6 +183,9 @@ impl LeaderTerm {
                 }
                 // The tick comes before timers so that a burst cannot starve it: it keeps the wheel filled.
                 () = ticker.due() => {
+                    if self.is_held() && !self.context.replica.store().view().is_held() {
+                        return Ok(TermEnd::Resumed);
+                    }
                     self.tick()?;
                     ticker.ticked(self.is_idle());
                     continue;
@@ -226,7 +233,11 @@ impl LeaderTerm {
     /// must be trusted too: a decision made by a clock that jumped may be committed after it is corrected, and would
     /// skip an occurrence that was not late, or fire one that is not due.
     fn may_decide(&self) -> bool {
-        self.placement.every_shard_has_an_owner() && self.context.replica.is_clock_trusted()
+        self.placement.every_shard_has_an_owner() && self.context.replica.is_clock_trusted() && !self.is_held()
+    }
+
+    fn is_held(&self) -> bool {
+        self.context.restored.is_some_and(|restored| restored.resumed_at.is_none())
     }
 
     /// Decides due timers while the proposal queue has capacity. The rest stay undecided, so that each decision is
@@ -357,6 +368,8 @@ impl LeaderTerm {
                 | Effect::BackgroundWork
                 | Effect::InboxChanged { .. }
                 | Effect::SourcesChanged
+                | Effect::AlertsChanged
+                | Effect::Activity { .. }
                 | Effect::WorkCancelled { .. } => {}
             }
         }

@@ -16,7 +16,7 @@ use crate::testing::OneNode;
 pub fn leader_context(node: &OneNode) -> Context {
     let config = SchedulerConfig { node: NodeId(1), catch_up_rate: 2000, tick: Duration::from_millis(100) };
     let (replica, clock, plans) = (node.replica.clone(), node.clock.clone(), node.plans.clone());
-    Context { config, replica, clock, plans, metrics: Arc::default(), leader_since: Timestamp::MIN }
+    Context { config, replica, clock, plans, metrics: Arc::default(), leader_since: Timestamp::MIN, restored: None }
 }
 
 /// Drains and returns the commands that are ready to be proposed.

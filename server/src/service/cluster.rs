@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use campanile_model::api::{AddNode, ClusterView, DigestView, NodeLoad, NodeView, Role, ShardMap};
-use campanile_model::{Code, Millis, NodeId, Right, Timestamp};
+use campanile_model::{Code, Command, Millis, NodeId, NodeInfo, Right, Timestamp};
 use campanile_raft::{MembershipError, Replica, Status};
 use campanile_seam as seam;
 
@@ -55,6 +55,8 @@ impl Service {
         let rows = state.nodes()?;
         let shards = state.shards()?;
         let counts = state.counts()?;
+        let infos = state.all_named::<NodeInfo>(None)?;
+        let info = |node: NodeId| infos.iter().find(|(_, id, _)| *id == node.to_string()).map(|(_, _, info)| info);
         let nodes = status
             .nodes
             .iter()
@@ -66,7 +68,8 @@ impl Service {
                     campanile_raft::Role::Follower => Role::Follower,
                     campanile_raft::Role::Learner => Role::Learner,
                 },
-                api: node.api.clone(),
+                api: info(node.id).filter(|_| node.id != self.node).map_or(&node.api, |info| &info.api).clone(),
+                zone: info(node.id).and_then(|info| info.zone.clone()),
                 peer: node.peer.clone(),
                 lag: node.lag,
                 stalled: node.stalled,
@@ -94,6 +97,8 @@ impl Service {
             stands_until: Some(state.time())
                 .filter(|time| time_ahead(&status, *time, self.clock.now()) > TIME_AHEAD_TOLERANCE),
             membership_pending: !status.removed && (status.joint || status.members_since.1 > status.committed),
+            held: state.restored().is_some_and(|restored| restored.hold) && state.is_held(),
+            preferred_zone: self.preferred_zone.clone(),
             nodes,
             tasks: counts.tasks,
             live_runs: counts.live_runs,
@@ -102,7 +107,7 @@ impl Service {
 
     /// Authorizes a change of membership or leader against the latest state. These changes carry no actor, so the
     /// leader cannot check them again.
-    async fn authorize_cluster_change(&self, by: &Principal) -> ServiceResult<()> {
+    pub(super) async fn authorize_cluster_change(&self, by: &Principal) -> ServiceResult<()> {
         if self.auth.is_enabled() {
             self.barrier(Consistency::Linearizable).await?;
             self.auth.reauthorize(&self.view(), self.clock.now(), by, Right::Cluster, None)?;
@@ -156,6 +161,14 @@ impl Service {
         let result = with_timeout(self.replica.transfer_leader(to)).await;
         self.audit(by, "transfer_leader", to.to_string(), &result).await;
         result.and_then(|()| self.cluster())
+    }
+
+    /// Starts the firing of a cluster that was restored with `--hold`. Changes nothing in any other cluster.
+    pub async fn resume_cluster(&self, by: &Principal) -> ServiceResult<ClusterView> {
+        self.authorize(&op::RESUME_CLUSTER, by, None).await?;
+        self.write(by, Command::ResumeCluster).await?;
+        self.barrier(Consistency::Linearizable).await?;
+        self.cluster()
     }
 
     /// Computes the digest of this node's replicated state. All nodes have the same digest at the same applied index.

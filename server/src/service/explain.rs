@@ -442,6 +442,7 @@ fn describe_no_workers(
         None if queue == campanile_model::PUBLISH_QUEUE => {
             "no node has clients for brokers, or all are busy".to_owned()
         }
+        None if queue == campanile_model::BACKUP_QUEUE => format!("no node{with} writes backups, or it is busy"),
         None if queue == EXEC_QUEUE => format!("no node{with} runs commands (exec_allow), or it is busy"),
         None => format!("no worker{with} that claims from this queue has been seen recently"),
     }))

@@ -59,7 +59,7 @@ impl Service {
             let (spec, task) = cached.clone();
             let payload = view.own_payload(&run)?.or_else(|| spec.payload.clone());
             let task = run.task_name(&task).to_owned();
-            runs.push(LocalRun { run, spec, task, payload, lease_duration });
+            runs.push(LocalRun { run: self.tracer.with_attempt_context(run), spec, task, payload, lease_duration });
         }
         Ok((runs, reply.again_in))
     }

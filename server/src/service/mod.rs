@@ -7,6 +7,7 @@
 mod activity;
 mod admission;
 mod advice;
+mod alerts;
 mod auth;
 mod backfills;
 mod brokers;
@@ -16,9 +17,11 @@ mod cluster;
 mod dead_letters;
 mod definitions;
 mod dry_run;
+mod dumps;
 mod events;
 mod explain;
 mod explain_workflow;
+mod gauges;
 mod history;
 mod hooks;
 mod inbox;
@@ -35,6 +38,7 @@ mod runs;
 mod scan_limiter;
 mod secrets;
 mod selectors;
+mod staleness;
 mod steps;
 mod tasks;
 mod workers;
@@ -58,6 +62,7 @@ pub use crate::error::{ServiceError, ServiceResult};
 use crate::events::RunEvents;
 use crate::output::Logs;
 use crate::secrets::vault::{Secrets, Vault};
+use crate::telemetry::traces::Tracer;
 use claims::probation::Probation;
 use claims::waiters::Waiters;
 pub(crate) use cluster::{TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
@@ -113,6 +118,11 @@ pub struct Inner {
     deliveries: DispatcherHandle,
     renewals: Renewals,
     probation: Probation,
+    dumps: dumps::Dumps,
+    staleness: staleness::Staleness,
+    pub tracer: Tracer,
+    /// See [`crate::NodeConfig::preferred_zone`].
+    preferred_zone: Option<String>,
 }
 
 impl std::ops::Deref for Service {
@@ -137,6 +147,8 @@ pub struct Deps {
     pub deliveries: DispatcherHandle,
     /// See [`crate::NodeConfig::requests_per_caller`].
     pub requests_per_caller: Option<u32>,
+    pub tracer: Tracer,
+    pub preferred_zone: Option<String>,
 }
 
 #[cfg(test)]
@@ -154,6 +166,8 @@ impl Deps {
             logs: Logs::default(),
             deliveries: DispatcherHandle::channel().0,
             requests_per_caller: None,
+            tracer: Tracer::new(node.replica.clone(), None),
+            preferred_zone: None,
         }
     }
 }
@@ -172,6 +186,8 @@ impl Service {
             logs,
             deliveries,
             requests_per_caller,
+            tracer,
+            preferred_zone,
         } = deps;
         let node = replica.node_id();
         let (waiters, renewals) = (Waiters::default(), Renewals::default());
@@ -198,6 +214,10 @@ impl Service {
             deliveries,
             renewals,
             probation: Probation::default(),
+            dumps: Default::default(),
+            staleness: Default::default(),
+            tracer,
+            preferred_zone,
         }))
     }
 

@@ -126,6 +126,14 @@ operations! {
     GET_BROKER = new("get_broker", "GET", "/v1/brokers/{name}", Permission(Observe));
     PUT_BROKER = new("put_broker", "PUT", "/v1/brokers/{name}", Permission(Cluster)).class(Control);
     DELETE_BROKER = new("delete_broker", "DELETE", "/v1/brokers/{name}", Permission(Cluster)).class(Control);
+    LIST_ALERTS = new("list_alerts", "GET", "/v1/namespaces/{ns}/alerts", Permission(Read));
+    GET_ALERT = new("get_alert", "GET", "/v1/namespaces/{ns}/alerts/{name}", Permission(Read));
+    PUT_ALERT = new("put_alert", "PUT", "/v1/namespaces/{ns}/alerts/{name}", Permission(Write));
+    DELETE_ALERT = new("delete_alert", "DELETE", "/v1/namespaces/{ns}/alerts/{name}", Permission(Write)).class(Control);
+    SILENCE_ALERT = new("silence_alert", "POST", "/v1/namespaces/{ns}/alerts/{name}/silence", Permission(Write))
+        .class(Control);
+    UNSILENCE_ALERT = new("unsilence_alert", "DELETE", "/v1/namespaces/{ns}/alerts/{name}/silence", Permission(Write))
+        .class(Control);
 
     FORECAST = new("forecast", "GET", "/v1/namespaces/{ns}/forecast", Permission(Read));
     LIST_OUTAGES = new("list_outages", "GET", "/v1/namespaces/{ns}/outages", Permission(Read));
@@ -175,6 +183,10 @@ operations! {
     ADD_NODE = new("add_node", "POST", "/v1/cluster/nodes", Permission(Cluster)).class(Control);
     REMOVE_NODE = new("remove_node", "DELETE", "/v1/cluster/nodes/{id}", Permission(Cluster)).class(Control);
     TRANSFER_LEADER = new("transfer_leader", "POST", "/v1/cluster/leader", Permission(Cluster)).class(Control);
+    RESUME_CLUSTER = new("resume_cluster", "POST", "/v1/cluster/resume", Permission(Cluster)).class(Control);
+    OPEN_DUMP = new("open_dump", "POST", "/v1/cluster/dumps", Permission(Cluster));
+    READ_DUMP = new("read_dump", "GET", "/v1/cluster/dumps/{id}", Permission(Cluster));
+    CLOSE_DUMP = new("close_dump", "DELETE", "/v1/cluster/dumps/{id}", Permission(Cluster));
     GET_DIGEST = new("get_digest", "GET", "/v1/cluster/digest", Permission(Observe));
     GET_LOAD = new("get_load", "GET", "/v1/cluster/load", Permission(Observe));
     GET_SHARDS = new("get_shards", "GET", "/v1/cluster/shards", Permission(Observe));

@@ -29,7 +29,7 @@ impl Service {
         }
     }
 
-    /// Commits the write of a hook, a broker or a source with this name.
+    /// Commits the write of a hook, a broker, a source or an alert rule with this name.
     pub(super) async fn store(&self, by: &Principal, command: Command, name: String) -> ServiceResult<Written> {
         let change = match self.write(by, command).await? {
             Reply::Stored(Stored::Created) => Change::Created,
@@ -156,6 +156,7 @@ fn adds_data(command: &Command) -> bool {
         | Command::CancelBackfill { .. }
         | Command::AddQueueToSet { .. }
         | Command::SetBroker { .. }
+        | Command::ResumeCluster
         | node_commands!() => false,
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::atomic::AtomicU64;
 
-use campanile_model::{Counts, NodeId, Outcome, Queue, parse_private_queue};
+use campanile_model::{Counts, NodeId, Outcome};
 use campanile_raft::Status;
 use campanile_runner::Isolation;
 use campanile_seam::tls::Validity;
@@ -34,12 +34,6 @@ pub struct NodeLabels {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct NamespaceLabels {
     namespace: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct QueueLabels {
-    namespace: String,
-    queue: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -82,6 +76,11 @@ pub struct ResultLabels {
 pub struct Metrics {
     registry: Registry,
     pub events: super::events::EventMetrics,
+    pub runs: super::runs::RunMetrics,
+    pub queues: super::queues::QueueMetrics,
+    pub held: Gauge,
+    /// Held while a scrape sets gauges and renders them.
+    pub scrape: std::sync::Mutex<()>,
     pub scheduler_active: Gauge,
     pub delivery_lease_held: Gauge,
     pub window_timers: Gauge,
@@ -116,8 +115,6 @@ pub struct Metrics {
     pub time_ahead_seconds: Gauge<f64, AtomicU64>,
     pub tasks: Gauge,
     pub live_runs: Gauge,
-    queue_waiting: Family<QueueLabels, Gauge>,
-    queue_claimed: Family<QueueLabels, Gauge>,
     namespace_tasks: Family<NamespaceLabels, Gauge>,
     namespace_live_runs: Family<NamespaceLabels, Gauge>,
     certificate_expiry: Family<CertificateLabels, Gauge>,
@@ -138,7 +135,12 @@ impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("campanile");
         let events = super::events::EventMetrics::new(&mut registry);
+        let (runs, queues) =
+            (super::runs::RunMetrics::new(&mut registry), super::queues::QueueMetrics::new(&mut registry));
         let mut registrar = Registrar { registry: &mut registry };
+        let held = registrar.gauge("held", "1 while a restored cluster fires nothing");
+        let build = registrar.text_gauges("build_info", "version", "1, with the version of this build");
+        build.replace([env!("CARGO_PKG_VERSION").to_owned()], true);
         let scheduler_active =
             registrar.gauge("conducting", "1 while this node is the leader and its scheduler fires tasks");
         let delivery_lease_held = registrar.gauge("serving", "1 while this node holds a lease to deliver webhooks");
@@ -192,9 +194,7 @@ impl Default for Metrics {
         );
         let tasks = registrar.gauge("tasks", "Tasks in the cluster");
         let live_runs = registrar.gauge("live_runs", "Runs that have not finished");
-        let (queue_waiting, queue_claimed) = (Family::default(), Family::default());
-        registrar.registry.register("queue_waiting_runs", "Runs waiting for a worker", queue_waiting.clone());
-        registrar.registry.register("queue_claimed_runs", "Runs claimed by workers", queue_claimed.clone());
+
         let (namespace_tasks, namespace_live_runs) = (Family::default(), Family::default());
         registrar.registry.register("namespace_tasks", "Tasks in a namespace", namespace_tasks.clone());
         registrar.registry.register(
@@ -291,8 +291,10 @@ impl Default for Metrics {
             time_ahead_seconds,
             tasks,
             live_runs,
-            queue_waiting,
-            queue_claimed,
+            runs,
+            queues,
+            held,
+            scrape: Default::default(),
             namespace_tasks,
             namespace_live_runs,
             events,
@@ -336,6 +338,7 @@ impl Metrics {
             let name = format!("campanile_database_{name}");
             let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n{lines}");
         }
+        super::process::render(&mut text);
         let _ = encode_eof(&mut text);
         text
     }
@@ -392,18 +395,6 @@ impl Metrics {
     /// Exports how this node limits its commands' resources.
     pub fn set_command_isolation(&self, isolation: &Isolation) {
         self.commands_in_cgroups.replace([isolation.to_string()], isolation.enforces_limits);
-    }
-
-    /// Replaces the queue gauges, dropping those of queues that are not in `queues`.
-    pub fn set_queues(&self, queues: Vec<(String, String, Queue)>) {
-        self.queue_waiting.clear();
-        self.queue_claimed.clear();
-        // Skip the private queues of workers, which are short-lived.
-        for (namespace, queue, row) in queues.into_iter().filter(|(_, queue, _)| parse_private_queue(queue).is_none()) {
-            let labels = QueueLabels { namespace, queue };
-            self.queue_waiting.get_or_create(&labels).set(row.waiting as i64);
-            self.queue_claimed.get_or_create(&labels).set(row.leased as i64);
-        }
     }
 
     /// Replaces the namespace gauges, dropping those of namespaces that are not in `namespaces`.
@@ -478,7 +469,7 @@ mod tests {
     fn the_guide_lists_every_metric_with_its_kind() {
         use campanile_store::engine::{Disk, FsDisk, Purpose};
 
-        let guide = include_str!("../../../docs/guide/operations.md");
+        let guide = include_str!("../../../docs/guide/monitoring.md");
         let directory = tempfile::tempdir().unwrap();
         let database = FsDisk::open(directory.path()).unwrap().open("state", Purpose::State, &[]).unwrap();
         let databases = [("log", database.statistics()), ("state", database.statistics())];
@@ -489,7 +480,7 @@ mod tests {
             let (name, kind) = line.split_once(' ').unwrap();
             let suffix = if kind == "counter" { "_total" } else { "" };
             let (plain, labelled) = (format!("| `{name}{suffix}` | {kind} |"), format!("| `{name}{suffix}{{"));
-            assert!(guide.contains(&plain) || guide.contains(&labelled), "docs/guide/operations.md lacks {plain}");
+            assert!(guide.contains(&plain) || guide.contains(&labelled), "docs/guide/monitoring.md lacks {plain}");
         }
         assert!(text.ends_with("# EOF\n"), "{text}");
     }
@@ -505,8 +496,8 @@ mod tests {
             campanile_database_bytes{database=\"log\"} 2\n\
             # HELP campanile_database_rows What it is\n# TYPE campanile_database_rows gauge\n\
             campanile_database_rows{database=\"log\"} 1\n\
-            campanile_database_rows{database=\"state\"} 3\n# EOF\n";
-        assert_eq!(shown, expected);
+            campanile_database_rows{database=\"state\"} 3\n#";
+        assert!(shown.starts_with(expected), "{shown}");
     }
 
     #[test]

@@ -33,6 +33,10 @@ pub enum InboxEvent {
     Published { id: String },
     /// The log ended the run that publishes this occurrence with success.
     PublishSucceeded { id: String },
+    /// The log fired or resolved the workload's alert.
+    AlertChanged { is_firing: bool },
+    /// The log made an event of that.
+    AlertAnnounced { is_firing: bool },
     /// The client has stopped sending, the sources have read everything, and the client is about to read the inbox.
     Draining,
     /// The client has read an empty inbox.

@@ -97,6 +97,8 @@ pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
 /// Validates a whole scenario.
 pub fn validate(scenario: &Scenario) -> Result {
     let Scenario { nodes, span, .. } = scenario;
+    let is_zone = scenario.preferred_zone.as_deref().is_none_or(|zone| ["east", "west"].contains(&zone));
+    require(is_zone, &["preferred_zone"], || "`preferred_zone` must be \"east\" or \"west\"".into())?;
     require(*nodes == NODES_FROM_SEED || (1..=7).contains(nodes), &["nodes"], || {
         format!("`nodes` is {nodes}; use 1 to 7, or \"drawn\"")
     })?;

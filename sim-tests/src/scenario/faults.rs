@@ -89,7 +89,7 @@ pub const KINDS: &[Kind] = &[
 
 /// The names of the node components that the `panic` fault can target. A random component is chosen by its position
 /// here, so a different order changes what a seed does.
-pub const COMPONENTS: [&str; 33] = [
+pub const COMPONENTS: [&str; 37] = [
     "heartbeats",
     "log-compaction",
     "bootstrap",
@@ -123,6 +123,10 @@ pub const COMPONENTS: [&str; 33] = [
     "background",
     "inboxes",
     "sources",
+    "alerts",
+    "notifications",
+    "observer",
+    "zones",
 ];
 
 /// The fields that every fault has.

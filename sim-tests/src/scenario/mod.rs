@@ -35,6 +35,9 @@ pub struct Scenario {
     /// The cluster size: 1 to 7, or [`NODES_FROM_SEED`].
     #[serde(with = "size")]
     pub nodes: u32,
+    /// The zone in which the leader should be. Nodes with odd ids are in `east`, and the others in `west`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preferred_zone: Option<String>,
     /// The true wall clock time at the start.
     pub start: Timestamp,
     /// How long the workload and the faults run, in simulated time.
@@ -156,6 +159,7 @@ impl Default for Scenario {
             about: String::new(),
             nodes: 3,
             // 2026-01-05T00:00:00Z, a Monday.
+            preferred_zone: None,
             start: Timestamp::from_millis(1_767_571_200_000),
             span: Millis::from_secs(60),
             time_scale: TimeScale::Normal,

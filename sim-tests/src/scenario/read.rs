@@ -80,6 +80,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         name: parsed.name.unwrap_or_else(stem),
         about: parsed.about,
         nodes: parsed.nodes.unwrap_or(default.nodes),
+        preferred_zone: parsed.preferred_zone,
         start: parsed.start.unwrap_or(default.start),
         span: parsed.span.unwrap_or(default.span),
         time_scale: parsed.time_scale,
@@ -114,6 +115,7 @@ struct File {
     about: String,
     #[serde(default, deserialize_with = "super::size::optional")]
     nodes: Option<u32>,
+    preferred_zone: Option<String>,
     start: Option<Timestamp>,
     span: Option<Millis>,
     #[serde(default, alias = "pace")]

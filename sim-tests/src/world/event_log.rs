@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{
-    CloudEvent, Command, EventAction, EventStep, LedgerRow, Origin, Overlap, OwnEventType, Reply, Run, RunId, RunState,
-    SourceRead, TaskId, TaskState, TaskStatus, Timestamp, codec,
+    Alert, CloudEvent, Command, EventAction, EventStep, LedgerRow, Origin, Overlap, OwnEventType, Reply, Run, RunId,
+    RunState, SourceRead, StoredEvent, TaskId, TaskState, TaskStatus, Timestamp, codec,
 };
 use campanile_seam::sim::{Applied, Detail, Row};
 
-use campanile_store::schema::{self, LEDGER, RUNS};
+use campanile_store::schema::{self, EVENTS, LEDGER, NamedRow, RUNS, SOURCES};
 
 use crate::history::{Event, InboxEvent, Sample};
 use crate::workload::events::NAMESPACE;
@@ -71,6 +71,14 @@ impl EventLog {
                 };
                 let (task, scheduled_at, id) = (key.task, key.scheduled_at, id_of(&event.event));
                 vec![InboxEvent::Decided { at, task, id, scheduled_at, reason: Some(reason) }]
+            }
+            Row::Detail(Detail::Stored(family, key, value)) if *family == SOURCES.name && key[1] == Alert::KIND => {
+                vec![InboxEvent::AlertChanged { is_firing: value.is_some() }]
+            }
+            Row::Detail(Detail::Stored(family, _, Some(value))) if *family == EVENTS.name => {
+                let kind = codec::decode::<StoredEvent>(value).map(|stored| stored.event.kind).unwrap_or_default();
+                let status = kind.strip_prefix("campanile.alert.");
+                Vec::from_iter(status.map(|status| InboxEvent::AlertAnnounced { is_firing: status == "firing" }))
             }
             _ => Vec::new(),
         }

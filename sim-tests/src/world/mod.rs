@@ -184,6 +184,7 @@ impl World {
         let (mut cluster, exits) =
             Cluster::new(scenario.nodes, newest, scenario.time_scale, recorder.clone(), names, shift);
         cluster.webhook_secret = webhook_secret;
+        cluster.preferred_zone.clone_from(&scenario.preferred_zone);
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
         cluster.auth_enabled = auth_rng.is_some();
         let broker = Broker::new(seed, recorder.clone());

@@ -269,6 +269,7 @@ fn writes_unrecorded_rows(command: &Command) -> bool {
             | Command::EventAction { .. }
             | Command::EventStep { .. }
             | Command::SetBroker { .. }
+            | Command::ClusterStep(_)
     )
 }
 

@@ -1,10 +1,10 @@
 //! Applies `NodeUp`, `NodeLost`, `MoveShards` and `NodeRemoved`: which node owns each shard, and the fence below which
-//! a node's outcomes are rejected.
+//! a node's outcomes are rejected. Also applies the commands that begin and resume a restored cluster.
 //!
 //! A node's row is never removed. After the node has left, its fence still rejects late reports, and the row shows that
 //! its id has been used.
 
-use campanile_model::{Code, NodeId, NodeState, Reply, ShardId, ShardOwner, Token};
+use campanile_model::{ClusterStep, Code, NodeId, NodeInfo, NodeState, Reply, Restored, ShardId, ShardOwner, Token};
 use campanile_seam::planted;
 
 use super::context::{Apply, ApplyResult, reject};
@@ -53,6 +53,33 @@ impl Apply<'_> {
         if !self.cached.nodes.contains_key(&id) {
             let fence = Token::at(self.next_log_position());
             self.set_node(NodeState { id, fence, ..NodeState::default() });
+        }
+        Ok(Reply::Done)
+    }
+
+    pub fn handle_cluster_step(&mut self, step: &ClusterStep) -> ApplyResult {
+        match *step {
+            ClusterStep::Restore { hold, catch_up } => {
+                let restored = Restored { hold, catch_up, resumed_at: None };
+                self.cached.globals.restored.0 = (hold || catch_up.is_some()).then_some(restored);
+                schema::delete_named_rows::<NodeInfo>(self.overlay, self.partition, "", "");
+            }
+            ClusterStep::StartFiring if self.cached.globals.restored.is_some_and(|restored| !restored.hold) => {
+                return self.resume_cluster();
+            }
+            ClusterStep::StartFiring => {}
+            ClusterStep::SetNode { node, ref info } => {
+                schema::set_named_row(self.overlay, self.partition, ("", &node.to_string()), Some(info));
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Ends the gap of a restored cluster. Does nothing if the cluster is firing already.
+    pub fn resume_cluster(&mut self) -> ApplyResult {
+        if let Some(Restored { resumed_at: end @ None, .. }) = &mut self.cached.globals.restored.0 {
+            *end = Some(self.time);
+            self.emit(Effect::SourcesChanged);
         }
         Ok(Reply::Done)
     }

@@ -127,6 +127,13 @@ impl<'a> Apply<'a> {
         self.effects.push(effect);
     }
 
+    /// Adds to the batch's summary of a namespace.
+    pub fn record_activity(&mut self, namespace: &str, add: impl FnOnce(&mut crate::effect::Activity)) {
+        if let Some(cached) = self.cached.namespaces.get_mut(namespace) {
+            add(cached.activity.get_or_insert_default());
+        }
+    }
+
     /// Emits the run's current state for event subscribers.
     pub fn emit_run_changed(&mut self, run: &Run) {
         let Run { id, task, state, attempt, .. } = *run;

@@ -63,6 +63,8 @@ impl<'a> Apply<'a> {
             Command::EventAction { namespace, action } => self.handle_event_action(namespace, action),
             Command::EventStep { namespace, step } => self.handle_event_step(namespace, step),
             Command::SetBroker { name, broker } => self.set_broker(name, broker.as_deref()),
+            Command::ResumeCluster => self.resume_cluster(),
+            Command::ClusterStep(step) => self.handle_cluster_step(step),
             Command::By(request) => return self.apply_authenticated(request),
             Command::CreateToken { name, token } => self.create_token(name, token),
             Command::ReplaceFileToken { name, retired, current } => self.replace_file_token(name, **retired, **current),

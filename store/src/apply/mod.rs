@@ -39,7 +39,7 @@ use work::workers;
 use campanile_model::{Entry, Inbox, Level, Namespace, NodeId, NodeState, Reply, ShardTable, Timestamp};
 
 use crate::database::Database;
-use crate::effect::{Effect, Effects};
+use crate::effect::{Activity, Effect, Effects};
 use crate::error::{StoreError, StoreResult};
 use crate::legacy;
 use crate::overlay::Overlay;
@@ -106,11 +106,13 @@ struct CachedNamespace {
     run_counts: Option<campanile_model::MinuteCounts>,
     inbox: Inbox,
     inbox_changed: bool,
+    /// What has happened since the last commit.
+    activity: Option<Box<Activity>>,
 }
 
 impl CachedNamespace {
     fn new(row: Namespace, changed: bool, run_keys: RunKeyCounts, inbox: Inbox) -> Self {
-        Self { row, changed, run_keys, run_counts: None, inbox, inbox_changed: false }
+        Self { row, changed, run_keys, run_counts: None, inbox, inbox_changed: false, activity: None }
     }
 }
 
@@ -215,6 +217,11 @@ impl Applier {
             schema::put_inbox(&mut overlay, InboxKey { partition, namespace }, &cached.inbox);
             batch.effects.push(Effect::InboxChanged { namespace: namespace.clone() });
             cached.inbox_changed = false;
+        }
+        for (name, cached) in &mut batch.cached.namespaces {
+            batch
+                .effects
+                .extend(cached.activity.take().map(|activity| Effect::Activity { namespace: name.clone(), activity }));
         }
         for key in std::mem::take(&mut batch.cached.changed_queues) {
             if let Some(queue) = batch.cached.queues.get(&key) {

@@ -129,6 +129,7 @@ impl Machine {
         let replies = self.applier.apply(self.index, &entry).unwrap();
         self.log.push((self.index, entry));
         self.effects = self.applier.commit(self.index, b"mark").unwrap().list;
+        self.effects.retain(|effect| !matches!(effect, Effect::Activity { .. }));
         replies
     }
 

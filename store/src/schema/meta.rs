@@ -51,13 +51,14 @@ pub(crate) struct Globals {
     pub timers_trimmed_until: Timestamp,
     /// Totals over all namespaces.
     pub counts: Counts,
+    pub restored: codec::Marked<Option<campanile_model::Restored>>,
     pub level: Level,
 }
 
 impl Default for Globals {
     fn default() -> Self {
         let (time, counts) = (Timestamp::MIN, Counts::default());
-        Self { time, timers_trimmed_until: Timestamp::MIN, counts, level: Level::FIRST }
+        Self { time, timers_trimmed_until: Timestamp::MIN, counts, restored: Default::default(), level: Level::FIRST }
     }
 }
 
@@ -67,13 +68,13 @@ impl Versioned for Globals {
     const SINCE: Level = Level::BASELINE;
 
     fn encode_previous(&self, out: &mut Vec<u8>) {
-        let Self { time, timers_trimmed_until, counts, level: _ } = *self;
+        let Self { time, timers_trimmed_until, counts, .. } = *self;
         codec::encode_body(&GlobalsV1 { time, timers_trimmed_until, counts }, out);
     }
 
     fn decode_previous(body: &[u8]) -> Result<Self, CodecError> {
         let GlobalsV1 { time, timers_trimmed_until, counts } = codec::decode_body(Self::NAME, body)?;
-        Ok(Self { time, timers_trimmed_until, counts, level: Level::FIRST })
+        Ok(Self { time, timers_trimmed_until, counts, ..Self::default() })
     }
 }
 

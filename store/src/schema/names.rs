@@ -80,7 +80,7 @@ pub fn parse_subspace_key(key: &[u8]) -> Option<(&str, &str)> {
 }
 
 /// Copies a key into another subspace, reserving capacity for `extra` more bytes.
-pub(super) fn with_subspace(key: &[u8], kind: Subspace, extra: usize) -> Vec<u8> {
+pub(crate) fn with_subspace(key: &[u8], kind: Subspace, extra: usize) -> Vec<u8> {
     let mut copy = Vec::with_capacity(key.len() + extra);
     copy.extend_from_slice(key);
     copy[1] = kind as u8;

@@ -1,13 +1,17 @@
-//! The `sources` family (level 16): hooks, sources and brokers.
+//! The `sources` family (level 16): hooks, sources, brokers, alerts, and what nodes report about themselves.
 //!
 //! | Key | Value |
 //! |---|---|
 //! | 0, namespace, 0, name | `HookSpec` |
 //! | 1, namespace, 0, name | `SourceRow` |
 //! | 2, 0, name | `BrokerSpec` |
+//! | 3, namespace, 0, rule | `AlertRule` |
+//! | 4, namespace, 0, rule, space, subject | `Alert` |
+//! | 5, namespace, 0, rule, space, number in hexadecimal | `Notification` |
+//! | 6, 0, node id in decimal | `NodeInfo` |
 
 use campanile_model::codec::Versioned;
-use campanile_model::{BrokerSpec, HookSpec, Partition, SourceRow};
+use campanile_model::{Alert, AlertRule, BrokerSpec, HookSpec, NodeInfo, Notification, Partition, SourceRow};
 
 use super::keys::kind_key;
 use super::names::parse_subspace_key;
@@ -18,7 +22,7 @@ use crate::overlay::Overlay;
 
 pub const SOURCES: Family = Family::lazy("sources");
 
-/// A row of the family. A broker has the empty namespace.
+/// A row of the family. A broker and a node have the empty namespace.
 pub trait NamedRow: Versioned {
     const KIND: u8;
 }
@@ -33,6 +37,31 @@ impl NamedRow for SourceRow {
 
 impl NamedRow for BrokerSpec {
     const KIND: u8 = 2;
+}
+
+impl NamedRow for AlertRule {
+    const KIND: u8 = 3;
+}
+
+impl NamedRow for Alert {
+    const KIND: u8 = 4;
+}
+
+impl NamedRow for Notification {
+    const KIND: u8 = 5;
+}
+
+impl NamedRow for NodeInfo {
+    const KIND: u8 = 6;
+}
+
+/// Returns the name of a row that belongs to an alert rule, whose own name has no space.
+pub(crate) fn name_in_rule(rule: &str, part: impl std::fmt::Display) -> String {
+    format!("{rule} {part}")
+}
+
+pub(crate) fn notification_name(rule: &str, number: u64) -> String {
+    name_in_rule(rule, format_args!("{number:016x}"))
 }
 
 fn key<T: NamedRow>(partition: Partition, namespace: &str, name: &str) -> Vec<u8> {
@@ -72,6 +101,23 @@ pub(crate) fn set_named_row<T: NamedRow>(
     set(overlay, SOURCES, key::<T>(partition, namespace, name), row);
 }
 
-pub(crate) fn delete_named_rows<T: NamedRow>(overlay: &mut Overlay, partition: Partition, namespace: &str) {
-    delete_prefix(overlay, SOURCES, key::<T>(partition, namespace, ""));
+/// Deletes the rows of a namespace whose names start with `prefix`.
+pub(crate) fn delete_named_rows<T: NamedRow>(
+    overlay: &mut Overlay,
+    partition: Partition,
+    namespace: &str,
+    prefix: &str,
+) {
+    delete_prefix(overlay, SOURCES, key::<T>(partition, namespace, prefix));
+}
+
+/// Reads the first `max` alerts of a rule that are firing.
+pub(crate) fn alerts(
+    read: &dyn Read,
+    partition: Partition,
+    (namespace, rule): (&str, &str),
+    max: usize,
+) -> StoreResult<Vec<Alert>> {
+    let prefix = key::<Alert>(partition, namespace, &name_in_rule(rule, ""));
+    scan_prefix(read, SOURCES, &prefix, None).take(max).map(|row| decode(&row?.1)).collect()
 }

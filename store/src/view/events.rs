@@ -1,8 +1,8 @@
-//! Reads inboxes, the index of triggers, hooks, brokers and sources.
+//! Reads inboxes, the index of triggers, hooks, brokers, sources and alerts.
 
 use std::ops::Range;
 
-use campanile_model::{Candidate, Inbox, StoredEvent};
+use campanile_model::{Alert, AlertSubject, Candidate, Inbox, Notification, StoredEvent};
 
 use super::View;
 use crate::error::StoreResult;
@@ -42,6 +42,19 @@ impl View {
     /// Reads a hook or a source, or a broker from the empty namespace.
     pub fn named<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
         schema::named_row(self.read(), self.partition(), namespace, name)
+    }
+
+    /// Reads the first `max` alerts of a rule that are firing.
+    pub fn alerts(&self, namespace: &str, rule: &str, max: usize) -> StoreResult<Vec<Alert>> {
+        schema::alerts(self.read(), self.partition(), (namespace, rule), max)
+    }
+
+    pub fn alert(&self, namespace: &str, rule: &str, subject: &AlertSubject) -> StoreResult<Option<Alert>> {
+        self.named(namespace, &schema::name_in_rule(rule, subject))
+    }
+
+    pub fn notification(&self, namespace: &str, rule: &str, number: u64) -> StoreResult<Option<Notification>> {
+        self.named(namespace, &schema::notification_name(rule, number))
     }
 
     /// Lists the hooks, sources or brokers of one namespace or of all, each with its namespace and its name.

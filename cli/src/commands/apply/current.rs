@@ -21,7 +21,7 @@ pub struct Current {
     pub tasks: BTreeMap<String, TaskView>,
     pub queues: BTreeMap<String, QueueView>,
     pub calendars: BTreeMap<String, CalendarSpec>,
-    /// The sources and hooks, and the brokers once a plan has needed them.
+    /// The sources, hooks and alert rules, and the brokers once a plan has needed them.
     pub resources: Resources,
 }
 

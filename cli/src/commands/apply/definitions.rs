@@ -114,7 +114,8 @@ impl Definitions {
             Some(text) if BrokerKind::ALL.iter().any(|kind| kind.as_str() == text) => Kind::Broker,
             Some(other) => {
                 self.may_lack_calendars = true;
-                let message = format!("unknown kind {other:?}: expected task, queue, calendar, broker, source or hook");
+                let message =
+                    format!("unknown kind {other:?}: expected task, queue, calendar, broker, source, hook or alert");
                 return self.faults.add_field(document, "kind", message);
             }
         };
@@ -148,7 +149,7 @@ impl Definitions {
                 self.may_lack_calendars |= calendar.is_none();
                 insert(&mut self.calendars, name.zip(calendar), document);
             }
-            Kind::Broker | Kind::Source | Kind::Hook => {
+            Kind::Broker | Kind::Source | Kind::Hook | Kind::Alert => {
                 let resource = self.resource(document, (kind, checked_name), fields);
                 insert(&mut self.resources, name.map(|name| (kind, name)).zip(resource), document);
             }
@@ -246,6 +247,11 @@ impl Definitions {
                 fields.retain(|field, _| !SOURCE_READ_ONLY_FIELDS.contains(&field.as_str()));
                 deserialize(&fields)
                     .and_then(|spec| campanile_server::check_source(name, &spec).map(|()| Resource::Source(spec)))
+            }
+            Kind::Alert => {
+                fields.retain(|field, _| !campanile_model::api::ALERT_READ_ONLY_FIELDS.contains(&field.as_str()));
+                deserialize(&fields)
+                    .and_then(|spec| campanile_server::check_alert(name, &spec).map(|()| Resource::Alert(spec)))
             }
             _ => deserialize(&fields)
                 .and_then(|spec| campanile_server::check_hook(name, &spec).map(|()| Resource::Hook(spec))),

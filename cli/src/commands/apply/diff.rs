@@ -106,7 +106,7 @@ fn entry<'a>(plan: &Plan, step: &'a Step, set: Option<&String>) -> Entry<'a> {
     let mut note = "the order of fields or the notation of a value changes";
     let (old, new) = match step.kind {
         _ if step.action == Action::Delete => return Entry { step, fields: Vec::new(), note: None },
-        Kind::Broker | Kind::Source | Kind::Hook => {
+        Kind::Broker | Kind::Source | Kind::Hook | Kind::Alert => {
             let key = (step.kind, name.clone());
             (current.resources.get(&key).map(to_value), to_value(&definitions.resources[&key].value))
         }

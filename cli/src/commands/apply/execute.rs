@@ -92,7 +92,7 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
     for step in writes {
         let name = &step.name;
         match step.kind {
-            Kind::Broker | Kind::Source | Kind::Hook => write_resource(client, plan, step).await?,
+            Kind::Broker | Kind::Source | Kind::Hook | Kind::Alert => write_resource(client, plan, step).await?,
             // Queues come first, because the plan cannot check the permission that they need.
             Kind::Queue => {
                 let Defined { value, document } = &queues[name];
@@ -174,6 +174,7 @@ async fn delete(client: &Client, step: &Step) -> Result<Step, Failure> {
         Kind::Broker => (client.delete_broker(name).await, Code::BrokerNotFound),
         Kind::Source => (client.delete_source(name).await, Code::SourceNotFound),
         Kind::Hook => (client.delete_hook(name).await, Code::HookNotFound),
+        Kind::Alert => (client.delete_alert(name).await, Code::AlertNotFound),
     };
     match result {
         Err(error) if error.code() != Some(missing.as_str()) => {

@@ -1,9 +1,9 @@
-//! The kinds of definitions that connect a namespace with other systems: brokers, sources and hooks.
+//! The kinds of definitions that connect a namespace with other systems: brokers, sources, hooks and alert rules.
 
 use std::collections::BTreeMap;
 
 use campanile_client::Client;
-use campanile_model::{BrokerSpec, HookSpec, Labels, SourceSpec};
+use campanile_model::{AlertSpec, BrokerSpec, HookSpec, Labels, SourceSpec};
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -15,10 +15,12 @@ pub enum Kind {
     Broker,
     Source,
     Hook,
+    Alert,
 }
 
 impl Kind {
-    pub const ALL: [Self; 6] = [Self::Task, Self::Queue, Self::Calendar, Self::Broker, Self::Source, Self::Hook];
+    pub const ALL: [Self; 7] =
+        [Self::Task, Self::Queue, Self::Calendar, Self::Broker, Self::Source, Self::Hook, Self::Alert];
 }
 
 impl std::fmt::Display for Kind {
@@ -36,6 +38,7 @@ pub enum Resource {
     Broker(Box<BrokerSpec>),
     Source(SourceSpec),
     Hook(HookSpec),
+    Alert(AlertSpec),
 }
 
 impl Resource {
@@ -44,6 +47,7 @@ impl Resource {
             Self::Broker(broker) => &broker.labels,
             Self::Source(source) => &source.labels,
             Self::Hook(hook) => &hook.labels,
+            Self::Alert(alert) => &alert.labels,
         }
     }
 
@@ -52,6 +56,7 @@ impl Resource {
             Self::Broker(broker) => &mut broker.labels,
             Self::Source(source) => &mut source.labels,
             Self::Hook(hook) => &mut hook.labels,
+            Self::Alert(alert) => &mut alert.labels,
         }
     }
 
@@ -60,14 +65,18 @@ impl Resource {
             Self::Broker(broker) => client.put_broker(name, broker).await,
             Self::Source(source) => client.put_source(name, source).await,
             Self::Hook(hook) => client.put_hook(name, hook).await,
+            Self::Alert(alert) => client.put_alert(name, alert).await,
         }
         .map(drop)
     }
 }
 
-/// Reads the namespace's sources and hooks.
+/// Reads the namespace's sources, hooks and alert rules.
 pub async fn read_own(client: &Client) -> campanile_client::Result<Resources> {
-    let (sources, hooks) = futures::try_join!(client.list_sources(), client.list_hooks())?;
+    let (sources, hooks, alerts) =
+        futures::try_join!(client.list_sources(), client.list_hooks(), client.list_alerts())?;
     let sources = sources.into_iter().map(|view| ((Kind::Source, view.name), Resource::Source(view.spec)));
-    Ok(sources.chain(hooks.into_iter().map(|view| ((Kind::Hook, view.name), Resource::Hook(view.spec)))).collect())
+    let hooks = hooks.into_iter().map(|view| ((Kind::Hook, view.name), Resource::Hook(view.spec)));
+    let alerts = alerts.into_iter().map(|view| ((Kind::Alert, view.name), Resource::Alert(view.spec)));
+    Ok(sources.chain(hooks).chain(alerts).collect())
 }

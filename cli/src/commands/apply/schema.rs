@@ -17,13 +17,14 @@ fn schema() -> serde_json::Result<String> {
     let openapi = campanile_server::openapi()?;
     let schemas = &openapi["components"]["schemas"];
     let mut definitions = Map::new();
-    let kinds: [(Kind, &str, &[&str]); 6] = [
+    let kinds: [(Kind, &str, &[&str]); 7] = [
         (Kind::Task, "TaskSpec", &READ_ONLY_FIELDS),
         (Kind::Queue, "QueueSettings", &QUEUE_READ_ONLY_FIELDS),
         (Kind::Calendar, "CalendarSpec", CALENDAR_READ_ONLY_FIELDS),
         (Kind::Broker, "BrokerSpec", &[]),
         (Kind::Source, "SourceSpec", campanile_model::api::SOURCE_READ_ONLY_FIELDS),
         (Kind::Hook, "HookSpec", &[]),
+        (Kind::Alert, "AlertSpec", campanile_model::api::ALERT_READ_ONLY_FIELDS),
     ];
     for (kind, source, read_only) in kinds {
         let mut schema = document_schema(kind, schemas[source].clone(), read_only);

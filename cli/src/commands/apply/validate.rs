@@ -26,6 +26,7 @@ struct Summary {
     brokers: usize,
     sources: usize,
     hooks: usize,
+    alerts: usize,
     warnings: Vec<String>,
 }
 
@@ -63,12 +64,13 @@ impl Validate {
             return Err(faults.into_failure(""));
         }
         warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
-        let [brokers, sources, hooks] = [Kind::Broker, Kind::Source, Kind::Hook]
+        let [brokers, sources, hooks, alerts] = [Kind::Broker, Kind::Source, Kind::Hook, Kind::Alert]
             .map(|wanted| resources.keys().filter(|(kind, _)| *kind == wanted).count());
         let (tasks, queues, calendars) = (tasks.len(), queues.len(), calendars.len());
-        output.print(&Summary { tasks, queues, calendars, brokers, sources, hooks, warnings }, |_| {
-            let others =
-                [(brokers, "broker"), (sources, "source"), (hooks, "hook")].into_iter().filter(|(count, _)| *count > 0);
+        output.print(&Summary { tasks, queues, calendars, brokers, sources, hooks, alerts, warnings }, |_| {
+            let others = [(brokers, "broker"), (sources, "source"), (hooks, "hook"), (alerts, "alert rule")]
+                .into_iter()
+                .filter(|(count, _)| *count > 0);
             let counts = [(tasks, "task"), (queues, "queue"), (calendars, "calendar")].into_iter().chain(others);
             format!("valid: {}", counts.map(|(count, noun)| plural(count as u64, noun)).collect::<Vec<_>>().join(", "))
         })

@@ -4,7 +4,8 @@
 use std::mem::discriminant;
 
 use campanile_model::{
-    EventFormat, ExecTarget, HandlerTarget, HttpMethod, HttpTarget, PublishTarget, QueueTarget, Target, TaskSpec,
+    BackupTarget, EventFormat, ExecTarget, HandlerTarget, HttpMethod, HttpTarget, PublishTarget, QueueTarget, Target,
+    TaskSpec,
 };
 use clap::Args;
 
@@ -73,6 +74,13 @@ pub struct TargetFlags {
     /// Subject, topic or routing key to publish to
     #[arg(long, help_heading = "Target")]
     topic: Option<String>,
+    /// Write a backup of the cluster to this absolute path on a node, or to s3://BUCKET/PREFIX
+    #[arg(long, value_name = "LOCATION", conflicts_with_all = ["url", "queue", "exec", "shell", "handler", "broker"])]
+    #[arg(help_heading = "Target")]
+    backup: Option<String>,
+    /// Backups to keep in that location [default: 7]
+    #[arg(long, value_name = "COUNT", help_heading = "Target")]
+    keep_backups: Option<u32>,
     /// Send the webhook or the message as the payload alone, or as a CloudEvent [default: payload]
     #[arg(long, value_name = "FORMAT", value_parser = words::<EventFormat>(&["payload", "cloudevents"]))]
     #[arg(help_heading = "Target")]
@@ -80,7 +88,8 @@ pub struct TargetFlags {
 }
 
 impl TargetFlags {
-    /// Returns the target that `--url`, `--queue`, `--exec`, `--shell`, `--handler` or `--broker` selects, with default options.
+    /// Returns the target that `--url`, `--queue`, `--exec`, `--shell`, `--handler`, `--broker` or `--backup` selects,
+    /// with default options.
     pub fn selected_target(&self) -> Option<Target> {
         let from_url = self.url.clone().map(http_target);
         let from_queue = || self.queue.clone().map(|name| Target::Queue(QueueTarget::new(name)));
@@ -90,6 +99,7 @@ impl TargetFlags {
         let from_handler = || self.handler.clone().map(|name| Target::Handler(HandlerTarget::new(name)));
         let from_broker = || self.broker.clone().map(|name| Target::Publish(PublishTarget::new(name, "")));
         let target = from_url.or_else(from_queue).or_else(from_handler).or_else(from_broker);
+        let target = target.or_else(|| self.backup.clone().map(|to| Target::Backup(BackupTarget::new(to))));
         target.or_else(|| from_exec().or_else(from_shell).map(Target::Exec))
     }
 
@@ -137,6 +147,10 @@ impl TargetFlags {
                 exec.capture |= self.capture;
             }
             Target::Workflow(_) => {}
+            Target::Backup(backup) => {
+                set(&mut backup.to, self.backup);
+                set(&mut backup.keep, self.keep_backups);
+            }
             Target::Publish(publish) => {
                 set(&mut publish.broker, self.broker);
                 set(&mut publish.topic, self.topic);
@@ -166,6 +180,7 @@ impl TargetFlags {
             ),
             ("--send-as", self.send_as.is_some() && !matches!(target, Target::Publish(_)), WEBHOOK),
             ("--topic", self.topic.is_some(), BROKER),
+            ("--keep-backups", self.keep_backups.is_some(), BACKUP),
             ("--fair-key", self.fair_key.is_some(), QUEUE),
             ("--worker-label", !self.worker_label.is_empty() && target.labels().is_none(), QUEUE),
             ("--arg", !self.arg.is_empty(), COMMAND),
@@ -180,6 +195,7 @@ impl TargetFlags {
             Target::Handler(_) => "a handler",
             Target::Workflow(_) => "a workflow",
             Target::Publish(_) => BROKER,
+            Target::Backup(_) => BACKUP,
         };
         match flags.into_iter().find(|(_, is_set, flag_kind)| *is_set && *flag_kind != actual_kind) {
             Some((flag, _, flag_kind)) => {
@@ -191,6 +207,7 @@ impl TargetFlags {
 }
 
 const WEBHOOK: &str = "a webhook";
+const BACKUP: &str = "a backup";
 const BROKER: &str = "a broker";
 const QUEUE: &str = "a queue";
 const COMMAND: &str = "a command";
@@ -242,6 +259,6 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
             None if field == "cwd" => exec.cwd.take().is_some(),
             None => field == "user" && exec.user.take().is_some(),
         },
-        Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) => false,
+        Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) => false,
     }
 }

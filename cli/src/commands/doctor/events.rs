@@ -1,4 +1,4 @@
-//! The checks of `doctor` about sources.
+//! The checks of `doctor` about sources and alerts.
 
 use campanile_client::Client;
 use campanile_model::api::SourceView;
@@ -13,11 +13,16 @@ const MAX_LAG: u64 = 10_000;
 const RECENT: Millis = Millis::from_days(1);
 const CONCURRENT_READS: usize = 8;
 
-/// Checks the sources of every namespace that the caller may read.
-pub async fn check_sources(client: &Client, now: Timestamp) -> Vec<Finding> {
+/// Checks the sources and the alert rules of every namespace that the caller may read.
+pub async fn check_namespaces(client: &Client, now: Timestamp) -> Vec<Finding> {
     let read = async |name: String| {
         let sources = client.with_namespace(&name).list_sources().await.unwrap_or_default();
-        sources.iter().flat_map(|source| check_source(&name, source, now)).collect::<Vec<_>>()
+        let rules = client.with_namespace(&name).list_alerts().await.unwrap_or_default();
+        let unsent = rules.iter().filter_map(|rule| {
+            let error = rule.error.as_ref()?;
+            Some(warning(None, format!("alert rule {} of namespace {name} cannot notify: {error}", rule.name)))
+        });
+        sources.iter().flat_map(|source| check_source(&name, source, now)).chain(unsent).collect::<Vec<_>>()
     };
     let namespaces = client.list_namespaces().await.unwrap_or_default().into_iter().map(|namespace| namespace.name);
     stream::iter(namespaces).map(read).buffered(CONCURRENT_READS).concat().await

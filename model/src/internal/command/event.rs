@@ -1,4 +1,4 @@
-//! The commands on events, hooks and sources.
+//! The commands on events, hooks, sources and alerts.
 
 use bincode::{Decode, Encode};
 
@@ -25,6 +25,10 @@ pub enum EventAction {
     SetHook { name: String, hook: Option<HookSpec> },
     /// The same for a source.
     SetSource { name: String, source: Option<SourceSpec> },
+    /// The same for an alert rule.
+    SetAlert { name: String, spec: Option<crate::AlertSpec> },
+    /// Silences a rule for a span from now or, with `None`, ends its silence.
+    SilenceAlert { name: String, span: Option<crate::Millis> },
 }
 
 impl EventAction {
@@ -49,6 +53,10 @@ pub enum EventStep {
     Tidy,
     /// Records what a source's holder has read. The reply is [`crate::Reply::Revision`].
     Read(SourceRead),
+    /// Fires and resolves the alerts of a rule. A finding that agrees with the stored state changes nothing.
+    Alerts { rule: String, findings: Vec<crate::AlertFinding> },
+    /// Removes a rule's notifications before the number `next`, and records why that one could not be sent.
+    Notified { rule: String, next: u64, error: Option<String> },
 }
 
 impl EventStep {
@@ -60,6 +68,8 @@ impl EventStep {
             Self::FireDelayed => EVENT_STEP * FIRE_WEIGHT,
             Self::Tidy => EVENT_STEP + EVENT_TRIM_STEP,
             Self::Read(read) => intake_weight(read.messages.len()),
+            Self::Alerts { findings, .. } => findings.len(),
+            Self::Notified { .. } => 0,
         }
     }
 }

@@ -322,6 +322,9 @@ pub enum Command {
         name: String,
         broker: Option<Box<crate::BrokerSpec>>,
     },
+    /// Starts the firing of a restored cluster that is held.
+    ResumeCluster,
+    ClusterStep(Box<crate::ClusterStep>),
 }
 
 impl Command {
@@ -347,6 +350,7 @@ impl Command {
             Self::StartBackfill(_) | Self::CancelBackfill { .. } | Self::AdvanceBackfill { .. } => Level::V16,
             Self::IndexRuns { .. } | Self::AddQueueToSet { .. } => Level::V16,
             Self::EventAction { .. } | Self::EventStep { .. } | Self::SetBroker { .. } => Level::V16,
+            Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
             Self::PutTask(put) if put.author.is_some() || put.rollback_of.is_some() => Level::V16,
             Self::PauseTask(PauseTask { author: Some(_), .. }) => Level::V16,
             Self::ResumeTask(ResumeTask { author: Some(_), .. }) => Level::V16,
@@ -480,6 +484,8 @@ impl Command {
             | Self::StartBackfill(_)
             | Self::CancelBackfill { .. }
             | Self::AddQueueToSet { .. }
+            | Self::ResumeCluster
+            | Self::ClusterStep(_)
             | Self::SetBroker { .. }
             | Self::Workflow(_)
             | Self::ReplaceFileToken { .. } => 2,

@@ -3,6 +3,8 @@
 //! Headers follow Standard Webhooks (`webhook-id`, `-timestamp`, `-signature`). The `campanile-` headers carry what a
 //! receiver needs for an exactly-once effect: run, attempt and fencing token.
 
+mod post;
+
 use http_body_util::BodyExt;
 use std::collections::BTreeMap;
 use std::error::Error;

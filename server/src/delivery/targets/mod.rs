@@ -8,7 +8,7 @@ mod redirect;
 
 use std::sync::Arc;
 
-use campanile_model::Target;
+use campanile_model::{AlertReceiver, Target};
 use campanile_raft::Replica;
 use campanile_seam::Clock;
 use futures::future::BoxFuture;
@@ -30,7 +30,7 @@ trait Deliver: Send + Sync {
 
 /// All kinds of target. Clones share their connections.
 #[derive(Clone)]
-pub(super) struct Targets {
+pub struct Targets {
     http: Arc<http::Http>,
 }
 
@@ -50,17 +50,27 @@ impl Targets {
     fn for_target(&self, target: &Target) -> &dyn Deliver {
         match target {
             Target::Http(_) => self.http.as_ref(),
-            Target::Queue(_) | Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) => {
+            Target::Queue(_)
+            | Target::Exec(_)
+            | Target::Handler(_)
+            | Target::Workflow(_)
+            | Target::Publish(_)
+            | Target::Backup(_) => {
                 unreachable!("workers claim the runs of this target; the dispatcher never owns them")
             }
         }
     }
 
-    pub fn host(&self, target: &Target) -> String {
+    pub(super) fn host(&self, target: &Target) -> String {
         self.for_target(target).host(target)
     }
 
-    pub async fn deliver(&self, attempt: &Attempt) -> SendResult {
+    /// Posts JSON once, under the network rules and with the secrets of a namespace. `id` is its `webhook-id`.
+    pub async fn post(&self, namespace: &str, receiver: &AlertReceiver, id: &str, body: String) -> Result<(), String> {
+        self.http.post(namespace, receiver, id, body).await
+    }
+
+    pub(super) async fn deliver(&self, attempt: &Attempt) -> SendResult {
         self.for_target(&attempt.spec.target).deliver(attempt).await
     }
 }

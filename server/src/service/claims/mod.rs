@@ -332,7 +332,8 @@ impl Service {
                 let definition = &definitions[&run.definition_key()];
                 // The queue's settings may make the lease shorter than the default deadline.
                 beat_within = run.lease().map_or(beat_within, |lease| beat_within.min(lease.period));
-                let run = claimed_run(&view, run, definition, self.clock.now(), waited)?;
+                let run =
+                    claimed_run(&view, self.tracer.with_attempt_context(run), definition, self.clock.now(), waited)?;
                 let length = |json: &Option<Json>| json.as_ref().map_or(0, |json| json.len());
                 bytes += length(&run.payload) + length(&run.checkpoint);
                 runs.push(run);

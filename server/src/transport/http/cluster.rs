@@ -83,6 +83,18 @@ pub async fn transfer(
     api.service.transfer_leader(&caller, transfer.to).await.map(Json)
 }
 
+/// Starts the firing of a cluster that was restored with `--hold`. Changes nothing in any other cluster.
+#[utoipa::path(post, path = op::RESUME_CLUSTER.route, operation_id = op::RESUME_CLUSTER.name, tag = "cluster",
+    responses((status = 200, body = ClusterView)))]
+pub async fn resume(
+    State(api): State<Api>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
+    _: NoBody,
+) -> ServiceResult<Json<ClusterView>> {
+    api.service.resume_cluster(&caller).await.map(Json)
+}
+
 /// Returns a digest of this node's replicated state, with its applied index. All nodes have the same digest at the same
 /// index.
 #[utoipa::path(get, path = op::GET_DIGEST.route, operation_id = op::GET_DIGEST.name, tag = "cluster", responses((status = 200, body = DigestView)))]

@@ -8,7 +8,7 @@ macro_rules! pages {
         /// Returns the Markdown page that explains a code.
         pub fn page(code: Code) -> &'static str {
             match code {
-                $(Code::$code => include_str!(concat!("../../../../docs/errors/", $file, ".md")),)*
+                $(Code::$code => include_str!(concat!("../../../error-pages/", $file, ".md")),)*
             }
         }
     };
@@ -22,6 +22,8 @@ pages! {
     BackfillNotFound => "backfill_not_found",
     BackfillRunning => "backfill_running",
     HookNotFound => "hook_not_found",
+    AlertNotFound => "alert_not_found",
+    DumpNotFound => "dump_not_found",
     InvalidSignature => "invalid_signature",
     BrokerNotFound => "broker_not_found",
     BrokerInUse => "broker_in_use",

@@ -7,10 +7,11 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use campanile_model::Code;
 use campanile_seam as seam;
-use http::header::{CONTENT_TYPE, HeaderValue};
+use http::header::{ACCEPT, CONTENT_TYPE, HeaderMap};
 
 use super::Api;
 use crate::service::{ServiceError, TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
+use crate::telemetry::text_format;
 
 /// Reports that the process is alive.
 pub(super) async fn livez() -> &'static str {
@@ -51,16 +52,26 @@ pub(super) async fn readyz(State(api): State<Api>) -> Response {
     }
 }
 
-pub(super) async fn metrics(State(api): State<Api>) -> Response {
+/// Serves OpenMetrics to a client that asks for it, and the classic text format to any other.
+pub(super) async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Response {
+    // A node that is busy with other scans serves the gauges of the last scrape.
+    let queues = seam::timeout(QUEUE_SCAN_TIMEOUT, api.service.queue_gauges()).await;
+    // Another scrape must not see the gauges while they are replaced.
+    let _exclusive = api.metrics.scrape.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    queues.into_iter().flatten().for_each(|queues| api.metrics.queues.set(queues));
     api.metrics.set_sealing_keys(api.service.sealed_with(), api.service.vault.missing());
     api.certificates.update_metrics(&api.metrics);
     api.metrics.set_issuers_without_keys(api.service.auth.issuers_without_keys());
-    let mut response =
-        api.metrics.render(api.service.replica.metrics(), &api.service.replica.databases()).into_response();
-    let openmetrics = HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
-    response.headers_mut().insert(CONTENT_TYPE, openmetrics);
-    response
+    let text = api.metrics.render(api.service.replica.metrics(), &api.service.replica.databases());
+    let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if accepted.contains("application/openmetrics-text") {
+        ([(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text).into_response()
+    } else {
+        ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text_format::classic(&text)).into_response()
+    }
 }
+
+const QUEUE_SCAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long `/readyz` waits for the read barrier. Load balancers have short timeouts.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,6 +6,7 @@
 mod access;
 mod activity;
 mod admission;
+mod alerts;
 pub mod auth_layer;
 mod backfills;
 mod batch;
@@ -16,6 +17,7 @@ mod cloudevents;
 mod cluster;
 mod credentials;
 mod csrf;
+mod dumps;
 mod error_pages;
 mod events;
 mod extract;
@@ -25,6 +27,7 @@ mod health;
 mod history;
 mod hooks;
 mod logs;
+mod measure;
 mod namespaces;
 pub mod openapi;
 pub mod problem;
@@ -40,13 +43,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use axum::Router;
-use axum::extract::{MatchedPath, Request, State};
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
+use axum::middleware::from_fn_with_state;
 
 use crate::service::{Service, ServiceResult, operations as op};
 use crate::telemetry::certificates::Certificates;
-use crate::telemetry::metrics::{Metrics, RequestLabels};
+use crate::telemetry::metrics::Metrics;
 pub use admission::{BatchLimiter, BodyBudget};
 pub use events::Subscribers;
 
@@ -86,17 +87,5 @@ pub fn router(state: ApiState) -> Router {
     // `merge` keeps the fallback of its argument, and the API's answers unknown paths with a problem.
     #[cfg(feature = "console")]
     let router = super::console::router().merge(router);
-    router.layer(from_fn_with_state(api.clone(), measure)).with_state(api)
-}
-
-/// Counts and times requests.
-async fn measure(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
-    let started = api.service.clock.instant();
-    let response = next.run(request).await;
-    api.metrics.request_seconds.observe((api.service.clock.instant() - started).as_secs_f64());
-    let labels = RequestLabels { route: route.unwrap_or_default(), status: response.status().as_u16() };
-    api.metrics.requests.get_or_create(&labels).inc();
-    api.metrics.all_requests.inc();
-    response
+    router.layer(from_fn_with_state(api.clone(), measure::measure)).with_state(api)
 }

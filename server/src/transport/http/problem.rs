@@ -64,6 +64,8 @@ pub fn status(code: Code) -> StatusCode {
         | Code::CalendarNotFound
         | Code::BackfillNotFound
         | Code::HookNotFound
+        | Code::AlertNotFound
+        | Code::DumpNotFound
         | Code::BrokerNotFound
         | Code::SourceNotFound
         | Code::LogNotFound => StatusCode::NOT_FOUND,
@@ -160,6 +162,8 @@ fn title(code: Code) -> &'static str {
         Code::BackfillNotFound => "The backfill does not exist",
         Code::BackfillRunning => "The task already has a running backfill",
         Code::HookNotFound => "The hook does not exist",
+        Code::AlertNotFound => "The alert rule does not exist",
+        Code::DumpNotFound => "The node has no such dump",
         Code::InvalidSignature => "The webhook's signature does not hold",
         Code::BrokerNotFound => "The broker does not exist",
         Code::BrokerInUse => "A source still reads from the broker",

@@ -7,8 +7,8 @@ use axum::routing::{MethodFilter, on};
 use http::Method;
 
 use super::{
-    Api, access, activity, backfills, batch, brokers, calendars, cloudevents, cluster, events, health, history, hooks,
-    logs, namespaces, runs, secrets, session, tasks, work, workflows,
+    Api, access, activity, alerts, backfills, batch, brokers, calendars, cloudevents, cluster, dumps, events, health,
+    history, hooks, logs, namespaces, runs, secrets, session, tasks, work, workflows,
 };
 use crate::service::operations::{self as op, Operation};
 
@@ -77,6 +77,12 @@ handlers! {
         GET_BROKER => brokers::get,
         PUT_BROKER => brokers::put,
         DELETE_BROKER => brokers::delete,
+        LIST_ALERTS => alerts::list,
+        GET_ALERT => alerts::get,
+        PUT_ALERT => alerts::put,
+        DELETE_ALERT => alerts::delete,
+        SILENCE_ALERT => alerts::silence,
+        UNSILENCE_ALERT => alerts::unsilence,
         FORECAST => activity::forecast,
         LIST_OUTAGES => activity::outages,
         FIND_RUNS => activity::runs,
@@ -117,12 +123,16 @@ handlers! {
         REMOVE_NODE => cluster::remove,
         TRANSFER_LEADER => cluster::transfer,
         GET_DIGEST => cluster::digest,
-                GET_LOAD => cluster::load,
+        RESUME_CLUSTER => cluster::resume,
+        OPEN_DUMP => dumps::open,
+        READ_DUMP => dumps::read,
+        CLOSE_DUMP => dumps::close,
+        GET_LOAD => cluster::load,
         GET_SHARDS => cluster::shards,
         GET_SESSION => session::get,
         SIGN_IN => session::sign_in,
         SIGN_OUT => session::sign_out,
-WHOAMI => access::whoami,
+        WHOAMI => access::whoami,
         LIST_TOKENS => access::list_tokens,
         CREATE_TOKEN => access::create_token,
         REVOKE_TOKENS_MADE_BY => access::revoke_tokens_made_by,
@@ -135,7 +145,6 @@ WHOAMI => access::whoami,
         LIST_AUDIT => access::list_audit,
     }
     undocumented {
-
         LIVEZ => health::livez,
         READYZ => health::readyz,
         METRICS => health::metrics,

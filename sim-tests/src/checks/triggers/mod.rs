@@ -5,6 +5,7 @@
 //! - An accepted event fires each task that it matches exactly once, or stands in its ledger with the right reason.
 //! - A step that waits for an event ends with it, and not without it.
 //! - A run that publishes succeeds only after the broker has its message.
+//! - An alert fires and resolves in turns, with one event each time.
 
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,11 @@ struct Model<'h> {
     open: Vec<Match<'h>>,
     /// The accepted events in order, and whether the cluster is known to have matched each.
     accepted: Vec<(Timestamp, &'h Sample, bool)>,
+    alert_is_firing: bool,
+    /// What the last event about the alert has said.
+    alert_is_announced: bool,
+    /// Whether the namespace is about to be deleted, which ends its events.
+    is_drained: bool,
 }
 
 #[derive(Default)]
@@ -105,12 +111,24 @@ impl<'h> Model<'h> {
                 let message = || format!("the run of {id} succeeded, but the broker has no message of it");
                 return require(self.published.contains(id.as_str()), message);
             }
+            InboxEvent::AlertChanged { .. } if self.is_drained => {}
+            InboxEvent::AlertChanged { is_firing } => {
+                let before = std::mem::replace(&mut self.alert_is_firing, *is_firing);
+                require(before != *is_firing, || "the alert fired or resolved twice".to_owned())?;
+                return require(before == self.alert_is_announced, || "a change of the alert had no event".to_owned());
+            }
+            InboxEvent::AlertAnnounced { is_firing } => {
+                let before = std::mem::replace(&mut self.alert_is_announced, *is_firing);
+                let is_due = self.is_drained || (before != *is_firing && *is_firing == self.alert_is_firing);
+                return require(is_due, || "an event about the alert has no change".to_owned());
+            }
             InboxEvent::Draining => {
                 self.open.iter_mut().for_each(|open| open.is_awaited = true);
                 let lost = self.sent.difference(&self.logged).next();
                 return lost.map_or(Ok(()), |id| Err(format!("event {id} was sent, but is not in the log")));
             }
             InboxEvent::Drained => {
+                self.is_drained = true;
                 let lost = self.open.iter().find(|open| open.is_awaited);
                 return lost
                     .map_or(Ok(()), |lost| Err(format!("a match neither fired nor is in the ledger: {lost:?}")));

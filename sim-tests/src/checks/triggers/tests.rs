@@ -79,3 +79,15 @@ fn a_step_ends_with_its_event_and_a_publication_with_its_message() {
     accepts(NAME, history(on, [InboxEvent::Published { id: "x".into() }, succeeded()]));
     refuses(NAME, history(on, [succeeded()]));
 }
+
+#[test]
+fn an_alert_fires_once_and_resolves_once() {
+    let on = &json!({"event": {"type": ORDER}});
+    let [fired, resolved] = [true, false].map(|is_firing| move || InboxEvent::AlertChanged { is_firing });
+    let [firing, over] = [true, false].map(|is_firing| move || InboxEvent::AlertAnnounced { is_firing });
+    accepts(NAME, history(on, [fired(), firing(), resolved(), over(), fired(), firing()]));
+    refuses(NAME, history(on, [fired(), firing(), fired()]));
+    refuses(NAME, history(on, [fired(), firing(), firing()]));
+    refuses(NAME, history(on, [fired(), resolved()]));
+    refuses(NAME, history(on, [firing()]));
+}

@@ -12,7 +12,10 @@ use std::time::Duration;
 
 use campanile_client::{Client, CloudEventQuery, Condition, Error};
 use campanile_model::api::PutNamespace;
-use campanile_model::{BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, SourceSpec, TaskSpec};
+use campanile_model::{
+    AlertCondition, AlertSpec, BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, SourceSpec,
+    TaskSpec,
+};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
@@ -85,6 +88,11 @@ impl Driver {
             let spec = self.generator.task();
             self.put_task(name, &spec).await?;
         }
+        // The task's runs are irregular, so the alert fires and resolves often.
+        let mut rule = AlertSpec::new(AlertCondition::NoSuccessFor(Millis::from_secs(2)));
+        rule.selector.task = Some(PING_TASK.to_owned());
+        let rule = &rule;
+        self.nodes.call_with_retry(|client| async move { client.put_alert(PING_TASK, rule).await }).await?;
         self.put_source(LOG_TOPIC).await?;
         self.put_source(QUEUE_TOPIC).await
     }

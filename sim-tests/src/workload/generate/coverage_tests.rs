@@ -16,7 +16,17 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 84] = [
+const UNPLANNED_ROUTES: [(&str, &str); 94] = [
+    ("get /v1/namespaces/{ns}/alerts", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/alerts/{name}", "tested with real processes"),
+    ("put /v1/namespaces/{ns}/alerts/{name}", "event workload"),
+    ("delete /v1/namespaces/{ns}/alerts/{name}", "rules are deleted with their namespace"),
+    ("post /v1/namespaces/{ns}/alerts/{name}/silence", "tested with real processes"),
+    ("delete /v1/namespaces/{ns}/alerts/{name}/silence", "tested with real processes"),
+    ("post /v1/cluster/resume", "a restore needs real files"),
+    ("post /v1/cluster/dumps", "a backup needs real files"),
+    ("get /v1/cluster/dumps/{id}", "a backup needs real files"),
+    ("delete /v1/cluster/dumps/{id}", "a backup needs real files"),
     ("post /v1/namespaces/{ns}/cloudevents", "event workload"),
     ("get /v1/namespaces/{ns}/cloudevents", "event workload"),
     ("get /v1/namespaces/{ns}/hooks", "tested with real processes"),
@@ -176,7 +186,8 @@ const UNPLANNED_PARAMETERS: [(&str, &str, &str); 67] = [
 
 /// Task fields that only the worker workload uses, and other checkers verify. In a plan, runs for workers would wait
 /// forever, and runs that share a key cannot be checked task by task.
-const WORKER_WORKLOAD_FIELDS: [&str; 14] = [
+const WORKER_WORKLOAD_FIELDS: [&str; 15] = [
+    "target.backup",
     "shards",
     "broadcast",
     "success_ratio",
@@ -201,7 +212,8 @@ const CALENDAR_WORKLOAD_FIELDS: [&str; 4] =
 const EVENT_WORKLOAD_FIELDS: [&str; 2] = ["triggers", "target.publish"];
 
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
-const UNUSED_FIELDS: [(&str, &str); 11] = [
+const UNUSED_FIELDS: [(&str, &str); 12] = [
+    ("target.backup", "a backup needs real files"),
     ("target.exec.capture", "simulated programs print nothing"),
     ("callback.", "a callback is a webhook, and plans generate those"),
     ("target.exec.shell", "simulated programs are not processes; the runner's tests cover real ones"),

@@ -91,6 +91,7 @@ impl Apply<'_> {
         task.triggers = task.triggers.wrapping_add(1);
         let origin = Origin::Event(task.triggers);
         task.tally.add(reason, 1);
+        self.record_activity(&task.namespace, |activity| activity.decided[reason.kind() as usize] += 1);
         task.tally.add_origin(origin);
         task.version_lines += 1;
         let CloudEvent { id, source, kind, .. } = &stored.event;

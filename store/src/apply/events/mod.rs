@@ -4,6 +4,7 @@
 //! inbox's cursor on, so that each event meets each candidate exactly once. An event whose few candidates need no
 //! expression fires them in the entry that accepts it.
 
+mod alerts;
 mod delays;
 mod fire;
 mod index;
@@ -32,6 +33,8 @@ impl Apply<'_> {
             EventAction::Send(events) => self.accept_events(namespace, events.iter()).map(Reply::Events),
             EventAction::SetHook { name, hook } => self.set_hook(namespace, name, hook.as_ref()),
             EventAction::SetSource { name, source } => self.set_source(namespace, name, source.as_ref()),
+            EventAction::SetAlert { name, spec } => self.set_alert_rule(namespace, name, spec.as_ref()),
+            EventAction::SilenceAlert { name, span } => self.silence_alert_rule(namespace, name, *span),
         }
     }
 
@@ -42,6 +45,8 @@ impl Apply<'_> {
             EventStep::FireDelayed => self.fire_delayed(namespace)?,
             EventStep::Tidy => u32::from(self.tidy_inbox(namespace)?),
             EventStep::Read(read) => return self.record_read(namespace, read),
+            EventStep::Alerts { rule, findings } => self.record_findings(namespace, rule, findings)?,
+            EventStep::Notified { rule, next, error } => self.record_notified(namespace, rule, *next, error.clone())?,
         };
         Ok(Reply::Lines { done })
     }
@@ -110,13 +115,15 @@ impl Apply<'_> {
         Ok(done)
     }
 
-    /// Deletes the events, the index, the hooks and the sources of a namespace that is being removed.
+    /// Deletes the events, the index, the hooks, the sources and the alerts of a namespace that is being removed.
     pub fn delete_namespace_events(&mut self, namespace: &str) {
         for family in [schema::EVENTS, schema::TRIGGERS] {
             self.inbox_key(namespace).delete_all(self.overlay, family);
         }
-        schema::delete_named_rows::<HookSpec>(self.overlay, self.partition, namespace);
-        schema::delete_named_rows::<SourceRow>(self.overlay, self.partition, namespace);
+        schema::delete_named_rows::<HookSpec>(self.overlay, self.partition, namespace, "");
+        schema::delete_named_rows::<SourceRow>(self.overlay, self.partition, namespace, "");
+        schema::delete_named_rows::<campanile_model::AlertRule>(self.overlay, self.partition, namespace, "");
+        self.delete_alerts(namespace, "");
         self.emit(Effect::SourcesChanged);
     }
 }

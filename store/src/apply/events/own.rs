@@ -69,14 +69,20 @@ impl Apply<'_> {
     }
 
     /// Adds an event to the inbox. The leader matches it, because firing here would re-enter the caller.
-    fn announce(&mut self, namespace: &str, kind: OwnEventType, (task, depth): (&str, u8), data: &OwnEventData<'_>) {
+    pub(super) fn announce(
+        &mut self,
+        namespace: &str,
+        kind: OwnEventType,
+        (name, depth): (&str, u8),
+        data: &OwnEventData<'_>,
+    ) {
         let inbox = self.inbox(namespace);
         if inbox.backlog() >= limits::OWN_EVENT_BACKLOG {
             self.inbox_mut(namespace).dropped += 1;
             return;
         }
         sometimes!(OwnEventMade);
-        let event = kind.event(inbox.next, self.time, task, data);
+        let event = kind.event(inbox.next, self.time, name, data);
         self.store_event(namespace, &StoredEvent { event, accepted_at: self.time, depth: depth.saturating_add(1) });
         self.inbox_mut(namespace).own += 1;
     }

@@ -15,12 +15,12 @@ use crate::error::StoreResult;
 use crate::schema::{self, NamedRow};
 
 impl Apply<'_> {
-    fn named_row<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
+    pub(super) fn named_row<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
         schema::named_row(&self.read(), self.partition, namespace, name)
     }
 
     /// Rejects one more row where there are already `max`.
-    fn check_count<T: NamedRow>(&self, namespace: &str, change: Stored, max: usize) -> ApplyResult<()> {
+    pub(super) fn check_count<T: NamedRow>(&self, namespace: &str, change: Stored, max: usize) -> ApplyResult<()> {
         if change == Stored::Created
             && schema::named_rows::<T>(&self.read(), self.partition, Some(namespace))?.len() >= max
         {

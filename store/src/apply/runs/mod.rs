@@ -23,7 +23,7 @@ use campanile_model::{
 use campanile_seam::{knob, sometimes};
 
 use super::context::{Apply, ApplyResult};
-use crate::effect::Effect;
+use crate::effect::{Effect, RunSummary};
 use crate::error::StoreResult;
 use crate::schema::RunBlob;
 use crate::{lookups, schema};
@@ -309,6 +309,16 @@ impl Apply<'_> {
         }
         schema::move_finished_run(self.overlay, &run);
         self.index_ended_run(&run, namespace)?;
+        let summary = RunSummary {
+            run: run.id,
+            task: run.task,
+            state,
+            target: run.target_kind(),
+            duration: self.time.since(run.fired_at),
+            is_listed: run.is_listed(),
+            is_step: run.step().is_some(),
+        };
+        self.record_activity(namespace, |activity| activity.ended.push(summary));
         self.update_counts(namespace, |counts| counts.live_runs -= 1);
         self.emit_run_changed(&run);
         self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });

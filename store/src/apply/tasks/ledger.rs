@@ -14,6 +14,9 @@ impl Apply<'_> {
     /// Records that an occurrence fired as this run. A one-shot keeps the ledger entry in its task row.
     pub fn record_fired(&mut self, task: &mut TaskState, run: &Run) {
         task.tally.fired += 1;
+        if run.part().is_none() {
+            self.record_activity(&task.namespace, |activity| activity.decided[Kind::Fired as usize] += 1);
+        }
         if run.origin != Origin::Schedule {
             task.tally.add_origin(run.origin);
         } else if task.one_shot {
@@ -36,7 +39,9 @@ impl Apply<'_> {
         reason: Reason,
     ) -> ApplyResult<()> {
         task.tally.add(reason, count);
+        self.record_activity(&task.namespace, |activity| activity.decided[reason.kind() as usize] += count);
         if reason.kind() == Kind::Missed {
+            self.record_activity(&task.namespace, |activity| activity.missed.push(task.id));
             self.announce_missed(task, (first, last), count, reason)?;
         }
         let version = task.version;

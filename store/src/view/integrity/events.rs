@@ -58,6 +58,14 @@ impl View {
                 violations.require(holds, || format!("violated in {namespace}: {what}"));
             }
         }
+        for (namespace, name, rule) in self.all_named::<campanile_model::AlertRule>(None)? {
+            let firing = self.alerts(&namespace, &name, usize::MAX)?.len();
+            violations.require(firing == rule.firing as usize, || format!("alert rule {name} miscounts its alerts"));
+            for number in rule.unsent {
+                let exists = self.notification(&namespace, &name, number)?.is_some();
+                violations.require(exists, || format!("alert rule {name} lacks notification {number}"));
+            }
+        }
         let left = events.keys().chain(index.keys()).next();
         violations.require(left.is_none(), || format!("the deleted namespace {left:?} has rows about events"));
         Ok(())

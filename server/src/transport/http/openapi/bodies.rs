@@ -218,6 +218,7 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         ("Retry", "jitter", between(0, 1)),
         ("Retention", "runs", between(0, limits::LEDGER_LINES.into())),
         ("HttpTarget", "url", json!({"maxLength": limits::URL_BYTES, "pattern": url})),
+        ("AlertReceiver", "headers", texts.clone()),
         ("HttpTarget", "headers", texts),
         ("HttpTarget", "signing_secret", string_or_secret(&["string", "object", "null"])),
         ("BrokerSpec", "password", string_or_secret(&["string", "object", "null"])),
@@ -284,7 +285,8 @@ pub fn add_constraints(schemas: &mut Value) {
 }
 
 /// The request bodies that accept the result of a `GET` unchanged, with the read-only fields that they ignore.
-const ROUND_TRIP_BODIES: [(&str, &[&str]); 8] = [
+const ROUND_TRIP_BODIES: [(&str, &[&str]); 9] = [
+    ("AlertSpec", campanile_model::api::ALERT_READ_ONLY_FIELDS),
     ("CalendarSpec", campanile_model::api::CALENDAR_READ_ONLY_FIELDS),
     ("HookSpec", &["name"]),
     ("BrokerSpec", &["name"]),

@@ -1,0 +1,21 @@
+//! Backup files, in a directory or in S3, and restoring a node from them or from another node's directory.
+//!
+//! A location has a folder for each backup, with the pages of a dump in parts, and a manifest. The manifest is written
+//! last, so a backup without one is incomplete. Every call blocks. Errors are sentences for users.
+
+mod directory;
+mod http;
+mod location;
+mod manifest;
+mod parts;
+mod restore;
+mod s3;
+mod storage;
+
+pub use http::http_agent;
+pub use location::{Backup, Location};
+pub use manifest::Manifest;
+pub use parts::Writer;
+pub use restore::{Restored, STAGING, restore};
+
+pub type Result<T> = std::result::Result<T, String>;

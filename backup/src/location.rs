@@ -1,0 +1,158 @@
+//! The backups of one cluster in a directory or under a prefix in S3.
+
+use std::collections::BTreeMap;
+
+use campanile_model::api::Dump;
+use campanile_model::{Millis, Timestamp};
+use campanile_store::DumpPage;
+
+use crate::Result;
+use crate::directory::Directory;
+use crate::manifest::{self, Manifest};
+use crate::parts::{self, Writer};
+use crate::s3::S3;
+use crate::storage::Storage;
+
+/// Retention leaves an incomplete backup alone for this long, because it may still be written.
+const INCOMPLETE_KEPT: Millis = Millis::from_days(1);
+
+pub struct Location {
+    name: String,
+    storage: Box<dyn Storage>,
+}
+
+/// The files of one backup.
+pub struct Backup {
+    /// The name of its folder. Empty if the location is itself a backup.
+    pub id: String,
+    files: Vec<String>,
+}
+
+impl Backup {
+    pub fn is_complete(&self) -> bool {
+        self.files.iter().any(|name| name == manifest::FILE)
+    }
+
+    fn folder(&self) -> String {
+        if self.id.is_empty() { String::new() } else { format!("{}/", self.id) }
+    }
+}
+
+/// Returns the id of a backup, such as `20260131T020000.000Z-81923`: its time and its log index.
+fn id_of(at: Timestamp, index: u64) -> String {
+    let at = jiff::Timestamp::from_millisecond(at.as_millis()).unwrap_or_default();
+    format!("{}-{index}", at.strftime("%Y%m%dT%H%M%S%.3fZ"))
+}
+
+/// Returns the log index in the id of a backup, or `None` for any other name.
+pub fn index_in(id: &str) -> Option<u64> {
+    let (time, index) = id.split_once("Z-")?;
+    (time.len() == 19 && time.chars().all(|c| c.is_ascii_digit() || "T.".contains(c))).then(|| index.parse().ok())?
+}
+
+impl Location {
+    /// Opens a directory, or `s3://BUCKET/PREFIX`. It need not exist.
+    pub fn open(name: &str) -> Result<Self> {
+        let storage: Box<dyn Storage> = match name.split_once("://") {
+            Some(("s3", path)) => Box::new(S3::open(path)?),
+            None if !name.is_empty() => Box::new(Directory(name.into())),
+            _ => return Err(format!("{name:?} is neither a directory nor s3://BUCKET/PREFIX")),
+        };
+        Ok(Self { name: name.trim_end_matches('/').to_owned(), storage })
+    }
+
+    /// Returns where the backup with this id is.
+    pub fn path_of(&self, id: &str) -> String {
+        if id.is_empty() { self.name.clone() } else { format!("{}/{id}", self.name) }
+    }
+
+    /// Lists the backups, complete or not, oldest first. Other files are ignored.
+    pub fn list(&self) -> Result<Vec<Backup>> {
+        let mut folders: BTreeMap<(u64, String), Vec<String>> = BTreeMap::new();
+        for path in self.storage.list()? {
+            let (id, name) = path.split_once('/').unwrap_or(("", &path));
+            let is_own = name.starts_with("manifest.") || name.starts_with("part-");
+            let is_own = is_own && [".json", ".lz4", ".tmp"].iter().any(|ending| name.ends_with(ending));
+            if let Some(index) = if id.is_empty() { Some(0) } else { index_in(id) }.filter(|_| is_own) {
+                folders.entry((index, id.to_owned())).or_default().push(name.to_owned());
+            }
+        }
+        Ok(folders.into_iter().map(|((_, id), files)| Backup { id, files }).collect())
+    }
+
+    /// Lists the backups, and fails unless one of them is complete.
+    pub fn list_existing(&self) -> Result<Vec<Backup>> {
+        match self.list()? {
+            backups if backups.iter().any(Backup::is_complete) => Ok(backups),
+            backups if backups.is_empty() => Err(format!("there is no backup in {}", self.name)),
+            _ => Err(format!("there is no complete backup in {}: {} is missing", self.name, manifest::FILE)),
+        }
+    }
+
+    fn about(&self, backup: &Backup) -> impl Fn(String) -> String {
+        move |error| format!("backup {}: {error}", self.path_of(&backup.id))
+    }
+
+    pub fn manifest(&self, backup: &Backup) -> Result<Manifest> {
+        let content = self.storage.read(&format!("{}{}", backup.folder(), manifest::FILE))?;
+        Manifest::decode(&content).map_err(self.about(backup))
+    }
+
+    /// Reads a whole backup and checks it. `progress` gets the bytes that were read, and their total.
+    pub fn read(
+        &self,
+        backup: &Backup,
+        each: impl FnMut(DumpPage) -> Result<()>,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<Manifest> {
+        let manifest = self.manifest(backup)?;
+        parts::read_pages((&*self.storage, &backup.folder()), &manifest, each, progress).map_err(self.about(backup))?;
+        Ok(manifest)
+    }
+
+    /// Begins the backup of a dump. Fails if the location has the backups of another cluster.
+    pub fn begin(&self, dump: &Dump) -> Result<Writer<'_>> {
+        let (backups, id) = (self.list()?, id_of(dump.created_at, dump.index));
+        if backups.iter().any(|backup| backup.id.is_empty()) {
+            return Err(format!(
+                "{} is itself a backup; name the directory that contains it, or an empty one",
+                self.name
+            ));
+        }
+        if backups.iter().any(|backup| backup.id == id) {
+            return Err(format!("{} exists already; try again", self.path_of(&id)));
+        }
+        // A damaged backup must not prevent new ones, so its manifest is passed over.
+        for backup in backups.iter().rev().filter(|backup| backup.is_complete()) {
+            let content = self.storage.read(&format!("{}{}", backup.folder(), manifest::FILE))?;
+            match Manifest::decode(&content) {
+                Ok(manifest) if manifest.cluster_id != dump.cluster_id => {
+                    return Err(format!(
+                        "{} has the backups of another cluster, {}; choose another place for those of cluster {}",
+                        self.name, manifest.cluster_id, dump.cluster_id
+                    ));
+                }
+                Ok(_) => break,
+                Err(_) => {}
+            }
+        }
+        Ok(Writer::new(&*self.storage, id, dump))
+    }
+
+    /// Deletes all but the newest `keep` complete backups, and old incomplete ones. Returns how many it has deleted.
+    pub fn prune(&self, keep: usize, now: Timestamp) -> Result<usize> {
+        let (complete, incomplete): (Vec<_>, Vec<_>) = self.list()?.into_iter().partition(Backup::is_complete);
+        let oldest_kept = id_of(now.saturating_sub(INCOMPLETE_KEPT), 0);
+        let abandoned = incomplete.into_iter().filter(|backup| backup.id < oldest_kept);
+        let doomed: Vec<Backup> = complete.into_iter().rev().skip(keep).chain(abandoned).collect();
+        for backup in &doomed {
+            // The manifest goes first, so that what is left after an interruption does not look complete.
+            let (manifests, parts): (Vec<_>, Vec<_>) = backup.files.iter().partition(|name| *name == manifest::FILE);
+            manifests
+                .iter()
+                .chain(&parts)
+                .try_for_each(|name| self.storage.delete(&format!("{}{name}", backup.folder())))?;
+        }
+        Ok(doomed.len())
+    }
+}

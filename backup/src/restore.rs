@@ -1,0 +1,141 @@
+//! Builds a node's data directory from a backup, or from the directory of a node that is not running.
+//!
+//! The source is never changed. The work happens in a folder inside the new directory, whose content is moved up when it
+//! is complete.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use campanile_model::NodeId;
+use campanile_raft::restore::{self as raft, Options, Source};
+use campanile_store::Loader;
+use campanile_store::engine::{Disk, FsDisk};
+use rustix::fs::{FlockOperation, fcntl_lock};
+use rustix::io::Errno;
+use serde::Serialize;
+
+use crate::directory::cannot;
+use crate::{Location, Result};
+
+/// The folder of a restore that has not finished.
+pub const STAGING: &str = "restoring";
+/// What a node keeps in its directory. The identity comes last, because a directory with it counts as whole.
+const NODE_FILES: [&str; 3] = ["state", "log", "node.json"];
+
+#[derive(Debug, Serialize)]
+pub struct Restored {
+    /// The backup or the directory that was read.
+    pub source: String,
+    pub source_index: u64,
+    pub cluster_id: String,
+    pub tasks: u64,
+    pub warnings: Vec<String>,
+}
+
+/// Restores `node` into `data`. `progress` gets the bytes of a backup that were read, and their total.
+pub fn restore(
+    source: &str,
+    data: &Path,
+    node: NodeId,
+    options: &Options,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Restored> {
+    let staging = data.join(STAGING);
+    if NODE_FILES.iter().any(|name| data.join(name).exists()) {
+        return Err(format!(
+            "{} already has a node's data; name an empty directory, or move this one away first",
+            data.display()
+        ));
+    }
+    let is_new = !data.exists();
+    drop(fs::remove_dir_all(&staging));
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(&staging).map_err(cannot("create", &staging))?;
+    let restored = restore_in(source, data, node, options, progress);
+    let removed = fs::remove_dir_all(&staging).and_then(|()| File::open(data)?.sync_all());
+    if is_new && restored.is_err() {
+        drop(fs::remove_dir(data));
+    }
+    restored.and_then(|restored| removed.map(|()| restored).map_err(cannot("remove", &staging)))
+}
+
+fn open_disk(path: &Path) -> Result<Arc<dyn Disk>> {
+    Ok(Arc::new(FsDisk::open(path).map_err(|error| error.to_string())?))
+}
+
+fn restore_in(
+    name: &str,
+    data: &Path,
+    node: NodeId,
+    options: &Options,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Restored> {
+    let (mut built, mut name, mut warnings) = (data.join(STAGING).join("new"), name.to_owned(), Vec::new());
+    let source = if Path::new(&name).join("node.json").exists() {
+        let copy = data.join(STAGING).join("copy");
+        copy_node(Path::new(&name), &copy)?;
+        let unusable = |error| format!("cannot restore from {name}: {error}");
+        let disk = open_disk(&copy)?;
+        let target = if raft::is_format_1(&*disk).map_err(unusable)? {
+            open_disk(&built)?
+        } else {
+            built = copy;
+            disk.clone()
+        };
+        raft::replay(disk, target).map_err(unusable)?
+    } else {
+        let location = Location::open(&name)?;
+        let mut backups = location.list_existing()?;
+        while let Some(backup) = backups.pop_if(|backup| !backup.is_complete()) {
+            warnings.push(format!("the later backup {} is incomplete", backup.id));
+        }
+        let backup = backups.last().expect("one backup is complete");
+        let loader = Loader::open(open_disk(&built)?).map_err(|error| error.to_string())?;
+        let manifest = location.read(backup, |page| loader.add(page).map_err(|error| error.to_string()), progress)?;
+        loader.finish(manifest.index).map_err(|error| error.to_string())?;
+        name = location.path_of(&backup.id);
+        let cluster = manifest.cluster_id.parse().map_err(|_| format!("backup {name} has an invalid cluster id"))?;
+        Source { cluster, index: manifest.index }
+    };
+    let begun = raft::begin_cluster(open_disk(&built)?, source, node, options);
+    let (cluster, tasks) = begun.map_err(|error| format!("cannot restore from {name}: {error}"))?;
+    for file in NODE_FILES {
+        fs::rename(built.join(file), data.join(file)).map_err(cannot("create", &data.join(file)))?;
+    }
+    Ok(Restored { source: name, source_index: source.index, cluster_id: cluster.to_string(), tasks, warnings })
+}
+
+/// Copies a node's files. Fails if the node is running, and keeps it from starting meanwhile.
+fn copy_node(from: &Path, to: &Path) -> Result<()> {
+    // A copy of a directory may lack the lock file, which is empty.
+    let lock = File::open(from.join("log/LOCK"));
+    if lock.as_ref().is_ok_and(|lock| {
+        matches!(fcntl_lock(lock, FlockOperation::NonBlockingLockShared), Err(Errno::AGAIN | Errno::ACCESS))
+    }) {
+        return Err(format!(
+            "a node is running on {}; stop it first, or use `campanile backup create`",
+            from.display()
+        ));
+    }
+    fs::create_dir_all(to).map_err(cannot("create", to))?;
+    NODE_FILES
+        .iter()
+        .try_for_each(|name| copy_all(&from.join(name), &to.join(name)).map_err(cannot("copy", &from.join(name))))
+}
+
+fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        fs::create_dir(to)?;
+        let names = fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
+        // Closing any descriptor of a lock file would release the lock.
+        for name in names.iter().filter(|name| *name != "LOCK") {
+            copy_all(&from.join(name), &to.join(name))?;
+        }
+    } else {
+        // The copy must be writable, whatever the permissions of the source are.
+        io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
+    }
+    File::open(to)?.sync_all()
+}

@@ -1,0 +1,58 @@
+//! Reads and begins a log while no node runs on its disk.
+
+use std::io;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use campanile_model::{Entry, Level, Partition, codec};
+use campanile_store::engine::{Batch, Disk, Engine, Purpose};
+use campanile_store::format_1;
+
+use super::{ENTRIES, KEY_PURGED, KEY_VOTE, META, add_checksum, corrupt, entry_key, meta_key};
+use crate::encoding::{self, StoredLogId, StoredVote};
+use crate::types::LogId;
+
+pub(super) fn open(disk: &dyn Disk) -> io::Result<Arc<dyn Engine>> {
+    disk.open("log", Purpose::Log, &[ENTRIES, META])
+}
+
+/// Returns whether the first release wrote this log. Its keys have no partition.
+pub(super) fn is_format_1(engine: &dyn Engine) -> io::Result<bool> {
+    Ok(engine.get(META, KEY_VOTE)?.is_some())
+}
+
+/// The log of a node that is not running.
+pub struct StoppedLog {
+    engine: Arc<dyn Engine>,
+    pub is_format_1: bool,
+}
+
+impl StoppedLog {
+    pub fn open(disk: &dyn Disk) -> io::Result<Self> {
+        let engine = open(disk)?;
+        Ok(Self { is_format_1: is_format_1(&*engine)?, engine })
+    }
+
+    /// Returns the entries from an index on, each with its index. Raft's own entries are `None`.
+    pub fn entries(&self, partition: Partition, from: u64) -> impl Iterator<Item = io::Result<(u64, Option<Entry>)>> {
+        let key = |index: u64| {
+            if self.is_format_1 { index.to_be_bytes().to_vec() } else { entry_key(partition, index).to_vec() }
+        };
+        let decode = if self.is_format_1 { format_1::decode_entry } else { codec::decode };
+        let rows = self.engine.scan(ENTRIES, Bound::Included(&key(from)), Bound::Included(&key(u64::MAX)), false);
+        rows.map(move |row| {
+            let (index, content) = encoding::record_content(row?.1.into()).map_err(corrupt)?;
+            Ok((index, content.map(|bytes| decode(&bytes)).transpose().map_err(corrupt)?))
+        })
+    }
+}
+
+/// Writes an empty log that continues after `last`, with a vote for no node.
+pub fn begin_after(disk: &dyn Disk, partition: Partition, last: LogId) -> io::Result<()> {
+    let (engine, last, mut batch) = (open(disk)?, StoredLogId::from(last), Batch::default());
+    let vote = StoredVote { term: last.term + 1, node: 0, committed: false };
+    batch.put(META, meta_key(partition, KEY_VOTE), add_checksum(codec::encode(&vote, Level::BASELINE)));
+    batch.put(META, meta_key(partition, KEY_PURGED), add_checksum(codec::encode(&last, Level::BASELINE)));
+    engine.write(batch)?;
+    engine.flush()
+}

@@ -1,0 +1,141 @@
+//! Makes a node of a new cluster from the state of an old one, while no node runs on the disk.
+//!
+//! Each new node is restored alone, so everything here is a function of the source and the options. Nodes whose sources
+//! or options differ get different cluster ids, and refuse each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use campanile_model::{CatchUpPolicy, ClusterStep, Command, Entry, Level, NodeId, Partition, codec};
+use campanile_store::engine::Disk;
+use campanile_store::{Loader, Store, StoreError, format_1};
+
+use crate::encoding::{AppliedMeta, StoredMembers};
+use crate::error::StartError;
+use crate::identity::{self, ClusterId};
+use crate::log_store::offline::{self, StoppedLog};
+use crate::types::{PeerNode, log_id};
+
+/// The new log begins this many entries after the source. The old cluster may have gone on after the source was made,
+/// and the new cluster's ids and fencing tokens must be above all of its own.
+const INDEX_GAP: u64 = 1 << 30;
+/// A replayed batch that has grown to this is written.
+const BATCH_BYTES: usize = 4 << 20;
+const PARTITION: Partition = Partition::FIRST;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("it is not the data directory of a node that has belonged to a cluster")]
+    NoCluster,
+    #[error("its log lacks entry {0}, so it is damaged; use another node's directory or a backup")]
+    MissingEntry(u64),
+
+    #[error("it has feature level {0}, and this build supports only {newest}; use a newer build", newest = Level::NEWEST)]
+    TooNew(Level),
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Disk(#[from] std::io::Error),
+    #[error(transparent)]
+    Codec(#[from] codec::CodecError),
+}
+
+/// Where a state comes from.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    pub cluster: ClusterId,
+    pub index: u64,
+}
+
+/// What must be the same for all nodes of the new cluster.
+#[derive(Clone, Debug, bincode::Encode)]
+pub struct Options {
+    /// The members and their peer addresses.
+    pub members: BTreeMap<NodeId, String>,
+    pub hold: bool,
+    pub catch_up: Option<CatchUpPolicy>,
+}
+
+/// Whether the first release wrote the copy of a node's disk.
+pub fn is_format_1(copy: &dyn Disk) -> Result<bool, RestoreError> {
+    Ok(StoppedLog::open(copy)?.is_format_1)
+}
+
+/// Applies the whole log on the copy of a node's disk to its state, and removes the log. That includes entries that the
+/// node did not know to be committed, because the leader may have acknowledged them.
+///
+/// The state ends up on `target`. That is the copy itself, or an empty disk if the copy [has format 1](is_format_1).
+pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>) -> Result<Source, RestoreError> {
+    let (cluster, log_until) = identity::read_stopped(&*copy)?.ok_or(RestoreError::NoCluster)?;
+    let log = StoppedLog::open(&*copy)?;
+    if log.is_format_1 {
+        let loader = Loader::open(target.clone())?;
+        let index = format_1::convert_state(copy.clone(), &loader)?;
+        loader.finish(index)?;
+    }
+    let store = open_state(target)?;
+    let (applied, meta) = store.last_applied()?;
+    let (mut applier, first) = (store.applier(), applied + u64::from(meta.is_some()));
+    let (mut next, mut entries) = (first, log.entries(PARTITION, first).peekable());
+    while let Some((index, entry)) = entries.next().transpose()? {
+        if index != next {
+            return Err(RestoreError::MissingEntry(next));
+        }
+        if let Some(entry) = entry {
+            applier.apply(next, &entry)?;
+        }
+        if applier.pending_bytes() >= BATCH_BYTES || entries.peek().is_none() {
+            applier.commit(next, &[])?;
+        }
+        next += 1;
+    }
+    if next <= log_until {
+        return Err(RestoreError::MissingEntry(next));
+    }
+    store.flush()?;
+    drop(entries);
+    drop(log);
+    copy.remove_dir("log")?;
+    Ok(Source { cluster, index: next - 1 })
+}
+
+fn open_state(disk: Arc<dyn Disk>) -> Result<Store, RestoreError> {
+    let store = Store::open(disk, PARTITION)?;
+    if store.level() > Level::NEWEST { Err(RestoreError::TooNew(store.level())) } else { Ok(store) }
+}
+
+/// Makes a disk that has a state and no log the disk of `node` in a new cluster. Returns the cluster's id, and the
+/// number of its tasks.
+pub fn begin_cluster(
+    disk: Arc<dyn Disk>,
+    source: Source,
+    node: NodeId,
+    options: &Options,
+) -> Result<(ClusterId, u64), RestoreError> {
+    let (store, Options { members, hold, catch_up }) = (open_state(disk.clone())?, options.clone());
+    let level = store.level().max(if hold || catch_up.is_some() { Level::V16 } else { Level::BASELINE });
+    let raises = (store.level().0 + 1..=level.0).map(|to| Command::RaiseLevel { to: Level(to) });
+    let restore =
+        (level >= Level::V16).then(|| Command::ClusterStep(Box::new(ClusterStep::Restore { hold, catch_up })));
+    let entry = Entry { time: store.view().time(), commands: raises.chain(restore).collect() };
+
+    let last = log_id(1, source.index + INDEX_GAP);
+    let voters = vec![members.keys().map(|id| id.0).collect::<BTreeSet<_>>()];
+    // Each node reports its API address when it starts.
+    let nodes = members.into_iter().map(|(id, peer)| (id.0, PeerNode { peer, api: String::new() })).collect();
+    let position = Some(last.into());
+    let meta = AppliedMeta { applied: position, membership_at: position, membership: StoredMembers { voters, nodes } };
+    let mut applier = store.applier();
+    applier.apply(last.index, &entry)?;
+    applier.commit(last.index, &codec::encode(&meta, level))?;
+    store.flush()?;
+
+    let mut seed = Vec::new();
+    codec::encode_body(&(source.index, entry.time, options), &mut seed);
+    let cluster = source.cluster.successor(&seed);
+    offline::begin_after(&*disk, PARTITION, last)?;
+    identity::write_restored(&*disk, node, cluster, last.index)?;
+    Ok((cluster, store.view().counts()?.tasks))
+}

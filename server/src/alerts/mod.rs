@@ -1,0 +1,11 @@
+//! Alerts. The leader judges the rules' conditions from the replicated state, proposes what has changed, and posts the
+//! notifications that `apply` has stored. It keeps nothing that a new leader could not find again.
+
+mod conditions;
+mod evaluator;
+mod formats;
+mod notifier;
+mod rules;
+
+pub use evaluator::evaluate;
+pub use notifier::notify;

@@ -1,0 +1,55 @@
+//! Posts the notification of an alert with the clients that send webhooks.
+
+use std::time::Duration;
+
+use campanile_model::{AlertFormat, AlertReceiver, HttpTarget};
+use http::Request;
+use http::header::{CONTENT_TYPE, PROXY_AUTHORIZATION, USER_AGENT};
+use http_body_util::Full;
+
+use super::{Http, SIGNATURE, describe_status};
+use crate::secrets::signature::sign;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Http {
+    /// Errors never have the URL, which may contain a secret.
+    pub async fn post(&self, namespace: &str, receiver: &AlertReceiver, id: &str, body: String) -> Result<(), String> {
+        let url = self.secrets.fill_in_url(namespace, &receiver.url)?;
+        let target = HttpTarget { headers: receiver.headers.clone(), ..HttpTarget::new(&url) };
+        let timestamp = self.clock.now().as_millis().div_euclid(1000).to_string();
+        let mut request = Request::post(&url).header("webhook-id", id).header("webhook-timestamp", &timestamp);
+        if let Some(secret) = &self.default_secret {
+            request = request.header(SIGNATURE, sign(secret, id, &timestamp, body.as_bytes())?);
+        }
+        for (name, value) in self.secrets.fill_in_headers(namespace, &target)?.iter() {
+            request = request.header(name, value);
+        }
+        let mut request =
+            request.body(Full::new(body.into())).map_err(|error| format!("cannot build the request: {error}"))?;
+        for (name, value) in
+            [(CONTENT_TYPE, "application/json"), (USER_AGENT, concat!("campanile/", env!("CARGO_PKG_VERSION")))]
+        {
+            request.headers_mut().entry(name).or_insert(http::HeaderValue::from_static(value));
+        }
+        let custom = self.clients_for(namespace, false)?;
+        let clients = custom.as_ref().unwrap_or(&self.clients);
+        if let Some(authorization) = clients.connector.proxy_authorization(request.uri()) {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, authorization);
+        }
+        let is_dingtalk = receiver.format == AlertFormat::Dingtalk;
+        let response = self.exchange(&clients.fresh, request, TIMEOUT, is_dingtalk).await;
+        let response = response.ok_or_else(|| format!("no answer within {} s", TIMEOUT.as_secs()))?;
+        let (status, _, body) = response.map_err(|failure| failure.error)?;
+        if !status.is_success() {
+            return Err(describe_status(status));
+        }
+        // DingTalk refuses a message with the status 200.
+        let answer = body.captured.output(Vec::new(), false).ok().flatten();
+        let answer = answer.and_then(|answer| serde_json::from_str::<serde_json::Value>(answer.as_str()).ok());
+        match answer.and_then(|answer| answer["errcode"].as_i64()) {
+            None | Some(0) => Ok(()),
+            Some(code) => Err(format!("DingTalk answered with the error code {code}")),
+        }
+    }
+}

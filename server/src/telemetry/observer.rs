@@ -1,0 +1,145 @@
+//! Follows the log on the leader, and reports what happens to runs: metrics, spans, and a log line for each failure.
+//!
+//! It only reads. What is committed during a change of the leader, or while it lags, may go unreported.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use campanile_model::{AttemptResult, Run, RunId, RunState, Timestamp};
+use campanile_raft::{EffectEvent, Replica};
+use campanile_store::{Effect, RunChange, StoreResult, View};
+
+use super::metrics::Metrics;
+use super::traces::{RunTrace, Span, SpanContext, SpanExporter, SpanKind, Tracer};
+use crate::leading::while_leading;
+
+const EFFECT_BUFFER: usize = 4096;
+/// The most attempts whose starts are remembered. The span of another begins at the end of the attempt before it.
+const MAX_STARTS: usize = 100_000;
+
+pub async fn run(replica: Replica, metrics: Arc<Metrics>, tracer: Tracer) -> StoreResult<()> {
+    while_leading(&replica, || observe(&replica, &metrics, &tracer)).await
+}
+
+async fn observe(replica: &Replica, metrics: &Metrics, tracer: &Tracer) -> StoreResult<()> {
+    let is_relevant: fn(&Effect) -> bool = match tracer.exporter {
+        Some(_) => |effect| matches!(effect, Effect::Activity { .. } | Effect::RunChanged(_)),
+        None => |effect| matches!(effect, Effect::Activity { .. }),
+    };
+    let (mut effects, mut starts) = (replica.subscribe("observer", EFFECT_BUFFER, is_relevant), BTreeMap::new());
+    while let Some(event) = effects.next().await {
+        let EffectEvent::Effects(effects) = event else {
+            tracing::warn!("the reporting of runs fell behind the log; metrics and traces miss some runs");
+            continue;
+        };
+        for effect in &effects.list {
+            match (effect, &tracer.exporter) {
+                (Effect::Activity { namespace, activity }, _) => {
+                    metrics.runs.count(namespace, activity);
+                    let has_failed = |state| matches!(state, RunState::Failed | RunState::TimedOut | RunState::Missed);
+                    for ended in activity.ended.iter().filter(|ended| ended.is_listed && has_failed(ended.state)) {
+                        log_failure(&replica.store().view(), tracer, namespace, ended.run)?;
+                    }
+                }
+                (Effect::RunChanged(change), Some(exporter)) => {
+                    export_spans(&replica.store().view(), (tracer, &**exporter), change, &mut starts)?;
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns why a run that has ended did not succeed.
+fn error_of(run: &Run) -> &str {
+    let last = run.attempts.last().map(|attempt| attempt.error.as_str()).filter(|error| !error.is_empty());
+    last.or(run.no_attempt_reason()).unwrap_or(run.state.as_str())
+}
+
+fn log_failure(view: &View, tracer: &Tracer, namespace: &str, run: RunId) -> StoreResult<()> {
+    let Some(run) = view.run(run)? else { return Ok(()) };
+    let task = view.task(run.task)?.map_or_else(|| run.task.to_string(), |task| task.display_name());
+    let trace_id = format!("{:032x}", tracer.trace_of(view, &run)?.context.trace);
+    tracing::warn!(
+        target: "campanile_runs",
+        namespace, task, run = %run.id, trace_id, state = run.state.as_str(), attempts = run.attempt, error = error_of(&run),
+        "a run failed"
+    );
+    Ok(())
+}
+
+/// Exports the span of an attempt that has ended, and those of a run that has ended.
+fn export_spans(
+    view: &View,
+    (tracer, exporter): (&Tracer, &dyn SpanExporter),
+    change: &RunChange,
+    starts: &mut BTreeMap<RunId, Timestamp>,
+) -> StoreResult<()> {
+    if change.state == RunState::Running {
+        if starts.len() >= MAX_STARTS {
+            starts.pop_first();
+        }
+        starts.insert(change.run, change.at);
+        return Ok(());
+    }
+    let started = starts.remove(&change.run);
+    if change.state == RunState::Pending && started.is_none() {
+        return Ok(());
+    }
+    let Some(run) = view.run(change.run)? else { return Ok(()) };
+    let RunTrace { context, parent, link } = tracer.trace_of(view, &run)?;
+    if !context.is_sampled {
+        return Ok(());
+    }
+    // A part has a task of its own, which users do not know.
+    let whole = run.part().map(|part| view.run(part.of)).transpose()?.flatten();
+    let Some(task) = view.task(whole.as_ref().unwrap_or(&run).task)? else { return Ok(()) };
+    let mut attributes = vec![
+        ("campanile.namespace", task.namespace.as_str().into()),
+        ("campanile.task", task.display_name().into()),
+        ("campanile.run.id", run.id.to_string().into()),
+        ("campanile.target", run.target_kind().into()),
+    ];
+    attributes.extend(run.step().map(|link| ("campanile.step", link.step.as_str().into())));
+    let child = |name: &str, span, (start, end)| Span {
+        context: SpanContext { span, ..context },
+        parent: Some(context.span),
+        link: None,
+        name: name.to_owned(),
+        kind: SpanKind::Internal,
+        start,
+        end,
+        attributes: attributes.clone(),
+        error: None,
+    };
+    let ended =
+        run.attempts.iter().position(|attempt| (attempt.number, attempt.ended_at) == (change.attempt, change.at));
+    if let Some(position) = ended.filter(|_| !run.is_parent()) {
+        let (attempt, before) = (&run.attempts[position], run.attempts[..position].last());
+        let start = started.or(before.map(|before| before.ended_at)).unwrap_or(run.fired_at);
+        let mut span = child("attempt", tracer.attempt_span(&run, attempt.token), (start, attempt.ended_at));
+        span.attributes.push(("campanile.attempt", attempt.number.into()));
+        span.attributes.extend(attempt.status.map(|status| ("campanile.attempt.status", status.into())));
+        let has_failed = !matches!(attempt.result, AttemptResult::Succeeded | AttemptResult::Cancelled);
+        exporter.export(Span { kind: SpanKind::Client, error: has_failed.then(|| attempt.error.clone()), ..span });
+    }
+    if change.state.is_finished() {
+        let start = run.due_at.min(run.fired_at);
+        if run.is_listed() {
+            exporter.export(child("fire", tracer.fire_span(&run), (start, run.fired_at)));
+        }
+        // The name of a span must not be an id.
+        let name = match (run.step(), run.part()) {
+            (_, Some(_)) => format!("part {}", task.name),
+            (Some(link), None) => format!("step {}", link.step),
+            (None, None) => format!("run {}", task.name),
+        };
+        let mut span =
+            child(name.trim_end(), context.span, (if run.is_listed() { start } else { run.fired_at }, change.at));
+        span.attributes.push(("campanile.run.state", change.state.as_str().into()));
+        let has_failed = !matches!(change.state, RunState::Succeeded | RunState::Cancelled);
+        exporter.export(Span { parent, link, error: has_failed.then(|| error_of(&run).to_owned()), ..span });
+    }
+    Ok(())
+}

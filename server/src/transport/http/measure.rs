@@ -1,0 +1,63 @@
+//! The middleware that counts, times and traces requests, and says how stale a stale read is.
+
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use campanile_model::Level;
+use http::HeaderValue;
+
+use super::{Api, extract};
+use crate::service::operations as op;
+use crate::telemetry::metrics::RequestLabels;
+use crate::telemetry::traces::{Span, SpanContext, SpanKind};
+
+const STALENESS: &str = "campanile-staleness-ms";
+
+pub async fn measure(State(api): State<Api>, mut request: Request, next: Next) -> Response {
+    let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned()).unwrap_or_default();
+    let (started, span) = (api.service.clock.instant(), begin_span(&api, &route, &mut request));
+    let is_stale = request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "consistency=stale"));
+    let staleness = if is_stale { Some(api.service.staleness().await) } else { None };
+    let mut response = next.run(request).await;
+    let status = response.status();
+    if let Some(staleness) = staleness.filter(|_| status.is_success() || status == http::StatusCode::NOT_FOUND) {
+        response.headers_mut().insert(STALENESS, HeaderValue::from(campanile_model::Millis::from(staleness).0));
+    }
+    if let Some((mut span, exporter)) = span.zip(api.service.tracer.exporter.as_ref()) {
+        span.attributes.push(("http.response.status_code", status.as_u16().into()));
+        let error = status.is_server_error().then(|| status.to_string());
+        exporter.export(Span { end: api.service.clock.now(), error, ..span });
+    }
+    api.metrics.request_seconds.observe((api.service.clock.instant() - started).as_secs_f64());
+    api.metrics.requests.get_or_create(&RequestLabels { route, status: status.as_u16() }).inc();
+    api.metrics.all_requests.inc();
+    response
+}
+
+/// Begins the span of a request, and makes it the parent of what the request causes. Reads and the calls of workers have
+/// a span only within a caller's trace.
+fn begin_span(api: &Api, route: &str, request: &mut Request) -> Option<Span> {
+    api.service.tracer.exporter.as_ref()?;
+    let parent = extract::trace(request.headers(), Level::V16).and_then(|trace| SpanContext::parse(&trace));
+    let is_of_worker = [op::CLAIM, op::BEAT, op::COMPLETE].iter().flat_map(op::Operation::routes).any(|of| of == route);
+    if !route.starts_with("/v1/") || (parent.is_none() && (request.method().is_safe() || is_of_worker)) {
+        return None;
+    }
+    let (context, now) = (api.service.tracer.sample_request(parent)?, api.service.clock.now());
+    request.headers_mut().insert("traceparent", context.traceparent().try_into().ok()?);
+    if parent.is_none() {
+        request.headers_mut().remove("tracestate");
+    }
+    let method = request.method().as_str();
+    Some(Span {
+        context,
+        parent: parent.map(|parent| parent.span),
+        link: None,
+        name: format!("{method} {route}"),
+        kind: SpanKind::Server,
+        start: now,
+        end: now,
+        attributes: vec![("http.request.method", method.into()), ("http.route", route.into())],
+        error: None,
+    })
+}

@@ -1,0 +1,75 @@
+//! Records a node's zone and API address in the log, and moves leadership to the preferred zone.
+
+use std::time::Duration;
+
+use campanile_model::{ClusterStep, Command, Level, NodeId, NodeInfo};
+use campanile_raft::{Lane, Replica, Role};
+use campanile_store::StoreResult;
+
+use crate::leading::while_leading;
+
+/// The intervals, in heartbeat intervals of the nodes.
+const CHECK_INTERVAL: u32 = 4;
+const PAUSE_AFTER_TRANSFER: u32 = 120;
+/// A node gets the leadership after this many consecutive checks have found it healthy.
+const HEALTHY_CHECKS: u32 = 5;
+const MAX_LAG: u64 = 1000;
+/// A leader with a larger clock skew might hand the leadership back at once.
+const MAX_SKEW_MS: f64 = 100.0;
+
+/// Runs until the node stops. `beat` is the interval of the nodes' heartbeats.
+pub async fn run(replica: Replica, info: NodeInfo, beat: Duration) -> StoreResult<()> {
+    record(&replica, &info, beat).await?;
+    match info.preferred_zone.filter(|preferred| info.zone.as_ref() != Some(preferred)) {
+        Some(zone) => while_leading(&replica, || hand_over(&replica, &zone, beat)).await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn record(replica: &Replica, info: &NodeInfo, beat: Duration) -> StoreResult<()> {
+    let node = replica.node_id();
+    while replica.store().view().named("", &node.to_string())?.as_ref() != Some(info) {
+        if replica.levels().current() >= Level::V16 && replica.status().leader.is_some() && !replica.is_removed() {
+            let step = Box::new(ClusterStep::SetNode { node, info: info.clone() });
+            if replica.propose(Lane::Api, vec![Command::ClusterStep(step)]).await.is_ok() {
+                break;
+            }
+        }
+        replica.clock().sleep(beat).await;
+    }
+    Ok(())
+}
+
+async fn hand_over(replica: &Replica, zone: &str, beat: Duration) -> StoreResult<()> {
+    let (mut last, mut checks) = (None, 0);
+    loop {
+        replica.clock().sleep(beat * CHECK_INTERVAL).await;
+        let found = healthy_voter_in(replica, zone, beat * CHECK_INTERVAL)?;
+        (checks, last) = (if found == last { checks + 1 } else { 1 }, found);
+        if let Some(node) = found.filter(|_| checks >= HEALTHY_CHECKS) {
+            tracing::info!(%node, zone, "transferring leadership to the preferred zone");
+            if let Err(error) = replica.transfer_leader(node).await {
+                tracing::warn!(%node, %error, "cannot transfer leadership to the preferred zone");
+            }
+            replica.clock().sleep(beat * PAUSE_AFTER_TRANSFER).await;
+        }
+    }
+}
+
+/// Returns a voter in the zone that could lead now, and that does not itself prefer another zone.
+fn healthy_voter_in(replica: &Replica, zone: &str, max_silence: Duration) -> StoreResult<Option<NodeId>> {
+    let (view, peers) = (replica.store().view(), replica.peer_statuses());
+    for node in replica.status().nodes {
+        let is_healthy = node.role == Role::Follower
+            && node.last_seen.is_some_and(|silence| silence < max_silence)
+            && node.lag.is_some_and(|lag| lag <= MAX_LAG)
+            && node.clock_skew_ms.is_some_and(|skew| skew.abs() <= MAX_SKEW_MS)
+            && peers.get(&node.id).is_some_and(|peer| !peer.draining);
+        let stays =
+            |info: NodeInfo| info.zone.as_deref() == Some(zone) && info.preferred_zone.is_none_or(|its| its == zone);
+        if is_healthy && view.named("", &node.id.to_string())?.is_some_and(stays) {
+            return Ok(Some(node.id));
+        }
+    }
+    Ok(None)
+}

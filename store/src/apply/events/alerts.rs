@@ -1,0 +1,153 @@
+//! Stores alert rules, and fires and resolves their alerts.
+//!
+//! The leader judges the conditions. An alert's row, its event and its notification are written by one command, and only
+//! if the row changes, so each happens once however often leaders report the same finding.
+
+use campanile_model::api::AlertMessage;
+use campanile_model::{
+    Alert, AlertFinding, AlertRule, AlertSpec, Code, Millis, Notification, OwnEventData, OwnEventType, Reply, Stored,
+    limits,
+};
+
+use crate::apply::context::{Apply, ApplyResult, reject};
+use crate::effect::Effect;
+use crate::schema;
+
+impl Apply<'_> {
+    fn existing_rule(&self, namespace: &str, name: &str) -> ApplyResult<AlertRule> {
+        self.check_namespace(namespace)?;
+        self.named_row(namespace, name)?
+            .map_or_else(|| reject(Code::AlertNotFound, format!("there is no alert rule {name:?}")), Ok)
+    }
+
+    fn save_rule(&mut self, namespace: &str, name: &str, rule: Option<&AlertRule>) {
+        schema::set_named_row(self.overlay, self.partition, (namespace, name), rule);
+        self.emit(Effect::AlertsChanged);
+    }
+
+    /// A rule that is replaced keeps its alerts until the leader has judged them again.
+    pub(super) fn set_alert_rule(&mut self, namespace: &str, name: &str, spec: Option<&AlertSpec>) -> ApplyResult {
+        let Some(spec) = spec.cloned() else {
+            self.existing_rule(namespace, name)?;
+            self.delete_alerts(namespace, &schema::name_in_rule(name, ""));
+            self.save_rule(namespace, name, None);
+            return Ok(Reply::Stored(Stored::Deleted));
+        };
+        self.check_namespace_open(namespace)?;
+        let (rule, change) = match self.named_row::<AlertRule>(namespace, name)? {
+            Some(rule) if rule.spec == spec => return Ok(Reply::Stored(Stored::Unchanged)),
+            Some(mut rule) => {
+                if spec.notify.is_none() {
+                    self.drop_notifications(namespace, name, &mut rule, u64::MAX);
+                }
+                (AlertRule { spec, error: None, ..rule }, Stored::Updated)
+            }
+            None => {
+                self.check_count::<AlertRule>(namespace, Stored::Created, limits::ALERT_RULES)?;
+                let (first, created_at) = (self.next_log_position().0, self.time);
+                let rule =
+                    AlertRule { spec, created_at, silenced_until: None, firing: 0, unsent: first..first, error: None };
+                (rule, Stored::Created)
+            }
+        };
+        self.save_rule(namespace, name, Some(&rule));
+        Ok(Reply::Stored(change))
+    }
+
+    /// Deletes the alerts and the notifications whose names start with `prefix`.
+    pub(super) fn delete_alerts(&mut self, namespace: &str, prefix: &str) {
+        schema::delete_named_rows::<Alert>(self.overlay, self.partition, namespace, prefix);
+        schema::delete_named_rows::<Notification>(self.overlay, self.partition, namespace, prefix);
+    }
+
+    pub(super) fn silence_alert_rule(&mut self, namespace: &str, name: &str, span: Option<Millis>) -> ApplyResult {
+        let silenced_until = span.map(|span| self.time.saturating_add(span));
+        let rule = AlertRule { silenced_until, ..self.existing_rule(namespace, name)? };
+        self.save_rule(namespace, name, Some(&rule));
+        Ok(Reply::Done)
+    }
+
+    /// Returns the number of alerts that have changed.
+    pub(super) fn record_findings(
+        &mut self,
+        namespace: &str,
+        name: &str,
+        findings: &[AlertFinding],
+    ) -> ApplyResult<u32> {
+        let (mut rule, mut changed) = (self.existing_rule(namespace, name)?, 0);
+        let may_announce = !rule.is_silenced(self.time);
+        for (subject, summary) in findings {
+            let key = schema::name_in_rule(name, subject);
+            let (alert, is_resolved) = match (self.named_row::<Alert>(namespace, &key)?, summary.clone()) {
+                (None, Some(summary)) if rule.firing < limits::ALERTS_FIRING => {
+                    rule.firing += 1;
+                    (Alert { subject: subject.clone(), since: self.time, summary, is_announced: may_announce }, false)
+                }
+                (Some(alert), Some(summary)) if may_announce && !alert.is_announced => {
+                    (Alert { summary, is_announced: true, ..alert }, false)
+                }
+                (Some(alert), None) => {
+                    rule.firing -= 1;
+                    (alert, true)
+                }
+                _ => continue,
+            };
+            changed += 1;
+            schema::set_named_row(self.overlay, self.partition, (namespace, &key), (!is_resolved).then_some(&alert));
+            if alert.is_announced {
+                self.announce_alert(namespace, name, &mut rule, &Notification { alert, is_resolved, at: self.time })?;
+            }
+        }
+        if changed > 0 {
+            self.save_rule(namespace, name, Some(&rule));
+        }
+        Ok(changed)
+    }
+
+    fn announce_alert(
+        &mut self,
+        namespace: &str,
+        name: &str,
+        rule: &mut AlertRule,
+        notification: &Notification,
+    ) -> ApplyResult<()> {
+        let kind = if notification.is_resolved { OwnEventType::AlertResolved } else { OwnEventType::AlertFiring };
+        let data = OwnEventData::Alert(AlertMessage::new((namespace, name), &rule.spec, notification));
+        if self.check_namespace_open(namespace).is_ok() {
+            self.announce(namespace, kind, (name, 0), &data);
+        }
+        if rule.spec.notify.is_some() {
+            let key = schema::notification_name(name, rule.unsent.end);
+            schema::set_named_row(self.overlay, self.partition, (namespace, &key), Some(notification));
+            rule.unsent.end += 1;
+            self.drop_notifications(namespace, name, rule, rule.unsent.end.saturating_sub(limits::NOTIFICATIONS));
+        }
+        Ok(())
+    }
+
+    /// Deletes a rule's notifications before the number `next`.
+    fn drop_notifications(&mut self, namespace: &str, name: &str, rule: &mut AlertRule, next: u64) {
+        while rule.unsent.start < next.min(rule.unsent.end) {
+            let key = schema::notification_name(name, rule.unsent.start);
+            schema::set_named_row::<Notification>(self.overlay, self.partition, (namespace, &key), None);
+            rule.unsent.start += 1;
+        }
+    }
+
+    /// Returns the number of notifications that were removed.
+    pub(super) fn record_notified(
+        &mut self,
+        namespace: &str,
+        name: &str,
+        next: u64,
+        error: Option<String>,
+    ) -> ApplyResult<u32> {
+        let mut rule = self.existing_rule(namespace, name)?;
+        let Some(removed) = next.checked_sub(rule.unsent.start).filter(|_| next <= rule.unsent.end) else {
+            return Ok(0);
+        };
+        self.drop_notifications(namespace, name, &mut rule, next);
+        self.save_rule(namespace, name, Some(&AlertRule { error, ..rule }));
+        Ok(removed as u32)
+    }
+}
