@@ -131,14 +131,15 @@ type Ranges = BTreeMap<i32, (i64, i64)>;
 async fn describe(client: &Shared<Client>, topic: &str) -> Result<(String, Ranges), String> {
     let (client, topic) = (client.get(), topic.to_owned());
     blocking(move || {
-        let ranges = fetch_ranges(&client, &topic)?;
-        let id = topic_id::topic_id(client.client(), &topic, REQUEST_TIMEOUT);
+        let (broker, ranges) = fetch_ranges(&client, &topic)?;
+        let id = topic_id::topic_id(client.client(), broker, &topic, REQUEST_TIMEOUT);
         Ok((format!("{:032x}", id.ok_or_else(|| format!("cannot read the id of topic {topic:?}"))?), ranges))
     })
     .await
 }
 
-fn fetch_ranges(client: &Client, topic: &str) -> Result<Ranges, String> {
+/// Returns a broker that has just answered, and a topic's ranges.
+fn fetch_ranges(client: &Client, topic: &str) -> Result<(i32, Ranges), String> {
     let metadata = client.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(|error| explain(client, error))?;
     let info = metadata.topics().first().ok_or_else(|| format!("there is no topic {topic:?}"))?;
     match info.error().map(RDKafkaErrorCode::from) {
@@ -157,7 +158,8 @@ fn fetch_ranges(client: &Client, topic: &str) -> Result<Ranges, String> {
     };
     let both = offsets(Offset::Beginning).and_then(|firsts| Ok((firsts, offsets(Offset::End)?)));
     let (firsts, ends) = both.map_err(cannot(&format!("read the offsets of topic {topic:?}")))?;
-    Ok(firsts.into_iter().zip(ends.into_values()).map(|((id, first), end)| (id, (first, end))).collect())
+    let broker = info.partitions().first().map_or(metadata.orig_broker_id(), |partition| partition.leader());
+    Ok((broker, firsts.into_iter().zip(ends.into_values()).map(|((id, first), end)| (id, (first, end))).collect()))
 }
 
 /// How far a partition was read, and where it ended at the last check.

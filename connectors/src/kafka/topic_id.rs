@@ -7,16 +7,21 @@ use rdkafka::ClientContext;
 use rdkafka::bindings as c;
 use rdkafka::client::Client;
 
-/// Returns `None` if no broker answers in time, or the topic does not exist. Brokers before Kafka 2.8 answer 0.
-pub fn topic_id<C: ClientContext>(client: &Client<C>, topic: &str, timeout: Duration) -> Option<u128> {
+/// Asks one broker. Returns `None` if it does not answer in time, or the topic does not exist. Brokers before Kafka 2.8
+/// answer 0.
+pub fn topic_id<C: ClientContext>(client: &Client<C>, broker: i32, topic: &str, timeout: Duration) -> Option<u128> {
     let topic = CString::new(topic).ok()?;
-    // SAFETY: the client outlives the call, and librdkafka copies the name. Each object that is created here is
-    // destroyed once, and the description is read before its event is destroyed. Every pointer that librdkafka may
-    // leave null is checked.
+    // SAFETY: the client outlives the call, and librdkafka copies the name and the options. Each object that is created
+    // here is destroyed once, and the description is read before its event is destroyed. Every pointer that librdkafka
+    // may leave null is checked.
     unsafe {
         let queue = c::rd_kafka_queue_new(client.native_ptr());
         let names = c::rd_kafka_TopicCollection_of_topic_names([topic.as_ptr()].as_mut_ptr(), 1);
-        c::rd_kafka_DescribeTopics(client.native_ptr(), names, std::ptr::null(), queue);
+        let options = c::rd_kafka_AdminOptions_new(client.native_ptr(), c::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
+        let mut error = [0; 256];
+        c::rd_kafka_AdminOptions_set_broker(options, broker, error.as_mut_ptr(), error.len());
+        c::rd_kafka_DescribeTopics(client.native_ptr(), names, options, queue);
+        c::rd_kafka_AdminOptions_destroy(options);
         c::rd_kafka_TopicCollection_destroy(names);
         let event = c::rd_kafka_queue_poll(queue, timeout.as_millis() as i32);
         c::rd_kafka_queue_destroy(queue);
