@@ -66,7 +66,7 @@ class Validate(FilesCase):
 
     def test_every_fault_has_its_position(self):
         self.write("a.yaml", f"name: a\n{TARGET}priority: 120\ncolour: red\nschedules:\n  - cron: 61 * * * *\n")
-        self.write("b.yaml", f"name: a\n{TARGET}---\nkind: queue\nname: q\nconcurrency: 0\n---\nkind: alert\n")
+        self.write("b.yaml", f"name: a\n{TARGET}---\nkind: queue\nname: q\nconcurrency: 0\n---\nkind: alarm\n")
         self.write("c.toml", 'kind = "calendar"\nname = "c"\nweekdays = ["someday"]\n')
         self.write("d.yaml", f"name: d\n{TARGET}labels: {{country: no}}\n")
         self.write("e.yaml", f"name: e\n{TARGET}on_end: e\n---\nname: f\n{TARGET}schedules: [{{cron: 0 0 30 2 *}}]\n")
