@@ -132,7 +132,8 @@ const COMMANDS: &[(&str, &str)] = &[
 ];
 
 /// The commands that call no cluster.
-const OFFLINE: [&str; 15] = [
+const OFFLINE: [&str; 16] = [
+    "manual",
     "backup list",
     "backup verify",
     "restore",

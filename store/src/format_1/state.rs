@@ -24,10 +24,10 @@ struct TaskHead(TaskId, String, String, TaskStatus, u32, Timestamp, Timestamp);
 
 /// From `next` to `live`.
 #[derive(Encode, Decode)]
-struct TaskMiddle(
-    (Option<Next>, Timestamp, u64, Option<u32>, u32, u32, bool, Option<Millis>),
-    (Overlap, Option<u32>, Retention, OnFinish, Millis, Vec<RunId>),
-);
+struct TaskMiddle(TaskProgress, Overlap, Option<u32>, Retention, OnFinish, Millis, Vec<RunId>);
+
+#[derive(Encode, Decode)]
+struct TaskProgress(Option<Next>, Timestamp, u64, Option<u32>, u32, u32, bool, Option<Millis>);
 
 /// From `one_shot_run` to the end.
 #[derive(Encode, Decode)]

@@ -114,7 +114,8 @@ const UNPLANNED_ROUTES: [(&str, &str); 94] = [
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 67] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 68] = [
+    ("get /v1/cluster/dumps/{id}", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "type", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "source", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "from", "route not planned"),

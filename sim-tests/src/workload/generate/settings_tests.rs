@@ -28,12 +28,13 @@ const FAULTS: [(&str, &str); 4] =
     [("peer", "wrong_address"), ("join", "add_node"), ("max-level", "rolling_upgrade"), ("min-free-disk", "disk_full")];
 
 /// All other settings, each with its treatment in simulation.
-const FIXED: [(&str, &str); 33] = [
+const FIXED: [(&str, &str); 34] = [
     ("node", "each machine has its own"),
     ("data", "each machine has its own"),
     ("listen", "each machine has its own"),
     ("cluster", "one to seven nodes, by seed"),
     ("labels", "each node is in one of two zones; see the worker workload"),
+    ("zone", "as labels"),
     ("preferred-zone", "set by the scenario zone-outage"),
     ("exec-allow", "every third node lacks the sleep command"),
     ("exec-concurrency", "always two, so that some commands wait"),
