@@ -50,6 +50,7 @@ test('a token is created, limited to its namespace, and revoked', async ({ page,
     'Runs',
     'Queues',
     'Events',
+    'Alerts',
     'Access',
   ]);
   await link(other, 'Events').click();
