@@ -1,0 +1,15 @@
+// Checks of arguments, for callers that no compiler has checked.
+
+/** Throws unless `value` is a number from `min` to `max`. */
+export function checkRange(name: string, value: unknown, min: number, max: number): void {
+  if (typeof value !== 'number' || !(value >= min && value <= max)) {
+    const given = typeof value === 'string' ? `"${value}"` : String(value);
+    throw new RangeError(`${name} must be a number from ${min} to ${max}, got ${given}`);
+  }
+}
+
+/** Throws if `rest`, the part of an options object that was not destructured, has a field. */
+export function rejectUnknown(rest: object): void {
+  const [name] = Object.keys(rest);
+  if (name !== undefined) throw new TypeError(`unknown option "${name}"`);
+}

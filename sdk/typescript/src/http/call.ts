@@ -1,0 +1,124 @@
+// Builds the request of an operation, and decides whether it may be sent twice. This module does no I/O.
+import { checkRange } from '../checks.js';
+import { MAX_TIMEOUT } from './settings.js';
+
+/** The options that every call takes. */
+export interface CallOptions {
+  /** Abandons the call. A write may still take effect. */
+  signal?: AbortSignal;
+  /** Seconds for the call, with all its retries. */
+  timeout?: number;
+  /** Further headers, such as `traceparent` or `Campanile-Reason`. Undefined values are left out. */
+  headers?: Record<string, string | undefined>;
+}
+
+/** An operation of the OpenAPI document. */
+export interface Operation {
+  id: string;
+  method: string;
+  path: string;
+  /** The options that become query parameters. */
+  query?: string[];
+  /** The options that become headers, with the names of the headers. */
+  headers?: Record<string, string>;
+  /** The media types of the request's and the response's body, where they are not `application/json`. */
+  sends?: string;
+  returns?: string;
+}
+
+/** Sends an operation, with the names in its path, and returns the response's body. */
+export type Send = <Response>(
+  operation: Operation,
+  names: Record<string, string | number>,
+  body: unknown,
+  options: CallOptions | undefined,
+) => Promise<Response>;
+
+export interface Call {
+  method: string;
+  /** The encoded path and query. */
+  target: string;
+  headers: Record<string, string>;
+  body: string | Uint8Array | undefined;
+  returns: string;
+  /** What a second execution does: nothing, because the call reads or is idempotent, or something. */
+  effect: 'read' | 'idempotent' | 'once';
+  /** How long a healthy node may take beyond the usual time, in milliseconds. */
+  extraMs: number;
+  timeout: number | undefined;
+  signal: AbortSignal | undefined;
+}
+
+const JSON_TYPE = 'application/json';
+const READS = new Set(['preview', 'preview_backfill']);
+const IDEMPOTENT = new Set([
+  ...['beat', 'complete', 'send_events', 'signal_step', 'cancel_backfill', 'prioritize_run', 'pause_run'],
+  ...['pause_task', 'resume_task', 'pause_worker', 'drain_worker', 'resume_worker', 'resume_cluster'],
+]);
+/** Operations that may take a minute. */
+const SLOW = new Set(['add_node', 'remove_node', 'transfer_leader', 'read_dump', 'delete_namespace']);
+const SLOW_MS = 60_000;
+const MAX_WAIT_MS = 30_000;
+
+export function buildCall(
+  operation: Operation,
+  names: Record<string, string | number>,
+  body: unknown,
+  options: CallOptions = {},
+): Call {
+  const { signal, timeout, headers: extraHeaders, ...parameters } = options;
+  if (timeout !== undefined) checkRange('timeout', timeout, 0.001, MAX_TIMEOUT);
+  const headers = new Headers();
+  for (const [name, value] of Object.entries(extraHeaders ?? {})) if (value !== undefined) headers.set(name, value);
+  const query: string[] = [];
+  for (const [name, value] of Object.entries<unknown>(parameters)) {
+    const header = operation.headers?.[name];
+    if (!header && !operation.query?.includes(name)) throw new TypeError(`unknown option "${name}"`);
+    if (value === undefined || value === null) continue;
+    if (header) headers.set(header, String(value));
+    else query.push(...[value].flat().map((item) => `${name}=${encodeURIComponent(String(item))}`));
+  }
+  const sends = operation.sends ?? JSON_TYPE;
+  if (body !== undefined) headers.set('content-type', sends);
+  const path = operation.path.replace(/{(\w+)}/g, (_, name: string) => encodeSegment(name, names[name]));
+  const wait = (parameters as { wait?: unknown }).wait ?? (operation.id === 'claim' && (body as ClaimFields)?.wait);
+  return {
+    method: operation.method,
+    target: query.length > 0 ? `${path}?${query.join('&')}` : path,
+    headers: Object.fromEntries(headers),
+    body: isJson(sends) ? JSON.stringify(body) : (body as Call['body']),
+    returns: operation.returns ?? JSON_TYPE,
+    effect: effectOf(operation, headers, body),
+    extraMs: SLOW.has(operation.id) ? SLOW_MS : wait ? waitMs(String(wait)) : 0,
+    timeout,
+    signal,
+  };
+}
+
+export function isJson(mediaType: string): boolean {
+  return /[/+]json$/.test(mediaType);
+}
+
+type ClaimFields = { wait?: string; claim_id?: string } | undefined;
+
+/** Any form other than whole seconds counts as the longest wait. */
+function waitMs(wait: string): number {
+  return /^\d+s$/.test(wait) ? Math.min(parseInt(wait) * 1000, MAX_WAIT_MS) : MAX_WAIT_MS;
+}
+
+function encodeSegment(name: string, value: unknown): string {
+  // A URL parser removes the segments `.` and `..` even if they are escaped, which would address another resource.
+  if (!['string', 'number'].includes(typeof value) || /^\.{0,2}$/.test(String(value))) {
+    throw new TypeError(`${JSON.stringify(value)} is not a valid ${name === 'ns' ? 'namespace' : name}`);
+  }
+  return encodeURIComponent(String(value));
+}
+
+function effectOf({ id, method, headers: accepted }: Operation, headers: Headers, body: unknown): Call['effect'] {
+  if (method === 'GET' || READS.has(id)) return 'read';
+  // The repeat of a conditional write would fail because the first one succeeded.
+  if (headers.has('if-match') || headers.has('if-none-match')) return 'once';
+  const hasKey =
+    id === 'claim' ? (body as ClaimFields)?.claim_id : accepted?.idempotencyKey && headers.get('idempotency-key');
+  return method === 'PUT' || IDEMPOTENT.has(id) || hasKey ? 'idempotent' : 'once';
+}

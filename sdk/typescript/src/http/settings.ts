@@ -1,0 +1,76 @@
+// Turns a client's options and the environment into validated settings.
+import { checkRange, rejectUnknown } from '../checks.js';
+
+/** Addresses of nodes: a list, or one string with commas. A bare port reuses the preceding host. */
+export type Endpoints = string | readonly string[];
+export type TokenFunction = () => string | Promise<string>;
+
+export interface ClientOptions {
+  /** A token, or a function that is called at first and again after a 401. Default: `CAMPANILE_TOKEN`. */
+  token?: string | TokenFunction;
+  /** A file with the token, which is read at first and again after a 401. */
+  tokenFile?: string;
+  /** Default: `CAMPANILE_NAMESPACE`, or `default`. */
+  namespace?: string;
+  /** A PEM file with the CAs to trust instead of the public ones. Default: `CAMPANILE_CA`. */
+  ca?: string;
+  /** Seconds for one call, with all its retries. Default: 30. */
+  timeout?: number;
+}
+
+export interface Settings {
+  endpoints: string[];
+  token: string | TokenFunction | undefined;
+  tokenFile: string | undefined;
+  namespace: string;
+  ca: string | undefined;
+  timeout: number;
+}
+
+export const MAX_TIMEOUT = 86_400;
+const DEFAULT_ENDPOINTS = 'http://127.0.0.1:7701,7702,7703';
+
+/** An empty variable counts as unset. A browser has no variables. */
+function variable(name: string): string | undefined {
+  return globalThis.process?.env[`CAMPANILE_${name}`] || undefined;
+}
+
+export function resolveSettings(endpoints: Endpoints | undefined, options: ClientOptions): Settings {
+  const { token, tokenFile, namespace, ca, timeout = 30, ...rest } = options;
+  rejectUnknown(rest);
+  checkRange('timeout', timeout, 0.001, MAX_TIMEOUT);
+  if (token !== undefined && tokenFile !== undefined) throw new TypeError('give either token or tokenFile, not both');
+  return {
+    endpoints: parseEndpoints(endpoints ?? variable('ENDPOINT') ?? DEFAULT_ENDPOINTS),
+    token: tokenFile === undefined ? (token ?? variable('TOKEN')) : undefined,
+    tokenFile,
+    namespace: namespace ?? variable('NAMESPACE') ?? 'default',
+    ca: ca ?? variable('CA'),
+    timeout,
+  };
+}
+
+function parseEndpoints(endpoints: Endpoints): string[] {
+  const origins: string[] = [];
+  for (const entry of [endpoints].flat()) {
+    if (typeof entry !== 'string') throw new TypeError('endpoints must be a string or a list of strings');
+    for (const item of entry.split(/[\s,]+/).filter(Boolean)) {
+      const isPort = /^\d+$/.test(item);
+      const previous = origins.at(-1)?.replace(/:\d+$/, '');
+      if (isPort && previous === undefined) throw new TypeError(`the port ${item} has no host before it`);
+      origins.push(parseOrigin(isPort ? `${previous}:${item}` : item));
+    }
+  }
+  if (origins.length === 0) throw new TypeError('no endpoints were given');
+  return origins;
+}
+
+function parseOrigin(text: string): string {
+  if (text.includes('@')) throw new TypeError('an endpoint cannot contain credentials: use the token option');
+  const full = text.includes('://') ? text : `http://${text}`;
+  const url = URL.canParse(full) ? new URL(full) : undefined;
+  if (!url || !['http:', 'https:'].includes(url.protocol) || url.href !== `${url.origin}/` || url.port === '0') {
+    throw new TypeError(`the endpoint "${text}" is not http://host:port or https://host:port`);
+  }
+  return url.origin;
+}

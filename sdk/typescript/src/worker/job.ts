@@ -1,0 +1,71 @@
+// What a handler receives, and the errors with which it controls retries.
+import { checkRange } from '../checks.js';
+import type { CloudEvent, Part, StepContext } from '../generated/types.js';
+
+/** One attempt of a run. The types of the payload and the checkpoint are not checked at run time. */
+export interface Job<Payload = unknown, Checkpoint = unknown> {
+  /** `null` if the run has none. */
+  readonly payload: Payload;
+  readonly task: string;
+  /** The name of the workflow step that started the run. */
+  readonly step: string | undefined;
+  readonly queue: string;
+  readonly runId: string;
+  /** The attempt's number, from 1. */
+  readonly attempt: number;
+  /** Higher in each later attempt of the run. */
+  readonly fencingToken: number;
+  /** The same in all attempts. Use it as the idempotency key of the run's effects. */
+  readonly occurrence: string;
+  readonly scheduledAt: Date;
+  readonly workflow: StepContext | undefined;
+  readonly event: CloudEvent | undefined;
+  readonly part: Part | undefined;
+  /** The W3C Trace Context of the request that caused the run, if it had one. */
+  readonly traceparent: string | undefined;
+  readonly tracestate: string | undefined;
+  /** The last checkpoint that an earlier attempt saved. */
+  readonly checkpoint: Checkpoint | undefined;
+  /** Aborts when the run is cancelled, its lease is lost, or a drain reaches its time limit. */
+  readonly signal: AbortSignal;
+  /** Like `signal.aborted`, but sees a cancellation or a lost lease even while the event loop is blocked. */
+  readonly cancelled: boolean;
+  /** Saves a checkpoint for the next attempt. Resolves once the cluster has stored it, or a later one. */
+  saveCheckpoint(checkpoint: Checkpoint): Promise<void>;
+  /** Reports a fraction from 0 to 1 with the next heartbeat. */
+  setProgress(fraction: number): void;
+}
+
+/** The result, or that of its promise, is the run's output. */
+export type Handler<Payload = unknown, Checkpoint = unknown> = (job: Job<Payload, Checkpoint>) => unknown;
+
+/** Fails the run without a retry. */
+export class PermanentError extends Error {
+  override name = 'PermanentError';
+}
+
+export const WEEK_SECONDS = 7 * 86_400;
+
+/** Fails the attempt. If the task allows another, it starts after `delay` seconds. */
+export class RetryLater extends Error {
+  override name = 'RetryLater';
+  readonly delay: number;
+
+  constructor(message: string, delay: number, options?: ErrorOptions) {
+    super(message, options);
+    checkRange('the delay of RetryLater', delay, 0, Infinity);
+    this.delay = Math.min(delay, WEEK_SECONDS);
+  }
+}
+
+/** Returns the run to its queue for `delay` seconds, without counting an attempt. */
+export class Release extends Error {
+  override name = 'Release';
+  readonly delay: number;
+
+  constructor(delay = 0) {
+    super('the handler released the run');
+    checkRange('the delay of Release', delay, 0, Infinity);
+    this.delay = Math.min(delay, WEEK_SECONDS);
+  }
+}

@@ -1,0 +1,273 @@
+// The lease thread's work: it confirms claimed runs, renews their leases and reports their results, in batches.
+//
+// A heartbeat must never wait for a completion. Heartbeats continue until a run's result is reported or the cluster
+// says that the lease is lost, even for a handler that was told to stop.
+import type { Client } from '../client.js';
+import { CampanileError, describe } from '../errors.js';
+import type { BeatenRun, BeatRun, CompleteRun } from '../generated/types.js';
+import { parseDuration, pause } from '../time.js';
+import { Lease } from './lease.js';
+import { now, type FromThread, type Hold, type Result, type ToThread } from './messages.js';
+
+const RETRY_DELAY_MS = 250;
+const MIN_BEAT_TIMEOUT_MS = 500;
+const MAX_COMPLETIONS = 1000;
+/** The most bytes of checkpoints, outputs and errors in one call. The rest of the body limit is for other fields. */
+const MAX_ATTACHED_BYTES = 512 << 10;
+/** How long after its lease a result is still resent, except in a drain. A new leader renews expired leases. */
+const LATE_RESULT_MS = 60_000;
+
+/** Returns whether a request failed because of its contents, so that repeating it unchanged cannot help. */
+function isRejectedBody(error: unknown): boolean {
+  return error instanceof CampanileError && [400, 413, 422].includes(error.status ?? 0);
+}
+
+export class LeaseKeeper {
+  readonly #client: Client;
+  readonly #worker: string;
+  readonly #leaseMs: number;
+  readonly #post: (message: FromThread) => void;
+  /** The confirmed attempts, by key. */
+  readonly #leases = new Map<number, Lease>();
+  #isDraining = false;
+  #isBeating = false;
+  #isCompleting = false;
+  #isBeatRequested = false;
+  #beatNotBefore = 0;
+  #completionBatch = MAX_COMPLETIONS;
+  #timer: NodeJS.Timeout | undefined;
+  #immediate: NodeJS.Immediate | undefined;
+
+  constructor(client: Client, worker: string, leaseMs: number, post: (message: FromThread) => void) {
+    this.#client = client;
+    this.#worker = worker;
+    this.#leaseMs = leaseMs;
+    this.#post = post;
+  }
+
+  receive(message: Exclude<ToThread, { type: 'token' }>): void {
+    const lease = 'key' in message ? this.#leases.get(message.key) : undefined;
+    if (message.type === 'hold') void this.#confirm(message);
+    else if (message.type === 'beat') this.#isBeatRequested = true;
+    else if (message.type === 'drain') this.#isDraining = true;
+    else if (message.type === 'progress' && lease) lease.progress = message.progress;
+    else if (message.type === 'checkpoint' && lease) lease.checkpoint = message;
+    else if (message.type === 'finish' && lease) lease.result = message.result;
+    this.#schedule();
+  }
+
+  /** Calls `#advance` once for all the changes of this turn of the event loop. */
+  #schedule(): void {
+    this.#immediate ??= setImmediate(() => {
+      this.#immediate = undefined;
+      this.#advance();
+    });
+  }
+
+  /** Does what is due, and sets the timer for what is due next. */
+  #advance(): void {
+    const time = now();
+    const ended: Lease[] = [];
+    let beatAt = Infinity;
+    let wakeAt = Infinity;
+    for (const lease of this.#leases.values()) {
+      if (lease.isLost) {
+        this.#settleCheckpoint(lease, lease.checkpoint, 'the worker no longer holds the run');
+        if (lease.result) ended.push(lease);
+        continue;
+      }
+      if (time < lease.expiresAt) wakeAt = Math.min(wakeAt, lease.expiresAt);
+      else if (!lease.result) this.#stop(lease, 'the lease has expired: no node has acknowledged a heartbeat');
+      beatAt = Math.min(beatAt, lease.checkpoint || this.#isBeatRequested ? time : lease.beatAt);
+    }
+    this.#free(ended);
+    beatAt = Math.max(beatAt, this.#beatNotBefore);
+    if (!this.#isBeating && beatAt <= time) void this.#beat();
+    if (!this.#isBeating) wakeAt = Math.min(wakeAt, beatAt);
+    if (!this.#isCompleting) void this.#complete();
+    clearTimeout(this.#timer);
+    if (wakeAt < Infinity) this.#timer = setTimeout(() => this.#schedule(), wakeAt - time);
+  }
+
+  #free(leases: Lease[]): void {
+    const keys = leases.map(({ key }) => key).filter((key) => this.#leases.delete(key));
+    if (keys.length > 0) this.#post({ type: 'free', keys });
+  }
+
+  #stop(lease: Lease, reason: string): void {
+    if (lease.isStopped) return;
+    lease.stop();
+    this.#post({ type: 'stop', key: lease.key, reason });
+  }
+
+  #report(message: string): void {
+    this.#post({ type: 'error', message });
+  }
+
+  /** Sends the first heartbeat of claimed runs. Only the runs that it confirms may start. */
+  async #confirm(hold: Hold): Promise<void> {
+    const leases = hold.runs.map((_, index) => new Lease(hold, index));
+    const request = { worker: this.#worker, runs: leases.map(({ held }) => held) };
+    const giveUpAt = now() + Math.max(this.#leaseMs, hold.beatWithinMs);
+    // Leaves time for three unresponsive nodes before the cluster takes the runs back.
+    const timeout = Math.max(hold.beatWithinMs / 3, MIN_BEAT_TIMEOUT_MS) / 1000;
+    let items: BeatenRun[] | undefined;
+    let sentAt = now();
+    for (; sentAt < giveUpAt; sentAt = now()) {
+      try {
+        items = (await this.#client.beat(request, { timeout })).runs;
+        break;
+      } catch (error) {
+        // The heartbeat may have confirmed the runs although its response was lost, so keep trying.
+        this.#report(`a heartbeat failed: ${describe(error)}`);
+        await pause(RETRY_DELAY_MS);
+      }
+    }
+    const keys = { start: [] as number[], free: [] as number[] };
+    for (const [index, lease] of leases.entries()) {
+      const item = items?.[index];
+      const duration = item?.state === 'ok' && item.expires_in;
+      keys[duration ? 'start' : 'free'].push(lease.key);
+      if (!duration) continue;
+      lease.renew(sentAt, parseDuration(duration));
+      this.#leases.set(lease.key, lease);
+    }
+    if (keys.start.length > 0) this.#post({ type: 'start', keys: keys.start });
+    if (keys.free.length > 0) this.#post({ type: 'free', keys: keys.free });
+    this.#schedule();
+  }
+
+  /** Renews all leases in one call, which also carries progress and checkpoints. */
+  async #beat(): Promise<void> {
+    this.#isBeating = true;
+    this.#isBeatRequested = false;
+    const leases = [...this.#leases.values()].filter(({ isLost }) => !isLost);
+    let budget = MAX_ATTACHED_BYTES;
+    const checkpoints = leases.map(({ checkpoint }) =>
+      checkpoint && (budget -= Buffer.byteLength(checkpoint.json)) >= 0 ? checkpoint : undefined,
+    );
+    const runs = leases.map(({ held, progress }, index): BeatRun => {
+      const json = checkpoints[index]?.json;
+      return { ...held, progress, checkpoint: json && JSON.parse(json) };
+    });
+    // Leaves time for three unresponsive nodes in the remaining two thirds of the shortest lease.
+    const timeoutMs = Math.max(Math.min(...leases.map(({ durationMs }) => durationMs)) / 6, MIN_BEAT_TIMEOUT_MS);
+    const sentAt = now();
+    try {
+      const response = await this.#client.beat({ worker: this.#worker, runs }, { timeout: timeoutMs / 1000 });
+      leases.forEach((lease, index) => this.#onBeat(lease, response.runs[index], sentAt, checkpoints[index]));
+    } catch (error) {
+      this.#beatNotBefore = now() + RETRY_DELAY_MS;
+      this.#report(`a heartbeat failed: ${describe(error)}`);
+      // Losing a checkpoint is better than losing the leases, or than waiting for it without a lease.
+      for (const [index, lease] of leases.entries()) {
+        if (isRejectedBody(error)) this.#settleCheckpoint(lease, checkpoints[index], describe(error));
+        else if (this.#isOverdue(lease)) this.#settleCheckpoint(lease, lease.checkpoint, 'the lease has expired');
+      }
+    }
+    this.#isBeating = false;
+    this.#schedule();
+  }
+
+  #onBeat(lease: Lease, item: BeatenRun | undefined, sentAt: number, checkpoint: Lease['checkpoint']): void {
+    const reason = item?.reason ?? 'no reason was given';
+    if (item?.state === 'lost' || (item?.state === 'cancel' && !item.expires_in)) {
+      lease.isLost = true;
+    } else if (item?.state !== 'refused' && item?.expires_in) {
+      lease.renew(sentAt, parseDuration(item.expires_in));
+      this.#settleCheckpoint(lease, checkpoint, item.code ? reason : undefined);
+    } else {
+      // The lease keeps its current expiry.
+      this.#beatNotBefore = now() + RETRY_DELAY_MS;
+      this.#settleCheckpoint(lease, checkpoint, reason);
+      this.#report(`a heartbeat was rejected: ${reason}`);
+    }
+    if (item?.state === 'cancel') this.#stop(lease, `the run was cancelled: ${reason}`);
+    else if (lease.isLost) this.#stop(lease, 'the worker no longer holds the run');
+  }
+
+  /** Tells the handler the fate of a checkpoint, and stops sending it. A newer one stays pending. */
+  #settleCheckpoint(lease: Lease, checkpoint: Lease['checkpoint'], error: string | undefined): void {
+    if (!checkpoint) return;
+    if (lease.checkpoint === checkpoint) lease.checkpoint = undefined;
+    this.#post({ type: 'saved', key: lease.key, number: checkpoint.number, error });
+  }
+
+  /** Returns whether to stop resending the checkpoint or the result of this attempt. */
+  #isOverdue({ expiresAt, result }: Lease): boolean {
+    return now() >= expiresAt + (result && !this.#isDraining ? LATE_RESULT_MS : 0);
+  }
+
+  /** Reports the results that are ready, in one call. */
+  async #complete(): Promise<void> {
+    const leases: Lease[] = [];
+    const runs: CompleteRun[] = [];
+    let budget = MAX_ATTACHED_BYTES;
+    for (const lease of this.#leases.values()) {
+      const { result } = lease;
+      // A pending checkpoint goes first, because the cluster rejects it after the completion.
+      if (!result || (lease.checkpoint && result.result !== 'succeed')) continue;
+      if (leases.length === this.#completionBatch || (budget -= attachedBytes(result)) < 0) break;
+      leases.push(lease);
+      runs.push({
+        ...lease.held,
+        ...result,
+        output: 'output' in result && result.output ? JSON.parse(result.output) : undefined,
+      });
+    }
+    if (leases.length === 0) return;
+    this.#isCompleting = true;
+    const unreported = await this.#sendCompletions(leases, runs);
+    if (unreported.length > 0) {
+      const overdue = unreported.filter((lease) => this.#isOverdue(lease));
+      overdue.forEach(({ held }) => this.#report(`the result of run ${held.run} was not reported in time`));
+      this.#free(overdue);
+      await pause(RETRY_DELAY_MS);
+    }
+    this.#isCompleting = false;
+    this.#schedule();
+  }
+
+  /** Returns the attempts whose results must be sent again after a pause. */
+  async #sendCompletions(leases: Lease[], runs: CompleteRun[]): Promise<Lease[]> {
+    const timeout = Math.max(this.#leaseMs / 3000, 5);
+    try {
+      const response = await this.#client.complete({ worker: this.#worker, runs }, { timeout });
+      this.#completionBatch = MAX_COMPLETIONS;
+      const unreported: Lease[] = [];
+      const ended = leases.filter((lease, index) => {
+        const { status, detail } = response.runs[index] ?? {};
+        // A rejected release is no error: the worker no longer holds the run either way.
+        const isRelease = ['release', 'decline'].includes(lease.result?.result ?? '');
+        if (detail && !isRelease) this.#report(`the result of run ${lease.held.run} was rejected: ${detail}`);
+        // A permission may take effect in a moment.
+        if (status === 403) unreported.push(lease);
+        return status !== 403;
+      });
+      this.#free(ended);
+      return unreported;
+    } catch (error) {
+      this.#report(`a completion failed: ${describe(error)}`);
+      if (!isRejectedBody(error)) return leases;
+      this.#isolateRejected(leases, describe(error));
+      return [];
+    }
+  }
+
+  /**
+   * Halves a rejected batch until the cause is alone, and then fails that run for good, because another attempt would
+   * repeat its work. If that is rejected too, forgets the run.
+   */
+  #isolateRejected(leases: Lease[], reason: string): void {
+    this.#completionBatch = Math.floor(leases.length / 2) || MAX_COMPLETIONS;
+    const [lease] = leases;
+    if (!lease || leases.length > 1) return;
+    if (lease.result?.result !== 'succeed') return this.#free(leases);
+    lease.result = { result: 'fail', error: `the cluster rejected the output: ${reason}`, retry: 'never' };
+  }
+}
+
+function attachedBytes(result: Result): number {
+  if (result.result === 'fail') return Buffer.byteLength(JSON.stringify(result.error));
+  return result.result === 'succeed' ? Buffer.byteLength(result.output ?? '') : 0;
+}

@@ -1,0 +1,55 @@
+// The lease thread's state of one attempt. This module does no I/O.
+//
+// The cluster counts a lease from the arrival of a heartbeat, the worker from its sending. The lease therefore expires
+// on the worker first, however long the request or the response was delayed.
+import type { Hold, Result } from './messages.js';
+
+/** Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit. */
+const MIN_BEAT_INTERVAL_MS = 250;
+
+export class Lease {
+  readonly key: number;
+  readonly held: { run: string; token: number };
+  readonly #stopAt: BigInt64Array;
+  readonly #index: number;
+  renewedAt = 0;
+  durationMs = 0;
+  /** Whether the handler has been told to stop. */
+  isStopped = false;
+  /** Whether the cluster has reported that the worker no longer holds the run. */
+  isLost = false;
+  progress: number | undefined;
+  /** The latest checkpoint, until the cluster has acknowledged it. */
+  checkpoint: { number: number; json: string } | undefined;
+  /** Set once the handler has ended. */
+  result: Result | undefined;
+
+  constructor(hold: Hold, index: number) {
+    const { key, ...held } = hold.runs[index] as Hold['runs'][number];
+    this.key = key;
+    this.held = held;
+    this.#stopAt = hold.stopAt;
+    this.#index = index;
+  }
+
+  /** A third of the lease, so that two heartbeats may fail before it expires. */
+  get beatAt(): number {
+    return this.renewedAt + Math.max(this.durationMs / 3, MIN_BEAT_INTERVAL_MS);
+  }
+
+  /** A little before the lease ends, because timers fire late and stopping takes time. */
+  get expiresAt(): number {
+    return Math.floor(this.renewedAt + this.durationMs * 0.9);
+  }
+
+  renew(sentAt: number, durationMs: number): void {
+    this.renewedAt = sentAt;
+    this.durationMs = durationMs;
+    if (!this.isStopped) Atomics.store(this.#stopAt, this.#index, BigInt(this.expiresAt));
+  }
+
+  stop(): void {
+    this.isStopped = true;
+    Atomics.store(this.#stopAt, this.#index, 0n);
+  }
+}

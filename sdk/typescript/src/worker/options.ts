@@ -1,0 +1,64 @@
+// The worker's options, their defaults and their limits.
+import { randomBytes } from 'node:crypto';
+import { hostname } from 'node:os';
+
+import { checkRange } from '../checks.js';
+import { resolveSettings, type ClientOptions, type Endpoints, type Settings } from '../http/settings.js';
+import { WEEK_SECONDS } from './job.js';
+
+export interface WorkerOptions extends ClientOptions {
+  /** The queues to claim from, in order of preference. */
+  queues: readonly string[];
+  /** Seconds for which the worker keeps a run without a successful heartbeat. Default: 30. */
+  lease?: number;
+  /** The most runs to hold at a time. Default: 1. */
+  concurrency?: number;
+  /** A name that no other process uses. Default: the host's name, the process id and a random part. */
+  name?: string;
+  /** The worker also gets the runs of tasks that require these labels. */
+  labels?: Record<string, string>;
+  /** Seconds after the start of a drain at which handlers are told to stop. Default: no limit. */
+  drainTimeout?: number;
+  /** The signals that start a drain. Default: `SIGTERM` and `SIGINT`. */
+  signals?: readonly string[];
+  /** Gets the errors of handlers and of calls to the cluster. The worker continues. Default: prints them. */
+  onError?: (error: Error) => void;
+}
+
+export type WorkerSettings = Required<Omit<WorkerOptions, keyof ClientOptions>> & { client: Settings };
+
+const MAX_QUEUES = 16;
+const QUEUE_NAME = /^[A-Za-z0-9][\w.:/-]{0,99}$/;
+
+function printError(error: Error): void {
+  const stack = error.cause instanceof Error && error.name === 'Error' ? `\n${error.cause.stack}` : '';
+  console.error(`campanile worker: ${error.message}${stack}`);
+}
+
+export function resolveWorkerSettings(endpoints: Endpoints | undefined, options: WorkerOptions): WorkerSettings {
+  const {
+    queues,
+    lease = 30,
+    concurrency = 1,
+    name = `${hostname().slice(0, 64)}-${process.pid}-${randomBytes(4).toString('hex')}`,
+    labels = {},
+    drainTimeout = WEEK_SECONDS,
+    signals = ['SIGTERM', 'SIGINT'],
+    onError = printError,
+    ...client
+  } = { ...options };
+  if (!Array.isArray(queues) || queues.length === 0 || queues.length > MAX_QUEUES) {
+    throw new TypeError(`queues must be a list of 1 to ${MAX_QUEUES} names`);
+  }
+  for (const queue of queues) {
+    if (typeof queue !== 'string' || !QUEUE_NAME.test(queue)) throw new TypeError(`"${queue}" is not a queue's name`);
+  }
+  // By default the cluster shortens a longer lease to a minute.
+  checkRange('lease', lease, 1, 60);
+  checkRange('concurrency', concurrency, 1, 1000);
+  if (!Number.isInteger(concurrency)) throw new RangeError(`concurrency must be an integer, got ${concurrency}`);
+  checkRange('drainTimeout', drainTimeout, 0, WEEK_SECONDS);
+  checkRange("the length of a worker's name", Buffer.byteLength(name), 1, 100);
+  const rest = { lease, concurrency, name, labels, drainTimeout, signals, onError };
+  return { queues: [...new Set(queues)], ...rest, client: resolveSettings(endpoints, client) };
+}

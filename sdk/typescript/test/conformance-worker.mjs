@@ -1,0 +1,56 @@
+// The worker that tests/conformance drives. `payload.do` selects what the handler does.
+//
+//     node conformance-worker.mjs ENDPOINTS QUEUE LEASE_SECONDS CONCURRENCY [TOKEN_FILE]
+import { existsSync, writeSync } from 'node:fs';
+import { setTimeout } from 'node:timers/promises';
+
+import { PermanentError, Worker } from 'campanile';
+
+const POLL_MS = 20;
+
+/** Writes synchronously, so that the line appears before the handler blocks the event loop. */
+function print(event, job) {
+  writeSync(1, `${JSON.stringify({ event, run: job.runId, attempt: job.attempt })}\n`);
+}
+
+const actions = {
+  echo: ({ payload, task, attempt, traceparent = null }) => ({ payload, task, attempt, traceparent }),
+  fail({ payload, attempt }) {
+    if (attempt <= payload.times) throw new Error('asked to fail');
+    return { attempt };
+  },
+  fatal() {
+    throw new PermanentError('asked to stop');
+  },
+  block({ payload, attempt }) {
+    const cell = new Int32Array(new SharedArrayBuffer(4));
+    while (!existsSync(payload.file)) Atomics.wait(cell, 0, 0, POLL_MS);
+    return { attempt };
+  },
+  async wait(job) {
+    job.setProgress(0.5);
+    while (!job.cancelled) {
+      if (existsSync(job.payload.file)) return { attempt: job.attempt };
+      await setTimeout(POLL_MS);
+    }
+    print('cancelled', job);
+    throw job.signal.reason;
+  },
+  async checkpoint(job) {
+    if (job.checkpoint !== undefined) return { resumed: job.checkpoint };
+    await job.saveCheckpoint({ step: 1 });
+    throw new Error('asked to fail after a checkpoint');
+  },
+};
+
+const [endpoints, queue, lease, concurrency, tokenFile] = process.argv.slice(2);
+const worker = new Worker(endpoints, { queues: [queue], lease: +lease, concurrency: +concurrency, tokenFile });
+worker.default(async (job) => {
+  print('start', job);
+  try {
+    return await actions[job.payload.do](job);
+  } finally {
+    print('end', job);
+  }
+});
+await worker.run();

@@ -1,0 +1,149 @@
+// What a handler receives, and what its end means.
+import assert from 'node:assert/strict';
+import { after, test } from 'node:test';
+
+import { PermanentError, Release, RetryLater, Worker } from 'campanile';
+
+import { aborted, createQueue, gate, ONCE } from './support/jobs.mjs';
+import { startNode, waitFor } from './support/node.mjs';
+
+const node = await startNode();
+after(node.stop);
+
+const nested = (levels) => JSON.parse('['.repeat(levels) + ']'.repeat(levels));
+
+test('a job describes its run, and the return value is the output', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const headers = { traceparent: `00-${'4b'.repeat(16)}-${'0f'.repeat(8)}-01`, tracestate: 'a=1' };
+  const id = await queue.trigger({ to: 'ü' }, { headers });
+  const started = gate();
+  queue.work((job) => (started.open(job), [job.payload]));
+  const [job, run] = [await started, await queue.reach(id, 'succeeded')];
+  assert.deepEqual(run.output, [{ to: 'ü' }]);
+  assert.deepEqual(
+    [job.runId, job.task, job.queue, job.attempt, job.fencingToken, job.occurrence, job.scheduledAt.toISOString()],
+    [id, queue.name, queue.name, 1, run.attempts[0].token, run.occurrence_id, run.scheduled_at],
+  );
+  assert.deepEqual([job.traceparent.slice(0, 35), job.tracestate], [headers.traceparent.slice(0, 35), 'a=1']);
+  assert.deepEqual([job.step, job.checkpoint, job.cancelled, queue.errors], [undefined, undefined, false, []]);
+});
+
+test('handlers are found by step, undo and task, and a run without one fails', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const target = { queue: { name: queue.name } };
+  const steps = { book: { target, undo: { target } }, pay: { target, needs: ['book'], ...ONCE } };
+  await queue.client.putTask('trip', { target: { workflow: { steps } } });
+  const calls = [];
+  const register = (worker) => {
+    worker.task('book', (job) => void calls.push(`do ${job.step}`));
+    worker.undo('book', (job) => void calls.push(`undo ${job.step}`));
+    worker.task(queue.name, () => 'by task');
+  };
+  queue.work(undefined, { register });
+  await queue.reach((await queue.client.trigger('trip')).run, 'failed');
+  assert.deepEqual(calls, ['do book', 'undo book']);
+  assert.match(queue.errors[0], /has no handler for step "pay"/);
+  assert.equal((await queue.reach(await queue.trigger(), 'succeeded')).output, 'by task');
+});
+
+test('the kind of error decides about the retry', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const errors = {
+    ordinary: new Error('no mail', { cause: new Error('disk full') }),
+    strange: Object.assign(Object.create(null), { code: 7 }),
+    long: new Error(`start ${'😀'.repeat(500_000)} end`),
+    permanent: new PermanentError('no such customer'),
+    later: new RetryLater('busy', 3600),
+    release: new Release(0.1),
+  };
+  const thrown = new Set();
+  queue.work(async ({ payload }) => {
+    if (thrown.size < thrown.add(payload).size) throw errors[payload];
+  });
+  const attempts = async (kind, state) =>
+    (await queue.reach(await queue.trigger(kind), state)).attempts.map(({ error, result }) => error ?? result);
+  assert.deepEqual(await attempts('ordinary', 'succeeded'), ['no mail: disk full', 'succeeded']);
+  assert.deepEqual(await attempts('strange', 'succeeded'), ['{"code":7}', 'succeeded']);
+  assert.match((await attempts('long', 'succeeded'))[0], /^start 😀.*😀 end$/s);
+  assert.deepEqual(await attempts('permanent', 'failed'), ['no such customer']);
+  assert.deepEqual(await attempts('release', 'succeeded'), ['succeeded']);
+  const { retry_at, fired_at } = await queue.reach(await queue.trigger('later'), 'retrying');
+  assert.ok(Date.parse(retry_at) - Date.parse(fired_at) >= 3_600_000);
+  assert.equal(queue.errors.length, 3, 'only errors that were not thrown on purpose are reported');
+});
+
+test('an invalid output fails only its own run, without a retry', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const cycle = {};
+  cycle.self = cycle;
+  const cases = [
+    ['x'.repeat(65_535), /invalid output: too large: 65537 bytes/],
+    [nested(125), /nested deeper than 124/],
+    [{ n: NaN }, /NaN is not JSON/],
+    [[new Map()], /a Map is not JSON/],
+    [{ forgotten: Promise.resolve() }, /a Promise is not JSON/],
+    [1n, /BigInt/],
+    [cycle, /circular/],
+    ['\ud800', /unpaired surrogate/],
+    [{ '$serde_json::private::RawValue': 1 }, /RawValue/],
+    ['x'.repeat(65_534)],
+    [nested(124)],
+    [false],
+  ];
+  const ids = await Promise.all(cases.map((_, index) => queue.trigger(index)));
+  queue.work(({ payload }) => cases[payload][0], { concurrency: cases.length });
+  for (const [index, [output, error]] of cases.entries()) {
+    const run = await queue.reach(ids[index], error ? 'failed' : 'succeeded');
+    assert.equal(run.attempts.length, 1);
+    if (error) assert.match(run.attempts[0].error, error);
+    else assert.deepEqual(run.output, output);
+  }
+});
+
+test('the next attempt gets the last checkpoint, even one that the handler did not wait for', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  queue.work(async (job) => {
+    if (job.attempt === 2) return job.checkpoint;
+    assert.throws(() => job.saveCheckpoint('x'.repeat(70_000)), /invalid checkpoint/);
+    assert.throws(() => job.setProgress(2), /progress must be a number from 0 to 1/);
+    await assert.rejects(job.saveCheckpoint({ '$serde_json::private::RawValue': 1 }), /was not saved/);
+    await Promise.all([job.saveCheckpoint(1), job.saveCheckpoint(2)]);
+    void job.saveCheckpoint(0);
+    throw new Error('once more');
+  });
+  const { output, attempts } = await queue.reach(await queue.trigger(), 'succeeded');
+  assert.deepEqual([output, attempts[0].error], [0, 'once more']);
+});
+
+test('progress is reported, and a cancellation aborts the signal and leaves the grace period', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const id = await queue.trigger();
+  const handler = async (job) => {
+    job.setProgress(1 / 3);
+    await aborted(job.signal);
+    await job.saveCheckpoint('still held');
+    return job.signal.reason.message;
+  };
+  queue.work(handler, { lease: 6 });
+  await waitFor('progress', async () => (await queue.client.getRun(id)).progress === 0.333);
+  await queue.client.cancelRun(id, { grace: '1m' });
+  assert.match((await queue.reach(id, 'succeeded')).output, /the run was cancelled/);
+});
+
+test('bad options and registrations are rejected', async () => {
+  const create = (options) => new Worker(node.endpoint, { queues: ['q'], ...options });
+  for (const [options, message] of [
+    [{ queues: 'mail' }, /queues must be a list/],
+    [{ queues: ['a b'] }, /not a queue's name/],
+    [{ lease: 30_000 }, /lease must be a number from 1 to 60/],
+    [{ concurrency: 0 }, /concurrency must be/],
+    [{ concurrency: 1.5 }, /must be an integer/],
+    [{ name: '' }, /worker's name/],
+    [{ capacity: 8 }, /unknown option "capacity"/],
+  ]) {
+    assert.throws(() => create(options), message);
+  }
+  assert.throws(() => create().task('a'), /is not a function/);
+  assert.throws(() => create().task('a', String).task('a', String), /already a handler/);
+  await assert.rejects(create().run(), /has no handler/);
+});

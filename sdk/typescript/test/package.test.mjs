@@ -1,0 +1,119 @@
+// Installs the tarball outside the checkout, and runs the guide's examples with it.
+import assert from 'node:assert/strict';
+import { execFile, spawn } from 'node:child_process';
+import { createHmac, randomBytes } from 'node:crypto';
+import { once } from 'node:events';
+import { mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
+
+import { Client } from 'campanile';
+
+import { freePort, startNode, stopProcess, waitFor } from './support/node.mjs';
+
+const SDK = fileURLToPath(new URL('..', import.meta.url));
+const guide = readFileSync(join(SDK, '../../docs/guide/typescript.md'), 'utf8');
+const examples = [...guide.matchAll(/^```[jt]s\n(.*?)^```/gms)].map(([, code]) => code);
+assert.equal(examples.length, 4, 'every example of the guide needs a test');
+
+const node = await startNode();
+after(node.stop);
+const client = new Client(node.endpoint);
+const project = join(node.directory, 'project');
+const env = { ...process.env, CAMPANILE_ENDPOINT: node.endpoint };
+const run = async (program, ...args) => (await promisify(execFile)(program, args, { cwd: project, env })).stdout;
+
+mkdirSync(project);
+writeFileSync(join(project, 'package.json'), '{"type": "module"}');
+const tarball = (await run(join(SDK, 'run'), 'package', '.')).trim();
+await run('npm', 'install', '--offline', '--no-audit', '--no-fund', `./${tarball}`);
+const installed = readdirSync(join(project, 'node_modules')).filter((name) => !name.startsWith('.'));
+for (const name of ['express', '@types'])
+  symlinkSync(join(SDK, 'node_modules', name), join(project, 'node_modules', name));
+
+function start(t, code, variables = {}) {
+  writeFileSync(join(project, 'example.mjs'), code);
+  const child = spawn(process.execPath, ['example.mjs'], {
+    cwd: project,
+    env: { ...env, ...variables },
+    stdio: 'ignore',
+  });
+  t.after(() => stopProcess(child));
+  return child;
+}
+
+async function outputOf(task) {
+  const find = async () => (await client.listRuns(task, { state: 'succeeded' }).catch(() => undefined))?.items[0];
+  return (await client.getRun((await waitFor(`a run of ${task}`, find)).id)).output;
+}
+
+test('the package has no dependencies, and its client loads no Node.js module', async () => {
+  assert.deepEqual(installed, ['campanile']);
+  const hook = `export function resolve(name, context, next) {
+    if (name !== 'campanile/client' && !name.startsWith('.')) throw new Error(name);
+    return next(name, context);
+  }`;
+  const program = `import { register } from 'node:module';
+    register(${JSON.stringify(`data:text/javascript,${encodeURIComponent(hook)}`)});
+    const { Client } = await import('campanile/client');
+    console.log((await new Client().getCluster()).nodes.length);`;
+  assert.equal(await run(process.execPath, '--input-type=module', '-e', program), '1\n');
+});
+
+test("the guide's first example does its job, and exits on Ctrl-C", async (t) => {
+  const code = examples[0].replaceAll('http://127.0.0.1:7701', node.endpoint);
+  assert.deepEqual(code.match(/https?:[^']+/g), [node.endpoint, node.endpoint]);
+  const child = start(t, code);
+  assert.deepEqual(await outputOf('welcome'), { sent: 'ann@example.org' });
+  child.kill('SIGINT');
+  assert.deepEqual(await once(child, 'exit'), [0, null]);
+});
+
+test("the guide's typed examples compile and work", async (t) => {
+  const mistakes = `import { Client } from 'campanile';
+    // @ts-expect-error
+    await new Client().putTask('a', { queue: 'q', priority: 'high' });
+    // @ts-expect-error
+    (await new Client().getRun('r1')).stat;
+    await new Client().putTask('a', await new Client().getTask('a'));`;
+  const files = { 'client.ts': examples[1], 'worker.ts': examples[2], 'mistakes.ts': mistakes };
+  for (const [name, code] of Object.entries(files)) writeFileSync(join(project, name), code);
+  const flags = ['--strict', '--module', 'nodenext', '--target', 'es2022', '--types', 'node', '--skipLibCheck'];
+  await run(join(SDK, 'node_modules/.bin/tsc'), ...flags, ...Object.keys(files)).catch(({ stdout }) =>
+    assert.fail(stdout),
+  );
+  assert.equal(await run(process.execPath, 'client.js'), 'cancelled\nreport\n');
+  await client.putTask('export', { queue: 'exports' });
+  await client.trigger('export', { pages: 3 });
+  start(t, readFileSync(join(project, 'worker.js')));
+  assert.deepEqual(await outputOf('export'), { pages: 3 });
+});
+
+test("the guide's Express example accepts a node's webhook, and rejects stale and unsigned ones", async (t) => {
+  const [key, port] = [randomBytes(32), await freePort()];
+  const [secret, url] = [`whsec_${key.toString('base64')}`, `http://127.0.0.1:${port}/invoices`];
+  start(t, examples[3], { WEBHOOK_SECRET: secret, PORT: port });
+  const unsigned = await waitFor('the receiver', () => fetch(url, { method: 'POST', body: '{}' }).catch(() => false));
+  assert.equal(unsigned.status, 401);
+
+  await client.putTask('invoice', { target: { http: { url, signing_secret: secret, capture: true } } });
+  const { run: id } = await client.trigger('invoice', { customer: 'ü' });
+  assert.deepEqual(await outputOf('invoice'), { invoiced: 'ü' });
+
+  const timestamp = String(Math.floor(Date.now() / 1000));
+  const headers = {
+    'webhook-id': 'w1',
+    'webhook-timestamp': timestamp,
+    'webhook-signature': `v1,${createHmac('sha256', key).update(`w1.${timestamp}.{}`).digest('base64')}`,
+    'campanile-run-id': id,
+    'campanile-attempt': '1',
+    'campanile-fencing-token': '1',
+  };
+  assert.equal((await fetch(url, { method: 'POST', headers, body: '{}' })).status, 409);
+});
+
+test('the benchmark finishes its jobs and prints a rate', async () => {
+  assert.match(await run(process.execPath, join(SDK, 'bench.mjs'), node.endpoint, '200'), /^\d+ jobs\/s \(200 jobs/);
+});

@@ -1,0 +1,62 @@
+// A real node on loopback, and ways to wait for it.
+import { spawn } from 'node:child_process';
+import { randomInt } from 'node:crypto';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { createServer } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { setTimeout } from 'node:timers/promises';
+
+const BINARY = process.env.CAMPANILE_BINARY;
+// These would configure the nodes and clients of the tests.
+for (const name of Object.keys(process.env)) if (name.startsWith('CAMPANILE_')) delete process.env[name];
+
+/** Polls until `probe` returns a truthy value, and returns that. */
+export async function waitFor(what, probe) {
+  const deadline = Date.now() + 60_000;
+  for (;;) {
+    const value = await probe();
+    if (value) return value;
+    if (Date.now() > deadline) throw new Error(`timed out waiting for ${what}`);
+    await setTimeout(50);
+  }
+}
+
+export async function stopProcess(child, signal = 'SIGKILL') {
+  if (child.kill(signal)) await once(child, 'exit');
+}
+
+function isFree(port) {
+  return new Promise((resolve) => {
+    const server = createServer().once('error', () => resolve(false));
+    server.listen(port, '127.0.0.1', () => server.close(() => resolve(true)));
+  });
+}
+
+/** Returns a free port that has another free port 100 above it. Both are below the ephemeral range. */
+export async function freePort() {
+  for (;;) {
+    const port = randomInt(20_000, 31_000);
+    if ((await isFree(port)) && (await isFree(port + 100))) return port;
+  }
+}
+
+/** Starts one node. With `secure`, it has TLS and authentication, and `keys` is the directory of their files. */
+export async function startNode({ binary = BINARY, secure = false } = {}) {
+  const directory = mkdtempSync(join(tmpdir(), 'campanile-typescript-'));
+  const flags = ['--nodes=1', `--base-port=${await freePort()}`, `--data=${join(directory, 'data')}`];
+  const child = spawn(binary, ['--json', 'dev', ...flags, ...(secure ? ['--secure'] : [])]);
+  process.once('exit', () => child.kill());
+  const stop = async () => {
+    await stopProcess(child, 'SIGTERM');
+    rmSync(directory, { recursive: true, maxRetries: 5 });
+  };
+  const { endpoints, keys } = await new Promise((resolve, reject) => {
+    let [output, errors] = ['', ''];
+    child.stdout.on('data', (chunk) => (output += chunk).endsWith('}\n') && resolve(JSON.parse(output)));
+    child.stderr.on('data', (chunk) => (errors += chunk));
+    child.on('error', reject).on('close', () => reject(new Error(`the node did not start: ${errors}`)));
+  });
+  return { endpoint: endpoints[0], keys, directory, stop };
+}
