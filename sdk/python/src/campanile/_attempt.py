@@ -1,0 +1,107 @@
+"""The state of one claimed run, which its handler and the heartbeat thread share. This module does no I/O.
+
+The cluster counts a lease from the arrival of a heartbeat, the worker from its sending. The lease therefore expires on
+the worker first, however long the request or the response was delayed.
+"""
+
+import asyncio
+import math
+import os
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+
+from .types import ClaimedRun
+
+MIN_HEARTBEAT_INTERVAL = 0.25
+"""Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit."""
+INTERRUPT_DELAY = 2.0
+"""How long a cancelled async handler has to end by itself."""
+
+
+class Attempt:
+    """Occupies one of the worker's slots until its handler has ended and its completion has been sent."""
+
+    def __init__(self, run: ClaimedRun, sent_at: float, lease: float, request_heartbeat: Callable[[], None]) -> None:
+        self.run = run
+        self.process = os.getpid()
+        self.renew(sent_at, lease)
+        self.progress: float | None = None
+        self.completion: bytes | None = None
+        """The fields to report beside `run` and `token`, once the handler has ended."""
+        self.task: asyncio.Task[bytes] | None = None
+
+        self.cancel_reason: str | None = None
+        self.interrupt_at = math.inf
+        self.has_noticed = False
+        """The handler knows that it is cancelled, so it may have stopped early."""
+        self.is_lost = False
+        """The cluster no longer accepts a completion."""
+        self.is_expired = False
+        """The lease has ended by the worker's own count, even if a later heartbeat renewed it."""
+        self.is_overdue = False
+        """The drain's deadline has passed."""
+        self.on_cancel: set[Callable[[], object]] = set()
+
+        self.checkpoints: list[tuple[bytes, Future[bool]]] = []
+        """Checkpoints that the cluster has not acknowledged, oldest first. Only the last needs to be sent."""
+        self._checkpoint_lock = threading.Lock()
+        self._takes_checkpoints = True
+        self._request_heartbeat = request_heartbeat
+
+    def renew(self, sent_at: float, lease: float) -> None:
+        self.lease = lease
+        # Two heartbeats may fail before the lease ends.
+        self.heartbeat_at = sent_at + max(lease / 3, MIN_HEARTBEAT_INTERVAL)
+        # Timers fire late, and a handler needs time to stop.
+        self.expires_at = sent_at + lease * 0.9
+
+    def item(self, fields: bytes) -> bytes:
+        """Returns the run's item in a request. `fields` is empty, or JSON members after a comma."""
+        return b'{"run":"%b","token":%d%b}' % (self.run["run"].encode(), self.run["token"], fields)
+
+    def is_cancelled(self) -> bool:
+        """Reads the clock itself, because a handler may be the first thread to run after a suspension."""
+        if not self.is_expired and time.monotonic() >= self.expires_at:
+            self.is_expired = True
+            self.cancel("the lease has expired", 0)
+        return self.is_expired or self.cancel_reason is not None
+
+    def cancel(self, reason: str, interrupt_in: float = INTERRUPT_DELAY) -> None:
+        self.cancel_reason = self.cancel_reason or reason
+        self.interrupt_at = min(self.interrupt_at, time.monotonic() + interrupt_in)
+        for notify in self.on_cancel.copy():
+            notify()
+
+    def lose(self, reason: str) -> None:
+        self.is_lost = True
+        self.cancel(reason)
+        self.refuse_checkpoints()
+
+    def save_checkpoint(self, checkpoint: bytes) -> Future[bool]:
+        """Returns whether the cluster stored the checkpoint, as a future that its waiter cannot cancel."""
+        stored: Future[bool] = Future()
+        stored.set_running_or_notify_cancel()
+        with self._checkpoint_lock:
+            if self._takes_checkpoints:
+                self.checkpoints.append((checkpoint, stored))
+                self._request_heartbeat()
+            else:
+                stored.set_result(False)
+        return stored
+
+    def settle_checkpoints(self, count: int, result: bool | Exception) -> None:
+        """Wakes the waiters of the `count` oldest checkpoints."""
+        with self._checkpoint_lock:
+            settled, self.checkpoints = self.checkpoints[:count], self.checkpoints[count:]
+        for _, stored in settled:
+            if isinstance(result, Exception):
+                stored.set_exception(result)
+            else:
+                stored.set_result(result)
+
+    def refuse_checkpoints(self) -> None:
+        with self._checkpoint_lock:
+            self._takes_checkpoints = False
+        self.settle_checkpoints(len(self.checkpoints), False)

@@ -1,0 +1,215 @@
+"""What a handler receives, what it may raise, and the completion that each outcome becomes."""
+
+import asyncio
+import json
+import os
+import threading
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any
+
+from ._attempt import Attempt
+from ._call import duration, encode_json
+from .types import CloudEvent, Part, StepContext
+
+OUTPUT_BYTES = 65536
+OUTPUT_LEVELS = 124
+ERROR_CHARACTERS = 1000
+"""At most 4 KiB in UTF-8."""
+LONGEST_DELAY = 7 * 24 * 3600
+
+SUCCEED = b',"result":"succeed"'
+RELEASE = b',"result":"release"'
+DECLINE = b',"result":"decline"'
+
+
+class PermanentError(Exception):
+    """Fails the run without a retry."""
+
+
+class RetryLater(Exception):
+    """Fails the attempt. If the task allows another, it starts after `delay` seconds (at most a week)."""
+
+    def __init__(self, message: str, delay: float) -> None:
+        super().__init__(message, delay)
+        self.message = message
+        self.delay = _checked_delay(delay)
+
+    def __str__(self) -> str:
+        return self.message
+
+
+class Release(Exception):
+    """Returns the run to its queue for `delay` seconds (at most a week), without counting an attempt."""
+
+    def __init__(self, delay: float = 0) -> None:
+        super().__init__(delay)
+        self.delay = _checked_delay(delay)
+
+
+class Cancelled(Exception):
+    """The handler must stop: its run was cancelled, its lease has ended, or the drain's deadline has passed."""
+
+
+class Job:
+    """One attempt of a run. Any thread of the worker's process may use it."""
+
+    def __init__(self, attempt: Attempt) -> None:
+        self._attempt = attempt
+        run = attempt.run
+        self.payload: Any = run.get("payload")
+        self.task: str = run["task"]
+        self.queue: str = run["queue"]
+        self.run_id: str = run["run"]
+        self.attempt: int = run["attempt"]
+        """Counts from 1."""
+        self.fencing_token: int = run["token"]
+        """Higher in each later attempt of the run."""
+        self.occurrence: str = run["occurrence"]
+        """The same in every attempt. Use it as the idempotency key of the run's effects."""
+        self.scheduled_at: str = run["scheduled_at"]
+        self.checkpoint: Any = run.get("checkpoint")
+        """The last checkpoint of an earlier attempt, or None."""
+        self.traceparent: str | None = run.get("traceparent")
+        self.tracestate: str | None = run.get("tracestate")
+        self.part: Part | None = run.get("part")
+        self.event: CloudEvent | None = run.get("event")
+        self.workflow: StepContext | None = run.get("workflow")
+        self.step: str | None = self.workflow["step"] if self.workflow else None
+
+    def __repr__(self) -> str:
+        return f"<Job {self.run_id} of {self.task}, attempt {self.attempt}>"
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether the handler should stop."""
+        if not self._attempt.is_cancelled():
+            return False
+        self._attempt.has_noticed = True
+        return True
+
+    def raise_if_cancelled(self) -> None:
+        if self.cancelled:
+            raise Cancelled(self._attempt.cancel_reason)
+
+    def wait_cancelled(self, timeout: float | None = None) -> bool:
+        """Waits until the job is cancelled, or for `timeout` seconds. Returns `cancelled`."""
+        self._check_process()
+        woken = threading.Event()
+        self._attempt.on_cancel.add(woken.set)
+        try:
+            if not self.cancelled:
+                woken.wait(timeout)
+        finally:
+            self._attempt.on_cancel.discard(woken.set)
+        return self.cancelled
+
+    async def wait_cancelled_async(self, timeout: float | None = None) -> bool:
+        """Like `wait_cancelled`, without blocking the event loop."""
+        self._check_process()
+        loop, woken = asyncio.get_running_loop(), asyncio.Event()
+
+        def wake() -> None:
+            # The loop may have been closed.
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(woken.set)
+
+        self._attempt.on_cancel.add(wake)
+        try:
+            if not self.cancelled:
+                with suppress(asyncio.TimeoutError):
+                    await asyncio.wait_for(woken.wait(), timeout)
+        finally:
+            self._attempt.on_cancel.discard(wake)
+        return self.cancelled
+
+    def set_progress(self, fraction: float) -> None:
+        """Reports progress from 0 to 1 with the next heartbeat."""
+        self._check_process()
+        if not 0 <= fraction <= 1:
+            raise ValueError(f"progress must be from 0 to 1, got {fraction}")
+        self._attempt.progress = float(fraction)
+
+    def save_checkpoint(self, value: Any) -> None:
+        """Stores a JSON value for the next attempt, and waits until the cluster has it.
+
+        Raises `Cancelled` if the lease ends first, and `ValueError` for a value that cannot be stored.
+        """
+        self._check_stored(self._send_checkpoint(value).result())
+
+    async def save_checkpoint_async(self, value: Any) -> None:
+        """Like `save_checkpoint`, without blocking the event loop."""
+        self._check_stored(await asyncio.wrap_future(self._send_checkpoint(value)))
+
+    def _send_checkpoint(self, value: Any) -> Future[bool]:
+        self._check_process()
+        if value is None:
+            raise ValueError("the checkpoint is None, which the cluster does not store")
+        return self._attempt.save_checkpoint(encode_value("the checkpoint", value))
+
+    def _check_stored(self, is_stored: bool) -> None:
+        if not is_stored:
+            self.raise_if_cancelled()
+            raise Cancelled("the attempt has ended")
+
+    def _check_process(self) -> None:
+        if os.getpid() != self._attempt.process:
+            raise RuntimeError("a forked process cannot use the job: only the worker's process sends heartbeats")
+
+
+def encode_value(what: str, value: object) -> bytes:
+    """Serializes an output or a checkpoint, and checks its size and depth."""
+    try:
+        encoded = encode_json(value)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise ValueError(f"{what} is not JSON: {error}") from None
+    if len(encoded) > OUTPUT_BYTES:
+        raise ValueError(f"{what} is too large: {len(encoded)} bytes as JSON, the limit is {OUTPUT_BYTES}")
+    if encoded.count(b"[") + encoded.count(b"{") > OUTPUT_LEVELS and _is_too_deep(json.loads(encoded)):
+        raise ValueError(f"{what} is nested deeper than {OUTPUT_LEVELS} levels")
+    return encoded
+
+
+def _is_too_deep(value: object) -> bool:
+    level = [value]
+    for _ in range(OUTPUT_LEVELS):
+        containers = (item for item in level if isinstance(item, dict | list))
+        level = [child for item in containers for child in (item.values() if isinstance(item, dict) else item)]
+    return any(isinstance(item, dict | list) for item in level)
+
+
+def _checked_delay(delay: float) -> float:
+    if not delay >= 0:
+        raise ValueError(f"the delay must be 0 or more seconds, got {delay}")
+    return min(delay, LONGEST_DELAY)
+
+
+def output_completion(output: object) -> bytes:
+    if output is None:
+        return SUCCEED
+    try:
+        return SUCCEED + b',"output":' + encode_value("the output", output)
+    except ValueError as error:
+        # The work is done, and a retry would repeat it.
+        raise PermanentError(str(error)) from None
+
+
+def error_completion(error: BaseException) -> bytes:
+    if isinstance(error, Release):
+        return RELEASE + b',"delay":' + encode_json(duration(error.delay))
+    try:
+        message = str(error)
+    except Exception:
+        message = ""
+    if isinstance(error, PermanentError | RetryLater):
+        retry = duration(error.delay) if isinstance(error, RetryLater) else "never"
+        return failure_completion(message or type(error).__name__, retry)
+    return failure_completion(type(error).__name__ + (f": {message}" if message else ""), "auto")
+
+
+def failure_completion(message: str, retry: str) -> bytes:
+    if len(message) > ERROR_CHARACTERS:
+        message = f"{message[: ERROR_CHARACTERS // 2]} … {message[-ERROR_CHARACTERS // 2 :]}"
+    # A file name in a message can have surrogates, which UTF-8 cannot encode.
+    message = message.encode(errors="replace").decode()
+    return b',"result":"fail","error":%b,"retry":%b' % (encode_json(message), encode_json(retry))

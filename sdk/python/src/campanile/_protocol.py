@@ -1,0 +1,356 @@
+"""The worker protocol: claims, heartbeats and completions, with at most one call of each kind in flight.
+
+It runs on the heartbeat thread's own event loop. It must never start a run before its first heartbeat has succeeded,
+report a run whose handler still runs, exceed the worker's concurrency, or stop because the cluster is unreachable.
+"""
+
+import asyncio
+import math
+import re
+import time
+import uuid
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from ._attempt import Attempt
+from ._call import build_call, duration, encode_json
+from ._errors import CampanileError
+from ._executor import Executor, Handler, log
+from ._job import DECLINE, RELEASE, SUCCEED, Job, failure_completion
+from ._sender import AsyncSender
+from .types import BeatenRun, Claimed, ClaimRequest
+
+CLAIM_WAIT = 20.0
+SHORT_CLAIM_WAIT = 1.0
+"""While a queue may be missing: a waiting claim does not notice its creation."""
+RETRY_DELAY = 1.0
+HEARTBEAT_RETRY_DELAY = 0.25
+MIN_HEARTBEAT_TIMEOUT = 0.5
+BUSY_TICK, IDLE_TICK = 0.05, 0.2
+COMPLETION_BATCH = 1000
+ATTACHED_BYTES = 512 * 1024
+"""Of checkpoints or results in one request. The other half of the body limit is for the remaining fields."""
+REJECTED_BODY = (400, 413, 422)
+
+_UNIT_SECONDS = {"w": 604800, "d": 86400, "h": 3600, "m": 60, "s": 1, "ms": 0.001}
+_DURATION_PART = re.compile(r"([0-9.]+)(ms|[wdhms])")
+
+
+@dataclass
+class Control:
+    """How other threads and signal handlers stop the protocol. It is polled, so they need no lock."""
+
+    drain_until: float | None = None
+    is_aborted: bool = False
+
+
+class Protocol:
+    def __init__(
+        self,
+        sender: AsyncSender,
+        claim: ClaimRequest,
+        control: Control,
+        handler_loop: asyncio.AbstractEventLoop,
+        find_handler: Callable[[Job], Handler],
+    ) -> None:
+        self._sender = sender
+        self._claim = claim
+        self._concurrency = claim["max"]
+        self._control = control
+        self._loop = asyncio.get_running_loop()
+        self._executor = Executor(handler_loop, find_handler, self._post_exit)
+        self._attempts: dict[tuple[str, int], Attempt] = {}
+        self._exits: deque[tuple[Attempt, bytes]] = deque()
+        self._has_posted_exits = False
+        self._slot_freed = asyncio.Event()
+        self._heartbeat_due = asyncio.Event()
+        self._completion_ready = asyncio.Event()
+        self._claim_id = uuid.uuid4().hex
+        self._is_confirming = False
+        self._refused: set[str] | None = None
+        self._completion_batch = COMPLETION_BATCH
+        self._last_errors: dict[str, str] = {}
+
+    async def run(self) -> None:
+        """Returns when the drain is complete, or at once after an abort."""
+        claims = asyncio.create_task(self._repeat("claim", self._claim_runs, RETRY_DELAY))
+        tasks = [
+            claims,
+            asyncio.create_task(self._repeat("heartbeat", self._send_heartbeat, HEARTBEAT_RETRY_DELAY)),
+            asyncio.create_task(self._repeat("completion", self._send_completions, RETRY_DELAY)),
+        ]
+        try:
+            while not self._control.is_aborted and self._executor.is_running():
+                if self._control.drain_until is not None and not self._is_confirming:
+                    # If the abandoned claim gets runs, the cluster takes them back without counting an attempt.
+                    claims.cancel()
+                    if not self._attempts:
+                        break
+                self._check_deadlines()
+                await asyncio.sleep(BUSY_TICK if self._attempts else IDLE_TICK)
+        finally:
+            for attempt in self._attempts.values():
+                attempt.lose("the worker has stopped")
+                self._executor.interrupt(attempt)
+            self._executor.close()
+            # The HTTP library can swallow a cancellation that coincides with one of its timeouts.
+            while pending := [task for task in tasks if task.cancel()]:
+                await asyncio.wait(pending, timeout=BUSY_TICK)
+            await self._sender.close()
+
+    async def _repeat(self, kind: str, step: Callable[[], Awaitable[None]], retry_delay: float) -> None:
+        while True:
+            try:
+                await step()
+                self._last_errors.pop(kind, None)
+            except Exception as error:
+                self._warn(kind, error)
+                await asyncio.sleep(retry_delay)
+
+    def _warn(self, kind: str, error: Exception) -> None:
+        """Logs a failure, unless it repeats the previous one."""
+        is_expected = isinstance(error, CampanileError)
+        cause = getattr(error, "code", None) or type(error).__name__
+        if self._last_errors.get(kind) != cause:
+            self._last_errors[kind] = cause
+            log.warning("a %s failed, and the worker keeps trying: %s", kind, error, exc_info=not is_expected)
+
+    def _check_deadlines(self) -> None:
+        now, drain_until = time.monotonic(), self._control.drain_until
+        for attempt in self._attempts.values():
+            if now >= attempt.heartbeat_at and not attempt.is_lost:
+                self._heartbeat_due.set()
+            if drain_until is not None and now >= drain_until and not attempt.is_overdue:
+                attempt.is_overdue = True
+                attempt.cancel("the worker is shutting down")
+            if attempt.is_cancelled():
+                if attempt.is_expired:
+                    attempt.refuse_checkpoints()
+                    self._completion_ready.set()
+                if now >= attempt.interrupt_at:
+                    attempt.interrupt_at = math.inf
+                    self._executor.interrupt(attempt)
+
+    async def _post(self, operation: str, path: str, body: object, wait: float = 0, timeout: float = 0) -> Any:
+        call = build_call(operation, "POST", "/v1/namespaces/{}/" + path, self._sender.settings.namespace, body=body)
+        call.wait, call.timeout = wait, timeout
+        return await self._sender.send(call)
+
+    async def _post_items(self, operation: str, path: str, items: Iterable[bytes], timeout: float = 0) -> list[Any]:
+        body = b'{"worker":%b,"runs":[%b]}' % (encode_json(self._claim["worker"]), b",".join(items))
+        results: list[Any] = (await self._post(operation, path, body, timeout=timeout))["runs"]
+        return results
+
+    async def _claim_runs(self) -> None:
+        while len(self._attempts) >= self._concurrency or self._control.drain_until is not None:
+            self._slot_freed.clear()
+            await self._slot_freed.wait()
+        started_at = time.monotonic()
+        wait = CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
+        free = self._concurrency - len(self._attempts)
+        request = {**self._claim, "claim_id": self._claim_id, "max": free, "wait": duration(wait)}
+        try:
+            claimed: Claimed = await self._post("claim", "claims", request, wait)
+        except CampanileError:
+            self._refused = self._refused or None
+            raise
+        self._is_confirming = True
+        try:
+            if claimed["runs"]:
+                await self._confirm(claimed)
+        finally:
+            self._is_confirming = False
+        # After an error the id stays, so that the repeated claim gets the same runs.
+        self._claim_id = uuid.uuid4().hex
+
+        for refused in claimed.get("refused", ()):
+            if refused["queue"] not in (self._refused or ()):
+                log.warning("cannot claim from the queue %s yet: %s", refused["queue"], refused["detail"])
+        self._refused = {refused["queue"] for refused in claimed.get("refused", ())}
+        if claimed.get("order") == "drain" and self._control.drain_until is None:
+            self._control.drain_until = math.inf
+        if claimed.get("cancelled"):
+            # The heartbeat's response says whether the runs have a grace period.
+            self._heartbeat_due.set()
+        elif not claimed["runs"]:
+            await asyncio.sleep(started_at + RETRY_DELAY - time.monotonic())
+
+    async def _confirm(self, claimed: Claimed) -> None:
+        """Sends the first heartbeat, and starts the runs that it confirms."""
+        runs = [run for run in claimed["runs"] if (run["run"], run["token"]) not in self._attempts]
+        items = [encode_json({"run": run["run"], "token": run["token"]}) for run in runs]
+        give_up_at = time.monotonic() + _seconds(self._claim["lease"])
+        while True:
+            sent_at = time.monotonic()
+            try:
+                # Leave time for three unresponsive nodes before the cluster takes the runs back.
+                results = await self._post_items("beat", "heartbeats", items, _seconds(claimed["beat_within"]) / 3)
+                break
+            except CampanileError as error:
+                if sent_at >= give_up_at:
+                    raise
+                # The heartbeat may have confirmed the runs although its response was lost.
+                self._warn("claim", error)
+                await asyncio.sleep(HEARTBEAT_RETRY_DELAY)
+        attempts = [
+            Attempt(run, sent_at, _seconds(result["expires_in"]), self._request_heartbeat)
+            for run, result in zip(runs, results, strict=True)
+            if result["state"] == "ok"
+        ]
+        self._attempts.update(((attempt.run["run"], attempt.run["token"]), attempt) for attempt in attempts)
+        if self._control.drain_until is None:
+            self._executor.start(attempts)
+        else:
+            for attempt in attempts:
+                self._post_exit(attempt, DECLINE)
+
+    def _request_heartbeat(self) -> None:
+        self._loop.call_soon_threadsafe(self._heartbeat_due.set)
+
+    async def _send_heartbeat(self) -> None:
+        await self._heartbeat_due.wait()
+        attempts = [attempt for attempt in self._attempts.values() if not attempt.is_lost]
+        if not attempts:
+            self._heartbeat_due.clear()
+            return
+        items, checkpoint_counts, budget = [], [], ATTACHED_BYTES
+        for attempt in attempts:
+            fields = b"" if attempt.progress is None else b',"progress":%.3f' % attempt.progress
+            count = len(attempt.checkpoints)
+            checkpoint = attempt.checkpoints[count - 1][0] if count else b""
+            if count and len(checkpoint) <= budget:
+                fields += b',"checkpoint":' + checkpoint
+                budget -= len(checkpoint)
+            else:
+                count = 0
+            items.append(attempt.item(fields))
+            checkpoint_counts.append(count)
+        # Leave time for three unresponsive nodes in the remaining two thirds of the lease.
+        timeout = max(min(attempt.lease for attempt in attempts) / 6, MIN_HEARTBEAT_TIMEOUT)
+        sent_at = time.monotonic()
+        self._heartbeat_due.clear()
+        for attempt in attempts:
+            attempt.heartbeat_at = sent_at + timeout
+        try:
+            results = await self._post_items("beat", "heartbeats", items, timeout)
+        except CampanileError as error:
+            if error.status in REJECTED_BODY:
+                # Losing a checkpoint is better than losing the lease.
+                for attempt, count in zip(attempts, checkpoint_counts, strict=True):
+                    attempt.settle_checkpoints(count, ValueError(f"the checkpoint was rejected: {error}"))
+            self._heartbeat_due.set()
+            raise
+        for attempt, count, result in zip(attempts, checkpoint_counts, results, strict=True):
+            self._on_heartbeat(attempt, count, result, sent_at)
+        self._completion_ready.set()
+        if refusals := [result for result in results if result["state"] == "refused"]:
+            self._heartbeat_due.set()
+            raise CampanileError(f"the lease of run {refusals[0]['run']} was not renewed: {refusals[0].get('reason')}")
+        if any(attempt.checkpoints for attempt in attempts):
+            self._heartbeat_due.set()
+
+    def _on_heartbeat(self, attempt: Attempt, checkpoint_count: int, result: BeatenRun, sent_at: float) -> None:
+        state, reason, expires_in = result["state"], result.get("reason"), result.get("expires_in")
+        if state == "refused":
+            return
+        if state == "lost" or not expires_in:
+            # A pending completion is still sent, because its response says whether it came too late.
+            attempt.lose(reason or "the worker has lost the lease")
+            return
+        attempt.renew(sent_at, _seconds(expires_in))
+        if state == "cancel":
+            # The handler has the grace period, which ends with the lease.
+            attempt.cancel(reason or "the run was cancelled", math.inf)
+        if checkpoint_count:
+            rejection = ValueError(f"the checkpoint was rejected: {reason}") if result.get("code") else None
+            attempt.settle_checkpoints(checkpoint_count, rejection or True)
+
+    def _post_exit(self, attempt: Attempt, completion: bytes) -> None:
+        """Called on a handler's thread. Exits that follow each other closely share one wake-up."""
+        self._exits.append((attempt, completion))
+        if not self._has_posted_exits:
+            self._has_posted_exits = True
+            # After an abort, the loop is closed.
+            with suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self._collect_exits)
+
+    def _collect_exits(self) -> None:
+        self._has_posted_exits = False
+        while self._exits:
+            attempt, completion = self._exits.popleft()
+            # A handler that knew of its cancellation may have returned with its work half done.
+            if attempt.is_lost or (attempt.has_noticed and attempt.is_expired):
+                log.warning("the result of run %s is dropped: %s", attempt.run["run"], attempt.cancel_reason)
+                self._remove(attempt)
+            elif attempt.has_noticed and attempt.is_overdue:
+                attempt.completion = RELEASE
+            else:
+                attempt.completion = completion
+        self._completion_ready.set()
+
+    def _remove(self, attempt: Attempt) -> None:
+        attempt.refuse_checkpoints()
+        del self._attempts[attempt.run["run"], attempt.run["token"]]
+        self._slot_freed.set()
+
+    async def _send_completions(self) -> None:
+        batch, items, budget = [], [], ATTACHED_BYTES
+        for attempt in self._attempts.values():
+            # The cluster rejects a checkpoint that arrives after the completion.
+            if attempt.completion is not None and not attempt.checkpoints and len(attempt.completion) <= budget:
+                budget -= len(attempt.completion)
+                batch.append(attempt)
+                items.append(attempt.item(attempt.completion))
+                if len(batch) == self._completion_batch:
+                    break
+        if not batch:
+            self._completion_ready.clear()
+            await self._completion_ready.wait()
+            return
+        try:
+            # A draining worker soon gives up on an unreachable cluster.
+            results = await self._post_items("complete", "completions", items, min(self._sender.settings.timeout, 10))
+        except CampanileError as error:
+            if error.status not in REJECTED_BODY:
+                # A new leader renews the leases, so a result can outlast an outage.
+                if not error.retryable or self._control.drain_until is not None:
+                    self._drop_expired_completions()
+                raise
+            if len(batch) > 1:
+                self._completion_batch = len(batch) // 2
+                return
+            results = [{"status": error.status, "detail": str(error)}]
+        self._completion_batch = COMPLETION_BATCH
+        forbidden = None
+        for attempt, result in zip(batch, results, strict=True):
+            if result["status"] == 403:
+                forbidden = result
+            else:
+                self._on_completion(attempt, result["status"], result.get("detail"))
+        if forbidden:
+            # The permission may take effect in a moment.
+            self._drop_expired_completions()
+            raise CampanileError(f"run {forbidden['run']}: {forbidden.get('detail')}")
+
+    def _on_completion(self, attempt: Attempt, status: int, detail: str | None) -> None:
+        assert attempt.completion is not None
+        if status in REJECTED_BODY and attempt.completion.startswith(SUCCEED):
+            attempt.completion = failure_completion(f"the output was rejected: {detail}", "never")
+            return
+        if status != 200 and not attempt.completion.startswith((RELEASE, DECLINE)):
+            log.warning("the result of run %s was rejected: %s", attempt.run["run"], detail)
+        self._remove(attempt)
+
+    def _drop_expired_completions(self) -> None:
+        now = time.monotonic()
+        for attempt in list(self._attempts.values()):
+            if attempt.completion is not None and now >= attempt.expires_at:
+                log.warning("the result of run %s is dropped: no node accepted it in time", attempt.run["run"])
+                self._remove(attempt)
+
+
+def _seconds(text: str) -> float:
+    return sum(float(number) * _UNIT_SECONDS[unit] for number, unit in _DURATION_PART.findall(text))

@@ -1,0 +1,113 @@
+"""A client's endpoints, token, trusted CAs and headers, from its arguments or the environment."""
+
+import os
+import re
+import ssl
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TypeAlias, TypedDict
+
+import httpx
+
+from ._errors import CampanileError
+
+Endpoints: TypeAlias = str | Sequence[str] | None
+
+DEFAULT_ENDPOINTS = "http://127.0.0.1:7701,7702,7703"
+_ENDPOINT = re.compile(r"(https?://)?(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?/?")
+
+
+class ClientOptions(TypedDict, total=False):
+    """The options of `Client`, `AsyncClient` and `Worker`."""
+
+    namespace: str | None
+    token: str | Callable[[], str] | None
+    token_file: str | os.PathLike[str] | None
+    ca: str | os.PathLike[str] | ssl.SSLContext | None
+    reason: str | None
+    timeout: float
+
+
+class Settings:
+    def __init__(self, endpoints: Endpoints, options: ClientOptions) -> None:
+        if unknown := options.keys() - ClientOptions.__annotations__.keys():
+            raise TypeError(f"unknown option {min(unknown)!r}")
+        if endpoints is None:
+            endpoints = _variable("ENDPOINT") or DEFAULT_ENDPOINTS
+        self.endpoints = _parse_endpoints(endpoints)
+        self.preferred = 0
+        """The index of the endpoint that the next call tries first."""
+        self.namespace = options.get("namespace") or _variable("NAMESPACE") or "default"
+        self.token = Token(options)
+        self.tls = _tls_context(options.get("ca") or _variable("CA"), self.endpoints)
+        self.timeout = options.get("timeout", 30.0)
+        if not self.timeout > 0:
+            raise ValueError(f"timeout must be a positive number of seconds, got {self.timeout}")
+        self.headers = {"user-agent": "campanile-python"}
+        if reason := options.get("reason") or _variable("REASON"):
+            self.headers["campanile-reason"] = reason
+
+
+class Token:
+    """The bearer token. A function or a file is read before the first request, and again after a 401."""
+
+    def __init__(self, options: ClientOptions) -> None:
+        token, file = options.get("token"), options.get("token_file")
+        if token is not None and file is not None:
+            raise ValueError("give either token or token_file, not both")
+        self.source: Callable[[], str] | None = None
+        self.value = ""
+        if file is not None:
+            self.source = Path(file).absolute().read_text
+        elif callable(token):
+            self.source = token
+        else:
+            self.value = _checked_token(_variable("TOKEN") if token is None else token)
+
+    def read(self) -> None:
+        assert self.source is not None
+        try:
+            self.value = _checked_token(self.source())
+        except Exception as error:
+            raise CampanileError(f"cannot read the token: {error}") from error
+
+
+def _checked_token(token: str) -> str:
+    token = token.strip()
+    if not (token.isascii() and token.isprintable()):
+        raise ValueError("a token must be one line of ASCII text")
+    return token
+
+
+def _variable(name: str) -> str:
+    return os.environ.get(f"CAMPANILE_{name}", "")
+
+
+def _parse_endpoints(given: str | Sequence[str]) -> list[httpx.URL]:
+    """Parses a list such as `http://a:1,2,b:3`. A bare port is on the host before it."""
+    endpoints: list[httpx.URL] = []
+    items = given.split(",") if isinstance(given, str) else given
+    for item in filter(None, map(str.strip, items)):
+        if item.isdigit():
+            if not endpoints:
+                raise ValueError(f"the port {item} has no host before it")
+            item = str(endpoints[-1].copy_with(port=None)) + f":{item}"
+        match = _ENDPOINT.fullmatch(item)
+        if not match or not 1 <= int(match[3] or 1) <= 65535:
+            raise ValueError(f"the endpoint {item!r} is not host:port, http://host:port or https://host:port")
+        endpoints.append(httpx.URL(("" if match[1] else "http://") + item.removesuffix("/")))
+    if not endpoints:
+        raise ValueError("give at least one endpoint")
+    return endpoints
+
+
+def _tls_context(ca: str | os.PathLike[str] | ssl.SSLContext, endpoints: list[httpx.URL]) -> ssl.SSLContext:
+    if isinstance(ca, ssl.SSLContext):
+        return ca
+    if all(endpoint.scheme == "http" for endpoint in endpoints):
+        # Loading the system's CAs is slow. This context trusts none.
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        return ssl.create_default_context(cafile=ca or None)
+    except OSError as error:
+        raise ValueError(f"cannot read CA certificates from {ca}: {error}") from error

@@ -1,0 +1,66 @@
+"""The worker that tests/conformance drives. Arguments: ENDPOINTS QUEUE LEASE_SECONDS CONCURRENCY [TOKEN_FILE]"""
+
+import json
+import os
+import sys
+import time
+from typing import Any
+
+from campanile import Job, PermanentError, Worker
+
+POLL_SECONDS = 0.02
+
+
+def report(event: str, job: Job) -> None:
+    print(json.dumps({"event": event, "run": job.run_id, "attempt": job.attempt}), flush=True)
+
+
+async def act(job: Job) -> dict[str, Any]:
+    payload = job.payload
+    match payload["do"]:
+        case "echo":
+            return {"payload": payload, "task": job.task, "attempt": job.attempt, "traceparent": job.traceparent}
+        case "fail":
+            if job.attempt <= payload["times"]:
+                raise RuntimeError("asked to fail")
+        case "fatal":
+            raise PermanentError("asked to stop")
+        case "block":
+            # This blocks the event loop, which the heartbeats must survive.
+            while not os.path.exists(payload["file"]):
+                time.sleep(POLL_SECONDS)
+        case "wait":
+            job.set_progress(0.5)
+            try:
+                while not os.path.exists(payload["file"]):
+                    await job.wait_cancelled_async(POLL_SECONDS)
+                    job.raise_if_cancelled()
+            except BaseException:
+                report("cancelled", job)
+                raise
+        case "checkpoint":
+            if job.checkpoint is not None:
+                return {"resumed": job.checkpoint}
+            await job.save_checkpoint_async({"step": 1})
+            raise RuntimeError("asked to fail after a checkpoint")
+        case other:
+            raise PermanentError(f"unknown action {other!r}")
+    return {"attempt": job.attempt}
+
+
+def main(endpoints: str, queue: str, lease: str, concurrency: str, token_file: str | None = None) -> None:
+    worker = Worker(endpoints, queues=[queue], lease=float(lease), concurrency=int(concurrency), token_file=token_file)
+
+    @worker.default
+    async def handle(job: Job) -> dict[str, Any]:
+        report("start", job)
+        try:
+            return await act(job)
+        finally:
+            report("end", job)
+
+    worker.run()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,202 @@
+"""Calls, options, errors and failover of both clients."""
+
+import asyncio
+import json
+import os
+import pickle
+import socket
+import subprocess
+import sys
+from unittest import mock
+
+from campanile import ApiError, AsyncClient, CampanileError, Client, OutcomeUnknownError, UnreachableError
+from harness import HOST, Node, free_ports, run, unique, wait_for
+from nodes import BINARY
+from support import DROP, GUIDE_ENDPOINT, GUIDE_EXAMPLES, SDK, Case, problem
+
+
+class Calls(Case):
+    def test_the_generated_files_are_current(self):
+        document = json.dumps(self.node.get("/v1/openapi.json"))
+        subprocess.run([sys.executable, SDK / "generate.py", self.directory], input=document, text=True, check=True)
+        for name in ("types.py", "_operations.py"):
+            is_current = (self.directory / name).read_text() == (SDK / "src/campanile" / name).read_text()
+            self.assertTrue(is_current, f"{name} is out of date: run `sdk/python/run generate BINARY`")
+
+    def test_the_guides_example(self):
+        printed = self.output(self.spawn("-c", GUIDE_EXAMPLES[2].replace(GUIDE_ENDPOINT, self.endpoint)))
+        self.assertEqual(printed.splitlines(), ["pending", "report", "404 task_not_found"])
+        task = self.client.get_task("report")
+        self.assertEqual(task["schedules"][0]["time_zone"], "Europe/Berlin")
+        self.assertEqual((task["target"]["queue"]["name"], task["retry"]["max_attempts"]), ("reports", 5))
+
+    def test_a_task_that_was_read_can_be_written_back_with_changes(self):
+        self.client.put_task("a", queue="q", every="1h", priority=3)
+        self.assertEqual(self.client.put_task("a", self.client.get_task("a"))["change"], "unchanged")
+        self.client.put_task("a", self.client.get_task("a"), queue="other", if_match='"1"')
+        task = self.client.get_task("a")
+        self.assertEqual((task["target"]["queue"]["name"], task["priority"], task["version"]), ("other", 3, 2))
+
+    def test_names_and_parameters_are_escaped(self):
+        self.client.put_task("eu/billing:night", queue="q", labels={"team": "a&b ü", "tier": "1"})
+        self.client.put_task("other", queue="q", labels={"tier": "1"})
+        self.assertEqual(self.client.get_task("eu/billing:night")["name"], "eu/billing:night")
+        found = self.client.list_tasks(label=["team=a&b ü", "tier=1"], failing=False)["items"]
+        self.assertEqual([task["name"] for task in found], ["eu/billing:night"])
+        for name in ("", ".", "..", None):
+            with self.assertRaisesRegex(ValueError, "not a valid name"):
+                self.client.delete_task(name)
+
+    def test_batches_pages_events_and_empty_responses(self):
+        lines = self.client.create_batch({"name": f"n{n}", "target": {"queue": {"name": "q"}}} for n in range(5))
+        self.assertEqual([line["status"] for line in lines], [201] * 5)
+        names = [task["name"] for task in self.client.paginate(self.client.list_tasks, limit=2)]
+        self.assertEqual(names, [f"n{n}" for n in range(5)])
+        event = {"specversion": "1.0", "type": "a.b", "source": "/test", "id": "1"}
+        self.client.send_events(event)
+        self.assertTrue(self.client.send_events([event])["results"][0]["duplicate"])
+        self.assertEqual(self.client.list_events(from_=0, wait="1s")["items"][0]["id"], "1")
+        self.assertIsNone(self.client.delete_queue("q"))
+
+    def test_an_error_has_the_problems_fields_and_can_be_pickled(self):
+        with self.assertRaises(ApiError) as caught:
+            self.client.put_task("a", queue="q", cron="never")
+        error = pickle.loads(pickle.dumps(caught.exception))
+        self.assertEqual((error.code, error.retryable), ("invalid_schedule", False))
+        self.assertEqual(error.status, error.problem["status"])
+        self.assertIn(error.detail, str(error))
+
+    def test_invalid_arguments_are_rejected_before_any_request(self):
+        for endpoints in ("", [], "7701", "ftp://a:1", "http://a/path", "http://user@a:1", "a:0", "a:70000", "a b"):
+            with self.subTest(endpoints), self.assertRaises(ValueError):
+                Client(endpoints)
+        with self.assertRaisesRegex(TypeError, "tokn"):
+            Client(self.endpoint, tokn="x")
+        url, requests = self.proxy()
+        client = self.connect(url)
+        for call in (
+            lambda: client.put_task("a", queue="q", url=url),
+            lambda: client.put_task("a", queue="q", time_zone="UTC"),
+            lambda: client.trigger("a", float("nan")),
+            lambda: client.trigger("a", idempotency_key="two\nlines"),
+        ):
+            self.assertRaises(ValueError, call)
+        self.assertEqual(requests, [])
+
+    def test_defaults_come_from_the_environment(self):
+        variables = {
+            "CAMPANILE_ENDPOINT": self.endpoint,
+            "CAMPANILE_NAMESPACE": self.options["namespace"],
+            "CAMPANILE_TOKEN": self.node.token,
+            "CAMPANILE_REASON": "für später",
+        }
+        with mock.patch.dict(os.environ, variables), Client() as client:
+            client.put_task("a", queue="q")
+        self.assertEqual(self.client.list_versions("a")["items"][0]["reason"], "für später")
+
+    def test_the_async_client_works_on_one_event_loop_after_another(self):
+        client = AsyncClient(self.endpoint, **self.options)
+
+        async def submit():
+            async with client:
+                await client.put_task("a", queue="q")
+                await asyncio.gather(*(client.trigger("a", n) for n in range(3)))
+                with self.assertRaises(ApiError):
+                    await client.get_task("missing")
+                return [run["payload"] async for run in client.paginate(client.list_runs, "a", limit=2)]
+
+        self.assertCountEqual(asyncio.run(submit()), [0, 1, 2])
+        self.assertCountEqual(asyncio.run(submit()), [0, 1, 2] * 2)
+
+    def test_unknown_fields_and_enum_values_pass_through(self):
+        url, _ = self.proxy(lambda path, body, forward: (200, {**forward()[1], "state": "new", "extra": 1}))
+        self.client.put_task("a", queue="q")
+        task = self.connect(url).get_task("a")
+        self.assertEqual((task["name"], task["state"], task["extra"]), ("a", "new", 1))
+
+
+class Credentials(Case):
+    def test_a_token_is_read_again_only_after_a_401(self):
+        name = f"t{unique()}"
+        created = self.client.create_token({"name": name, "grants": [{"role": "admin"}]})
+        source = mock.Mock(side_effect=[created["token"], self.node.token])
+        client = self.connect(self.endpoint, token=source)
+        client.list_tasks()
+        client.list_tasks()
+        self.assertEqual(source.call_count, 1)
+        self.client.revoke_token(name)
+        self.assertEqual(client.put_task("a", queue="q")["change"], "created")
+        self.assertEqual(source.call_count, 2)
+
+    def test_a_token_file_may_appear_and_change_later(self):
+        file = self.directory / "token"
+        client = self.connect(self.endpoint, token=None, token_file=file)
+        self.assertRaisesRegex(CampanileError, "cannot read the token", client.list_tasks)
+        file.write_text("cmp_wrong\n")
+        self.assertRaisesRegex(ApiError, "unauthenticated", client.list_tasks)
+        file.write_text(f"{self.node.token}\n")
+        self.assertEqual(client.list_tasks()["items"], [])
+
+    def test_a_private_ca(self):
+        ports, keys = free_ports(2), self.directory / "keys"
+        result = run(BINARY, ["init", str(keys), "--cluster", f"1={HOST}:{ports[1]}"])
+        self.assertEqual(result.returncode, 0, result.stderr)
+        arguments = ["--config", str(keys / "node-1/campanile.toml"), "--data", "data"]
+        node = Node(self.directory, arguments, ports, "", self.directory / "node.log")
+        self.addCleanup(node.kill)
+        node.start(BINARY)
+        url, token_file = f"https://{HOST}:{node.port}", keys / "admin.token"
+        client = self.enterContext(Client(url, ca=keys / "ca.pem", token_file=token_file))
+
+        def is_serving():
+            try:
+                return client.list_tasks()["items"] == []
+            except CampanileError as error:
+                self.assertIsNone(node.process.poll(), node.log.read_text())
+                self.assertNotIn("CERTIFICATE", str(error))
+
+        wait_for("the node", is_serving)
+        with Client(url, token_file=token_file) as untrusting:
+            self.assertRaisesRegex(UnreachableError, "CERTIFICATE_VERIFY_FAILED", untrusting.list_tasks)
+
+
+class Failover(Case):
+    def closed_port(self):
+        """Returns a port that this test owns, and that refuses connections."""
+        holder = self.enterContext(socket.socket())
+        holder.bind((HOST, 0))
+        return holder.getsockname()[1]
+
+    def test_a_write_moves_on_from_nodes_that_did_nothing(self):
+        url, requests = self.proxy(lambda *_: problem(503, "no_leader"))
+        client = self.connect(f"{url},{self.closed_port()},{self.node.port}")
+        client.create_task({"target": {"queue": {"name": "q"}}})
+        self.assertEqual(len(client.list_tasks()["items"]), 1)
+        self.assertEqual(len(requests), 1, "the next call starts at the node that responded")
+
+    def test_an_unreachable_cluster(self):
+        client = self.connect(f"{HOST}:{self.closed_port()}", timeout=0.5)
+        with self.assertRaises(UnreachableError) as caught:
+            client.trigger_task("a")
+        self.assertTrue(caught.exception.retryable)
+
+    def test_a_busy_cluster_is_tried_again(self):
+        replies = [problem(429, "overloaded"), problem(503, "catching_up")]
+        url, requests = self.proxy(lambda path, body, forward: replies.pop() if replies else forward())
+        self.connect(url).create_task({"target": {"queue": {"name": "q"}}})
+        self.assertEqual(len(requests), 3)
+
+    def test_a_write_whose_response_is_lost_is_repeated_only_if_that_changes_nothing(self):
+        self.client.put_task("a", queue="q")
+        for reply in (DROP, (502, "bad gateway"), problem(503, "outcome_unknown")):
+            url, _ = self.proxy(lambda path, body, forward, reply=reply: forward() and reply)
+            before = len(self.client.list_runs("a")["items"])
+            with self.assertRaises(OutcomeUnknownError):
+                self.connect([url, self.endpoint]).trigger_task("a")
+            self.connect([url, self.endpoint]).trigger("a")
+            self.assertEqual(len(self.client.list_runs("a")["items"]), before + 2)
+        self.assertEqual(self.connect([url, self.endpoint]).put_task("b", queue="q")["change"], "unchanged")
+        with self.assertRaises(OutcomeUnknownError):
+            self.connect([url, self.endpoint]).put_task("c", queue="q", if_none_match="*")
+        with self.assertRaises(OutcomeUnknownError):
+            self.connect([url, self.endpoint]).delete_task("b")

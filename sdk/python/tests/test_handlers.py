@@ -1,0 +1,225 @@
+"""What handlers receive, and what their outcomes do to a run."""
+
+import asyncio
+import functools
+import json
+import threading
+
+from campanile import AsyncClient, PermanentError, Release, RetryLater, Worker, trace_context
+from harness import DEADLINE_SECONDS, wait_for
+from support import GUIDE_EXAMPLES, SDK, Case, wait
+
+TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
+
+
+def nested(levels):
+    return json.loads("[" * levels + "]" * levels)
+
+
+class Handlers(Case):
+    def serve(self, handler, **options):
+        worker = self.worker(**options)
+        worker.default(handler)
+        self.start(worker)
+
+    def test_handlers_are_chosen_by_name_and_may_be_plain_async_or_wrapped(self):
+        worker = self.worker(concurrency=4)
+
+        @worker.task("async")
+        async def on_loop(job):
+            await asyncio.sleep(0)
+            return "async"
+
+        worker.task("plain")(lambda job: [job.payload, job.task, job.step, job.queue, job.run_id, job.attempt])
+        worker.task("wrapped")(functools.wraps(on_loop)(lambda job: on_loop(job)))
+        self.start(worker)
+        run = self.submit("plain", {"ü": 1})
+        self.assertEqual(self.ended(run)["output"], [{"ü": 1}, "plain", None, "q", run, 1])
+        self.assertEqual(self.ended(self.submit("async"))["output"], "async")
+        self.assertEqual(self.ended(self.submit("wrapped"))["output"], "async")
+        error = self.ended(self.submit("other"), "failed")["attempts"][0]["error"]
+        self.assertIn("no handler for the task 'other'", error)
+
+    def test_steps_and_their_undos_have_their_own_handlers(self):
+        worker, calls = self.worker(), []
+        for name in ("order", "reserve", "notify", "mail"):
+            worker.task(name)(lambda job, name=name: calls.append((name, job.step)))
+        worker.undo("reserve")(lambda job: calls.append(("undo", job.step)))
+
+        @worker.task("charge")
+        def charge(job):
+            raise PermanentError("declined")
+
+        self.start(worker)
+        queue = {"queue": {"name": "q"}}
+        steps = {
+            "reserve": {"target": queue, "undo": {"target": queue}},
+            "notify": {"needs": ["reserve"], "task": "mail"},
+            "pack": {"needs": ["notify"], "target": queue},
+            "charge": {"needs": ["pack"], "target": queue},
+        }
+        self.client.put_task("mail", queue="q")
+        self.client.put_task("order", target={"workflow": {"steps": steps}})
+        self.ended(self.client.trigger("order")["run"], "failed")
+        self.assertEqual(calls, [("reserve", "reserve"), ("mail", "notify"), ("order", "pack"), ("undo", "reserve")])
+
+    def test_exceptions_fail_the_attempt(self):
+        errors = {
+            "ordinary": (KeyError("x"), 3, "KeyError: 'x'"),
+            "permanent": (PermanentError("no such customer"), 1, "no such customer"),
+            "exit": (SystemExit(3), 3, "SystemExit: 3"),
+            "long": (PermanentError("start \udcff" + "🔥" * 100_000 + " end"), 1, "^start .* … .* end$"),
+        }
+
+        def fail(job):
+            raise errors[job.task][0]
+
+        async def fail_async(job):
+            fail(job)
+
+        for queue, handler in (("plain", fail), ("async", fail_async)):
+            self.serve(handler, queues=[queue])
+            for task, (_, attempts, message) in errors.items():
+                with self.subTest(queue=queue, task=task), self.assertLogs("campanile") as logs:
+                    run = self.ended(self.submit(task, queue=queue), "failed")
+                    self.assertEqual(run["attempt"], attempts)
+                    self.assertRegex(run["attempts"][0]["error"], message)
+                    self.assertIn("Traceback", "".join(logs.output))
+
+    def test_retry_later_counts_an_attempt_and_release_does_not(self):
+        errors = {"later": [RetryLater("busy", delay=3600)], "release": [Release(3600)]}
+
+        def handle(job):
+            if errors[job.task]:
+                raise errors[job.task].pop()
+            return job.attempt
+
+        self.serve(handle)
+        for task, attempt in (("later", 2), ("release", 1)):
+            run = self.submit(task)
+            wait_for("the delay", lambda run=run: self.client.why(run)["why"] == "retrying")
+            self.client.retry_run_now(run)
+            self.assertEqual(self.ended(run)["output"], attempt)
+
+    def test_an_invalid_output_fails_only_its_own_run_and_is_not_retried(self):
+        outputs = {
+            "set": ({1}, "the output is not JSON"),
+            "nan": (float("nan"), "the output is not JSON"),
+            "surrogate": ("\udcff", "the output is not JSON"),
+            "large": ("x" * 65535, "65537 bytes as JSON, the limit is 65536"),
+            "deep": (nested(125), "deeper than 124 levels"),
+            "duplicate": ({1: 1, "1": 2}, "the output was rejected"),
+            "largest": ("x" * 65534, None),
+            "deepest": ([nested(123), []], None),
+        }
+        runs = {task: self.submit(task) for task in outputs}
+        self.serve(lambda job: outputs[job.task][0], concurrency=8)
+        for task, (output, message) in outputs.items():
+            with self.subTest(task):
+                run = self.ended(runs[task], "failed" if message else "succeeded")
+                self.assertEqual(run["attempt"], 1)
+                if message:
+                    self.assertIn(message, run["attempts"][0]["error"])
+                else:
+                    self.assertEqual(run["output"], output)
+
+    def test_checkpoints_and_outputs_that_together_exceed_a_request(self):
+        count = 20
+        barrier = threading.Barrier(count, timeout=DEADLINE_SECONDS)
+
+        def handle(job):
+            if job.checkpoint is None:
+                barrier.wait()
+                job.save_checkpoint([job.payload, "x" * 65000])
+                raise Release
+            barrier.wait()
+            return job.checkpoint
+
+        runs = [self.submit(payload=n) for n in range(count)]
+        self.serve(handle, concurrency=count)
+        for n, run in enumerate(runs):
+            self.assertEqual(self.ended(run)["output"], [n, "x" * 65000])
+
+    def test_invalid_checkpoints_and_progress_raise_in_the_handler(self):
+        def handle(job):
+            for value in (None, {1}, "x" * 70_000, {1: 1, "1": 2}):
+                self.assertRaisesRegex(ValueError, "the checkpoint", job.save_checkpoint, value)
+            for fraction in (-0.1, 50, float("nan")):
+                self.assertRaisesRegex(ValueError, "from 0 to 1", job.set_progress, fraction)
+
+        self.serve(handle)
+        self.ended(self.submit())
+
+    def test_the_guides_export_resumes_from_its_checkpoint(self):
+        worker, pages, proceed = self.worker(lease=6), [], self.gate()
+
+        async def export_page(page):
+            pages.append(page)
+            if pages == [0, 1, 2]:
+                await asyncio.to_thread(wait, proceed)
+                raise OSError("the disk is full")
+
+        exec(GUIDE_EXAMPLES[1], {"worker": worker, "export_page": export_page})
+        self.start(worker)
+        run = self.submit("export", {"pages": 4})
+        wait_for("the progress", lambda: self.client.get_run(run).get("progress") == 0.5)
+        proceed.set()
+        self.assertEqual(self.ended(run)["output"], {"pages": 4})
+        self.assertEqual(pages, [0, 1, 2, 2, 3])
+
+    def test_the_trace_context_passes_through_handlers(self):
+        worker, traces = self.worker(), []
+        worker.task("first")(lambda job: self.client.trigger("second"))
+
+        @worker.task("second")
+        async def second(job):
+            async with AsyncClient(self.endpoint, **self.options) as client:
+                await client.trigger("third")
+
+        worker.task("third")(lambda job: traces.append((job.traceparent, job.tracestate)))
+        for task in ("first", "second", "third"):
+            self.client.put_task(task, queue="q")
+        self.start(worker)
+        with trace_context(f"00-{TRACE_ID}-00f067aa0ba902b7-01", "vendor=1"):
+            self.client.trigger("first")
+        wait_for("the third run", lambda: traces)
+        self.assertEqual((traces[0][0].split("-")[1], traces[0][1]), (TRACE_ID, "vendor=1"))
+        self.ended(self.client.trigger("third")["run"])
+        self.assertEqual(traces[1], (None, None))
+
+    def test_the_worker_holds_no_more_runs_than_its_concurrency(self):
+        started = []
+        self.serve(lambda job: started.append(job) or wait(proceed), concurrency=3)
+        proceed = self.gate()
+        runs = [self.submit() for _ in range(5)]
+        wait_for("three handlers", lambda: len(started) == 3)
+        started[0].save_checkpoint("a round trip, during which the worker could claim")
+        queue = self.client.get_queue("q")
+        self.assertEqual((queue["leased"], queue["waiting"]), (3, 2))
+        proceed.set()
+        self.assertEqual([self.ended(run)["attempt"] for run in runs], [1] * 5)
+
+    def test_labels_and_the_name_reach_the_cluster(self):
+        self.serve(lambda job: None, name="painter", labels={"gpu": "yes"})
+        self.client.put_task("render", target={"queue": {"name": "q", "labels": {"gpu": "yes"}}})
+        self.ended(self.client.trigger("render")["run"])
+        self.assertEqual([worker["name"] for worker in self.client.list_workers()["items"]], ["painter"])
+
+    def test_invalid_options_and_registrations(self):
+        for options in (
+            *({"queues": queues} for queues in ("mail", [], ["a b"], [str(n) for n in range(17)])),
+            *({"lease": 0.5}, {"lease": 61}, {"concurrency": 0}, {"concurrency": 1001}),
+            *({"drain_timeout": -1}, {"name": ""}),
+        ):
+            with self.subTest(options), self.assertRaises(ValueError):
+                Worker(self.endpoint, **{"queues": ["q"], **options})
+        worker = self.worker()
+        self.assertRaisesRegex(RuntimeError, "no handler", worker.run)
+        self.assertRaisesRegex(TypeError, "needs a name", worker.task, print)
+        worker.task("a")(print)
+        self.assertRaisesRegex(ValueError, "twice", worker.task("a"), print)
+
+    def test_the_benchmark_completes_its_jobs(self):
+        self.assertRegex(
+            self.output(self.spawn(SDK / "bench.py", self.endpoint, "--jobs", "300")), r"^\d+ empty jobs/s"
+        )

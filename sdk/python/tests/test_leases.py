@@ -1,0 +1,226 @@
+"""Heartbeats, cancellation, drains and network faults, as a worker in this process sees them."""
+
+import asyncio
+import threading
+
+from harness import wait_for
+from support import DROP, Case, problem, wait
+
+LEASE = 3
+
+
+def count(requests, call):
+    return sum(path.endswith(call) for path, _ in requests)
+
+
+class Leases(Case):
+    def serve(self, handler, endpoints=None, **options):
+        worker = self.worker(endpoints, **{"lease": LEASE, **options})
+        worker.default(handler)
+        return worker, self.start(worker)
+
+    def outlast_a_lease(self, requests):
+        """Waits for more heartbeats than one lease has."""
+        target = count(requests, "heartbeats") + 5
+        wait_for("heartbeats", lambda: count(requests, "heartbeats") >= target)
+
+    def test_a_blocked_event_loop_keeps_its_lease_through_a_drain_and_past_its_deadline(self):
+        url, requests = self.proxy()
+        started = threading.Event()
+
+        async def block(job):
+            started.set()
+            wait(proceed)
+            return "done"
+
+        worker, thread = self.serve(block, url, concurrency=2)
+        proceed, run = self.gate(), self.submit()
+        wait(started)
+        worker.drain(0)
+        self.outlast_a_lease(requests)
+        self.assertEqual((self.client.get_run(run)["state"], count(requests, "completions")), ("running", 0))
+        proceed.set()
+        self.join(thread)
+        run = self.ended(run)
+        self.assertEqual((run["output"], run["attempt"]), ("done", 1))
+
+    def test_runs_whose_handlers_stop_at_the_drains_deadline_are_released(self):
+        started = []
+        worker = self.worker(concurrency=2)
+
+        @worker.task("plain")
+        def returns_early(job):
+            started.append(job)
+            job.wait_cancelled()
+
+        @worker.task("async")
+        async def never_looks(job):
+            started.append(job)
+            await asyncio.Event().wait()
+
+        thread = self.start(worker)
+        runs = [self.submit("plain"), self.submit("async")]
+        wait_for("both handlers", lambda: len(started) == 2)
+        worker.drain(0.1)
+        self.join(thread)
+        self.serve(lambda job: job.attempt)
+        self.assertEqual([self.ended(run)["output"] for run in runs], [1, 1])
+
+    def test_an_operator_can_drain_the_worker(self):
+        _, thread = self.serve(lambda job: None, name="w")
+        self.ended(self.submit())
+        self.client.drain_worker("w")
+        self.join(thread)
+
+    def test_cancelling_run_async_waits_for_the_handler_and_releases_its_run(self):
+        worker, events = self.worker(), []
+
+        async def main():
+            started = asyncio.Event()
+
+            @worker.default
+            async def handle(job):
+                started.set()
+                await job.wait_cancelled_async()
+                events.append(self.client.get_run(job.run_id)["state"])
+
+            working = asyncio.create_task(worker.run_async())
+            await started.wait()
+            working.cancel()
+            with self.assertRaises(asyncio.CancelledError):
+                await working
+
+        run = self.submit()
+        asyncio.run(main())
+        self.assertEqual([*events, self.client.get_run(run)["state"]], ["running", "pending"])
+
+    def test_the_worker_stops_when_its_event_loop_does(self):
+        worker, jobs = self.worker(), []
+        loop = asyncio.new_event_loop()
+        self.addCleanup(loop.close)
+
+        @worker.default
+        def handle(job):
+            jobs.append(job)
+            loop.call_soon_threadsafe(loop.stop)
+            job.wait_cancelled()
+
+        self.submit()
+        working = loop.create_task(worker.run_async())
+        loop.run_forever()
+        wait_for("the cancellation", lambda: jobs[0].cancelled)
+        loop.run_until_complete(working)
+
+    def test_a_cancellation_interrupts_an_async_handler(self):
+        started, interrupted = threading.Event(), threading.Event()
+
+        async def handle(job):
+            started.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                interrupted.set()
+
+        self.serve(handle, concurrency=2, lease=60)
+        run = self.submit()
+        wait(started)
+        self.client.cancel_run(run)
+        wait(interrupted)
+        self.ended(run, "cancelled")
+
+    def test_a_handler_can_finish_in_the_grace_period(self):
+        started = threading.Event()
+        self.serve(lambda job: started.set() or job.wait_cancelled())
+        run = self.submit()
+        wait(started)
+        self.client.cancel_run(run, grace="1m")
+        self.assertIs(self.ended(run)["output"], True)
+
+    def test_a_handler_is_cancelled_when_no_heartbeat_succeeds_and_its_half_done_work_is_no_success(self):
+        is_cut = threading.Event()
+        url, requests = self.proxy(lambda path, body, forward: DROP if is_cut.is_set() else forward())
+
+        def handle(job):
+            if job.attempt == 1:
+                is_cut.set()
+                job.wait_cancelled()
+                is_cut.clear()
+            return job.attempt
+
+        self.serve(handle, url)
+        self.assertEqual(self.ended(self.submit())["output"], 2)
+        self.assertEqual(count(requests, "completions"), 1)
+
+    def test_lost_responses_neither_repeat_nor_lose_a_run(self):
+        to_lose, events = {"claims", "heartbeats", "completions"}, []
+
+        def rule(path, body, forward):
+            reply, call = forward(), path.rpartition("/")[2]
+            if reply[1].get("runs"):
+                events.append(call)
+                if call in to_lose:
+                    to_lose.remove(call)
+                    return DROP
+            return reply
+
+        url, requests = self.proxy(rule)
+        run = self.submit()
+        worker, thread = self.serve(lambda job: events.append("handler"), url, lease=60)
+        run = self.ended(run)
+        worker.drain()
+        self.join(thread)
+        self.assertEqual(events, [*["claims"] * 2, *["heartbeats"] * 2, "handler", *["completions"] * 2])
+        self.assertEqual(requests[0][1]["claim_id"], requests[1][1]["claim_id"])
+        self.assertEqual((run["attempt"], run.get("returns", 0)), (1, 0))
+
+    def test_heartbeats_leave_a_node_that_stops_responding(self):
+        hangs, resume, jobs = threading.Event(), self.gate(), []
+        first, _ = self.proxy(lambda path, body, forward: (resume.wait() and DROP) if hangs.is_set() else forward())
+        second, requests = self.proxy()
+
+        def handle(job):
+            jobs.append(job)
+            hangs.set()
+            self.outlast_a_lease(requests)
+            return job.cancelled
+
+        self.serve(handle, [first, second], lease=6)
+        self.assertEqual((self.ended(self.submit())["output"], len(jobs)), (False, 1))
+
+    def test_a_run_that_arrives_as_the_drain_starts_is_declined(self):
+        def rule(path, body, forward):
+            if path.endswith("heartbeats"):
+                worker.drain()
+            return forward()
+
+        url, _ = self.proxy(rule)
+        worker, thread = self.serve(lambda job: "first", url)
+        run = self.submit(delivery="at_most_once", retry={"max_attempts": 1})
+        self.join(thread)
+        self.serve(lambda job: "second")
+        self.assertEqual(self.ended(run)["output"], "second")
+
+    def test_a_drain_ends_although_no_node_takes_the_result(self):
+        is_cut = threading.Event()
+        url, _ = self.proxy(lambda path, body, forward: problem(503, "no_leader") if is_cut.is_set() else forward())
+        worker, thread = self.serve(lambda job: is_cut.set() or worker.drain(), url, timeout=1)
+        with self.assertLogs("campanile") as logs:
+            self.submit()
+            self.join(thread)
+        self.assertIn("no node accepted it in time", "".join(logs.output))
+
+    def test_a_proxys_body_limit_fails_only_the_run_that_exceeds_it(self):
+        url, _ = self.proxy(lambda path, body, forward: (413, "too large") if len(str(body)) > 5000 else forward())
+        runs = [self.submit(payload=size) for size in (3000, 6000, 3000)]
+        self.serve(lambda job: "x" * job.payload, url, concurrency=3, lease=30)
+        self.assertEqual([len(self.ended(run)["output"]) for run in runs[::2]], [3000, 3000])
+        self.assertIn("the output was rejected", self.ended(runs[1], "failed")["attempts"][0]["error"])
+
+    def test_the_worker_waits_for_its_queues(self):
+        url, requests = self.proxy()
+        with self.assertLogs("campanile") as logs:
+            self.serve(lambda job: job.queue, url, queues=["a", "b"])
+            wait_for("three claims", lambda: count(requests, "claims") >= 3)
+        self.assertEqual(sum("queue_not_found" in line for line in logs.output), 1)
+        for queue in ("a", "b"):
+            self.assertEqual(self.ended(self.submit(queue=queue))["output"], queue)
