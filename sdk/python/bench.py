@@ -5,9 +5,8 @@ import itertools
 import time
 import uuid
 
-from campanile.types import TaskSpecSentBack
-
 from campanile import Client, Job, Worker
+from campanile.types import TaskSpecSentBack
 
 BATCH = 2000
 

@@ -72,6 +72,8 @@ class Calls(Case):
                 Client(endpoints)
         with self.assertRaisesRegex(TypeError, "tokn"):
             Client(self.endpoint, tokn="x")
+        with self.assertRaisesRegex(TypeError, "plain function"):
+            AsyncClient(self.endpoint, token=asyncio.sleep)
         url, requests = self.proxy()
         client = self.connect(url)
         for call in (

@@ -44,6 +44,13 @@ def handle(job):
 worker.run()
 """
 
+SIGNALLED_HANDLER = """
+import signal, threading, campanile
+worker = campanile.Worker(queues=["q"])
+worker.default(lambda job: signal.pthread_kill(threading.get_ident(), signal.SIGTERM))
+worker.run()
+"""
+
 PREFORK = """
 import os, campanile
 client, worker = campanile.Client(), campanile.Worker(queues=["q"])
@@ -80,6 +87,11 @@ class Processes(Case):
         self.output(process)
         self.assertEqual(self.ended(run)["output"], 1)
         self.assertEqual(self.client.get_run(waiting)["state"], "pending")
+
+    def test_sigterm_drains_whichever_thread_receives_it(self):
+        run = self.submit()
+        self.output(self.spawn("-c", SIGNALLED_HANDLER))
+        self.ended(run)
 
     def test_a_second_sigint_stops_the_process_although_a_handler_blocks(self):
         run, process = self.start_blocked_run()

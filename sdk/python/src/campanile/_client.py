@@ -131,7 +131,8 @@ def _definition(body: Mapping[str, Any] | None, options: Mapping[str, Any]) -> A
         fields["target"] = {"queue": {"name": fields.pop("queue")}}
     if "url" in fields:
         fields["target"] = {"http": {"url": fields.pop("url")}}
-    schedules = [{kind: fields.pop(kind)} for kind in ("cron", "every", "at", "delay") if kind in fields]
+    kinds = [kind for kind in ("cron", "every", "at", "delay") if kind in fields]
+    schedules: list[dict[str, str]] = [{kind: fields.pop(kind)} for kind in kinds]
     if "time_zone" in fields:
         if "cron" not in options:
             raise ValueError("time_zone needs cron")

@@ -1,5 +1,6 @@
 """A client's endpoints, token, trusted CAs and headers, from its arguments or the environment."""
 
+import inspect
 import os
 import re
 import ssl
@@ -59,6 +60,8 @@ class Token:
         self.value = ""
         if file is not None:
             self.source = Path(file).absolute().read_text
+        elif inspect.iscoroutinefunction(token):
+            raise TypeError("token must be a string or a plain function, not an async function")
         elif callable(token):
             self.source = token
         else:

@@ -18,7 +18,7 @@ from typing_extensions import Unpack
 from ._call import duration
 from ._executor import Handler
 from ._job import Job
-from ._protocol import Control, Protocol
+from ._protocol import IDLE_TICK, Control, Protocol
 from ._sender import AsyncSender
 from ._settings import ClientOptions, Endpoints, Settings
 from ._signals import handling_signals
@@ -114,7 +114,10 @@ class Worker:
         try:
             finished = asyncio.wrap_future(self._start_heartbeat_thread(control))
             try:
-                await asyncio.shield(finished)
+                # Python handles a signal that reached another thread only when the main thread next wakes.
+                while not finished.done():
+                    await asyncio.wait([finished], timeout=IDLE_TICK)
+                finished.result()
             except asyncio.CancelledError:
                 # The leases must last as long as the handlers. A second cancellation ends them.
                 self.drain(0)

@@ -1,0 +1,2820 @@
+"""The API's requests and responses, as dictionaries. A newer node may add fields and enum values.
+
+Generated from the OpenAPI document by `sdk/python/run generate`. Do not edit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Literal, TypeAlias
+
+from typing_extensions import NotRequired, TypedDict
+
+
+class AddNode(TypedDict):
+    """The body of `POST /v1/cluster/nodes`."""
+
+    id: NodeId
+    peer: str
+    """The `host:port` of the node's peer listener."""
+    votes: NotRequired[bool]
+    """Whether the node votes. A non-voting node has all the data and delivers runs, but writes do not wait for
+    it."""
+
+
+class AlertConditionAnomaly(TypedDict):
+    """A task's latest successful run was far slower or faster than those before it."""
+
+    anomaly: Anomaly
+    """A task's latest successful run was far slower or faster than those before it."""
+
+
+class AlertConditionConsecutiveFailures(TypedDict):
+    """This many runs of a task have failed since its last success."""
+
+    consecutive_failures: int
+    """This many runs of a task have failed since its last success."""
+
+
+class AlertConditionFailureRate(TypedDict):
+    """A share of a task's latest runs has failed."""
+
+    failure_rate: FailureRate
+    """A share of a task's latest runs has failed."""
+
+
+class AlertConditionLateness(TypedDict):
+    """A task's latest occurrence fired more than this long after it was due."""
+
+    lateness: Millis
+    """A task's latest occurrence fired more than this long after it was due."""
+
+
+class AlertConditionMissed(TypedDict):
+    """`true`: an occurrence was missed, and no later one has fired on time."""
+
+    missed: bool
+    """`true`: an occurrence was missed, and no later one has fired on time."""
+
+
+class AlertConditionNoSuccessFor(TypedDict):
+    """An active task has had no successful run for this long."""
+
+    no_success_for: Millis
+    """An active task has had no successful run for this long."""
+
+
+class AlertConditionNodeDown(TypedDict):
+    """A node has been down for this long."""
+
+    node_down: Millis
+    """A node has been down for this long."""
+
+
+class AlertConditionNotFinishedWithin(TypedDict):
+    """A run has not finished this long after it was due."""
+
+    not_finished_within: Millis
+    """A run has not finished this long after it was due."""
+
+
+class AlertConditionNotStartedWithin(TypedDict):
+    """A run has not started this long after it was due."""
+
+    not_started_within: Millis
+    """A run has not started this long after it was due."""
+
+
+class AlertConditionQueueAge(TypedDict):
+    """A run has waited in a queue for this long."""
+
+    queue_age: Millis
+    """A run has waited in a queue for this long."""
+
+
+class AlertReceiver(TypedDict):
+    """Where a rule's notifications are posted."""
+
+    format: NotRequired[AlertFormat]
+    headers: NotRequired[Mapping[str, str | AlertReceiverHeadersValue]]
+    """Credentials must be references to secrets, as in `Bearer {{ secrets.NAME }}`."""
+    url: str
+    """Its path and its query may contain `{{ secrets.NAME }}`."""
+
+
+class AlertReceiverHeadersValue(TypedDict):
+    secret: str
+
+
+class AlertRuleView(TypedDict):
+    """A rule and its state."""
+
+    labels: NotRequired[BTreeMap]
+    match: NotRequired[AlertSelector]
+    notify: NotRequired[AlertReceiver | None]
+    when: AlertCondition
+    alerts: list[AlertView]
+    """The alerts that are firing. A list of rules has only the first few of each."""
+    error: NotRequired[str | None]
+    """Why the oldest of them could not be sent."""
+    firing: int
+    """The number of alerts that are firing."""
+    name: str
+    silenced_until: NotRequired[Timestamp | None]
+    unsent: NotRequired[int]
+    """The number of notifications that are still to be sent."""
+
+
+class AlertSelector(TypedDict):
+    """Limits a rule to some tasks or to one queue. Without it, the rule watches all of the namespace."""
+
+    labels: NotRequired[BTreeMap]
+    """A task must have all of these labels."""
+    queue: NotRequired[str | None]
+    """The queue for `queue_age`. For other conditions, the queue of a task's target."""
+    task: NotRequired[str | None]
+    """The name of a task."""
+
+
+class AlertSpec(TypedDict):
+    """A rule. It has one alert for each task, queue or node that meets its condition."""
+
+    labels: NotRequired[BTreeMap]
+    match: NotRequired[AlertSelector]
+    notify: NotRequired[AlertReceiver | None]
+    when: AlertCondition
+
+
+class AlertSpecSentBack(TypedDict):
+    """A rule. It has one alert for each task, queue or node that meets its condition."""
+
+    labels: NotRequired[BTreeMap]
+    match: NotRequired[AlertSelector]
+    notify: NotRequired[AlertReceiver | None]
+    when: AlertCondition
+    name: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    firing: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    alerts: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    silenced_until: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    unsent: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    error: NotRequired[Any]
+    """Read-only: ignored in requests"""
+
+
+class AlertView(TypedDict):
+    """An alert about a task, a queue or a node."""
+
+    node: NotRequired[NodeId | None]
+    queue: NotRequired[str | None]
+    since: Timestamp
+    summary: str
+    """Why the alert fired."""
+    task: NotRequired[str | None]
+
+
+class Anomaly(TypedDict):
+    deviations: NotRequired[Ratio]
+    runs: NotRequired[int]
+    """The most earlier runs to compare with. Default: 30."""
+
+
+class AttemptRecord(TypedDict):
+    """The result of one attempt."""
+
+    ended_at: Timestamp
+    error: NotRequired[str]
+    """What went wrong, at most `crate::base::limits::ERROR_BYTES`; empty on success."""
+    node: NodeId
+    """The node that made the attempt; 0 if a worker did."""
+    number: int
+    result: AttemptResult
+    status: NotRequired[int | None]
+    """The target's own status code, such as the HTTP status, if it responded."""
+    token: Token
+
+
+class AuditPage(TypedDict):
+    """A page of the audit log."""
+
+    items: list[AuditView]
+    next_page_token: NotRequired[str | None]
+    note: NotRequired[str | None]
+    """Why new actions are not being recorded, if they are not."""
+
+
+AuditView = TypedDict(
+    "AuditView",
+    {
+        "at": "Timestamp",
+        "by": "str",
+        "count": "NotRequired[int]",
+        "did": "str",
+        "from": "NotRequired[str | None]",
+        "namespace": "NotRequired[str | None]",
+        "reason": "NotRequired[str | None]",
+        "refused": "NotRequired[str | None]",
+        "request": "NotRequired[str | None]",
+        "to": "NotRequired[str]",
+        "version": "NotRequired[int | None]",
+    },
+)
+"""An action that a caller performed or was denied."""
+
+
+class BackfillPreview(TypedDict):
+    """What a backfill would run."""
+
+    already_fired: int
+    """How many occurrences are left out because they have fired."""
+    items: list[Timestamp]
+    """The occurrences that would run, oldest first."""
+    unknown: int
+    """How many occurrences are left out because they may have fired: retention has compacted that part of the
+    ledger."""
+
+
+BackfillRequest = TypedDict(
+    "BackfillRequest",
+    {
+        "again": "NotRequired[bool]",
+        "from": "Timestamp",
+        "rate": "NotRequired[Rate | None]",
+        "to": "NotRequired[Timestamp | None]",
+    },
+)
+"""A request to run a task's occurrences from `from` to `to`, both included."""
+
+BackfillView = TypedDict(
+    "BackfillView",
+    {
+        "by": "NotRequired[str | None]",
+        "created_at": "Timestamp",
+        "deduplicated": "int",
+        "ended_at": "NotRequired[Timestamp | None]",
+        "from": "Timestamp",
+        "id": "int",
+        "left_out": "int",
+        "rate": "Rate",
+        "reason": "NotRequired[str | None]",
+        "started": "int",
+        "state": "BackfillState",
+        "to": "Timestamp",
+        "total": "int",
+    },
+)
+"""A backfill and its progress."""
+
+
+class BackupTarget(TypedDict):
+    """Where a node writes a backup. Writing such a task requires the `cluster` permission."""
+
+    keep: NotRequired[int]
+    """After a backup, all but this many of the backups there are deleted. Default: 7."""
+    labels: NotRequired[BTreeMap]
+    """Only nodes that have all of these labels write it."""
+    to: str
+    """An absolute path on the node, or `s3://BUCKET/PREFIX`."""
+
+
+class BatchLineError(TypedDict):
+    error: Problem
+    line: int
+    status: int
+
+
+class BatchLineTask(TypedDict):
+    line: int
+    status: int
+    task: TaskWritten
+
+
+class BeatRequest(TypedDict):
+    """The body of `POST …/beats`: one heartbeat for all runs that the worker holds."""
+
+    runs: list[BeatRun]
+    worker: str
+
+
+class BeatRun(TypedDict):
+    checkpoint: NotRequired[Json | None]
+    progress: NotRequired[Ratio | None]
+    run: RunId
+    token: Token
+
+
+class Beaten(TypedDict):
+    """The response to a heartbeat: one item per run, in the order of the request."""
+
+    runs: list[BeatenRun]
+
+
+class BeatenRun(TypedDict):
+    code: NotRequired[str | None]
+    """The error code, if the item or part of it was rejected; see `docs/errors/`."""
+    expires_in: NotRequired[Millis | None]
+    reason: NotRequired[str | None]
+    """Why the worker must stop, or what is wrong with the item, or both."""
+    run: RunId
+    """`r0` if the request's item names no run."""
+    state: Holding
+
+
+class Broadcast(TypedDict):
+    """Executes each run once on every worker that claims from the target's queue and has these labels when the run
+    starts. A command or handler runs on every node that can run it and has these labels. A node's labels are its
+    configured ones, plus `node` with its id."""
+
+    labels: NotRequired[BTreeMap]
+
+
+class BrokerSpec(TypedDict):
+    """How the nodes reach a message broker. Credentials are references to secrets: `{"secret": "NAME"}`."""
+
+    kind: BrokerKind
+    labels: NotRequired[BTreeMap]
+    namespaces: NotRequired[list[str]]
+    """The namespaces that may use the broker, or `*` for all. Default: `default`."""
+    password: NotRequired[str | BrokerSpecPassword | None]
+    sasl: NotRequired[SaslMechanism | None]
+    secrets_from: NotRequired[str | None]
+    """The namespace that has the secrets. Default: `default`."""
+    tls: NotRequired[BrokerTls | None]
+    token: NotRequired[str | BrokerSpecToken | None]
+    """For NATS: a token, an NKey seed, or the contents of a credentials file."""
+    url: str
+    """`nats://`, `amqp://`, `mqtt://` or `kafka://`, and a host. For TLS: `tls://`, `amqps://`, `mqtts://` or
+    `kafkas://`. NATS and Kafka take several hosts, separated by commas."""
+    username: NotRequired[str | None]
+
+
+class BrokerSpecPassword(TypedDict):
+    secret: str
+
+
+class BrokerSpecSentBack(TypedDict):
+    """How the nodes reach a message broker. Credentials are references to secrets: `{"secret": "NAME"}`."""
+
+    kind: BrokerKind
+    labels: NotRequired[BTreeMap]
+    namespaces: NotRequired[list[str]]
+    """The namespaces that may use the broker, or `*` for all. Default: `default`."""
+    password: NotRequired[str | BrokerSpecSentBackPassword | None]
+    sasl: NotRequired[SaslMechanism | None]
+    secrets_from: NotRequired[str | None]
+    """The namespace that has the secrets. Default: `default`."""
+    tls: NotRequired[BrokerTls | None]
+    token: NotRequired[str | BrokerSpecSentBackToken | None]
+    """For NATS: a token, an NKey seed, or the contents of a credentials file."""
+    url: str
+    """`nats://`, `amqp://`, `mqtt://` or `kafka://`, and a host. For TLS: `tls://`, `amqps://`, `mqtts://` or
+    `kafkas://`. NATS and Kafka take several hosts, separated by commas."""
+    username: NotRequired[str | None]
+    name: NotRequired[Any]
+    """Read-only: ignored in requests"""
+
+
+class BrokerSpecSentBackPassword(TypedDict):
+    secret: str
+
+
+class BrokerSpecSentBackToken(TypedDict):
+    """For NATS: a token, an NKey seed, or the contents of a credentials file."""
+
+    secret: str
+
+
+class BrokerSpecToken(TypedDict):
+    """For NATS: a token, an NKey seed, or the contents of a credentials file."""
+
+    secret: str
+
+
+class BrokerTls(TypedDict):
+    """Switches TLS on for a broker, and sets its certificates. All are in PEM."""
+
+    ca: NotRequired[str | None]
+    """The authorities that sign the broker's certificate. Default: the public ones."""
+    certificate: NotRequired[str | None]
+    """The certificate that the nodes present."""
+    key: NotRequired[str | BrokerTlsKey | None]
+    """The private key of `certificate`."""
+
+
+class BrokerTlsKey(TypedDict):
+    """The private key of `certificate`."""
+
+    secret: str
+
+
+class BrokerView(TypedDict):
+    """A broker with its definition."""
+
+    kind: BrokerKind
+    labels: NotRequired[BTreeMap]
+    namespaces: NotRequired[list[str]]
+    """The namespaces that may use the broker, or `*` for all. Default: `default`."""
+    password: NotRequired[str | BrokerViewPassword | None]
+    sasl: NotRequired[SaslMechanism | None]
+    secrets_from: NotRequired[str | None]
+    """The namespace that has the secrets. Default: `default`."""
+    tls: NotRequired[BrokerTls | None]
+    token: NotRequired[str | BrokerViewToken | None]
+    """For NATS: a token, an NKey seed, or the contents of a credentials file."""
+    url: str
+    """`nats://`, `amqp://`, `mqtt://` or `kafka://`, and a host. For TLS: `tls://`, `amqps://`, `mqtts://` or
+    `kafkas://`. NATS and Kafka take several hosts, separated by commas."""
+    username: NotRequired[str | None]
+    name: str
+
+
+class BrokerViewPassword(TypedDict):
+    secret: str
+
+
+class BrokerViewToken(TypedDict):
+    """For NATS: a token, an NKey seed, or the contents of a credentials file."""
+
+    secret: str
+
+
+class CalendarSpec(TypedDict):
+    """A named set of days and windows. Its days are `weekdays` and `dates`, without `except_dates`."""
+
+    dates: NotRequired[list[str]]
+    """Days (`2026-12-25`), ranges of days (`2026-12-24/2026-12-31`) and days of every year (`12-25`)."""
+    except_dates: NotRequired[list[str]]
+    """Days that are taken out, written like `dates`."""
+    hours: NotRequired[list[str]]
+    """Limits the days to these hours, such as `09:00-17:00`. Without `weekdays` and `dates`, they apply to every
+    day."""
+    labels: NotRequired[Mapping[str, str]]
+    time_zone: NotRequired[str | None]
+    """The zone of the days and hours. Default: the zone of the schedule that uses the calendar."""
+    weekdays: NotRequired[list[str]]
+    """Days of the week, such as `sat` or `mon-fri`."""
+    windows: NotRequired[list[TimeWindow]]
+    """Spans of time that belong to the calendar, whatever its days are."""
+
+
+class CalendarSpecSentBack(TypedDict):
+    """A named set of days and windows. Its days are `weekdays` and `dates`, without `except_dates`."""
+
+    dates: NotRequired[list[str]]
+    """Days (`2026-12-25`), ranges of days (`2026-12-24/2026-12-31`) and days of every year (`12-25`)."""
+    except_dates: NotRequired[list[str]]
+    """Days that are taken out, written like `dates`."""
+    hours: NotRequired[list[str]]
+    """Limits the days to these hours, such as `09:00-17:00`. Without `weekdays` and `dates`, they apply to every
+    day."""
+    labels: NotRequired[Mapping[str, str]]
+    time_zone: NotRequired[str | None]
+    """The zone of the days and hours. Default: the zone of the schedule that uses the calendar."""
+    weekdays: NotRequired[list[str]]
+    """Days of the week, such as `sat` or `mon-fri`."""
+    windows: NotRequired[list[TimeWindow]]
+    """Spans of time that belong to the calendar, whatever its days are."""
+    name: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    version: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    updated_at: NotRequired[Any]
+    """Read-only: ignored in requests"""
+
+
+class CalendarView(TypedDict):
+    """A calendar with its definition."""
+
+    dates: NotRequired[list[str]]
+    """Days (`2026-12-25`), ranges of days (`2026-12-24/2026-12-31`) and days of every year (`12-25`)."""
+    except_dates: NotRequired[list[str]]
+    """Days that are taken out, written like `dates`."""
+    hours: NotRequired[list[str]]
+    """Limits the days to these hours, such as `09:00-17:00`. Without `weekdays` and `dates`, they apply to every
+    day."""
+    labels: NotRequired[Mapping[str, str]]
+    time_zone: NotRequired[str | None]
+    """The zone of the days and hours. Default: the zone of the schedule that uses the calendar."""
+    weekdays: NotRequired[list[str]]
+    """Days of the week, such as `sat` or `mon-fri`."""
+    windows: NotRequired[list[TimeWindow]]
+    """Spans of time that belong to the calendar, whatever its days are."""
+    name: str
+    updated_at: Timestamp
+    version: int
+    """Counts the calendar's changes, from 1."""
+
+
+class CalendarWritten(TypedDict):
+    """The response to a write of a calendar."""
+
+    change: Change
+    name: str
+
+
+class CatchUp(TypedDict):
+    """What happens to occurrences that could not fire on time because there was no leader."""
+
+    grace: NotRequired[Millis]
+    policy: NotRequired[CatchUpPolicy]
+    window: NotRequired[Millis]
+
+
+class ClaimRequest(TypedDict):
+    """The body of `POST …/claims`: a worker's request for runs."""
+
+    capacity: NotRequired[int | None]
+    """How many runs the worker can execute at once."""
+    claim_id: NotRequired[str | None]
+    """Makes the claim idempotent: repeating it returns the same runs. Use a new id for each claim."""
+    labels: NotRequired[BTreeMap]
+    """The worker's labels, which tasks can require."""
+    lease: NotRequired[Millis]
+    """How long the lease lasts after each heartbeat."""
+    max: NotRequired[int]
+    """The maximum number of runs to return."""
+    queues: list[str]
+    """The queues to claim from, in order."""
+    version: NotRequired[str | None]
+    wait: NotRequired[Millis]
+    """How long to wait if no run is available."""
+    worker: str
+    """The worker's unique name."""
+    zone: NotRequired[str | None]
+
+
+class Claimed(TypedDict):
+    """The response to a claim. `runs` is empty if none became available in time."""
+
+    beat_within: Millis
+    """The first heartbeat must arrive within this time. It confirms that the worker received this response; without
+    it the runs return to their queues."""
+    cancelled: NotRequired[list[Held]]
+    """This worker's runs that were cancelled while the claim waited."""
+    order: NotRequired[WorkerOrder]
+    """`pause` or `drain`, if an operator has set that mode. The worker then gets no runs."""
+    refused: NotRequired[list[RefusedQueue]]
+    """Requested queues that were skipped because they do not exist or the caller may not claim from them."""
+    runs: list[ClaimedRun]
+
+
+class ClaimedRun(TypedDict):
+    """A run that is now leased to the worker."""
+
+    attempt: int
+    checkpoint: NotRequired[Json | None]
+    event: NotRequired[CloudEvent | None]
+    expires_in: Millis
+    """The time left on the lease, counted from when the request was sent."""
+    occurrence: OccurrenceId
+    """The run's idempotency key, the same for all attempts."""
+    part: NotRequired[Part | None]
+    payload: NotRequired[Json | None]
+    queue: str
+    run: RunId
+    scheduled_at: Timestamp
+    task: str
+    """The task's name."""
+    token: Token
+    """The fencing token. Send it with every call about the run, and to any system that the run changes."""
+    traceparent: NotRequired[str | None]
+    """The `traceparent` of the request that caused the run (W3C Trace Context)."""
+    tracestate: NotRequired[str | None]
+    """The `tracestate` that came with it."""
+    workflow: NotRequired[StepContext | None]
+
+
+class CloudEvent(TypedDict):
+    """A CloudEvent 1.0 in the JSON format. Other attributes are extensions."""
+
+    data: NotRequired[Json]
+    data_base64: NotRequired[str]
+    """Binary data, instead of `data`"""
+    datacontenttype: NotRequired[str]
+    """The media type of the data"""
+    id: str
+    """Identifies the event, together with `source`"""
+    source: str
+    """Where the event happened"""
+    specversion: str
+    """Always `1.0`"""
+    subject: NotRequired[str]
+    """What the event is about"""
+    time: NotRequired[str]
+    """When it happened, in RFC 3339"""
+    type: str
+    """What has happened, such as `shop.order.placed`"""
+
+
+class CloudEventPage(TypedDict):
+    """A page of a namespace's recent events."""
+
+    inbox: InboxView
+    items: list[CloudEvent]
+    """Each has the extensions `campanilenumber` and `campanileaccepted`."""
+    next: int
+    """The `from` that continues with newer events."""
+    next_page_token: NotRequired[str | None]
+    """Leads to older events. Absent with `from`."""
+
+
+class ClusterView(TypedDict):
+    """The cluster as the responding node sees it."""
+
+    applied: int
+    """The last log index that this node has applied."""
+    cluster_id: str
+    held: NotRequired[bool]
+    """The cluster was restored with `--hold`, and fires nothing until it is resumed."""
+    insecure: NotRequired[bool]
+    """An operator has explicitly allowed anyone who reaches the responding node to do everything, or to read
+    everything."""
+    leader: NotRequired[NodeId | None]
+    leaderless_since: NotRequired[Timestamp | None]
+    level: Level
+    """The feature level that all members support. It is raised when every member runs a build that supports the
+    next one."""
+    live_runs: int
+    membership_pending: NotRequired[bool]
+    """A membership change has begun and is not committed yet. Until it is, writes may need a majority of the old
+    voters and a majority of the new ones."""
+    node: NodeId
+    """The responding node."""
+    nodes: list[NodeView]
+    preferred_zone: NotRequired[str | None]
+    """The zone in which the responding node wants the leader to be."""
+    removed: NotRequired[bool]
+    """The responding node was permanently removed from the cluster. The other fields show the state at its
+    removal."""
+    stands_until: NotRequired[Timestamp | None]
+    tasks: int
+    term: int
+    tzdb: str
+    """Version of the time zone database in use."""
+    version: str
+
+
+class CompleteRequest(TypedDict):
+    """The body of `POST …/completions`: the results of runs."""
+
+    runs: list[CompleteRun]
+    worker: str
+
+
+class CompleteRun(TypedDict):
+    error: NotRequired[str | None]
+    """With `fail`: what went wrong."""
+    output: NotRequired[Json | None]
+    result: WorkResult
+    retry: NotRequired[RetryAsked | None]
+    run: RunId
+    token: Token
+    delay: NotRequired[RetryAsked | None]
+
+
+class Completed(TypedDict):
+    """The response to a completion: one item per run, in the order of the request."""
+
+    runs: list[CompletedRun]
+
+
+class CompletedRun(TypedDict):
+    code: NotRequired[str | None]
+    """The error code, if the item was rejected; see `docs/errors/`."""
+    detail: NotRequired[str | None]
+    run: RunId
+    """`r0` if the request's item names no run."""
+    state: NotRequired[str | None]
+    """The run's state, or `lease_lost`."""
+    status: int
+    """200 if the completion was accepted or is a repeat; otherwise the HTTP status that a request for this run
+    alone would get."""
+
+
+class Concurrency(TypedDict):
+    """Limits how many runs with the same key are in progress at once, across tasks."""
+
+    key: str
+    """A template: `customer-{{ payload.customer }}`."""
+    limit: int
+
+
+class CreateToken(TypedDict):
+    """The body of `POST /v1/tokens`."""
+
+    expires_in: NotRequired[Millis | None]
+    grants: list[Grant]
+    name: str
+    """The token's name in lists and in the audit log."""
+
+
+class DeadAnswer(TypedDict):
+    """The result of replaying or purging dead letters."""
+
+    more: bool
+    """More dead letters match the request."""
+    runs: list[DeadRun]
+
+
+class DeadRequest(TypedDict):
+    """The body of `POST …/queues/{name}/dead/replay` and `…/purge`: selects dead letters."""
+
+    dry_run: NotRequired[bool]
+    """Reports the selection without changing anything."""
+    max: NotRequired[int]
+    """The maximum number to select, oldest first."""
+    payload: NotRequired[Json | None]
+    runs: NotRequired[list[RunId] | None]
+    """Selects exactly these runs instead of the oldest ones. An empty list selects none."""
+    task: NotRequired[str | None]
+    """Selects only this task's dead letters."""
+
+
+class DeadRun(TypedDict):
+    code: NotRequired[str | None]
+    """The error code, if the dead letter was not processed or, in a dry run, would not be."""
+    replayed_as: NotRequired[RunId | None]
+    run: RunId
+
+
+class Debounce(TypedDict):
+    """Fires only for the last event of a key, once no other has followed for a time."""
+
+    key: NotRequired[str | None]
+    """A CEL expression over `event`. Default: all events of the task have one key."""
+    wait: Millis
+
+
+class Dedup(TypedDict):
+    """Suppresses an occurrence if another with the same key has fired recently, in any task."""
+
+    key: str
+    """A template: `invoice-{{ payload.invoice }}`."""
+    mode: NotRequired[DedupMode]
+    ttl: Millis
+    """How long the key stays reserved."""
+
+
+class DigestView(TypedDict):
+    """A hash of the replicated state."""
+
+    digest: str
+    index: int
+    """The index of the last log entry that the state includes."""
+
+
+class Dump(TypedDict):
+    """A state that a node keeps readable for a backup."""
+
+    cluster_id: str
+    created_at: Timestamp
+    estimated_rows: int
+    """A rough number, for showing progress."""
+    id: str
+    """Known only to the node that has responded."""
+    index: int
+    """The log index of the state. It has every write that was acknowledged before the request."""
+    level: int
+    tasks: int
+
+
+class EndedRun(TypedDict):
+    """The outcome of a run: the payload of its successors and the body of its callback."""
+
+    attempts: int
+    error: NotRequired[str | None]
+    finished_at: NotRequired[Timestamp | None]
+    occurrence: OccurrenceId
+    output: NotRequired[Json | None]
+    payload: NotRequired[Json | None]
+    run: RunId
+    scheduled_at: Timestamp
+    state: RunState
+    status: NotRequired[int | None]
+    """The last attempt's `AttemptRecord::status`. `error` is its `AttemptRecord::error`, or says why there was no
+    attempt."""
+    task: str
+    """The task's name."""
+
+
+EventFilter = TypedDict(
+    "EventFilter", {"if": "NotRequired[str | None]", "source": "NotRequired[str | None]", "type": "str"}
+)
+"""Selects events."""
+
+
+class EventResult(TypedDict):
+    """What became of one event. It was accepted unless `code` is set."""
+
+    code: NotRequired[str | None]
+    """The error code, if the event was refused."""
+    detail: NotRequired[str | None]
+    duplicate: bool
+    """An event with the same `source` and `id` was accepted before, so this one fires nothing."""
+    field: NotRequired[str | None]
+    """The invalid attribute."""
+    id: NotRequired[str | None]
+    """Absent if the event has none."""
+    matched: int
+    """How many tasks have a trigger for the event's type. Their `source` and `if` are applied afterwards."""
+
+
+class EventResults(TypedDict):
+    """The response to events: one result for each, in order."""
+
+    results: list[EventResult]
+
+
+class EventWait(TypedDict):
+    """Describes a later event: one of this type whose `match` equals the `key`. Without both, any event of the
+    type."""
+
+    key: NotRequired[str | None]
+    """A CEL expression: in a trigger over its `event`, and in a step over `payload`, `steps` and `run`."""
+    match: NotRequired[str | None]
+    """A CEL expression over the later `event`."""
+    type: str
+    """The later event's type, which may end in `.*`."""
+
+
+class ExecLimits(TypedDict):
+    """Resource limits for a program."""
+
+    cpu: NotRequired[Millis | None]
+    files: NotRequired[int | None]
+    """Open files of each process."""
+    memory_mib: NotRequired[int | None]
+    """Total memory of all its processes, in MiB. On a node without cgroups, the address space of each process."""
+    processes: NotRequired[int | None]
+    """The number of processes. On a node without cgroups, all of the user's processes count."""
+
+
+class ExecTarget(TypedDict):
+    """A program that a node runs, if its configuration allows it. The payload is its standard input: a string as it
+    is, anything else as JSON."""
+
+    argv: list[str]
+    """The program's absolute path and its arguments. With `shell`: the script for `/bin/sh`, followed by `$1`, `$2`
+    and so on."""
+    capture: NotRequired[bool]
+    """Stores the standard output as the run's output: as JSON if it parses, and otherwise as a string without its
+    last line break."""
+    cwd: NotRequired[str | None]
+    """The working directory. Default: the user's home."""
+    env: NotRequired[Mapping[str, str | ExecTargetEnvValue]]
+    """Environment variables, in addition to `PATH`, `HOME`, `USER`, `LOGNAME`, `SHELL` and those that describe the
+    run. Except for known non-secrets such as `PATH`, reads return `whsec_***`, and writing that back keeps the
+    current value. `{"secret": "NAME"}` refers to a secret."""
+    labels: NotRequired[BTreeMap]
+    """Only nodes that have all of these labels run it."""
+    limits: NotRequired[ExecLimits]
+    retry: NotRequired[list[int] | None]
+    """Exit codes that allow a retry. Default: all that are not in `success`."""
+    shell: NotRequired[bool]
+    success: NotRequired[list[int]]
+    """Exit codes that mean success."""
+    umask: NotRequired[str | None]
+    """In octal digits, such as `027`."""
+    user: NotRequired[str | None]
+    """The user to run as. Default: the first user in the node's configuration, or else the node's own."""
+
+
+class ExecTargetEnvValue(TypedDict):
+    secret: str
+
+
+class FailureRate(TypedDict):
+    ratio: Ratio
+    """The alert fires from this share of failed runs on: above 0, and at most 1."""
+    runs: NotRequired[int]
+    """The number of finished runs to judge. A task with fewer has no alert. Default: 10."""
+
+
+class ForEach(TypedDict):
+    """Runs a step once for each item of a list. The step's output is the list of their outputs."""
+
+    items: Json
+    """A CEL expression that gives a list, or a list in which every string is an expression."""
+    parallel: NotRequired[int | None]
+    """The most items that run at one time. Default: no limit."""
+
+
+class Forecast(TypedDict):
+    """The occurrences of active tasks that are due up to `until`."""
+
+    incomplete: bool
+    """The namespace has too many tasks or occurrences, and some are not counted."""
+    items: list[ForecastItem]
+    """The first occurrences, soonest first."""
+    minutes: list[ForecastMinute]
+    """The minutes in which something is due, in order."""
+    total: int
+    until: Timestamp
+
+
+class ForecastItem(TypedDict):
+    due_at: Timestamp
+    scheduled_at: Timestamp
+    task: str
+
+
+class ForecastMinute(TypedDict):
+    count: int
+    minute: Timestamp
+    """The start of the minute."""
+
+
+class Grant(TypedDict):
+    """A role and the scope in which it applies."""
+
+    namespace: NotRequired[str | None]
+    """Limits the grant to this namespace. If absent, the grant applies to all namespaces and to the cluster."""
+    queues: NotRequired[list[str]]
+    """Limits claims to these queues. If absent, all queues are allowed."""
+    role: str
+
+
+class HandlerTarget(TypedDict):
+    """A function that a service has registered with the node that it embeds."""
+
+    labels: NotRequired[BTreeMap]
+    """Only nodes that have all of these labels call it."""
+    name: str
+
+
+class Held(TypedDict):
+    """A leased run and its fencing token."""
+
+    run: RunId
+    token: Token
+
+
+class HookSpec(TypedDict):
+    """Turns signed webhooks into events."""
+
+    labels: NotRequired[BTreeMap]
+    scheme: NotRequired[SignatureScheme]
+    secret: str
+    """The name of the namespace's secret that signs the requests."""
+    type: str
+    """The type of the events."""
+
+
+class HookSpecSentBack(TypedDict):
+    """Turns signed webhooks into events."""
+
+    labels: NotRequired[BTreeMap]
+    scheme: NotRequired[SignatureScheme]
+    secret: str
+    """The name of the namespace's secret that signs the requests."""
+    type: str
+    """The type of the events."""
+    name: NotRequired[Any]
+    """Read-only: ignored in requests"""
+
+
+class HookView(TypedDict):
+    """A hook with its definition."""
+
+    labels: NotRequired[BTreeMap]
+    scheme: NotRequired[SignatureScheme]
+    secret: str
+    """The name of the namespace's secret that signs the requests."""
+    type: str
+    """The type of the events."""
+    name: str
+
+
+class HttpTarget(TypedDict):
+    """A webhook."""
+
+    capture: NotRequired[bool]
+    """Stores the response body as the run's output: as JSON if it parses, and otherwise as a string. The error of a
+    failed attempt includes the start of the body. Writing such a task requires the `capture` permission."""
+    follow_redirects: NotRequired[bool]
+    """Follows redirects (301, 302, 307, 308) with the same request: at most three times, never from https to http,
+    and never into a denied network. If false, a redirect is a failure."""
+    format: NotRequired[EventFormat]
+    headers: NotRequired[Mapping[str, str | HttpTargetHeadersValue]]
+    """Headers whose names indicate credentials, such as `Authorization`, are redacted like `signing_secret`. A
+    value may also be `{"secret": "NAME"}`."""
+    method: NotRequired[HttpMethod]
+    reach_denied: NotRequired[bool]
+    """Allows the webhook to reach denied networks, except the nodes' own addresses and link-local addresses.
+    Writing such a task requires the `reach` permission. Redirects are not followed."""
+    signing_secret: NotRequired[str | HttpTargetSigningSecret | None]
+    """A Standard Webhooks secret (`whsec_` and base64). Reads return `whsec_***`, and writing that back keeps the
+    current value. It may also refer to a secret: `{"secret": "NAME"}`, which reads back as `{{ secrets.NAME }}`."""
+    url: str
+
+
+class HttpTargetHeadersValue(TypedDict):
+    secret: str
+
+
+class HttpTargetSigningSecret(TypedDict):
+    """A Standard Webhooks secret (`whsec_` and base64). Reads return `whsec_***`, and writing that back keeps the
+    current value. It may also refer to a secret: `{"secret": "NAME"}`, which reads back as `{{ secrets.NAME }}`."""
+
+    secret: str
+
+
+class InboxView(TypedDict):
+    """The counts of a namespace's inbox."""
+
+    backlog: int
+    """The events that have yet to be matched."""
+    dropped: int
+    """The cluster's own events that found the inbox full, and events that could not be kept for a step."""
+    pending: int
+    """Delayed matches, and events that are kept for workflow steps that have not started."""
+    stored: int
+    """The events within the window, without the cluster's own."""
+
+
+class LedgerLineView(TypedDict):
+    backfill: NotRequired[bool]
+    """A backfill started the entry's run."""
+    count: int
+    detail: NotRequired[str | None]
+    """More about why an event did not fire."""
+    event: NotRequired[CloudEvent | None]
+    kind: Kind
+    last: Timestamp
+    """The entry's last occurrence; equal to `scheduled_at` if `count` is 1."""
+    occurrence_id: NotRequired[OccurrenceId | None]
+    origin: OriginView
+    reason: NotRequired[Reason | None]
+    run: NotRequired[RunId | None]
+    run_state: NotRequired[RunState | None]
+    scheduled_at: Timestamp
+    """The entry's first occurrence."""
+    version: NotRequired[int | None]
+
+
+class LedgerView(TypedDict):
+    """A page of a task's ledger, oldest first."""
+
+    decided_until: NotRequired[Timestamp | None]
+    folded: Tally
+    """The part of `tally` whose ledger entries retention has compacted away."""
+    items: list[LedgerLineView]
+    next_page_token: NotRequired[str | None]
+    tally: Tally
+    """Counts of all occurrences so far, over all pages, including compacted ones."""
+    task_id: TaskId
+
+
+class LoadSample(TypedDict):
+    at: Timestamp
+    """The start of the sample."""
+    decisions: int
+    """Occurrences that the node fired or skipped as leader."""
+    requests: int
+    """API requests that it answered."""
+    webhooks: int
+    """Webhook attempts that it ended."""
+
+
+class LogLine(TypedDict):
+    """A chunk of output that a command wrote at once: a line, several lines, or part of a line."""
+
+    error: NotRequired[bool]
+    """The text was written to standard error instead of standard output."""
+    number: int
+    """A gap in the numbers means that output was dropped: only the start and the end of long output are kept."""
+    text: str
+
+
+class NamespaceView(TypedDict):
+    """A namespace with its usage and settings."""
+
+    created_at: NotRequired[Timestamp | None]
+    idempotency_keys: int
+    """The number of temporarily remembered keys, including those of `dedup` and `rate_limit`."""
+    live_runs: int
+    name: str
+    networks: NotRequired[NetworkRules | None]
+    quota: NotRequired[Quota | None]
+    state: NamespaceState
+    tasks: int
+
+
+class Namespaces(TypedDict):
+    """All namespaces, sorted by name."""
+
+    items: list[NamespaceView]
+
+
+class NetworkRules(TypedDict):
+    """The networks that a namespace's webhooks may reach, applied on top of the nodes' configuration. Networks are
+    in CIDR notation."""
+
+    allow: NotRequired[list[str]]
+    """Exceptions to this namespace's and the nodes' deny lists. They never allow the nodes' own addresses or link-
+    local addresses."""
+    deny: NotRequired[list[str]]
+    proxy: NotRequired[str | None]
+    """The proxy for the namespace's webhooks, such as `http://proxy.example:3128`. Overrides the nodes' proxy."""
+
+
+class NextView(TypedDict):
+    """An upcoming occurrence."""
+
+    due_at: Timestamp
+    """The nominal instant plus jitter."""
+    scheduled_at: Timestamp
+    """Nominal instant."""
+
+
+class NodeLoad(TypedDict):
+    """What a node has done recently, and its disk. Each node keeps this in memory, so it starts anew with the
+    process."""
+
+    clock_skew_ms: NotRequired[float | None]
+    """The node's clock minus the leader's, as it has measured."""
+    disk_free_bytes: int
+    disk_full: bool
+    """The node refuses new work, because its disk is nearly full."""
+    disk_total_bytes: int
+    error: NotRequired[str | None]
+    """Why the node's figures are missing."""
+    lag: NotRequired[int | None]
+    """How many log entries the node is behind the leader, as far as it knows."""
+    node: NodeId
+    samples: list[LoadSample]
+    """One sample for every ten seconds of the last hour, oldest first. The last is still growing."""
+
+
+class NodeView(TypedDict):
+    answers: NotRequired[bool | None]
+    """Whether the responding node can reach this node. Present only while there is no leader."""
+    api: str
+    asks_callers: NotRequired[bool | None]
+    """Whether authentication is on (`--tokens`). The leader knows this for all nodes, and other nodes for
+    themselves and the leader."""
+    clock_skew_ms: NotRequired[float | None]
+    """This node's clock minus the leader's, as measured on heartbeats."""
+    distrust: NotRequired[str | None]
+    """Why this node and the responding node do not trust each other. Present only while they do not."""
+    id: NodeId
+    lag: NotRequired[int | None]
+    """How many log entries this node is behind the leader. The leader knows this for all nodes, and other nodes
+    only for themselves."""
+    peer: str
+    role: Role
+    shards: int
+    """The number of shards that the node owns."""
+    stalled: NotRequired[bool]
+    """The node sends heartbeats, but does not receive the log. Only the leader knows."""
+    up: bool
+    """Whether the node delivers runs. No node does while there is no leader."""
+    zone: NotRequired[str | None]
+
+
+Outage = TypedDict("Outage", {"from": "Timestamp", "until": "Timestamp"})
+"""A time in which the cluster decided nothing, although a task was due."""
+
+
+class PageAlertRuleView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[AlertRuleView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageBackfillView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[BackfillView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageBrokerView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[BrokerView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageCalendarView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[CalendarView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageHookView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[HookView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageNodeLoad(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[NodeLoad]
+    next_page_token: NotRequired[str | None]
+
+
+class PageOutage(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[Outage]
+    next_page_token: NotRequired[str | None]
+
+
+class PagePauseView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[PauseView]
+    next_page_token: NotRequired[str | None]
+
+
+class PagePluginView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[PluginView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageQueueView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[QueueView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageRoleView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[RoleView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageRunCounts(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[RunCounts]
+    next_page_token: NotRequired[str | None]
+
+
+class PageRunView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[RunView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageSecretView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[SecretView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageSourceView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[SourceView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageStepView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[StepView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageTaskView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[TaskView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageTokenView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[TokenView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageVersionInfo(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[VersionInfo]
+    next_page_token: NotRequired[str | None]
+
+
+class PageWorkerView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[WorkerView]
+    next_page_token: NotRequired[str | None]
+
+
+class Part(TypedDict):
+    """Identifies one part of a run that fans out."""
+
+    index: int
+    """The part's index, from 0."""
+    of: RunId
+    """The parent run."""
+    total: int
+    """The number of parts."""
+
+
+class PartsView(TypedDict):
+    """The progress of a run's parts. `GET …/runs/{id}/parts` lists them. Their tasks have the label
+    `campanile/part-of`, set to the run's id."""
+
+    failed: int
+    """How many parts ended without success."""
+    needed: int
+    """How many parts must succeed."""
+    succeeded: int
+    total: int
+
+
+class PauseView(TypedDict):
+    """One pause of a task."""
+
+    paused_at: Timestamp
+    paused_by: NotRequired[str | None]
+    """The caller, or `cluster` if failures paused the task."""
+    reason: NotRequired[str | None]
+    resumed_at: NotRequired[Timestamp | None]
+    resumed_by: NotRequired[str | None]
+
+
+class PluginLimits(TypedDict):
+    """What one call of a plug-in may use."""
+
+    fuel: NotRequired[int]
+    """About one unit for each instruction. Default: one billion."""
+    memory_mib: NotRequired[int]
+    """Default: 64."""
+    timeout: NotRequired[Millis]
+
+
+class PluginSpec(TypedDict):
+    """One version of a plug-in, as it is installed."""
+
+    hooks: NotRequired[list[Trigger]]
+    """The events that call the plug-in. They become the triggers of the task `plugin:NAME`."""
+    limits: NotRequired[PluginLimits]
+    module: str
+    """The WebAssembly module in base64: a WASI preview 1 command."""
+    version: str
+    """Such as `1.2.0`. A version never changes once it is installed."""
+
+
+class PluginTarget(TypedDict):
+    """A plug-in that a node calls. The payload is its standard input, and its standard output is the run's
+    output."""
+
+    labels: NotRequired[BTreeMap]
+    """Only nodes that have all of these labels call it."""
+    name: str
+    version: NotRequired[str | None]
+    """Default: the version that is current when an attempt starts."""
+
+
+class PluginVersionView(TypedDict):
+    bytes: int
+    """The size of the module."""
+    hooks: list[Trigger]
+    installed_at: Timestamp
+    """When the version last became the current version."""
+    limits: PluginLimits
+    sha256: str
+    """The SHA-256 of the module, in hexadecimal."""
+    version: str
+
+
+class PluginView(TypedDict):
+    """An installed plug-in."""
+
+    name: str
+    versions: list[PluginVersionView]
+    """The versions that are kept, the current version first."""
+
+
+class Preview(TypedDict):
+    """The occurrences that a task would have."""
+
+    items: list[NextView]
+    schedules: NotRequired[list[str]]
+    """Each schedule in words. Present only in the preview of a definition."""
+
+
+class PriorityRequest(TypedDict):
+    """The body of `POST …/runs/{id}/priority`."""
+
+    priority: int
+    """-100 to 100."""
+
+
+class Problem(TypedDict):
+    """An error, as RFC 9457 problem details."""
+
+    code: str
+    """Stable code; see `docs/errors/`."""
+    detail: str
+    field: NotRequired[str | None]
+    """The path of the invalid field."""
+    retryable: bool
+    """Whether the same request can succeed later."""
+    status: int
+    title: str
+    type: str
+    """The page that explains the code. Every node serves it."""
+
+
+class PublishTarget(TypedDict):
+    """Publishes a run's payload to a broker, at least once. The message's id is the occurrence id."""
+
+    broker: str
+    exchange: NotRequired[str | None]
+    """For AMQP. Default: the default exchange, which routes to the queue that `topic` names."""
+    format: NotRequired[EventFormat]
+    topic: str
+    """A NATS subject, a Kafka or MQTT topic, or an AMQP routing key."""
+
+
+class PurgeRequest(TypedDict):
+    """The body of `POST …/queues/{name}/dead/replay` and `…/purge`: selects dead letters."""
+
+    dry_run: NotRequired[bool]
+    """Reports the selection without changing anything."""
+    max: NotRequired[int]
+    """The maximum number to select, oldest first."""
+    task: NotRequired[str | None]
+    """Selects only this task's dead letters."""
+    runs: NotRequired[list[RunId] | None]
+    """Selects exactly these runs instead of the oldest ones. An empty list selects none."""
+
+
+class PutNamespace(TypedDict):
+    """The body of `PUT /v1/namespaces/{ns}`. Absent fields are unchanged; a request without a body only ensures
+    that the namespace exists."""
+
+    networks: NotRequired[NetworkRules | None]
+    quota: NotRequired[Quota | None]
+
+
+class PutNamespaceSentBack(TypedDict):
+    """The body of `PUT /v1/namespaces/{ns}`. Absent fields are unchanged; a request without a body only ensures
+    that the namespace exists."""
+
+    networks: NotRequired[NetworkRules | None]
+    quota: NotRequired[Quota | None]
+    name: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    state: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    created_at: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    tasks: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    live_runs: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    idempotency_keys: NotRequired[Any]
+    """Read-only: ignored in requests"""
+
+
+class PutRole(TypedDict):
+    """The body of `PUT /v1/roles/{name}`."""
+
+    more_rights: NotRequired[list[Right]]
+    """Further permissions, as a role's `more_rights` shows them. They may also be listed in `rights`."""
+    rights: list[Right]
+    tokens_expire_with_maker: NotRequired[bool | None]
+    """Whether a token created by a caller with this role must expire no later than the caller. Unchanged if
+    absent."""
+
+
+class PutRoleSentBack(TypedDict):
+    """The body of `PUT /v1/roles/{name}`."""
+
+    more_rights: NotRequired[list[Right]]
+    """Further permissions, as a role's `more_rights` shows them. They may also be listed in `rights`."""
+    rights: list[Right]
+    tokens_expire_with_maker: NotRequired[bool | None]
+    """Whether a token created by a caller with this role must expire no later than the caller. Unchanged if
+    absent."""
+    name: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    built_in: NotRequired[Any]
+    """Read-only: ignored in requests"""
+
+
+class PutSecret(TypedDict):
+    """The body of `PUT …/secrets/{name}`."""
+
+    hosts: NotRequired[list[str] | None]
+    """The only hosts that the secret may be sent to, such as `api.example`, `api.example:8443` or `*.corp.example`.
+    An empty list allows any host, and commands. Unchanged if absent."""
+    keep_old: NotRequired[Millis | None]
+    value: str
+
+
+class QueueSettings(TypedDict):
+    """The settings of a queue."""
+
+    concurrency: NotRequired[int | None]
+    """The maximum number of runs that workers hold at once."""
+    lost_after: NotRequired[Millis | None]
+    paused: NotRequired[bool]
+    """No runs can be claimed from the queue."""
+    rate: NotRequired[Rate | None]
+    retention: NotRequired[Millis | None]
+    weak_after: NotRequired[Millis | None]
+
+
+class QueueSettingsSentBack(TypedDict):
+    """The settings of a queue."""
+
+    concurrency: NotRequired[int | None]
+    """The maximum number of runs that workers hold at once."""
+    lost_after: NotRequired[Millis | None]
+    paused: NotRequired[bool]
+    """No runs can be claimed from the queue."""
+    rate: NotRequired[Rate | None]
+    retention: NotRequired[Millis | None]
+    weak_after: NotRequired[Millis | None]
+    name: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    set: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    created_at: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    waiting: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    leased: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    oldest_waiting: NotRequired[Any]
+    """Read-only: ignored in requests"""
+
+
+class QueueTarget(TypedDict):
+    """Runs wait in a queue until a worker claims them."""
+
+    fair_key: NotRequired[str | None]
+    """Runs are served round-robin by this key, so that a key with many runs does not starve the others."""
+    labels: NotRequired[BTreeMap]
+    """Only workers that have all of these labels get the runs."""
+    name: str
+
+
+class QueueView(TypedDict):
+    """A queue with its settings and counts. `PUT …/queues/{name}` accepts the same form."""
+
+    concurrency: NotRequired[int | None]
+    """The maximum number of runs that workers hold at once."""
+    created_at: Timestamp
+    leased: int
+    """The number of runs that workers hold."""
+    lost_after: NotRequired[Millis | None]
+    name: str
+    oldest_waiting: NotRequired[Timestamp | None]
+    paused: bool
+    """No runs can be claimed from the queue."""
+    rate: NotRequired[Rate | None]
+    retention: NotRequired[Millis | None]
+    set: NotRequired[str | None]
+    """The set of definition files that the queue belongs to."""
+    waiting: int
+    """The number of runs that wait for a worker."""
+    weak_after: NotRequired[Millis | None]
+
+
+class Quota(TypedDict):
+    """A namespace's quotas. An absent field sets no limit, unless it names a default."""
+
+    event_window: NotRequired[Millis | None]
+    events: NotRequired[int | None]
+    """The maximum number of events within the window. Default: ten million."""
+    live_runs: NotRequired[int | None]
+    """The maximum number of unfinished runs. At the limit, manual runs are rejected, but scheduled occurrences
+    still fire."""
+    payload_bytes: NotRequired[int | None]
+    """The maximum size of a payload, in bytes."""
+    pending_events: NotRequired[int | None]
+    """The maximum number of delayed matches, and of events that are kept for workflow steps. Default: one
+    million."""
+    requests_per_second: NotRequired[int | None]
+    """The maximum number of requests per second for the namespace. It is split evenly among the nodes that are up,
+    with at least one per node."""
+    tasks: NotRequired[int | None]
+    """The maximum number of tasks."""
+    webhooks_in_flight: NotRequired[int | None]
+    """The maximum number of webhooks in flight. It is split among the nodes in proportion to their shards, with at
+    least one per node."""
+
+
+class RateLimit(TypedDict):
+    """Limits how fast attempts with the same key start, across tasks."""
+
+    key: str
+    """A template: `{{ host }}`."""
+    rate: Rate
+
+
+class RecentRun(TypedDict):
+    id: RunId
+    scheduled_at: Timestamp
+    state: RunState
+
+
+class RefusedQueue(TypedDict):
+    code: str
+    """The error code; see `docs/errors/`."""
+    detail: str
+    queue: str
+
+
+class RejectedMessage(TypedDict):
+    """A message that could not become an event."""
+
+    at: Timestamp
+    code: str
+    """An error code."""
+    detail: str
+    id: str
+    """The message's id, or its position in the broker."""
+
+
+class ResultsView(TypedDict):
+    """How a task's latest runs ended."""
+
+    consecutive_failures: int
+    """Runs that failed, timed out or were missed since the last success."""
+    last_finished_at: NotRequired[Timestamp | None]
+    last_result: NotRequired[RunState | None]
+    last_run: NotRequired[RunId | None]
+    last_success: NotRequired[Timestamp | None]
+    recent_runs: NotRequired[list[RecentRun]]
+    """The latest runs, newest first. Present only with `include=summary`, like `schedules`."""
+    schedules: NotRequired[list[str]]
+    """Each schedule in words."""
+
+
+class Retention(TypedDict):
+    """A finished run is kept while it is one of the task's last `runs` or is younger than `age`. A finished one-
+    shot task and its run are kept for one day."""
+
+    age: NotRequired[Millis]
+    runs: NotRequired[int]
+
+
+class Retry(TypedDict):
+    """Exponential backoff: `initial * factor^(n-1)`, capped at `max`, plus or minus the fraction `jitter`."""
+
+    factor: NotRequired[Ratio]
+    initial: NotRequired[Millis]
+    jitter: NotRequired[Ratio]
+    max: NotRequired[Millis]
+    max_attempts: NotRequired[int]
+    """The maximum number of attempts, including the first."""
+
+
+RetryRequest = TypedDict(
+    "RetryRequest",
+    {
+        "from": "NotRequired[RetryFrom | None]",
+        "payload": "NotRequired[Json | None]",
+        "version": "NotRequired[RetryVersion | None]",
+    },
+)
+"""The body of `POST …/runs/{id}/retry`."""
+
+
+class RoleView(TypedDict):
+    """A role and its permissions."""
+
+    built_in: bool
+    """The role exists in every cluster and cannot be changed."""
+    more_rights: NotRequired[list[Right]]
+    """The permissions that clients of level 15 do not know, and would refuse in `rights`."""
+    name: str
+    rights: list[Right]
+    tokens_expire_with_maker: NotRequired[bool]
+    """A token created by a caller with this role must expire no later than the caller."""
+
+
+class RollbackRequest(TypedDict):
+    """A request to restore an earlier version of a task."""
+
+    version: int
+
+
+class RunCounts(TypedDict):
+    """How many runs ended in one minute, by state."""
+
+    cancelled: int
+    failed: int
+    max_lateness_ms: int
+    """The longest time from due to fired among these runs, in milliseconds."""
+    minute: Timestamp
+    """The start of the minute."""
+    missed: int
+    succeeded: int
+    timed_out: int
+
+
+class RunEvent(TypedDict):
+    """A run has entered a state."""
+
+    at: Timestamp
+    attempt: int
+    """Number of the current or last attempt; 0 before the first."""
+    id: EventId
+    run: RunId
+    state: RunState
+    task: str
+    """The task's name."""
+    workflow_run: NotRequired[RunId | None]
+
+
+class RunEventPage(TypedDict):
+    """A page of events, in log order."""
+
+    items: list[RunEvent]
+    next: EventId
+    """The id to continue from."""
+
+
+class RunLog(TypedDict):
+    """The response of `GET …/runs/{id}/logs`: an attempt's output from a given line on. Nodes also send it to each
+    other."""
+
+    attempt: int
+    """0 if no attempt has started."""
+    ended: bool
+    """No more output will follow."""
+    items: list[LogLine]
+    next: int
+    """The line number to request next."""
+    node: NodeId
+    """The node that runs the attempt, or ran it; 0 before it starts."""
+
+
+class RunView(TypedDict):
+    """A run: one execution of an occurrence, with its attempts."""
+
+    attempt: int
+    """Number of the current or last attempt, from 1; 0 before the first."""
+    attempts: list[AttemptRecord]
+    """The latest finished attempts, oldest first."""
+    backfill: NotRequired[bool]
+    """A backfill started the run. Its origin is `manual`, and `scheduled_at` is the past occurrence."""
+    callback: NotRequired[TaskId | None]
+    cancelled_by: NotRequired[Timestamp | None]
+    caused_by: NotRequired[RunId | None]
+    due_at: Timestamp
+    ending: NotRequired[RunState | None]
+    event: NotRequired[CloudEvent | None]
+    fencing_token: Token
+    finished_at: NotRequired[Timestamp | None]
+    fired_at: Timestamp
+    """The leader's time when the run fired."""
+    followed_by: NotRequired[list[RunId]]
+    """The successor runs that this run's end triggered."""
+    id: RunId
+    node: NodeId
+    """The node that makes or made the attempt; 0 if a worker does."""
+    occurrence_id: OccurrenceId
+    origin: OriginView
+    output: NotRequired[Json | None]
+    part: NotRequired[Part | None]
+    parts: NotRequired[PartsView | None]
+    paused: NotRequired[bool]
+    """The workflow run is paused."""
+    payload: NotRequired[Json | None]
+    priority: NotRequired[int | None]
+    """The run's priority in its queue, or among the runs that wait for its `concurrency` or `rate_limit` key."""
+    progress: NotRequired[Ratio | None]
+    queue: NotRequired[str | None]
+    """The queue in which the run waits or waited for a worker."""
+    replaced_by: NotRequired[RunId | None]
+    retry_at: NotRequired[Timestamp | None]
+    retry_of: NotRequired[RunId | None]
+    returns: NotRequired[int]
+    """How often a worker claimed the run and sent no heartbeat, so that it went back to its queue. These are not
+    attempts."""
+    scheduled_at: Timestamp
+    state: RunState
+    steps: NotRequired[StepCounts | None]
+    task: NotRequired[str | None]
+    """The task's name; absent if the task no longer exists."""
+    task_id: TaskId
+    version: int
+    """The version of the task that fired the run."""
+    worker: NotRequired[str | None]
+    """The worker that holds the run, or held it last."""
+    workflow: NotRequired[StepContext | None]
+
+
+class ScheduleAt(TypedDict):
+    at: Timestamp
+
+
+class ScheduleCron(TypedDict):
+    cron: str
+    dst: NotRequired[Dst | None]
+    except_in: NotRequired[str | list[str] | None]
+    only_in: NotRequired[str | list[str] | None]
+    shift: NotRequired[Shift | None]
+    time_zone: NotRequired[str | None]
+
+
+class ScheduleDelay(TypedDict):
+    delay: Millis
+
+
+class ScheduleEvery(TypedDict):
+    every: Millis
+    except_in: NotRequired[str | list[str] | None]
+    only_in: NotRequired[str | list[str] | None]
+    shift: NotRequired[Shift | None]
+
+
+class ScheduleRepeat(TypedDict):
+    except_in: NotRequired[str | list[str] | None]
+    only_in: NotRequired[str | list[str] | None]
+    repeat: str
+    shift: NotRequired[Shift | None]
+
+
+class SecretView(TypedDict):
+    """A secret, without its value."""
+
+    changed_at: Timestamp
+    hosts: NotRequired[list[str]]
+    """The only hosts that the secret may be sent to."""
+    name: str
+    old_until: NotRequired[Timestamp | None]
+
+
+class Session(TypedDict):
+    """The response of `GET /v1/session`."""
+
+    authentication: bool
+    """Whether the node authenticates callers."""
+    name: str
+    """The caller's name in the audit log."""
+    node: NodeId
+    """The responding node."""
+    permissions: list[Right]
+
+
+class ShardMap(TypedDict):
+    """The node that delivers the webhooks of each shard."""
+
+    owners: list[NodeId]
+    """Node ids, indexed by shard. A shard without an owner has 0."""
+
+
+class Signal(TypedDict):
+    """Waits for `POST …/runs/{id}/steps/{step}/signal`. The signal's `output` becomes the step's."""
+
+    fail_unless: NotRequired[str | None]
+    """A CEL expression, which also sees the signal's `output`. The step fails if it is false."""
+    not_by_starter: NotRequired[bool]
+    """Refuses a signal from the caller that started the run. It has no effect without authentication."""
+
+
+class SignalRequest(TypedDict):
+    """The body of `POST …/runs/{id}/steps/{step}/signal`."""
+
+    output: NotRequired[Json | None]
+
+
+Silence = TypedDict("Silence", {"for": "Millis"})
+
+
+class SourcePartition(TypedDict):
+    """A source's position in one partition. Only Kafka has more than one."""
+
+    id: int
+    lag: int
+    """How many messages the broker had left at the last report. MQTT does not tell."""
+    next: int
+    """The offset or the sequence number of the next message. For AMQP and MQTT, how many messages were read."""
+
+
+class SourceSpec(TypedDict):
+    """A subscription that reads events from a broker."""
+
+    broker: str
+    content_type: NotRequired[str | None]
+    """The media type of messages that declare none, such as `text/plain`. Default: JSON."""
+    labels: NotRequired[BTreeMap]
+    paused: NotRequired[bool]
+    """A paused source reads nothing, and keeps its position."""
+    start: NotRequired[SourceStart]
+    topic: str
+    """A NATS subject, a Kafka topic, an AMQP queue or an MQTT topic filter."""
+    type: NotRequired[str | None]
+    """The type of the events that are made from messages that are not CloudEvents. Without it, those are
+    rejected."""
+
+
+class SourceSpecSentBack(TypedDict):
+    """A subscription that reads events from a broker."""
+
+    broker: str
+    content_type: NotRequired[str | None]
+    """The media type of messages that declare none, such as `text/plain`. Default: JSON."""
+    labels: NotRequired[BTreeMap]
+    paused: NotRequired[bool]
+    """A paused source reads nothing, and keeps its position."""
+    start: NotRequired[SourceStart]
+    topic: str
+    """A NATS subject, a Kafka topic, an AMQP queue or an MQTT topic filter."""
+    type: NotRequired[str | None]
+    """The type of the events that are made from messages that are not CloudEvents. Without it, those are
+    rejected."""
+    name: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    state: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    node: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    partitions: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    accepted: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    duplicates: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    rejected: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    rejects: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    error: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    failing_since: NotRequired[Any]
+    """Read-only: ignored in requests"""
+
+
+class SourceView(TypedDict):
+    """A source with its definition and its progress."""
+
+    broker: str
+    content_type: NotRequired[str | None]
+    """The media type of messages that declare none, such as `text/plain`. Default: JSON."""
+    labels: NotRequired[BTreeMap]
+    paused: NotRequired[bool]
+    """A paused source reads nothing, and keeps its position."""
+    start: NotRequired[SourceStart]
+    topic: str
+    """A NATS subject, a Kafka topic, an AMQP queue or an MQTT topic filter."""
+    type: NotRequired[str | None]
+    """The type of the events that are made from messages that are not CloudEvents. Without it, those are
+    rejected."""
+    accepted: int
+    """How many messages became events, were duplicates of earlier events, and were rejected."""
+    duplicates: int
+    error: NotRequired[str | None]
+    """Why the source is failing."""
+    failing_since: NotRequired[Timestamp | None]
+    name: str
+    node: NodeId
+    """The node that holds the source; 0 while no node is up."""
+    partitions: list[SourcePartition]
+    rejected: int
+    rejects: list[RejectedMessage]
+    """The latest rejected messages, oldest first."""
+    state: SourceState
+
+
+Step = TypedDict(
+    "Step",
+    {
+        "concurrency": "NotRequired[Concurrency | None]",
+        "event": "NotRequired[EventWait | None]",
+        "for_each": "NotRequired[ForEach | None]",
+        "if": "NotRequired[str | None]",
+        "join": "NotRequired[Join]",
+        "needs": "NotRequired[list[str]]",
+        "optional": "NotRequired[bool]",
+        "priority": "NotRequired[int | None]",
+        "rate_limit": "NotRequired[RateLimit | None]",
+        "retry": "NotRequired[Retry | None]",
+        "signal": "NotRequired[Signal | None]",
+        "sleep": "NotRequired[Millis | None]",
+        "target": "NotRequired[Target | None]",
+        "task": "NotRequired[str | None]",
+        "timeout": "NotRequired[Millis | None]",
+        "undo": "NotRequired[Undo | None]",
+        "with": "NotRequired[Json | None]",
+    },
+)
+"""One node of a workflow. It has exactly one of `target`, `task`, `sleep`, `signal` and `event`."""
+
+
+class StepContext(TypedDict):
+    """The workflow step that a run belongs to."""
+
+    item: NotRequired[int | None]
+    """For a step with `for_each`: the item's index, from 0."""
+    run: RunId
+    """The workflow's run."""
+    step: str
+    """The step's name."""
+    task: str
+    """The name of the workflow's task."""
+    undo: NotRequired[bool]
+    """The run is the step's undo."""
+
+
+class StepCounts(TypedDict):
+    """How many steps, or items of a step, are in each state. Counts of zero are omitted."""
+
+    blocked: NotRequired[int]
+    cancelled: NotRequired[int]
+    failed: NotRequired[int]
+    running: NotRequired[int]
+    skipped: NotRequired[int]
+    succeeded: NotRequired[int]
+    total: int
+    waiting: NotRequired[int]
+
+
+class StepDefaults(TypedDict):
+    """The settings of each step or undo that has a `target` and does not set them itself."""
+
+    concurrency: NotRequired[Concurrency | None]
+    priority: NotRequired[int | None]
+    rate_limit: NotRequired[RateLimit | None]
+    retry: NotRequired[Retry | None]
+    timeout: NotRequired[Millis | None]
+
+
+StepView = TypedDict(
+    "StepView",
+    {
+        "awaits_signal": "NotRequired[bool]",
+        "finally": "NotRequired[bool]",
+        "finished_at": "NotRequired[Timestamp | None]",
+        "item": "NotRequired[int | None]",
+        "items": "NotRequired[StepCounts | None]",
+        "kept": "NotRequired[bool]",
+        "needs": "NotRequired[list[str]]",
+        "optional": "NotRequired[bool]",
+        "output": "NotRequired[Json | None]",
+        "run": "NotRequired[RunId | None]",
+        "signalled_by": "NotRequired[str | None]",
+        "started_at": "NotRequired[Timestamp | None]",
+        "state": "StepState",
+        "step": "str",
+        "undo": "NotRequired[StepView | None]",
+        "until": "NotRequired[Timestamp | None]",
+        "why": "NotRequired[str | None]",
+    },
+)
+"""A step of a workflow run, one of its items, or its undo."""
+
+
+class Tally(TypedDict):
+    """Counts of occurrences by outcome."""
+
+    beyond_window: int
+    buffer_full: int
+    calendar: NotRequired[int]
+    """Occurrences that calendars excluded. Absent if there are none."""
+    chain_too_deep: NotRequired[int]
+    coalesced: int
+    debounced: NotRequired[int]
+    deduplicated: NotRequired[int]
+    events: NotRequired[int]
+    """The part of all occurrences that events caused, whether they fired or not. This and the next counts are
+    absent if they are zero."""
+    filter_error: NotRequired[int]
+    fired: int
+    not_started: NotRequired[int]
+    """The part of `fired` whose runs did not start by `start_by`."""
+    overlap: int
+    paused: int
+    policy_skip: int
+    rejected: NotRequired[int]
+    triggered: int
+    """The part of `fired` that was triggered manually."""
+    withdrawn: NotRequired[int]
+
+
+class TargetBackup(TypedDict):
+    """A backup of the whole cluster, which a node writes."""
+
+    backup: BackupTarget
+    """A backup of the whole cluster, which a node writes."""
+
+
+class TargetExec(TypedDict):
+    """A program that a node runs."""
+
+    exec: ExecTarget
+    """A program that a node runs."""
+
+
+class TargetHandler(TypedDict):
+    """A function of the service in which a node is embedded."""
+
+    handler: HandlerTarget
+    """A function of the service in which a node is embedded."""
+
+
+class TargetHttp(TypedDict):
+    http: HttpTarget
+
+
+class TargetPlugin(TypedDict):
+    """A WebAssembly module, which a node runs in a sandbox."""
+
+    plugin: PluginTarget
+    """A WebAssembly module, which a node runs in a sandbox."""
+
+
+class TargetPublish(TypedDict):
+    """A message to a broker."""
+
+    publish: PublishTarget
+    """A message to a broker."""
+
+
+class TargetQueue(TypedDict):
+    queue: QueueTarget
+
+
+class TargetWorkflow(TypedDict):
+    """A graph of steps."""
+
+    workflow: Workflow
+    """A graph of steps."""
+
+
+class TaskFields(TypedDict):
+    """The fields of a task, all optional."""
+
+    broadcast: NotRequired[Broadcast | None]
+    callback: NotRequired[HttpTarget | None]
+    catch_up: NotRequired[CatchUp]
+    concurrency: NotRequired[Concurrency | None]
+    deadline: NotRequired[Millis | None]
+    dedup: NotRequired[Dedup | None]
+    delivery: NotRequired[Delivery]
+    end_at: NotRequired[Timestamp | None]
+    jitter: NotRequired[Millis]
+    """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
+    task, not a random number."""
+    keep_versions: NotRequired[int | None]
+    """How many versions the task's history keeps, including the current one. Default: 20."""
+    labels: NotRequired[Mapping[str, str]]
+    on_end: NotRequired[str | None]
+    """The task to trigger when a run ends in any way, including cancellation."""
+    on_failure: NotRequired[str | None]
+    """The task to trigger when a run fails, times out or is missed."""
+    on_finish: NotRequired[OnFinish]
+    on_success: NotRequired[str | None]
+    """The task to trigger when a run succeeds. Its payload is the run's outcome."""
+    overlap: NotRequired[Overlap]
+    pause_on_failure: NotRequired[int | None]
+    """Pauses the task after this many consecutive failed runs."""
+    payload: NotRequired[Json | None]
+    priority: NotRequired[int]
+    rate_limit: NotRequired[RateLimit | None]
+    remaining: NotRequired[int | None]
+    """Fires left before the task is finished; counted from the version that sets it."""
+    retention: NotRequired[Retention]
+    retry: NotRequired[Retry]
+    schedules: NotRequired[list[Schedule]]
+    """Without schedules and triggers, the task fires only when it is triggered by hand."""
+    shards: NotRequired[int | None]
+    """Splits each run into this many parts. Each part receives its index."""
+    start_at: NotRequired[Timestamp | None]
+    start_by: NotRequired[Millis | None]
+    success_ratio: NotRequired[Ratio | None]
+    target: NotRequired[Target]
+    timeout: NotRequired[Millis]
+    """The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other
+    targets."""
+    triggers: NotRequired[list[Trigger]]
+    """The events that fire the task. An event fires it once, by the first trigger that matches."""
+
+
+class TaskSpec(TypedDict):
+    """One version of a task: immutable once written, kept while a run refers to it."""
+
+    broadcast: NotRequired[Broadcast | None]
+    callback: NotRequired[HttpTarget | None]
+    catch_up: NotRequired[CatchUp]
+    concurrency: NotRequired[Concurrency | None]
+    deadline: NotRequired[Millis | None]
+    dedup: NotRequired[Dedup | None]
+    delivery: NotRequired[Delivery]
+    end_at: NotRequired[Timestamp | None]
+    jitter: NotRequired[Millis]
+    """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
+    task, not a random number."""
+    keep_versions: NotRequired[int | None]
+    """How many versions the task's history keeps, including the current one. Default: 20."""
+    labels: NotRequired[Mapping[str, str]]
+    on_end: NotRequired[str | None]
+    """The task to trigger when a run ends in any way, including cancellation."""
+    on_failure: NotRequired[str | None]
+    """The task to trigger when a run fails, times out or is missed."""
+    on_finish: NotRequired[OnFinish]
+    on_success: NotRequired[str | None]
+    """The task to trigger when a run succeeds. Its payload is the run's outcome."""
+    overlap: NotRequired[Overlap]
+    pause_on_failure: NotRequired[int | None]
+    """Pauses the task after this many consecutive failed runs."""
+    payload: NotRequired[Json | None]
+    priority: NotRequired[int]
+    rate_limit: NotRequired[RateLimit | None]
+    remaining: NotRequired[int | None]
+    """Fires left before the task is finished; counted from the version that sets it."""
+    retention: NotRequired[Retention]
+    retry: NotRequired[Retry]
+    schedules: NotRequired[list[Schedule]]
+    """Without schedules and triggers, the task fires only when it is triggered by hand."""
+    shards: NotRequired[int | None]
+    """Splits each run into this many parts. Each part receives its index."""
+    start_at: NotRequired[Timestamp | None]
+    start_by: NotRequired[Millis | None]
+    success_ratio: NotRequired[Ratio | None]
+    target: Target
+    timeout: NotRequired[Millis]
+    """The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other
+    targets."""
+    triggers: NotRequired[list[Trigger]]
+    """The events that fire the task. An event fires it once, by the first trigger that matches."""
+
+
+class TaskSpecSentBack(TypedDict):
+    """One version of a task: immutable once written, kept while a run refers to it."""
+
+    broadcast: NotRequired[Broadcast | None]
+    callback: NotRequired[HttpTarget | None]
+    catch_up: NotRequired[CatchUp]
+    concurrency: NotRequired[Concurrency | None]
+    deadline: NotRequired[Millis | None]
+    dedup: NotRequired[Dedup | None]
+    delivery: NotRequired[Delivery]
+    end_at: NotRequired[Timestamp | None]
+    jitter: NotRequired[Millis]
+    """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
+    task, not a random number."""
+    keep_versions: NotRequired[int | None]
+    """How many versions the task's history keeps, including the current one. Default: 20."""
+    labels: NotRequired[Mapping[str, str]]
+    on_end: NotRequired[str | None]
+    """The task to trigger when a run ends in any way, including cancellation."""
+    on_failure: NotRequired[str | None]
+    """The task to trigger when a run fails, times out or is missed."""
+    on_finish: NotRequired[OnFinish]
+    on_success: NotRequired[str | None]
+    """The task to trigger when a run succeeds. Its payload is the run's outcome."""
+    overlap: NotRequired[Overlap]
+    pause_on_failure: NotRequired[int | None]
+    """Pauses the task after this many consecutive failed runs."""
+    payload: NotRequired[Json | None]
+    priority: NotRequired[int]
+    rate_limit: NotRequired[RateLimit | None]
+    remaining: NotRequired[int | None]
+    """Fires left before the task is finished; counted from the version that sets it."""
+    retention: NotRequired[Retention]
+    retry: NotRequired[Retry]
+    schedules: NotRequired[list[Schedule]]
+    """Without schedules and triggers, the task fires only when it is triggered by hand."""
+    shards: NotRequired[int | None]
+    """Splits each run into this many parts. Each part receives its index."""
+    start_at: NotRequired[Timestamp | None]
+    start_by: NotRequired[Millis | None]
+    success_ratio: NotRequired[Ratio | None]
+    target: Target
+    timeout: NotRequired[Millis]
+    """The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other
+    targets."""
+    triggers: NotRequired[list[Trigger]]
+    """The events that fire the task. An event fires it once, by the first trigger that matches."""
+    id: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    namespace: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    name: NotRequired[str]
+    version: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    state: NotRequired[Literal["active", "paused", "finished"] | str]
+    created_at: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    updated_at: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    next: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    decided_until: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    remaining_fires: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    tally: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    problem: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    status: NotRequired[Any]
+    """Read-only: ignored in requests"""
+
+
+class TaskView(TypedDict):
+    """A task's definition and its current state."""
+
+    broadcast: NotRequired[Broadcast | None]
+    callback: NotRequired[HttpTarget | None]
+    catch_up: NotRequired[CatchUp]
+    concurrency: NotRequired[Concurrency | None]
+    deadline: NotRequired[Millis | None]
+    dedup: NotRequired[Dedup | None]
+    delivery: NotRequired[Delivery]
+    end_at: NotRequired[Timestamp | None]
+    jitter: NotRequired[Millis]
+    """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
+    task, not a random number."""
+    keep_versions: NotRequired[int | None]
+    """How many versions the task's history keeps, including the current one. Default: 20."""
+    labels: NotRequired[Mapping[str, str]]
+    on_end: NotRequired[str | None]
+    """The task to trigger when a run ends in any way, including cancellation."""
+    on_failure: NotRequired[str | None]
+    """The task to trigger when a run fails, times out or is missed."""
+    on_finish: NotRequired[OnFinish]
+    on_success: NotRequired[str | None]
+    """The task to trigger when a run succeeds. Its payload is the run's outcome."""
+    overlap: NotRequired[Overlap]
+    pause_on_failure: NotRequired[int | None]
+    """Pauses the task after this many consecutive failed runs."""
+    payload: NotRequired[Json | None]
+    priority: NotRequired[int]
+    rate_limit: NotRequired[RateLimit | None]
+    remaining: NotRequired[int | None]
+    """Fires left before the task is finished; counted from the version that sets it."""
+    retention: NotRequired[Retention]
+    retry: NotRequired[Retry]
+    schedules: NotRequired[list[Schedule]]
+    """Without schedules and triggers, the task fires only when it is triggered by hand."""
+    shards: NotRequired[int | None]
+    """Splits each run into this many parts. Each part receives its index."""
+    start_at: NotRequired[Timestamp | None]
+    start_by: NotRequired[Millis | None]
+    success_ratio: NotRequired[Ratio | None]
+    target: Target
+    timeout: NotRequired[Millis]
+    """The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other
+    targets."""
+    triggers: NotRequired[list[Trigger]]
+    """The events that fire the task. An event fires it once, by the first trigger that matches."""
+    created_at: Timestamp
+    decided_until: NotRequired[Timestamp | None]
+    id: TaskId
+    name: str
+    namespace: str
+    next: NotRequired[NextView | None]
+    problem: NotRequired[str | None]
+    """Why the task does not fire: failures have paused it, or the node's build cannot use its definition. Present
+    only in responses for a single task."""
+    remaining_fires: NotRequired[int | None]
+    """Fires left, if the definition limits them."""
+    state: TaskStatus
+    status: NotRequired[ResultsView | None]
+    tally: Tally
+    """Counts of the occurrences so far, by outcome."""
+    updated_at: Timestamp
+    """When the current version was written."""
+    version: int
+
+
+class TaskWritten(TypedDict):
+    """The response to a write of a task."""
+
+    change: Change
+    fired: NotRequired[bool | None]
+    """Only in the response to a delete: whether the task ever fired."""
+    id: TaskId
+    live_runs: NotRequired[list[RunId]]
+    """Only in the response to a delete: the task's unfinished runs, at most the newest 1000."""
+    name: str
+    namespace: str
+    next: NotRequired[NextView | None]
+    state: TaskStatus
+    version: int
+    warnings: NotRequired[list[Warning]]
+    """Settings that were accepted but may be mistakes, such as an `at` in the past."""
+
+
+TimeWindow = TypedDict("TimeWindow", {"from": "Timestamp", "until": "Timestamp"})
+"""The time from `from` up to, but not including, `until`."""
+
+
+class TokenCreated(TypedDict):
+    """A newly created token. Only this response contains its secret."""
+
+    created_at: Timestamp
+    created_by: str
+    expires_at: NotRequired[Timestamp | None]
+    grants: list[Grant]
+    name: str
+    used_at: NotRequired[Timestamp | None]
+    secret: str
+    """Send this as `Authorization: Bearer cmp_…`."""
+
+
+class TokenView(TypedDict):
+    """A token, without its secret."""
+
+    created_at: Timestamp
+    created_by: str
+    expires_at: NotRequired[Timestamp | None]
+    grants: list[Grant]
+    name: str
+    used_at: NotRequired[Timestamp | None]
+
+
+class TransferLeader(TypedDict):
+    """The body of `POST /v1/cluster/leader`."""
+
+    to: NodeId
+
+
+class Trigger(TypedDict):
+    """Fires a task when an event arrives. The run's payload is the event's data."""
+
+    debounce: NotRequired[Debounce | None]
+    delay: NotRequired[Millis | None]
+    event: EventFilter
+    unless: NotRequired[EventWait | None]
+
+
+class TriggerRequest(TypedDict):
+    """The body of `POST …/tasks/{name}/trigger`."""
+
+    payload: NotRequired[Json | None]
+
+
+class Triggered(TypedDict):
+    """The response to a trigger."""
+
+    deduplicated: NotRequired[bool]
+    """No run was started and the payload was discarded: `run` is an existing run with the same `dedup` key."""
+    kept: NotRequired[int | None]
+    """For a workflow run that is retried `from` steps: how many steps keep their results."""
+    occurrence_id: OccurrenceId
+    run: RunId
+
+
+Undo = TypedDict(
+    "Undo",
+    {
+        "retry": "NotRequired[Retry | None]",
+        "target": "NotRequired[Target | None]",
+        "task": "NotRequired[str | None]",
+        "timeout": "NotRequired[Millis | None]",
+        "with": "NotRequired[Json | None]",
+    },
+)
+"""Reverses a step that succeeded, if the run then fails or is cancelled. It has either a `target` or a `task`."""
+
+VersionInfo = TypedDict(
+    "VersionInfo",
+    {
+        "at": "Timestamp",
+        "by": "NotRequired[str | None]",
+        "from": "NotRequired[str | None]",
+        "reason": "NotRequired[str | None]",
+        "rollback_of": "NotRequired[int | None]",
+        "version": "int",
+    },
+)
+"""When a version of a task was written, by whom and why."""
+
+VersionView = TypedDict(
+    "VersionView",
+    {
+        "at": "Timestamp",
+        "by": "NotRequired[str | None]",
+        "from": "NotRequired[str | None]",
+        "reason": "NotRequired[str | None]",
+        "rollback_of": "NotRequired[int | None]",
+        "version": "int",
+        "broadcast": "NotRequired[Broadcast | None]",
+        "callback": "NotRequired[HttpTarget | None]",
+        "catch_up": "NotRequired[CatchUp]",
+        "concurrency": "NotRequired[Concurrency | None]",
+        "deadline": "NotRequired[Millis | None]",
+        "dedup": "NotRequired[Dedup | None]",
+        "delivery": "NotRequired[Delivery]",
+        "end_at": "NotRequired[Timestamp | None]",
+        "jitter": "NotRequired[Millis]",
+        "keep_versions": "NotRequired[int | None]",
+        "labels": "NotRequired[Mapping[str, str]]",
+        "on_end": "NotRequired[str | None]",
+        "on_failure": "NotRequired[str | None]",
+        "on_finish": "NotRequired[OnFinish]",
+        "on_success": "NotRequired[str | None]",
+        "overlap": "NotRequired[Overlap]",
+        "pause_on_failure": "NotRequired[int | None]",
+        "payload": "NotRequired[Json | None]",
+        "priority": "NotRequired[int]",
+        "rate_limit": "NotRequired[RateLimit | None]",
+        "remaining": "NotRequired[int | None]",
+        "retention": "NotRequired[Retention]",
+        "retry": "NotRequired[Retry]",
+        "schedules": "NotRequired[list[Schedule]]",
+        "shards": "NotRequired[int | None]",
+        "start_at": "NotRequired[Timestamp | None]",
+        "start_by": "NotRequired[Millis | None]",
+        "success_ratio": "NotRequired[Ratio | None]",
+        "target": "Target",
+        "timeout": "NotRequired[Millis]",
+        "triggers": "NotRequired[list[Trigger]]",
+    },
+)
+"""A version of a task with its definition."""
+
+
+class Warning(TypedDict):
+    code: str
+    """For example `past_at`, or `no_workers` if no worker has the labels that the task requires."""
+    field: NotRequired[str | None]
+    message: str
+
+
+class Whoami(TypedDict):
+    """The response of `GET /v1/whoami`."""
+
+    expires_at: NotRequired[Timestamp | None]
+    grants: list[Grant]
+    name: str
+    """The caller's name in the audit log."""
+
+
+class WhyView(TypedDict):
+    """The response of `GET …/runs/{id}/why`: what a run is waiting for."""
+
+    detail: str
+    """A human-readable explanation."""
+    state: RunState
+    until: NotRequired[Timestamp | None]
+    why: Why
+
+
+class WorkerView(TypedDict):
+    """A worker and its status."""
+
+    capacity: NotRequired[int | None]
+    heard_at: Timestamp
+    """When the worker was last seen, accurate to a few seconds."""
+    labels: NotRequired[BTreeMap]
+    name: str
+    order: NotRequired[WorkerOrder]
+    """`pause` or `drain`, if an operator has set that mode."""
+    queues: NotRequired[list[str]]
+    """The queues that the worker claims from."""
+    since: Timestamp
+    """When the worker was first seen."""
+    state: WorkerLife
+    version: NotRequired[str | None]
+    zone: NotRequired[str | None]
+
+
+Workflow = TypedDict(
+    "Workflow",
+    {
+        "defaults": "NotRequired[StepDefaults]",
+        "fail_fast": "NotRequired[bool]",
+        "finally": "NotRequired[Mapping[str, Step]]",
+        "output": "NotRequired[Json | None]",
+        "parallel": "NotRequired[int | None]",
+        "steps": "Mapping[str, Step]",
+    },
+)
+"""A graph of steps. A run of the workflow starts each step when the steps that it needs have ended."""
+
+
+class Written(TypedDict):
+    """The response to a write of a hook, a broker, a source, an alert rule or a plug-in."""
+
+    change: Change
+    name: str
+
+
+NodeId: TypeAlias = int
+"""id of a node"""
+
+Ratio: TypeAlias = float
+"""factor with up to three decimal places"""
+
+Millis: TypeAlias = str
+"""duration: 500ms, 1.5s, 1h30m, 7d, or ISO 8601 (PT15M)"""
+
+AlertCondition: TypeAlias = (
+    AlertConditionConsecutiveFailures
+    | AlertConditionFailureRate
+    | AlertConditionMissed
+    | AlertConditionNotStartedWithin
+    | AlertConditionNotFinishedWithin
+    | AlertConditionNoSuccessFor
+    | AlertConditionQueueAge
+    | AlertConditionLateness
+    | AlertConditionNodeDown
+    | AlertConditionAnomaly
+)
+"""When an alert fires. It resolves when the condition no longer holds."""
+
+AlertFormat: TypeAlias = Literal["json", "slack", "dingtalk", "alertmanager"] | str
+
+BTreeMap: TypeAlias = Mapping[str, str]
+
+Timestamp: TypeAlias = str
+"""RFC 3339 instant with offset, to the millisecond"""
+
+AttemptResult: TypeAlias = Literal["succeeded", "failed", "timed_out", "cancelled", "outcome_unknown"] | str
+
+Token: TypeAlias = int
+"""fencing token: compare per run"""
+
+Rate: TypeAlias = str
+"""rate: a count per period"""
+
+BackfillState: TypeAlias = Literal["running", "finished", "cancelled"] | str
+
+Change: TypeAlias = Literal["created", "updated", "unchanged", "paused", "resumed", "deleted"] | str
+
+TaskId: TypeAlias = str
+"""id of a task"""
+
+RunId: TypeAlias = str
+"""id of a run"""
+
+TaskStatus: TypeAlias = Literal["active", "paused", "finished", "deleted"] | str
+
+BatchLine: TypeAlias = BatchLineTask | BatchLineError
+"""The result for one line of a batch. Results are in the order of the request's lines."""
+
+Json: TypeAlias = Any
+"""any JSON value"""
+
+Holding: TypeAlias = Literal["ok", "cancel", "lost", "refused"] | str
+"""The status of a worker's lease on a run."""
+
+BrokerKind: TypeAlias = Literal["nats", "kafka", "amqp", "mqtt"] | str
+
+SaslMechanism: TypeAlias = Literal["plain", "scram-sha-256", "scram-sha-512"] | str
+
+CatchUpPolicy: TypeAlias = Literal["fire_once", "fire_all", "skip"] | str
+
+WorkerOrder: TypeAlias = Literal["work", "pause", "drain"] | str
+"""The mode that an operator has set for a worker."""
+
+OccurrenceId: TypeAlias = str
+"""task, nominal instant and origin"""
+
+Level: TypeAlias = int
+"""A feature level."""
+
+Role: TypeAlias = Literal["leader", "follower", "learner"] | str
+
+WorkResult: TypeAlias = Literal["succeed", "fail", "release", "decline"] | str
+
+RetryAsked: TypeAlias = str
+"""`auto`, `never`, or the delay before the next attempt"""
+
+DedupMode: TypeAlias = Literal["reject", "replace", "extend"] | str
+"""What happens to an occurrence whose key is reserved."""
+
+Delivery: TypeAlias = Literal["at_least_once", "at_most_once"] | str
+
+Dst: TypeAlias = Literal["vixie", "skip", "twice"] | str
+"""What happens to a cron time in a daylight-saving gap or fold."""
+
+RunState: TypeAlias = (
+    Literal["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"] | str
+)
+
+EventFormat: TypeAlias = Literal["payload", "cloudevents"] | str
+"""How a webhook or a published message carries a run's payload."""
+
+EventId: TypeAlias = str
+"""position of an event in the log"""
+
+SignatureScheme: TypeAlias = Literal["standard_webhooks", "github"] | str
+"""How a webhook's sender signs its requests."""
+
+HttpMethod: TypeAlias = Literal["POST", "GET", "PUT", "PATCH", "DELETE"] | str
+
+Join: TypeAlias = Literal["all", "strict", "always"] | str | int
+"""when a step starts: a rule, or the number of its needs that must succeed"""
+
+Kind: TypeAlias = Literal["fired", "skipped", "missed", "paused", "deduplicated"] | str
+"""The outcome of an occurrence."""
+
+OriginView: TypeAlias = Literal["schedule", "manual", "event"] | str
+
+Reason: TypeAlias = (
+    Literal[
+        "overlap",
+        "buffer_full",
+        "beyond_window",
+        "policy_skip",
+        "coalesced",
+        "paused",
+        "deduplicated",
+        "not_started",
+        "replaced",
+        "calendar",
+        "debounced",
+        "withdrawn",
+        "filter_error",
+        "chain_too_deep",
+        "rejected",
+    ]
+    | str
+)
+"""Why an occurrence did not fire."""
+
+NamespaceState: TypeAlias = Literal["active", "deleting"] | str
+
+OnFinish: TypeAlias = Literal["keep", "delete"] | str
+
+Overlap: TypeAlias = Literal["allow", "skip", "buffer_one", "buffer_all", "cancel_other"] | str
+"""What happens to an occurrence while a run of the same task is still live."""
+
+Right: TypeAlias = (
+    Literal[
+        "read",
+        "write",
+        "run",
+        "exec",
+        "work",
+        "operate",
+        "observe",
+        "namespaces",
+        "cluster",
+        "access",
+        "audit",
+        "reach",
+        "capture",
+        "plugins",
+    ]
+    | str
+)
+"""A permission. Every route requires one."""
+
+SourceStart: TypeAlias = Literal["earliest", "latest"] | str
+"""Where a new source begins in a NATS stream or a Kafka topic."""
+
+SourceState: TypeAlias = Literal["starting", "reading", "failing", "paused"] | str
+
+StepState: TypeAlias = Literal["waiting", "running", "succeeded", "failed", "cancelled", "skipped", "blocked"] | str
+"""The state of a step or of an item. A step's retries happen inside `running`."""
+
+Shift: TypeAlias = Literal["next", "previous"] | str
+"""Where an occurrence on an excluded day moves. It keeps its time of day."""
+
+Schedule: TypeAlias = ScheduleAt | ScheduleDelay | ScheduleEvery | ScheduleCron | ScheduleRepeat
+
+Target: TypeAlias = (
+    TargetHttp | TargetQueue | TargetExec | TargetHandler | TargetWorkflow | TargetPublish | TargetBackup | TargetPlugin
+)
+"""Where a run goes."""
+
+WorkerLife: TypeAlias = Literal["alive", "weak", "lost"] | str
+
+RetryFrom: TypeAlias = Literal["failed"] | str | list[str]
+"""the steps that run again with their descendants: those that failed, or also the listed ones"""
+
+RetryVersion: TypeAlias = Literal["same", "latest"] | str
+"""The version of a workflow that a retry uses."""
+
+Why: TypeAlias = (
+    Literal[
+        "finished",
+        "running",
+        "retrying",
+        "earlier_run",
+        "queue_paused",
+        "concurrency_reached",
+        "rate_reached",
+        "no_workers",
+        "in_line",
+        "paused",
+        "awaiting_signal",
+    ]
+    | str
+)
+"""The reason for a run's current state."""
