@@ -31,8 +31,7 @@ export class Client extends Operations {
     const settings = resolveSettings(endpoints, options);
     const sender = new Sender(settings);
     super(async (operation, names, body, options) => {
-      const call = buildCall(operation, { ns: settings.namespace, ...names }, body, options);
-      return sender.send(call) as Promise<never>;
+      return sender.send(buildCall(settings, operation, names, body, options)) as Promise<never>;
     });
   }
 

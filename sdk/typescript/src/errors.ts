@@ -19,6 +19,11 @@ export class CampanileError extends Error {
     this.status = options.status;
     this.problem = options.problem;
   }
+
+  /** Whether the same call may succeed later. */
+  get retryable(): boolean {
+    return this.problem?.retryable ?? ['unreachable', 'outcome_unknown'].includes(this.code);
+  }
 }
 
 const MAX_CAUSES = 8;

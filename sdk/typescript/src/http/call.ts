@@ -1,6 +1,7 @@
 // Builds the request of an operation, and decides whether it may be sent twice. This module does no I/O.
 import { checkRange } from '../checks.js';
-import { MAX_TIMEOUT } from './settings.js';
+import { MAX_TIMEOUT, type Settings } from './settings.js';
+import { currentTrace } from './trace.js';
 
 /** The options that every call takes. */
 export interface CallOptions {
@@ -61,6 +62,7 @@ const SLOW_MS = 60_000;
 const MAX_WAIT_MS = 30_000;
 
 export function buildCall(
+  { namespace, reason }: Settings,
   operation: Operation,
   names: Record<string, string | number>,
   body: unknown,
@@ -69,18 +71,20 @@ export function buildCall(
   const { signal, timeout, headers: extraHeaders, ...parameters } = options;
   if (timeout !== undefined) checkRange('timeout', timeout, 0.001, MAX_TIMEOUT);
   const headers = new Headers();
-  for (const [name, value] of Object.entries(extraHeaders ?? {})) if (value !== undefined) headers.set(name, value);
+  setHeaders(headers, { 'campanile-reason': reason, ...extraHeaders });
+  if (!headers.has('traceparent')) setHeaders(headers, { ...currentTrace.get() });
   const query: string[] = [];
   for (const [name, value] of Object.entries<unknown>(parameters)) {
     const header = operation.headers?.[name];
     if (!header && !operation.query?.includes(name)) throw new TypeError(`unknown option "${name}"`);
     if (value === undefined || value === null) continue;
-    if (header) headers.set(header, String(value));
+    if (header) setHeaders(headers, { [header]: String(value) });
     else query.push(...[value].flat().map((item) => `${name}=${encodeURIComponent(String(item))}`));
   }
   const sends = operation.sends ?? JSON_TYPE;
   if (body !== undefined) headers.set('content-type', sends);
-  const path = operation.path.replace(/{(\w+)}/g, (_, name: string) => encodeSegment(name, names[name]));
+  const segments: typeof names = { ns: namespace, ...names };
+  const path = operation.path.replace(/{(\w+)}/g, (_, name: string) => encodeSegment(name, segments[name]));
   const wait = (parameters as { wait?: unknown }).wait ?? (operation.id === 'claim' && (body as ClaimFields)?.wait);
   return {
     method: operation.method,
@@ -97,6 +101,14 @@ export function buildCall(
 
 export function isJson(mediaType: string): boolean {
   return /[/+]json$/.test(mediaType);
+}
+
+/** Sets the defined values. A header has one character for each byte, and nodes read the bytes as UTF-8. */
+function setHeaders(headers: Headers, values: Record<string, string | undefined>): void {
+  for (const [name, value] of Object.entries(values)) {
+    if (value === undefined) continue;
+    headers.set(name, Array.from(new TextEncoder().encode(value), (byte) => String.fromCharCode(byte)).join(''));
+  }
 }
 
 type ClaimFields = { wait?: string; claim_id?: string } | undefined;

@@ -8,7 +8,8 @@ import type { Settings } from './settings.js';
 import { TokenCache } from './token.js';
 import { failedToConnect, fetchTransport, privateCaTransport, type HttpResponse, type Transport } from './transport.js';
 
-const ATTEMPT_TIMEOUT_MS = 10_000;
+/** One node gets a third of a call's timeout, and at least this time. */
+const MIN_ATTEMPT_MS = 10_000;
 const BACK_OFF_INITIAL_MS = 100;
 const BACK_OFF_MAX_MS = 5000;
 const MAX_BACK_OFFS = 6;
@@ -43,12 +44,15 @@ export class Sender {
 
   async send(call: Call): Promise<unknown> {
     const { endpoints, timeout } = this.#settings;
-    const deadline = performance.now() + (call.timeout ? call.timeout * 1000 : timeout * 1000 + call.extraMs);
+    const timeoutMs = (call.timeout ?? timeout) * 1000;
+    const deadline = performance.now() + timeoutMs + (call.timeout ? 0 : call.extraMs);
+    const attemptMs = Math.max(timeoutMs / 3, MIN_ATTEMPT_MS) + call.extraMs;
     let [index, failures, backOffs, retryAfterMs] = [this.#preferred, 0, 0, 0];
     let maybeApplied = false;
     let lastError: CampanileError | undefined;
     for (;;) {
-      const outcome = await this.#attempt(endpoints[index] as string, call, deadline);
+      const limitMs = Math.ceil(Math.min(deadline - performance.now(), attemptMs));
+      const outcome = await this.#attempt(endpoints[index] as string, call, limitMs);
       if (outcome.kind === 'success') {
         this.#preferred = index;
         return outcome.value;
@@ -78,10 +82,9 @@ export class Sender {
   }
 
   /** Sends the call to one endpoint, and once more if the node rejects the token and there is a new one. */
-  async #attempt(endpoint: string, call: Call, deadline: number): Promise<Outcome> {
+  async #attempt(endpoint: string, call: Call, limitMs: number): Promise<Outcome> {
     call.signal?.throwIfAborted();
     const transport = await this.#transport(endpoint);
-    const limitMs = Math.ceil(Math.min(deadline - performance.now(), ATTEMPT_TIMEOUT_MS + call.extraMs));
     const stop = new AbortController();
     const abort = (): void => stop.abort(new Error(`no response within ${limitMs} ms`));
     const timer = setTimeout(abort, Math.max(limitMs, 0));
@@ -160,9 +163,13 @@ function classify({ status, retryAfter, body }: HttpResponse, call: Call, endpoi
     return { kind: kindOf(problem.code), error, retryAfterMs };
   }
   // The response is from a proxy or another program. After a 2xx or 5xx, the request may have taken effect.
-  const error = new CampanileError('invalid_response', `${endpoint} returned ${status} with a foreign body`, {
-    status,
-  });
+  const error = new CampanileError(
+    'invalid_response',
+    `${endpoint} returned ${status} with a body that is not the API's`,
+    {
+      status,
+    },
+  );
   return { kind: isSuccess || status >= 500 ? 'unknown' : 'permanent', error, retryAfterMs };
 }
 

@@ -14,6 +14,8 @@ export interface ClientOptions {
   namespace?: string;
   /** A PEM file with the CAs to trust instead of the public ones. Default: `CAMPANILE_CA`. */
   ca?: string;
+  /** Recorded in the audit log and in a task's history. Default: `CAMPANILE_REASON`. */
+  reason?: string;
   /** Seconds for one call, with all its retries. Default: 30. */
   timeout?: number;
 }
@@ -24,6 +26,7 @@ export interface Settings {
   tokenFile: string | undefined;
   namespace: string;
   ca: string | undefined;
+  reason: string | undefined;
   timeout: number;
 }
 
@@ -36,7 +39,7 @@ function variable(name: string): string | undefined {
 }
 
 export function resolveSettings(endpoints: Endpoints | undefined, options: ClientOptions): Settings {
-  const { token, tokenFile, namespace, ca, timeout = 30, ...rest } = options;
+  const { token, tokenFile, namespace, ca, reason, timeout = 30, ...rest } = options;
   rejectUnknown(rest);
   checkRange('timeout', timeout, 0.001, MAX_TIMEOUT);
   if (token !== undefined && tokenFile !== undefined) throw new TypeError('give either token or tokenFile, not both');
@@ -46,6 +49,7 @@ export function resolveSettings(endpoints: Endpoints | undefined, options: Clien
     tokenFile,
     namespace: namespace ?? variable('NAMESPACE') ?? 'default',
     ca: ca ?? variable('CA'),
+    reason: reason ?? variable('REASON'),
     timeout,
   };
 }

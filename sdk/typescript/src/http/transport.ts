@@ -37,7 +37,9 @@ export async function privateCaTransport(caFile: string): Promise<Transport> {
   const ca = await readFile(caFile, 'utf8');
   if (!ca.includes('-----BEGIN CERTIFICATE-----')) throw new TypeError(`${caFile} has no PEM certificate`);
   const agent = new https.Agent({ ca, keepAlive: true, timeout: 4000 });
-  return async (url, { body: sent, ...options }) => {
+  return async (url, { body: content, ...options }) => {
+    // With a string as the body, Node would encode the headers' bytes as UTF-8 again.
+    const sent = typeof content === 'string' ? Buffer.from(content) : content;
     const response = await new Promise<import('node:http').IncomingMessage>((resolve, reject) => {
       https
         .request(url, { ...options, agent }, resolve)
@@ -79,5 +81,7 @@ export function failedToConnect(error: unknown): boolean {
   if (!(error instanceof Error)) return false;
   const { syscall, code } = error as { syscall?: string; code?: unknown };
   const inHandshake = typeof code === 'string' && HANDSHAKE_CODES.test(code);
+  // `fetch` refuses the ports of some other protocols, such as 6000 and 10080.
+  if (error.message === 'bad port') return true;
   return syscall === 'connect' || syscall === 'getaddrinfo' || inHandshake || failedToConnect(error.cause);
 }

@@ -1,7 +1,10 @@
 // The main thread's side of one attempt: it runs the handler, and turns the handler's end into a result.
+import { AsyncLocalStorage } from 'node:async_hooks';
+
 import { checkRange } from '../checks.js';
 import { describe } from '../errors.js';
 import type { ClaimedRun } from '../generated/types.js';
+import { currentTrace, type TraceContext } from '../http/trace.js';
 import { formatSeconds } from '../time.js';
 import { PermanentError, Release, RetryLater, type Handler, type Job } from './job.js';
 import { toJson } from './json.js';
@@ -9,6 +12,9 @@ import { now, type Result, type ToThread } from './messages.js';
 
 /** The cluster keeps 4 KiB of an error. */
 const MAX_ERROR_LENGTH = 4096;
+
+const traces = new AsyncLocalStorage<TraceContext | undefined>();
+currentTrace.get = () => traces.getStore();
 
 export function failure(message: string, retry: string): Result {
   const half = MAX_ERROR_LENGTH / 2;
@@ -64,9 +70,11 @@ export class Attempt {
 
   /** Runs the handler. Never rejects. `report` gets the errors that the handler did not throw on purpose. */
   async run(handler: Handler, report: (error: Error) => void): Promise<Result> {
+    const job = this.#job();
+    const { traceparent, tracestate } = job;
     let output: unknown;
     try {
-      output = await handler(this.#job());
+      output = await traces.run(traceparent ? { traceparent, tracestate } : undefined, handler, job);
     } catch (error) {
       if (error instanceof PermanentError) return failure(describe(error), 'never');
       if (error instanceof RetryLater) return failure(describe(error), formatSeconds(error.delay));

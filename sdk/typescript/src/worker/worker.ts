@@ -24,7 +24,7 @@ export class Worker {
     return this.#settings.name;
   }
 
-  /** Handles the runs of the task or workflow step with this name. A step's name is looked up first. */
+  /** Handles the runs of the task or workflow step with this name. */
   task<Payload = unknown, Checkpoint = unknown>(name: string, handler: Handler<Payload, Checkpoint>): this {
     return this.#register(`task ${name}`, handler as Handler);
   }
@@ -72,10 +72,10 @@ export class Worker {
   }
 
   #findHandler({ task, workflow }: ClaimedRun): Handler | undefined {
-    const handlers = this.#handlers;
+    const ofTask = this.#handlers.get(`task ${task}`);
     // An undo must never reach the handler of its step, which would do the step again.
-    if (workflow?.undo) return handlers.get(`undo ${workflow.step}`) ?? handlers.get('default');
-    const ofStep = workflow ? handlers.get(`task ${workflow.step}`) : undefined;
-    return ofStep ?? handlers.get(`task ${task}`) ?? handlers.get('default');
+    const ofStep = workflow && this.#handlers.get(`${workflow.undo ? 'undo' : 'task'} ${workflow.step}`);
+    // The run of a `target` step belongs to the workflow's task, so the step's name says more.
+    return (task === workflow?.task ? (ofStep ?? ofTask) : (ofTask ?? ofStep)) ?? this.#handlers.get('default');
   }
 }

@@ -1,0 +1,1128 @@
+// Generated from the OpenAPI document by `sdk/typescript/run generate`. Do not edit.
+export type AddNode = { id: NodeId; peer: string; votes?: boolean };
+export type AlertCondition =
+  | { consecutive_failures: number }
+  | { failure_rate: FailureRate }
+  | { missed: boolean }
+  | { not_started_within: Millis }
+  | { not_finished_within: Millis }
+  | { no_success_for: Millis }
+  | { queue_age: Millis }
+  | { lateness: Millis }
+  | { node_down: Millis }
+  | { anomaly: Anomaly };
+export type AlertFormat = 'json' | 'slack' | 'dingtalk' | 'alertmanager' | (string & {});
+export type AlertReceiver = {
+  format?: AlertFormat;
+  headers?: Record<string, string | { secret: string }>;
+  url: string;
+};
+export type AlertRuleView = {
+  labels?: BTreeMap;
+  match?: AlertSelector;
+  notify?: null | AlertReceiver;
+  when: AlertCondition;
+  alerts: AlertView[];
+  error?: string | null;
+  firing: number;
+  name: string;
+  silenced_until?: null | Timestamp;
+  unsent?: number;
+};
+export type AlertSelector = { labels?: BTreeMap; queue?: string | null; task?: string | null };
+export type AlertSpec = {
+  labels?: BTreeMap;
+  match?: AlertSelector;
+  notify?: null | AlertReceiver;
+  when: AlertCondition;
+};
+export type AlertView = {
+  node?: null | NodeId;
+  queue?: string | null;
+  since: Timestamp;
+  summary: string;
+  task?: string | null;
+};
+export type Anomaly = { deviations?: Ratio; runs?: number };
+export type AttemptRecord = {
+  ended_at: Timestamp;
+  error?: string;
+  node: NodeId;
+  number: number;
+  result: AttemptResult;
+  status?: number | null;
+  token: Token;
+};
+export type AttemptResult = 'succeeded' | 'failed' | 'timed_out' | 'cancelled' | 'outcome_unknown' | (string & {});
+export type AuditPage = { items: AuditView[]; next_page_token?: string | null; note?: string | null };
+export type AuditView = {
+  at: Timestamp;
+  by: string;
+  count?: number;
+  did: string;
+  from?: string | null;
+  namespace?: string | null;
+  reason?: string | null;
+  refused?: string | null;
+  request?: string | null;
+  to?: string;
+  version?: number | null;
+};
+export type BTreeMap = Record<string, string>;
+export type BackfillPreview = { already_fired: number; items: Timestamp[]; unknown: number };
+export type BackfillRequest = { again?: boolean; from: Timestamp; rate?: null | Rate; to?: null | Timestamp };
+export type BackfillState = 'running' | 'finished' | 'cancelled' | (string & {});
+export type BackfillView = {
+  by?: string | null;
+  created_at: Timestamp;
+  deduplicated: number;
+  ended_at?: null | Timestamp;
+  from: Timestamp;
+  id: number;
+  left_out: number;
+  rate: Rate;
+  reason?: string | null;
+  started: number;
+  state: BackfillState;
+  to: Timestamp;
+  total: number;
+};
+export type BackupTarget = { keep?: number; labels?: BTreeMap; to: string };
+export type BatchLine =
+  { line: number; status: number; task: TaskWritten } | { error: Problem; line: number; status: number };
+export type BeatRequest = { runs: BeatRun[]; worker: string };
+export type BeatRun = { checkpoint?: null | Json; progress?: null | Ratio; run: RunId; token: Token };
+export type Beaten = { runs: BeatenRun[] };
+export type BeatenRun = {
+  code?: string | null;
+  expires_in?: null | Millis;
+  reason?: string | null;
+  run: RunId;
+  state: Holding;
+};
+export type Broadcast = { labels?: BTreeMap };
+export type BrokerKind = 'nats' | 'kafka' | 'amqp' | 'mqtt' | (string & {});
+export type BrokerSpec = {
+  kind: BrokerKind;
+  labels?: BTreeMap;
+  namespaces?: string[];
+  password?: string | { secret: string } | null;
+  sasl?: null | SaslMechanism;
+  secrets_from?: string | null;
+  tls?: null | BrokerTls;
+  token?: string | { secret: string } | null;
+  url: string;
+  username?: string | null;
+};
+export type BrokerTls = { ca?: string | null; certificate?: string | null; key?: string | { secret: string } | null };
+export type BrokerView = {
+  kind: BrokerKind;
+  labels?: BTreeMap;
+  namespaces?: string[];
+  password?: string | { secret: string } | null;
+  sasl?: null | SaslMechanism;
+  secrets_from?: string | null;
+  tls?: null | BrokerTls;
+  token?: string | { secret: string } | null;
+  url: string;
+  username?: string | null;
+  name: string;
+};
+export type CalendarSpec = {
+  dates?: string[];
+  except_dates?: string[];
+  hours?: string[];
+  labels?: Record<string, string>;
+  time_zone?: string | null;
+  weekdays?: string[];
+  windows?: TimeWindow[];
+};
+export type CalendarView = {
+  dates?: string[];
+  except_dates?: string[];
+  hours?: string[];
+  labels?: Record<string, string>;
+  time_zone?: string | null;
+  weekdays?: string[];
+  windows?: TimeWindow[];
+  name: string;
+  updated_at: Timestamp;
+  version: number;
+};
+export type CalendarWritten = { change: Change; name: string };
+export type CatchUp = { grace?: Millis; policy?: CatchUpPolicy; window?: Millis };
+export type CatchUpPolicy = 'fire_once' | 'fire_all' | 'skip' | (string & {});
+export type Change = 'created' | 'updated' | 'unchanged' | 'paused' | 'resumed' | 'deleted' | (string & {});
+export type ClaimRequest = {
+  capacity?: number | null;
+  claim_id?: string | null;
+  labels?: BTreeMap;
+  lease?: Millis;
+  max?: number;
+  queues: string[];
+  version?: string | null;
+  wait?: Millis;
+  worker: string;
+  zone?: string | null;
+};
+export type Claimed = {
+  beat_within: Millis;
+  cancelled?: Held[];
+  order?: WorkerOrder;
+  refused?: RefusedQueue[];
+  runs: ClaimedRun[];
+};
+export type ClaimedRun = {
+  attempt: number;
+  checkpoint?: null | Json;
+  event?: null | CloudEvent;
+  expires_in: Millis;
+  occurrence: OccurrenceId;
+  part?: null | Part;
+  payload?: null | Json;
+  queue: string;
+  run: RunId;
+  scheduled_at: Timestamp;
+  task: string;
+  token: Token;
+  traceparent?: string | null;
+  tracestate?: string | null;
+  workflow?: null | StepContext;
+};
+export type CloudEvent = {
+  data?: Json;
+  data_base64?: string;
+  datacontenttype?: string;
+  id: string;
+  source: string;
+  specversion: string;
+  subject?: string;
+  time?: string;
+  type: string;
+  [field: string]: unknown;
+};
+export type CloudEventPage = { inbox: InboxView; items: CloudEvent[]; next: number; next_page_token?: string | null };
+export type ClusterView = {
+  applied: number;
+  cluster_id: string;
+  held?: boolean;
+  insecure?: boolean;
+  leader?: null | NodeId;
+  leaderless_since?: null | Timestamp;
+  level: Level;
+  live_runs: number;
+  membership_pending?: boolean;
+  node: NodeId;
+  nodes: NodeView[];
+  preferred_zone?: string | null;
+  removed?: boolean;
+  stands_until?: null | Timestamp;
+  tasks: number;
+  term: number;
+  tzdb: string;
+  version: string;
+};
+export type CompleteRequest = { runs: CompleteRun[]; worker: string };
+export type CompleteRun = {
+  error?: string | null;
+  output?: null | Json;
+  result: WorkResult;
+  retry?: null | RetryAsked;
+  run: RunId;
+  token: Token;
+  delay?: null | RetryAsked;
+};
+export type Completed = { runs: CompletedRun[] };
+export type CompletedRun = {
+  code?: string | null;
+  detail?: string | null;
+  run: RunId;
+  state?: string | null;
+  status: number;
+};
+export type Concurrency = { key: string; limit: number };
+export type CreateToken = { expires_in?: null | Millis; grants: Grant[]; name: string };
+export type DeadAnswer = { more: boolean; runs: DeadRun[] };
+export type DeadRequest = {
+  dry_run?: boolean;
+  max?: number;
+  payload?: null | Json;
+  runs?: RunId[] | null;
+  task?: string | null;
+};
+export type DeadRun = { code?: string | null; replayed_as?: null | RunId; run: RunId };
+export type Debounce = { key?: string | null; wait: Millis };
+export type Dedup = { key: string; mode?: DedupMode; ttl: Millis };
+export type DedupMode = 'reject' | 'replace' | 'extend' | (string & {});
+export type Delivery = 'at_least_once' | 'at_most_once' | (string & {});
+export type DigestView = { digest: string; index: number };
+export type Dst = 'vixie' | 'skip' | 'twice' | (string & {});
+export type Dump = {
+  cluster_id: string;
+  created_at: Timestamp;
+  estimated_rows: number;
+  id: string;
+  index: number;
+  level: number;
+  tasks: number;
+};
+export type EndedRun = {
+  attempts: number;
+  error?: string | null;
+  finished_at?: null | Timestamp;
+  occurrence: OccurrenceId;
+  output?: null | Json;
+  payload?: null | Json;
+  run: RunId;
+  scheduled_at: Timestamp;
+  state: RunState;
+  status?: number | null;
+  task: string;
+};
+export type EventFilter = { if?: string | null; source?: string | null; type: string };
+export type EventFormat = 'payload' | 'cloudevents' | (string & {});
+export type EventId = string;
+export type EventResult = {
+  code?: string | null;
+  detail?: string | null;
+  duplicate: boolean;
+  field?: string | null;
+  id?: string | null;
+  matched: number;
+};
+export type EventResults = { results: EventResult[] };
+export type EventWait = { key?: string | null; match?: string | null; type: string };
+export type ExecLimits = {
+  cpu?: null | Millis;
+  files?: number | null;
+  memory_mib?: number | null;
+  processes?: number | null;
+};
+export type ExecTarget = {
+  argv: string[];
+  capture?: boolean;
+  cwd?: string | null;
+  env?: Record<string, string | { secret: string }>;
+  labels?: BTreeMap;
+  limits?: ExecLimits;
+  retry?: number[] | null;
+  shell?: boolean;
+  success?: number[];
+  umask?: string | null;
+  user?: string | null;
+};
+export type FailureRate = { ratio: Ratio; runs?: number };
+export type ForEach = { items: Json; parallel?: number | null };
+export type Forecast = {
+  incomplete: boolean;
+  items: ForecastItem[];
+  minutes: ForecastMinute[];
+  total: number;
+  until: Timestamp;
+};
+export type ForecastItem = { due_at: Timestamp; scheduled_at: Timestamp; task: string };
+export type ForecastMinute = { count: number; minute: Timestamp };
+export type Grant = { namespace?: string | null; queues?: string[]; role: string };
+export type HandlerTarget = { labels?: BTreeMap; name: string };
+export type Held = { run: RunId; token: Token };
+export type Holding = 'ok' | 'cancel' | 'lost' | 'refused' | (string & {});
+export type HookSpec = { labels?: BTreeMap; scheme?: SignatureScheme; secret: string; type: string };
+export type HookView = { labels?: BTreeMap; scheme?: SignatureScheme; secret: string; type: string; name: string };
+export type HttpMethod = 'POST' | 'GET' | 'PUT' | 'PATCH' | 'DELETE' | (string & {});
+export type HttpTarget = {
+  capture?: boolean;
+  follow_redirects?: boolean;
+  format?: EventFormat;
+  headers?: Record<string, string | { secret: string }>;
+  method?: HttpMethod;
+  reach_denied?: boolean;
+  signing_secret?: string | { secret: string } | null;
+  url: string;
+};
+export type InboxView = { backlog: number; dropped: number; pending: number; stored: number };
+export type Join = 'all' | 'strict' | 'always' | number;
+export type Json = unknown;
+export type Kind = 'fired' | 'skipped' | 'missed' | 'paused' | 'deduplicated' | (string & {});
+export type LedgerLineView = {
+  backfill?: boolean;
+  count: number;
+  detail?: string | null;
+  event?: null | CloudEvent;
+  kind: Kind;
+  last: Timestamp;
+  occurrence_id?: null | OccurrenceId;
+  origin: OriginView;
+  reason?: null | Reason;
+  run?: null | RunId;
+  run_state?: null | RunState;
+  scheduled_at: Timestamp;
+  version?: number | null;
+};
+export type LedgerView = {
+  decided_until?: null | Timestamp;
+  folded: Tally;
+  items: LedgerLineView[];
+  next_page_token?: string | null;
+  tally: Tally;
+  task_id: TaskId;
+};
+export type Level = number;
+export type LoadSample = { at: Timestamp; decisions: number; requests: number; webhooks: number };
+export type LogLine = { error?: boolean; number: number; text: string };
+export type Millis = string;
+export type NamespaceState = 'active' | 'deleting' | (string & {});
+export type NamespaceView = {
+  created_at?: null | Timestamp;
+  idempotency_keys: number;
+  live_runs: number;
+  name: string;
+  networks?: null | NetworkRules;
+  quota?: null | Quota;
+  state: NamespaceState;
+  tasks: number;
+};
+export type Namespaces = { items: NamespaceView[] };
+export type NetworkRules = { allow?: string[]; deny?: string[]; proxy?: string | null };
+export type NextView = { due_at: Timestamp; scheduled_at: Timestamp };
+export type NodeId = number;
+export type NodeLoad = {
+  clock_skew_ms?: number | null;
+  disk_free_bytes: number;
+  disk_full: boolean;
+  disk_total_bytes: number;
+  error?: string | null;
+  lag?: number | null;
+  node: NodeId;
+  samples: LoadSample[];
+};
+export type NodeView = {
+  answers?: boolean | null;
+  api: string;
+  asks_callers?: boolean | null;
+  clock_skew_ms?: number | null;
+  distrust?: string | null;
+  id: NodeId;
+  lag?: number | null;
+  peer: string;
+  role: Role;
+  shards: number;
+  stalled?: boolean;
+  up: boolean;
+  zone?: string | null;
+};
+export type OccurrenceId = string;
+export type OnFinish = 'keep' | 'delete' | (string & {});
+export type OriginView = 'schedule' | 'manual' | 'event' | (string & {});
+export type Outage = { from: Timestamp; until: Timestamp };
+export type Overlap = 'allow' | 'skip' | 'buffer_one' | 'buffer_all' | 'cancel_other' | (string & {});
+export type PageAlertRuleView = { items: AlertRuleView[]; next_page_token?: string | null };
+export type PageBackfillView = { items: BackfillView[]; next_page_token?: string | null };
+export type PageBrokerView = { items: BrokerView[]; next_page_token?: string | null };
+export type PageCalendarView = { items: CalendarView[]; next_page_token?: string | null };
+export type PageHookView = { items: HookView[]; next_page_token?: string | null };
+export type PageNodeLoad = { items: NodeLoad[]; next_page_token?: string | null };
+export type PageOutage = { items: Outage[]; next_page_token?: string | null };
+export type PagePauseView = { items: PauseView[]; next_page_token?: string | null };
+export type PagePluginView = { items: PluginView[]; next_page_token?: string | null };
+export type PageQueueView = { items: QueueView[]; next_page_token?: string | null };
+export type PageRoleView = { items: RoleView[]; next_page_token?: string | null };
+export type PageRunCounts = { items: RunCounts[]; next_page_token?: string | null };
+export type PageRunView = { items: RunView[]; next_page_token?: string | null };
+export type PageSecretView = { items: SecretView[]; next_page_token?: string | null };
+export type PageSourceView = { items: SourceView[]; next_page_token?: string | null };
+export type PageStepView = { items: StepView[]; next_page_token?: string | null };
+export type PageTaskView = { items: TaskView[]; next_page_token?: string | null };
+export type PageTokenView = { items: TokenView[]; next_page_token?: string | null };
+export type PageVersionInfo = { items: VersionInfo[]; next_page_token?: string | null };
+export type PageWorkerView = { items: WorkerView[]; next_page_token?: string | null };
+export type Part = { index: number; of: RunId; total: number };
+export type PartsView = { failed: number; needed: number; succeeded: number; total: number };
+export type PauseView = {
+  paused_at: Timestamp;
+  paused_by?: string | null;
+  reason?: string | null;
+  resumed_at?: null | Timestamp;
+  resumed_by?: string | null;
+};
+export type PluginLimits = { fuel?: number; memory_mib?: number; timeout?: Millis };
+export type PluginSpec = { hooks?: Trigger[]; limits?: PluginLimits; module: string; version: string };
+export type PluginTarget = { labels?: BTreeMap; name: string; version?: string | null };
+export type PluginVersionView = {
+  bytes: number;
+  hooks: Trigger[];
+  installed_at: Timestamp;
+  limits: PluginLimits;
+  sha256: string;
+  version: string;
+};
+export type PluginView = { name: string; versions: PluginVersionView[] };
+export type Preview = { items: NextView[]; schedules?: string[] };
+export type PriorityRequest = { priority: number };
+export type Problem = {
+  code: string;
+  detail: string;
+  field?: string | null;
+  retryable: boolean;
+  status: number;
+  title: string;
+  type: string;
+  [field: string]: unknown;
+};
+export type PublishTarget = { broker: string; exchange?: string | null; format?: EventFormat; topic: string };
+export type PutNamespace = { networks?: null | NetworkRules; quota?: null | Quota };
+export type PutRole = { more_rights?: Right[]; rights: Right[]; tokens_expire_with_maker?: boolean | null };
+export type PutSecret = { hosts?: string[] | null; keep_old?: null | Millis; value: string };
+export type QueueSettings = {
+  concurrency?: number | null;
+  lost_after?: null | Millis;
+  paused?: boolean;
+  rate?: null | Rate;
+  retention?: null | Millis;
+  weak_after?: null | Millis;
+};
+export type QueueTarget = { fair_key?: string | null; labels?: BTreeMap; name: string };
+export type QueueView = {
+  concurrency?: number | null;
+  created_at: Timestamp;
+  leased: number;
+  lost_after?: null | Millis;
+  name: string;
+  oldest_waiting?: null | Timestamp;
+  paused: boolean;
+  rate?: null | Rate;
+  retention?: null | Millis;
+  set?: string | null;
+  waiting: number;
+  weak_after?: null | Millis;
+};
+export type Quota = {
+  event_window?: null | Millis;
+  events?: number | null;
+  live_runs?: number | null;
+  payload_bytes?: number | null;
+  pending_events?: number | null;
+  requests_per_second?: number | null;
+  tasks?: number | null;
+  webhooks_in_flight?: number | null;
+};
+export type Rate = string;
+export type RateLimit = { key: string; rate: Rate };
+export type Ratio = number;
+export type Reason =
+  | 'overlap'
+  | 'buffer_full'
+  | 'beyond_window'
+  | 'policy_skip'
+  | 'coalesced'
+  | 'paused'
+  | 'deduplicated'
+  | 'not_started'
+  | 'replaced'
+  | 'calendar'
+  | 'debounced'
+  | 'withdrawn'
+  | 'filter_error'
+  | 'chain_too_deep'
+  | 'rejected'
+  | (string & {});
+export type RecentRun = { id: RunId; scheduled_at: Timestamp; state: RunState };
+export type RefusedQueue = { code: string; detail: string; queue: string };
+export type RejectedMessage = { at: Timestamp; code: string; detail: string; id: string };
+export type ResultsView = {
+  consecutive_failures: number;
+  last_finished_at?: null | Timestamp;
+  last_result?: null | RunState;
+  last_run?: null | RunId;
+  last_success?: null | Timestamp;
+  recent_runs?: RecentRun[];
+  schedules?: string[];
+};
+export type Retention = { age?: Millis; runs?: number };
+export type Retry = { factor?: Ratio; initial?: Millis; jitter?: Ratio; max?: Millis; max_attempts?: number };
+export type RetryAsked = string;
+export type RetryFrom = 'failed' | string[];
+export type RetryRequest = { from?: null | RetryFrom; payload?: null | Json; version?: null | RetryVersion };
+export type RetryVersion = 'same' | 'latest' | (string & {});
+export type Right =
+  | 'read'
+  | 'write'
+  | 'run'
+  | 'exec'
+  | 'work'
+  | 'operate'
+  | 'observe'
+  | 'namespaces'
+  | 'cluster'
+  | 'access'
+  | 'audit'
+  | 'reach'
+  | 'capture'
+  | 'plugins'
+  | (string & {});
+export type Role = 'leader' | 'follower' | 'learner' | (string & {});
+export type RoleView = {
+  built_in: boolean;
+  more_rights?: Right[];
+  name: string;
+  rights: Right[];
+  tokens_expire_with_maker?: boolean;
+};
+export type RollbackRequest = { version: number };
+export type RunCounts = {
+  cancelled: number;
+  failed: number;
+  max_lateness_ms: number;
+  minute: Timestamp;
+  missed: number;
+  succeeded: number;
+  timed_out: number;
+};
+export type RunEvent = {
+  at: Timestamp;
+  attempt: number;
+  id: EventId;
+  run: RunId;
+  state: RunState;
+  task: string;
+  workflow_run?: null | RunId;
+};
+export type RunEventPage = { items: RunEvent[]; next: EventId };
+export type RunId = string;
+export type RunLog = { attempt: number; ended: boolean; items: LogLine[]; next: number; node: NodeId };
+export type RunState =
+  'pending' | 'running' | 'retrying' | 'succeeded' | 'failed' | 'cancelled' | 'timed_out' | 'missed' | (string & {});
+export type RunView = {
+  attempt: number;
+  attempts: AttemptRecord[];
+  backfill?: boolean;
+  callback?: null | TaskId;
+  cancelled_by?: null | Timestamp;
+  caused_by?: null | RunId;
+  due_at: Timestamp;
+  ending?: null | RunState;
+  event?: null | CloudEvent;
+  fencing_token: Token;
+  finished_at?: null | Timestamp;
+  fired_at: Timestamp;
+  followed_by?: RunId[];
+  id: RunId;
+  node: NodeId;
+  occurrence_id: OccurrenceId;
+  origin: OriginView;
+  output?: null | Json;
+  part?: null | Part;
+  parts?: null | PartsView;
+  paused?: boolean;
+  payload?: null | Json;
+  priority?: number | null;
+  progress?: null | Ratio;
+  queue?: string | null;
+  replaced_by?: null | RunId;
+  retry_at?: null | Timestamp;
+  retry_of?: null | RunId;
+  returns?: number;
+  scheduled_at: Timestamp;
+  state: RunState;
+  steps?: null | StepCounts;
+  task?: string | null;
+  task_id: TaskId;
+  version: number;
+  worker?: string | null;
+  workflow?: null | StepContext;
+};
+export type SaslMechanism = 'plain' | 'scram-sha-256' | 'scram-sha-512' | (string & {});
+export type Schedule =
+  | { at: Timestamp }
+  | { delay: Millis }
+  | { every: Millis; except_in?: null | string | string[]; only_in?: null | string | string[]; shift?: null | Shift }
+  | {
+      cron: string;
+      dst?: null | Dst;
+      except_in?: null | string | string[];
+      only_in?: null | string | string[];
+      shift?: null | Shift;
+      time_zone?: null | string;
+    }
+  | { except_in?: null | string | string[]; only_in?: null | string | string[]; repeat: string; shift?: null | Shift };
+export type SecretView = { changed_at: Timestamp; hosts?: string[]; name: string; old_until?: null | Timestamp };
+export type Session = { authentication: boolean; name: string; node: NodeId; permissions: Right[] };
+export type ShardMap = { owners: NodeId[] };
+export type Shift = 'next' | 'previous' | (string & {});
+export type Signal = { fail_unless?: string | null; not_by_starter?: boolean };
+export type SignalRequest = { output?: null | Json };
+export type SignatureScheme = 'standard_webhooks' | 'github' | (string & {});
+export type Silence = { for: Millis };
+export type SourcePartition = { id: number; lag: number; next: number };
+export type SourceSpec = {
+  broker: string;
+  content_type?: string | null;
+  labels?: BTreeMap;
+  paused?: boolean;
+  start?: SourceStart;
+  topic: string;
+  type?: string | null;
+};
+export type SourceStart = 'earliest' | 'latest' | (string & {});
+export type SourceState = 'starting' | 'reading' | 'failing' | 'paused' | (string & {});
+export type SourceView = {
+  broker: string;
+  content_type?: string | null;
+  labels?: BTreeMap;
+  paused?: boolean;
+  start?: SourceStart;
+  topic: string;
+  type?: string | null;
+  accepted: number;
+  duplicates: number;
+  error?: string | null;
+  failing_since?: null | Timestamp;
+  name: string;
+  node: NodeId;
+  partitions: SourcePartition[];
+  rejected: number;
+  rejects: RejectedMessage[];
+  state: SourceState;
+};
+export type Step = {
+  concurrency?: null | Concurrency;
+  event?: null | EventWait;
+  for_each?: null | ForEach;
+  if?: string | null;
+  join?: Join;
+  needs?: string[];
+  optional?: boolean;
+  priority?: number | null;
+  rate_limit?: null | RateLimit;
+  retry?: null | Retry;
+  signal?: null | Signal;
+  sleep?: null | Millis;
+  target?: null | Target;
+  task?: string | null;
+  timeout?: null | Millis;
+  undo?: null | Undo;
+  with?: null | Json;
+};
+export type StepContext = { item?: number | null; run: RunId; step: string; task: string; undo?: boolean };
+export type StepCounts = {
+  blocked?: number;
+  cancelled?: number;
+  failed?: number;
+  running?: number;
+  skipped?: number;
+  succeeded?: number;
+  total: number;
+  waiting?: number;
+};
+export type StepDefaults = {
+  concurrency?: null | Concurrency;
+  priority?: number | null;
+  rate_limit?: null | RateLimit;
+  retry?: null | Retry;
+  timeout?: null | Millis;
+};
+export type StepState =
+  'waiting' | 'running' | 'succeeded' | 'failed' | 'cancelled' | 'skipped' | 'blocked' | (string & {});
+export type StepView = {
+  awaits_signal?: boolean;
+  finally?: boolean;
+  finished_at?: null | Timestamp;
+  item?: number | null;
+  items?: null | StepCounts;
+  kept?: boolean;
+  needs?: string[];
+  optional?: boolean;
+  output?: null | Json;
+  run?: null | RunId;
+  signalled_by?: string | null;
+  started_at?: null | Timestamp;
+  state: StepState;
+  step: string;
+  undo?: null | StepView;
+  until?: null | Timestamp;
+  why?: string | null;
+};
+export type Tally = {
+  beyond_window: number;
+  buffer_full: number;
+  calendar?: number;
+  chain_too_deep?: number;
+  coalesced: number;
+  debounced?: number;
+  deduplicated?: number;
+  events?: number;
+  filter_error?: number;
+  fired: number;
+  not_started?: number;
+  overlap: number;
+  paused: number;
+  policy_skip: number;
+  rejected?: number;
+  triggered: number;
+  withdrawn?: number;
+};
+export type Target =
+  | { http: HttpTarget }
+  | { queue: QueueTarget }
+  | { exec: ExecTarget }
+  | { handler: HandlerTarget }
+  | { workflow: Workflow }
+  | { publish: PublishTarget }
+  | { backup: BackupTarget }
+  | { plugin: PluginTarget };
+export type TaskId = string;
+export type TaskSpec = {
+  broadcast?: null | Broadcast;
+  callback?: null | HttpTarget;
+  catch_up?: CatchUp;
+  concurrency?: null | Concurrency;
+  deadline?: null | Millis;
+  dedup?: null | Dedup;
+  delivery?: Delivery;
+  end_at?: null | Timestamp;
+  jitter?: Millis;
+  keep_versions?: number | null;
+  labels?: Record<string, string>;
+  on_end?: string | null;
+  on_failure?: string | null;
+  on_finish?: OnFinish;
+  on_success?: string | null;
+  overlap?: Overlap;
+  pause_on_failure?: number | null;
+  payload?: null | Json;
+  priority?: number;
+  rate_limit?: null | RateLimit;
+  remaining?: number | null;
+  retention?: Retention;
+  retry?: Retry;
+  schedules?: Schedule[];
+  shards?: number | null;
+  start_at?: null | Timestamp;
+  start_by?: null | Millis;
+  success_ratio?: null | Ratio;
+  target: Target;
+  timeout?: Millis;
+  triggers?: Trigger[];
+};
+export type TaskStatus = 'active' | 'paused' | 'finished' | 'deleted' | (string & {});
+export type TaskView = {
+  broadcast?: null | Broadcast;
+  callback?: null | HttpTarget;
+  catch_up?: CatchUp;
+  concurrency?: null | Concurrency;
+  deadline?: null | Millis;
+  dedup?: null | Dedup;
+  delivery?: Delivery;
+  end_at?: null | Timestamp;
+  jitter?: Millis;
+  keep_versions?: number | null;
+  labels?: Record<string, string>;
+  on_end?: string | null;
+  on_failure?: string | null;
+  on_finish?: OnFinish;
+  on_success?: string | null;
+  overlap?: Overlap;
+  pause_on_failure?: number | null;
+  payload?: null | Json;
+  priority?: number;
+  rate_limit?: null | RateLimit;
+  remaining?: number | null;
+  retention?: Retention;
+  retry?: Retry;
+  schedules?: Schedule[];
+  shards?: number | null;
+  start_at?: null | Timestamp;
+  start_by?: null | Millis;
+  success_ratio?: null | Ratio;
+  target: Target;
+  timeout?: Millis;
+  triggers?: Trigger[];
+  created_at: Timestamp;
+  decided_until?: null | Timestamp;
+  id: TaskId;
+  name: string;
+  namespace: string;
+  next?: null | NextView;
+  problem?: string | null;
+  remaining_fires?: number | null;
+  state: TaskStatus;
+  status?: null | ResultsView;
+  tally: Tally;
+  updated_at: Timestamp;
+  version: number;
+};
+export type TaskWritten = {
+  change: Change;
+  fired?: boolean | null;
+  id: TaskId;
+  live_runs?: RunId[];
+  name: string;
+  namespace: string;
+  next?: null | NextView;
+  state: TaskStatus;
+  version: number;
+  warnings?: Warning[];
+};
+export type TimeWindow = { from: Timestamp; until: Timestamp };
+export type Timestamp = string;
+export type Token = number;
+export type TokenCreated = {
+  created_at: Timestamp;
+  created_by: string;
+  expires_at?: null | Timestamp;
+  grants: Grant[];
+  name: string;
+  used_at?: null | Timestamp;
+  secret: string;
+};
+export type TokenView = {
+  created_at: Timestamp;
+  created_by: string;
+  expires_at?: null | Timestamp;
+  grants: Grant[];
+  name: string;
+  used_at?: null | Timestamp;
+};
+export type TransferLeader = { to: NodeId };
+export type Trigger = {
+  debounce?: null | Debounce;
+  delay?: null | Millis;
+  event: EventFilter;
+  unless?: null | EventWait;
+};
+export type TriggerRequest = { payload?: null | Json };
+export type Triggered = { deduplicated?: boolean; kept?: number | null; occurrence_id: OccurrenceId; run: RunId };
+export type Undo = {
+  retry?: null | Retry;
+  target?: null | Target;
+  task?: string | null;
+  timeout?: null | Millis;
+  with?: null | Json;
+};
+export type VersionInfo = {
+  at: Timestamp;
+  by?: string | null;
+  from?: string | null;
+  reason?: string | null;
+  rollback_of?: number | null;
+  version: number;
+};
+export type VersionView = {
+  at: Timestamp;
+  by?: string | null;
+  from?: string | null;
+  reason?: string | null;
+  rollback_of?: number | null;
+  version: number;
+  broadcast?: null | Broadcast;
+  callback?: null | HttpTarget;
+  catch_up?: CatchUp;
+  concurrency?: null | Concurrency;
+  deadline?: null | Millis;
+  dedup?: null | Dedup;
+  delivery?: Delivery;
+  end_at?: null | Timestamp;
+  jitter?: Millis;
+  keep_versions?: number | null;
+  labels?: Record<string, string>;
+  on_end?: string | null;
+  on_failure?: string | null;
+  on_finish?: OnFinish;
+  on_success?: string | null;
+  overlap?: Overlap;
+  pause_on_failure?: number | null;
+  payload?: null | Json;
+  priority?: number;
+  rate_limit?: null | RateLimit;
+  remaining?: number | null;
+  retention?: Retention;
+  retry?: Retry;
+  schedules?: Schedule[];
+  shards?: number | null;
+  start_at?: null | Timestamp;
+  start_by?: null | Millis;
+  success_ratio?: null | Ratio;
+  target: Target;
+  timeout?: Millis;
+  triggers?: Trigger[];
+};
+export type Warning = { code: string; field?: string | null; message: string };
+export type Whoami = { expires_at?: null | Timestamp; grants: Grant[]; name: string };
+export type Why =
+  | 'finished'
+  | 'running'
+  | 'retrying'
+  | 'earlier_run'
+  | 'queue_paused'
+  | 'concurrency_reached'
+  | 'rate_reached'
+  | 'no_workers'
+  | 'in_line'
+  | 'paused'
+  | 'awaiting_signal'
+  | (string & {});
+export type WhyView = { detail: string; state: RunState; until?: null | Timestamp; why: Why };
+export type WorkResult = 'succeed' | 'fail' | 'release' | 'decline' | (string & {});
+export type WorkerLife = 'alive' | 'weak' | 'lost' | (string & {});
+export type WorkerOrder = 'work' | 'pause' | 'drain' | (string & {});
+export type WorkerView = {
+  capacity?: number | null;
+  heard_at: Timestamp;
+  labels?: BTreeMap;
+  name: string;
+  order?: WorkerOrder;
+  queues?: string[];
+  since: Timestamp;
+  state: WorkerLife;
+  version?: string | null;
+  zone?: string | null;
+};
+export type Workflow = {
+  defaults?: StepDefaults;
+  fail_fast?: boolean;
+  finally?: Record<string, Step>;
+  output?: null | Json;
+  parallel?: number | null;
+  steps: Record<string, Step>;
+};
+export type Written = { change: Change; name: string };
+export type AlertSpecSentBack = {
+  labels?: BTreeMap;
+  match?: AlertSelector;
+  notify?: null | AlertReceiver;
+  when: AlertCondition;
+  name?: unknown;
+  firing?: unknown;
+  alerts?: unknown;
+  silenced_until?: unknown;
+  unsent?: unknown;
+  error?: unknown;
+};
+export type CalendarSpecSentBack = {
+  dates?: string[];
+  except_dates?: string[];
+  hours?: string[];
+  labels?: Record<string, string>;
+  time_zone?: string | null;
+  weekdays?: string[];
+  windows?: TimeWindow[];
+  name?: unknown;
+  version?: unknown;
+  updated_at?: unknown;
+};
+export type HookSpecSentBack = {
+  labels?: BTreeMap;
+  scheme?: SignatureScheme;
+  secret: string;
+  type: string;
+  name?: unknown;
+};
+export type BrokerSpecSentBack = {
+  kind: BrokerKind;
+  labels?: BTreeMap;
+  namespaces?: string[];
+  password?: string | { secret: string } | null;
+  sasl?: null | SaslMechanism;
+  secrets_from?: string | null;
+  tls?: null | BrokerTls;
+  token?: string | { secret: string } | null;
+  url: string;
+  username?: string | null;
+  name?: unknown;
+};
+export type SourceSpecSentBack = {
+  broker: string;
+  content_type?: string | null;
+  labels?: BTreeMap;
+  paused?: boolean;
+  start?: SourceStart;
+  topic: string;
+  type?: string | null;
+  name?: unknown;
+  state?: unknown;
+  node?: unknown;
+  partitions?: unknown;
+  accepted?: unknown;
+  duplicates?: unknown;
+  rejected?: unknown;
+  rejects?: unknown;
+  error?: unknown;
+  failing_since?: unknown;
+};
+export type TaskSpecSentBack = {
+  broadcast?: null | Broadcast;
+  callback?: null | HttpTarget;
+  catch_up?: CatchUp;
+  concurrency?: null | Concurrency;
+  deadline?: null | Millis;
+  dedup?: null | Dedup;
+  delivery?: Delivery;
+  end_at?: null | Timestamp;
+  jitter?: Millis;
+  keep_versions?: number | null;
+  labels?: Record<string, string>;
+  on_end?: string | null;
+  on_failure?: string | null;
+  on_finish?: OnFinish;
+  on_success?: string | null;
+  overlap?: Overlap;
+  pause_on_failure?: number | null;
+  payload?: null | Json;
+  priority?: number;
+  rate_limit?: null | RateLimit;
+  remaining?: number | null;
+  retention?: Retention;
+  retry?: Retry;
+  schedules?: Schedule[];
+  shards?: number | null;
+  start_at?: null | Timestamp;
+  start_by?: null | Millis;
+  success_ratio?: null | Ratio;
+  target: Target;
+  timeout?: Millis;
+  triggers?: Trigger[];
+  id?: unknown;
+  namespace?: unknown;
+  name?: string;
+  version?: unknown;
+  state?: 'active' | 'paused' | 'finished';
+  created_at?: unknown;
+  updated_at?: unknown;
+  next?: unknown;
+  decided_until?: unknown;
+  remaining_fires?: unknown;
+  tally?: unknown;
+  problem?: unknown;
+  status?: unknown;
+};
+export type QueueSettingsSentBack = {
+  concurrency?: number | null;
+  lost_after?: null | Millis;
+  paused?: boolean;
+  rate?: null | Rate;
+  retention?: null | Millis;
+  weak_after?: null | Millis;
+  name?: unknown;
+  set?: unknown;
+  created_at?: unknown;
+  waiting?: unknown;
+  leased?: unknown;
+  oldest_waiting?: unknown;
+};
+export type PutNamespaceSentBack = {
+  networks?: null | NetworkRules;
+  quota?: null | Quota;
+  name?: unknown;
+  state?: unknown;
+  created_at?: unknown;
+  tasks?: unknown;
+  live_runs?: unknown;
+  idempotency_keys?: unknown;
+};
+export type PutRoleSentBack = {
+  more_rights?: Right[];
+  rights: Right[];
+  tokens_expire_with_maker?: boolean | null;
+  name?: unknown;
+  built_in?: unknown;
+};
+export type PurgeRequest = { dry_run?: boolean; max?: number; task?: string | null; runs?: RunId[] | null };
