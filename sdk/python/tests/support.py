@@ -4,6 +4,7 @@ import atexit
 import functools
 import http.client
 import json
+import logging
 import os
 import re
 import subprocess
@@ -27,6 +28,8 @@ DROP = object()
 
 for variable in [name for name in os.environ if name.startswith("CAMPANILE_")]:
     del os.environ[variable]
+# Most tests provoke warnings.
+logging.getLogger("campanile").addHandler(logging.NullHandler())
 
 
 @functools.cache

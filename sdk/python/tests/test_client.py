@@ -53,7 +53,7 @@ class Calls(Case):
         names = [task["name"] for task in self.client.paginate(self.client.list_tasks, limit=2)]
         self.assertEqual(names, [f"n{n}" for n in range(5)])
         event = {"specversion": "1.0", "type": "a.b", "source": "/test", "id": "1"}
-        self.client.send_events(event)
+        self.client.send_events([event])
         self.assertTrue(self.client.send_events([event])["results"][0]["duplicate"])
         self.assertEqual(self.client.list_events(from_=0, wait="1s")["items"][0]["id"], "1")
         self.assertIsNone(self.client.delete_queue("q"))
@@ -105,7 +105,8 @@ class Calls(Case):
                 await asyncio.gather(*(client.trigger("a", n) for n in range(3)))
                 with self.assertRaises(ApiError):
                     await client.get_task("missing")
-                return [run["payload"] async for run in client.paginate(client.list_runs, "a", limit=2)]
+                runs = [run["id"] async for run in client.paginate(client.list_runs, "a", limit=2)]
+                return [(await client.get_run(run))["payload"] for run in runs]
 
         self.assertCountEqual(asyncio.run(submit()), [0, 1, 2])
         self.assertCountEqual(asyncio.run(submit()), [0, 1, 2] * 2)
@@ -121,7 +122,7 @@ class Credentials(Case):
     def test_a_token_is_read_again_only_after_a_401(self):
         name = f"t{unique()}"
         created = self.client.create_token({"name": name, "grants": [{"role": "admin"}]})
-        source = mock.Mock(side_effect=[created["token"], self.node.token])
+        source = mock.Mock(side_effect=[created["secret"], self.node.token])
         client = self.connect(self.endpoint, token=source)
         client.list_tasks()
         client.list_tasks()

@@ -87,7 +87,7 @@ class Handlers(Case):
                     self.assertIn("Traceback", "".join(logs.output))
 
     def test_retry_later_counts_an_attempt_and_release_does_not(self):
-        errors = {"later": [RetryLater("busy", delay=3600)], "release": [Release(3600)]}
+        errors = {"later": [RetryLater("busy", delay=3600)], "release": [Release(3600), Release()]}
 
         def handle(job):
             if errors[job.task]:
@@ -95,11 +95,12 @@ class Handlers(Case):
             return job.attempt
 
         self.serve(handle)
-        for task, attempt in (("later", 2), ("release", 1)):
-            run = self.submit(task)
-            wait_for("the delay", lambda run=run: self.client.why(run)["why"] == "retrying")
-            self.client.retry_run_now(run)
-            self.assertEqual(self.ended(run)["output"], attempt)
+        later, released = self.submit("later"), self.submit("release", retry={"max_attempts": 1})
+        wait_for("both errors", lambda: not errors["later"] and not errors["release"])
+        wait_for("both delays", lambda: all(self.client.why(run)["why"] == "retrying" for run in (later, released)))
+        self.assertEqual(self.client.get_run(released)["state"], "pending")
+        self.client.retry_run_now(later)
+        self.assertEqual(self.ended(later)["output"], 2)
 
     def test_an_invalid_output_fails_only_its_own_run_and_is_not_retried(self):
         outputs = {

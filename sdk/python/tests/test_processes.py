@@ -9,7 +9,8 @@ from harness import wait_for
 from support import GUIDE_ENDPOINT, GUIDE_EXAMPLES, SDK, Case
 
 BLOCKING_WORKER = """
-import pathlib, time, campanile
+import pathlib, sys, time, campanile
+sys.stderr = sys.stdout
 worker = campanile.Worker(queues=["q"], lease=3)
 
 @worker.default
@@ -122,7 +123,7 @@ class Processes(Case):
     def test_the_wheel_runs_the_guides_first_example_outside_the_checkout(self):
         python = self.directory / "venv/bin/python"
         build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", self.directory]
-        subprocess.run(build, cwd=SDK, check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(build, cwd=SDK, check=True, capture_output=True)
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.directory / "venv"], check=True)
         pip = [sys.executable, "-m", "pip", "--python", python, "--quiet", "--disable-pip-version-check"]
         subprocess.run([*pip, "install", "--no-compile", *self.directory.glob("campanile-*.whl")], check=True)

@@ -35,7 +35,7 @@ class Client(Operations):
     def put_task(
         self,
         name: str,
-        body: types.TaskSpecSentBack | None = None,
+        body: types.TaskSpecSentBack | types.TaskView | None = None,
         *,
         if_match: str | None = None,
         if_none_match: str | None = None,
@@ -79,7 +79,7 @@ class AsyncClient(AsyncOperations):
     async def put_task(
         self,
         name: str,
-        body: types.TaskSpecSentBack | None = None,
+        body: types.TaskSpecSentBack | types.TaskView | None = None,
         *,
         if_match: str | None = None,
         if_none_match: str | None = None,
