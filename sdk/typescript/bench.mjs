@@ -5,7 +5,8 @@ import { setTimeout } from 'node:timers/promises';
 
 import { Client, Worker } from 'campanile';
 
-const BATCH = 1000;
+const BATCH = 2000;
+const QUEUE = 'bench';
 
 const [endpoint, ...numbers] = process.argv.slice(2);
 const [jobs = 50_000, concurrency = 1000] = numbers.map(Number);
@@ -13,31 +14,36 @@ if (!endpoint || !Number.isInteger(jobs) || jobs < 1) {
   console.error('usage: node bench.mjs ENDPOINT [JOBS] [CONCURRENCY]');
   process.exit(2);
 }
-const client = new Client(endpoint);
-const queue = `bench-typescript-${Date.now()}`;
-const worker = new Worker(endpoint, { queues: [queue], concurrency });
+const namespace = `bench-${crypto.randomUUID().slice(0, 8)}`;
+const client = new Client(endpoint, { namespace });
+const worker = new Worker(endpoint, { namespace, queues: [QUEUE], concurrency });
 
-const line = `${JSON.stringify({ schedules: [{ delay: '0s' }], target: { queue: { name: queue } } })}\n`;
-for (let sent = 0; sent < jobs; sent += BATCH) {
-  const results = await client.createBatch(line.repeat(Math.min(BATCH, jobs - sent)), {
-    idempotencyKey: `${queue}-${sent}`,
-  });
-  const rejected = results.split('\n').find((result) => result && JSON.parse(result).error);
-  if (rejected) throw new Error(`a job was rejected: ${rejected}`);
+async function fillQueue() {
+  const task = { schedules: [{ delay: '0s' }], target: { queue: { name: QUEUE } } };
+  for (let sent = 0; sent < jobs; sent += BATCH) {
+    const tasks = Array(Math.min(BATCH, jobs - sent)).fill(task);
+    const rejected = (await client.createBatch(tasks, { idempotencyKey: String(sent) })).find(({ error }) => error);
+    if (rejected) throw new Error(`cannot create a job: ${rejected.error.detail}`);
+  }
+  while ((await client.getQueue(QUEUE)).waiting < jobs) await setTimeout(100);
 }
-while ((await client.getQueue(queue)).waiting < jobs) await setTimeout(100);
 
-let done = 0;
-worker.default(() => {
-  if (++done === jobs) worker.drain();
-});
-const [startedAt, cpuBefore] = [performance.now(), process.cpuUsage()];
-await worker.run();
-const seconds = (performance.now() - startedAt) / 1000;
-const { user, system } = process.cpuUsage(cpuBefore);
+await client.createNamespace(namespace);
+try {
+  await fillQueue();
+  let done = 0;
+  worker.default(() => {
+    if (++done === jobs) worker.drain();
+  });
+  const [startedAt, cpuBefore] = [performance.now(), process.cpuUsage()];
+  await worker.run();
+  const seconds = (performance.now() - startedAt) / 1000;
+  const { user, system } = process.cpuUsage(cpuBefore);
 
-const { waiting, leased } = await client.getQueue(queue);
-if (waiting + leased > 0) throw new Error(`${waiting + leased} jobs did not finish`);
-await client.deleteQueue(queue);
-const details = `${jobs} jobs, concurrency ${concurrency}, ${Math.round((user + system) / jobs)} µs of CPU per job`;
-console.log(`${Math.round(jobs / seconds)} jobs/s (${details})`);
+  const succeeded = (await client.countRuns()).items.reduce((sum, minute) => sum + minute.succeeded, 0);
+  if (succeeded !== jobs) throw new Error(`only ${succeeded} of ${jobs} jobs succeeded`);
+  const cpu = `${Math.round((user + system) / jobs)} µs of the worker's processor time each`;
+  console.log(`${Math.round(jobs / seconds)} empty jobs/s (${jobs} jobs, concurrency ${concurrency}, ${cpu})`);
+} finally {
+  await client.deleteNamespace(namespace, { force: true });
+}

@@ -5,6 +5,9 @@ import { format, resolveConfig } from 'prettier';
 
 const HEADER = '// Generated from the OpenAPI document by `sdk/typescript/run generate`. Do not edit.\n';
 const JSON_TYPE = 'application/json';
+const NDJSON_TYPE = 'application/x-ndjson';
+/** The type of a line of each NDJSON request, which the document does not give. */
+const REQUEST_LINES = { create_batch: 'T.TaskSpecSentBack' };
 
 const isJson = (mediaType) => /[/+]json$/.test(mediaType);
 const camelCase = (name) => name.toLowerCase().replace(/[-_](.)/g, (_, letter) => letter.toUpperCase());
@@ -12,11 +15,15 @@ const typeName = (name) => name.replace(/[^A-Za-z0-9]/g, '');
 const union = (types) => (types.includes('unknown') ? 'unknown' : [...new Set(types)].join(' | '));
 const field = (name, isRequired, type) => `${JSON.stringify(name)}${isRequired ? '' : '?'}: ${type};`;
 
-/** Returns the type of a JSON Schema. `prefix` qualifies the names of other schemas. */
+/** Returns the type of a JSON Schema. `prefix` qualifies the names of other schemas, and is empty in types.ts. */
 function typeOf(schema, prefix = '') {
   const nested = (part) => typeOf(part, prefix);
   if (schema.$ref) return prefix + typeName(schema.$ref.split('/').at(-1));
-  if (schema.enum) return union(schema.enum.map((value) => JSON.stringify(value)));
+  if (schema.enum) {
+    // A later release may add values. `string & {}` admits them, and keeps completion working.
+    const laterValues = prefix === '' ? ['(string & {})'] : [];
+    return union([...schema.enum.map((value) => JSON.stringify(value)), ...laterValues]);
+  }
   if (schema.allOf) return schema.allOf.map((part) => `(${nested(part)})`).join(' & ');
   const variants = schema.oneOf ?? schema.anyOf;
   if (variants && !schema.properties) return union(variants.map(nested));
@@ -31,19 +38,15 @@ function typeOf(schema, prefix = '') {
 }
 
 function typesSource(schemas) {
-  const types = Object.entries(schemas).map(([name, schema]) => {
-    // A later release may add values to an enumeration. `string & {}` admits them, and keeps completion working.
-    const laterValues = schema.enum && schema.type === 'string' ? ' | (string & {})' : '';
-    return `export type ${typeName(name)} = ${typeOf(schema)}${laterValues};`;
-  });
+  const types = Object.entries(schemas).map(([name, schema]) => `export type ${typeName(name)} = ${typeOf(schema)};`);
   return types.join('\n');
 }
 
-/** Returns the media type to use for a body, and its schema. JSON is preferred. */
+/** Returns the media type to use for a body, and the schema of the body or of its lines. JSON is preferred. */
 function pickContent(content = {}) {
   const entries = Object.entries(content);
-  const [mediaType, { schema = {} } = {}] = entries.find(([type]) => isJson(type)) ?? entries[0] ?? [];
-  return { mediaType, schema };
+  const [mediaType, media = {}] = entries.find(([type]) => isJson(type)) ?? entries[0] ?? [];
+  return { mediaType, schema: media['x-itemSchema'] ?? media.schema ?? {} };
 }
 
 function responseOf(responses) {
@@ -51,7 +54,8 @@ function responseOf(responses) {
   const bodies = successes.map(([, { content }]) => pickContent(content)).filter(({ mediaType }) => mediaType);
   const { mediaType } = bodies[0] ?? {};
   if (!mediaType) return { type: 'void' };
-  if (!isJson(mediaType)) return { mediaType, type: /^text\/|json$/.test(mediaType) ? 'string' : 'Uint8Array' };
+  if (mediaType === NDJSON_TYPE) return { mediaType, type: `${typeOf(bodies[0].schema, 'T.')}[]` };
+  if (!isJson(mediaType)) return { mediaType, type: 'Uint8Array' };
   const types = bodies.map(({ schema }) => typeOf(schema, 'T.'));
   return { mediaType, type: union(bodies.length < successes.length ? [...types, 'undefined'] : types) };
 }
@@ -69,7 +73,8 @@ function methodSource(path, method, { operationId: id, parameters = [], requestB
   const needsOptions = [...query, ...headers].some(({ required }) => required);
   const body = pickContent(requestBody?.content);
   if (requestBody) {
-    const type = isJson(body.mediaType) ? typeOf(body.schema, 'T.') : 'string | Uint8Array';
+    if (!isJson(body.mediaType) && !REQUEST_LINES[id]) throw new Error(`${id}: cannot send ${body.mediaType}`);
+    const type = isJson(body.mediaType) ? typeOf(body.schema, 'T.') : `readonly ${REQUEST_LINES[id]}[]`;
     const optional = needsOptions ? `body: ${type} | undefined` : `body?: ${type}`;
     signature.push(requestBody.required ? `body: ${type}` : optional);
   }

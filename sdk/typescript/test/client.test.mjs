@@ -56,8 +56,10 @@ test('names, queries and headers are encoded, and pages are followed', async () 
 test('responses without a body, with lines and with bytes are returned as such', async () => {
   await client.putQueue('empty', {});
   assert.equal(await client.deleteQueue('empty'), undefined);
-  const lines = await client.createBatch('{"name": "batched", "target": {"queue": {"name": "q"}}}\n');
-  assert.equal(JSON.parse(lines).task.name, 'batched');
+  const task = { name: 'batched', target: { queue: { name: 'q' } } };
+  const [created, rejected] = await client.createBatch([task, task]);
+  assert.deepEqual([created.task.name, rejected.error.code], ['batched', 'task_exists']);
+  await assert.rejects(client.createBatch(task), /must be a list/);
   const page = await client.readDump((await client.openDump()).id);
   assert.ok(page instanceof Uint8Array && page.length > 0);
   const { results } = await client.sendEvents([{ specversion: '1.0', type: 'a.b', source: '/test', id: 'e1' }]);
@@ -66,7 +68,7 @@ test('responses without a body, with lines and with bytes are returned as such',
 
 test("an error carries the problem's code, detail and status", async () => {
   await assert.rejects(client.putTask('bad', { queue: 'q', cron: 'soon' }), (error) => {
-    assert.deepEqual([error.name, error.code], ['CampanileError', 'invalid_schedule']);
+    assert.deepEqual([error.name, error.code, error.retryable], ['CampanileError', 'invalid_schedule', false]);
     assert.deepEqual([error.status, error.detail], [error.problem.status, error.problem.detail]);
     return true;
   });
@@ -95,12 +97,14 @@ test('defaults come from the environment', async (t) => {
     CAMPANILE_ENDPOINT: `${unavailable.endpoint},${new URL(proxy.endpoint).port}`,
     CAMPANILE_NAMESPACE: 'billing',
     CAMPANILE_TOKEN: 'abc\n',
+    CAMPANILE_REASON: 'für 東京',
   };
   Object.assign(process.env, variables);
-  t.after(() => Object.keys(variables).forEach((name) => delete process.env[name]));
+  t.after(() => Object.keys(variables).forEach((name) => Reflect.deleteProperty(process.env, name)));
   await client.createNamespace('billing');
   assert.equal((await new Client().putTask('a', { queue: 'q' })).namespace, 'billing');
   assert.equal(proxy.requests[0].headers.authorization, 'Bearer abc');
+  assert.equal((await new Client().listVersions('a')).items[0].reason, 'für 東京');
 });
 
 test('a write moves past nodes that did nothing, and the next call starts at the node that responded', async () => {
@@ -114,6 +118,7 @@ test('a write moves past nodes that did nothing, and the next call starts at the
   await assert.rejects(new Client(stopped.endpoint, { timeout: 1 }).triggerTask('failover'), {
     code: 'unreachable',
     detail: /ECONNREFUSED/,
+    retryable: true,
   });
 });
 
@@ -160,12 +165,13 @@ test('a private CA is trusted, and a rejected token is read again', async (t) =>
   await assert.rejects(new Client(secure.endpoint, { ca: adminFile }).whoami(), /has no PEM certificate/);
 
   const tokenFile = join(secure.directory, 'token');
-  const fromFile = new Client(secure.endpoint, { ca, tokenFile });
+  const fromFile = new Client(secure.endpoint, { ca, tokenFile, reason: 'für 東京' });
   await assert.rejects(fromFile.whoami(), { code: 'token_unavailable' });
   writeFileSync(tokenFile, 'cmp_old_secret');
   await assert.rejects(fromFile.whoami(), { code: 'unauthenticated', status: 401 });
   writeFileSync(tokenFile, readFileSync(adminFile));
   assert.equal((await fromFile.putTask('a', { queue: 'q' })).change, 'created');
+  assert.equal((await fromFile.listVersions('a')).items[0].reason, 'für 東京');
 
   const tokens = ['cmp_old_secret', readFileSync(adminFile, 'utf8')];
   const fromFunction = new Client(secure.endpoint, { ca, token: async () => tokens.shift() });

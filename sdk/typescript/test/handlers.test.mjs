@@ -28,6 +28,26 @@ test('a job describes its run, and the return value is the output', async (t) =>
   assert.deepEqual([job.step, job.checkpoint, job.cancelled, queue.errors], [undefined, undefined, false, []]);
 });
 
+test("a handler's calls carry the trace context of its own run", async (t) => {
+  const [queue, children] = [await createQueue(t, node.endpoint), await createQueue(t, node.endpoint)];
+  const traces = ['4b', '5c', undefined].map((byte) => byte && `00-${byte.repeat(16)}-`);
+  for (const [index, trace] of traces.entries()) {
+    await queue.trigger(index, { headers: { traceparent: trace && `${trace}${'0f'.repeat(8)}-01` } });
+  }
+  const allStarted = gate();
+  let started = 0;
+  const handler = async ({ payload }) => {
+    if (++started === traces.length) allStarted.open();
+    await allStarted;
+    await children.trigger(payload);
+  };
+  queue.work(handler, { concurrency: traces.length });
+  const seen = new Map();
+  children.work(({ payload, traceparent }) => void seen.set(payload, traceparent?.slice(0, 36)));
+  await waitFor('the triggered runs', () => seen.size === traces.length);
+  assert.deepEqual(seen, new Map(traces.entries()));
+});
+
 test('handlers are found by step, undo and task, and a run without one fails', async (t) => {
   const queue = await createQueue(t, node.endpoint);
   const target = { queue: { name: queue.name } };
@@ -44,6 +64,18 @@ test('handlers are found by step, undo and task, and a run without one fails', a
   assert.deepEqual(calls, ['do book', 'undo book']);
   assert.match(queue.errors[0], /has no handler for step "pay"/);
   assert.equal((await queue.reach(await queue.trigger(), 'succeeded')).output, 'by task');
+});
+
+test("a task step goes to its task's handler, and a target step to its own", async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const steps = { first: { task: queue.name }, second: { target: { queue: { name: queue.name } }, needs: ['first'] } };
+  await queue.client.putTask('both', { target: { workflow: { steps } } });
+  const calls = [];
+  const names = ['both', 'first', 'second', queue.name];
+  const register = (worker) => names.forEach((name) => worker.task(name, () => void calls.push(name)));
+  queue.work(undefined, { register });
+  await queue.reach((await queue.client.trigger('both')).run, 'succeeded');
+  assert.deepEqual(calls, [queue.name, 'second']);
 });
 
 test('the kind of error decides about the retry', async (t) => {

@@ -201,7 +201,7 @@ test('both threads use the private CA, and renew a token that is revoked during 
   const tokenFile = join(secure.directory, 'token');
   let [number, token] = [0, ''];
   const rotate = async () => {
-    ({ token } = await queue.client.createToken({ name: `w${++number}`, grants: [{ role: 'admin' }] }));
+    ({ secret: token } = await queue.client.createToken({ name: `w${++number}`, grants: [{ role: 'admin' }] }));
     writeFileSync(tokenFile, token);
     if (number > 1) await queue.client.revokeToken(`w${number - 1}`);
   };

@@ -115,5 +115,8 @@ test("the guide's Express example accepts a node's webhook, and rejects stale an
 });
 
 test('the benchmark finishes its jobs and prints a rate', async () => {
-  assert.match(await run(process.execPath, join(SDK, 'bench.mjs'), node.endpoint, '200'), /^\d+ jobs\/s \(200 jobs/);
+  assert.match(
+    await run(process.execPath, join(SDK, 'bench.mjs'), node.endpoint, '200'),
+    /^\d+ empty jobs\/s \(200 jobs/,
+  );
 });

@@ -873,9 +873,9 @@ export class Operations {
 
   /** `POST /v1/namespaces/{ns}/tasks:batch` */
   createBatch(
-    body: string | Uint8Array,
+    body: readonly T.TaskSpecSentBack[],
     options?: CallOptions & { mode?: 'create' | 'upsert' | 'dry_run'; idempotencyKey?: string },
-  ): Promise<string> {
+  ): Promise<T.BatchLine[]> {
     const operation = {
       id: 'create_batch',
       method: 'POST',

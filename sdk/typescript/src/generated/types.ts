@@ -340,7 +340,7 @@ export type HttpTarget = {
   url: string;
 };
 export type InboxView = { backlog: number; dropped: number; pending: number; stored: number };
-export type Join = 'all' | 'strict' | 'always' | number;
+export type Join = 'all' | 'strict' | 'always' | (string & {}) | number;
 export type Json = unknown;
 export type Kind = 'fired' | 'skipped' | 'missed' | 'paused' | 'deduplicated' | (string & {});
 export type LedgerLineView = {
@@ -540,7 +540,7 @@ export type ResultsView = {
 export type Retention = { age?: Millis; runs?: number };
 export type Retry = { factor?: Ratio; initial?: Millis; jitter?: Ratio; max?: Millis; max_attempts?: number };
 export type RetryAsked = string;
-export type RetryFrom = 'failed' | string[];
+export type RetryFrom = 'failed' | (string & {}) | string[];
 export type RetryRequest = { from?: null | RetryFrom; payload?: null | Json; version?: null | RetryVersion };
 export type RetryVersion = 'same' | 'latest' | (string & {});
 export type Right =
@@ -1084,7 +1084,7 @@ export type TaskSpecSentBack = {
   namespace?: unknown;
   name?: string;
   version?: unknown;
-  state?: 'active' | 'paused' | 'finished';
+  state?: 'active' | 'paused' | 'finished' | (string & {});
   created_at?: unknown;
   updated_at?: unknown;
   next?: unknown;

@@ -40,7 +40,7 @@ export interface Call {
   /** The encoded path and query. */
   target: string;
   headers: Record<string, string>;
-  body: string | Uint8Array | undefined;
+  body: string | undefined;
   returns: string;
   /** What a second execution does: nothing, because the call reads or is idempotent, or something. */
   effect: 'read' | 'idempotent' | 'once';
@@ -50,7 +50,8 @@ export interface Call {
   signal: AbortSignal | undefined;
 }
 
-const JSON_TYPE = 'application/json';
+export const JSON_TYPE = 'application/json';
+export const NDJSON_TYPE = 'application/x-ndjson';
 const READS = new Set(['preview', 'preview_backfill']);
 const IDEMPOTENT = new Set([
   ...['beat', 'complete', 'send_events', 'signal_step', 'cancel_backfill', 'prioritize_run', 'pause_run'],
@@ -90,7 +91,7 @@ export function buildCall(
     method: operation.method,
     target: query.length > 0 ? `${path}?${query.join('&')}` : path,
     headers: Object.fromEntries(headers),
-    body: isJson(sends) ? JSON.stringify(body) : (body as Call['body']),
+    body: sends === NDJSON_TYPE ? encodeLines(body) : JSON.stringify(body),
     returns: operation.returns ?? JSON_TYPE,
     effect: effectOf(operation, headers, body),
     extraMs: SLOW.has(operation.id) ? SLOW_MS : wait ? waitMs(String(wait)) : 0,
@@ -99,8 +100,9 @@ export function buildCall(
   };
 }
 
-export function isJson(mediaType: string): boolean {
-  return /[/+]json$/.test(mediaType);
+function encodeLines(items: unknown): string {
+  if (!Array.isArray(items)) throw new TypeError('the body must be a list');
+  return items.map((item) => `${JSON.stringify(item)}\n`).join('');
 }
 
 /** Sets the defined values. A header has one character for each byte, and nodes read the bytes as UTF-8. */

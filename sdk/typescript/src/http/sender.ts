@@ -3,7 +3,7 @@
 import { CampanileError, describe } from '../errors.js';
 import type { Problem } from '../generated/types.js';
 import { pause } from '../time.js';
-import { isJson, type Call } from './call.js';
+import { JSON_TYPE, NDJSON_TYPE, type Call } from './call.js';
 import type { Settings } from './settings.js';
 import { TokenCache } from './token.js';
 import { failedToConnect, fetchTransport, privateCaTransport, type HttpResponse, type Transport } from './transport.js';
@@ -151,10 +151,7 @@ function outcomeUnknown(cause: CampanileError): CampanileError {
 function classify({ status, retryAfter, body }: HttpResponse, call: Call, endpoint: string): Outcome {
   const isSuccess = status >= 200 && status < 300;
   if (status === 204) return { kind: 'success', value: undefined };
-  if (isSuccess && !/^text\/|json$/.test(call.returns)) return { kind: 'success', value: body };
-  const text = new TextDecoder().decode(body);
-  if (isSuccess && !isJson(call.returns)) return { kind: 'success', value: text };
-  const value = parseJson(text);
+  const value = decode(body, isSuccess ? call.returns : JSON_TYPE);
   if (isSuccess && value !== undefined) return { kind: 'success', value };
   const retryAfterMs = Number(retryAfter) * 1000 || 0;
   const problem = value as Problem | null | undefined;
@@ -173,9 +170,14 @@ function classify({ status, retryAfter, body }: HttpResponse, call: Call, endpoi
   return { kind: isSuccess || status >= 500 ? 'unknown' : 'permanent', error, retryAfterMs };
 }
 
-function parseJson(text: string): unknown {
+/** Returns `undefined` for a body that is not of this media type. */
+function decode(body: Uint8Array, mediaType: string): unknown {
+  if (!mediaType.endsWith('json')) return body;
   try {
-    return JSON.parse(text);
+    const text = new TextDecoder().decode(body);
+    if (mediaType !== NDJSON_TYPE) return JSON.parse(text);
+    const lines = text.split('\n').filter(Boolean);
+    return lines.map((line): unknown => JSON.parse(line));
   } catch {
     return undefined;
   }

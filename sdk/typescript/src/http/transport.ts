@@ -3,7 +3,7 @@
 export interface HttpRequest {
   method: string;
   headers: Record<string, string>;
-  body: string | Uint8Array | undefined;
+  body: string | undefined;
   signal: AbortSignal;
 }
 
@@ -39,7 +39,7 @@ export async function privateCaTransport(caFile: string): Promise<Transport> {
   const agent = new https.Agent({ ca, keepAlive: true, timeout: 4000 });
   return async (url, { body: content, ...options }) => {
     // With a string as the body, Node would encode the headers' bytes as UTF-8 again.
-    const sent = typeof content === 'string' ? Buffer.from(content) : content;
+    const sent = content && Buffer.from(content);
     const response = await new Promise<import('node:http').IncomingMessage>((resolve, reject) => {
       https
         .request(url, { ...options, agent }, resolve)

@@ -17,9 +17,11 @@ const MAX_ATTACHED_BYTES = 512 << 10;
 /** How long after its lease a result is still resent, except in a drain. A new leader renews expired leases. */
 const LATE_RESULT_MS = 60_000;
 
-/** Returns whether a request failed because of its contents, so that repeating it unchanged cannot help. */
+/** The statuses of a request or an item that failed because of its contents. Repeating it unchanged cannot help. */
+const INVALID = [400, 413, 422];
+
 function isRejectedBody(error: unknown): boolean {
-  return error instanceof CampanileError && [400, 413, 422].includes(error.status ?? 0);
+  return error instanceof CampanileError && INVALID.includes(error.status ?? 0);
 }
 
 export class LeaseKeeper {
@@ -36,7 +38,7 @@ export class LeaseKeeper {
   #beatNotBefore = 0;
   #completionBatch = MAX_COMPLETIONS;
   #timer: NodeJS.Timeout | undefined;
-  #immediate: NodeJS.Immediate | undefined;
+  #isScheduled = false;
 
   constructor(client: Client, worker: string, leaseMs: number, post: (message: FromThread) => void) {
     this.#client = client;
@@ -58,8 +60,10 @@ export class LeaseKeeper {
 
   /** Calls `#advance` once for all the changes of this turn of the event loop. */
   #schedule(): void {
-    this.#immediate ??= setImmediate(() => {
-      this.#immediate = undefined;
+    if (this.#isScheduled) return;
+    this.#isScheduled = true;
+    setImmediate(() => {
+      this.#isScheduled = false;
       this.#advance();
     });
   }
@@ -236,13 +240,13 @@ export class LeaseKeeper {
       this.#completionBatch = MAX_COMPLETIONS;
       const unreported: Lease[] = [];
       const ended = leases.filter((lease, index) => {
-        const { status, detail } = response.runs[index] ?? {};
+        const { status = 0, detail } = response.runs[index] ?? {};
         // A rejected release is no error: the worker no longer holds the run either way.
         const isRelease = ['release', 'decline'].includes(lease.result?.result ?? '');
         if (detail && !isRelease) this.#report(`the result of run ${lease.held.run} was rejected: ${detail}`);
         // A permission may take effect in a moment.
         if (status === 403) unreported.push(lease);
-        return status !== 403;
+        return status !== 403 && !(INVALID.includes(status) && failInstead(lease, detail ?? `status ${status}`));
       });
       this.#free(ended);
       return unreported;
@@ -254,17 +258,22 @@ export class LeaseKeeper {
     }
   }
 
-  /**
-   * Halves a rejected batch until the cause is alone, and then fails that run for good, because another attempt would
-   * repeat its work. If that is rejected too, forgets the run.
-   */
+  /** Halves a rejected batch until the cause is alone, and then fails that run. If that is rejected too, forgets it. */
   #isolateRejected(leases: Lease[], reason: string): void {
     this.#completionBatch = Math.floor(leases.length / 2) || MAX_COMPLETIONS;
     const [lease] = leases;
-    if (!lease || leases.length > 1) return;
-    if (lease.result?.result !== 'succeed') return this.#free(leases);
-    lease.result = { result: 'fail', error: `the cluster rejected the output: ${reason}`, retry: 'never' };
+    if (lease && leases.length === 1 && !failInstead(lease, reason)) this.#free(leases);
   }
+}
+
+/**
+ * Replaces a success whose output was rejected with a failure, without a retry because that would repeat the work.
+ * Returns false for any other result.
+ */
+function failInstead(lease: Lease, reason: string): boolean {
+  if (lease.result?.result !== 'succeed') return false;
+  lease.result = { result: 'fail', error: `the cluster rejected the output: ${reason}`, retry: 'never' };
+  return true;
 }
 
 function attachedBytes(result: Result): number {
