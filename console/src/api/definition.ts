@@ -18,6 +18,7 @@ export function describeTarget(target: Schemas['Target']): string {
   if ('handler' in target) return `Handler ${target.handler.name}`;
   if ('publish' in target) return `Topic ${target.publish.topic} of ${target.publish.broker}`;
   if ('backup' in target) return `Backup to ${target.backup.to}, keeping ${target.backup.keep ?? 7}`;
+  if ('plugin' in target) return ['Plug-in', target.plugin.name, target.plugin.version].filter(Boolean).join(' ');
   return `Workflow of ${Object.keys(target.workflow.steps).length} steps`;
 }
 

@@ -464,6 +464,38 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/plugins": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_plugins"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/plugins/{name}": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["get_plugin"];
+put: operations["put_plugin"];
+post?: never;
+delete: operations["delete_plugin"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/preview": {
 parameters: {
 query?: never;
@@ -2113,6 +2145,10 @@ Page_PauseView: {
 items: components["schemas"]["PauseView"][];
 next_page_token?: string | null;
 };
+Page_PluginView: {
+items: components["schemas"]["PluginView"][];
+next_page_token?: string | null;
+};
 Page_QueueView: {
 items: components["schemas"]["QueueView"][];
 next_page_token?: string | null;
@@ -2180,6 +2216,44 @@ paused_by?: string | null;
 reason?: string | null;
 resumed_at?: null | components["schemas"]["Timestamp"];
 resumed_by?: string | null;
+};
+PluginLimits: {
+/**
+* Format: int64
+* @default 1000000000
+*/
+fuel?: number;
+/**
+* Format: int64
+* @default 64
+*/
+memory_mib?: number;
+/** @default 10s */
+timeout?: components["schemas"]["Millis"];
+};
+PluginSpec: {
+hooks?: components["schemas"]["Trigger"][];
+limits?: components["schemas"]["PluginLimits"];
+module: string;
+version: string;
+};
+PluginTarget: {
+labels?: components["schemas"]["BTreeMap"];
+name: string;
+version?: string | null;
+};
+PluginVersionView: {
+/** Format: int64 */
+bytes: number;
+hooks: components["schemas"]["Trigger"][];
+installed_at: components["schemas"]["Timestamp"];
+limits: components["schemas"]["PluginLimits"];
+sha256: string;
+version: string;
+};
+PluginView: {
+name: string;
+versions: components["schemas"]["PluginVersionView"][];
 };
 Preview: {
 items: components["schemas"]["NextView"][];
@@ -2375,7 +2449,7 @@ version?: null | components["schemas"]["RetryVersion"];
 /** @enum {string} */
 RetryVersion: "same" | "latest";
 /** @enum {string} */
-Right: "read" | "write" | "run" | "exec" | "work" | "operate" | "observe" | "namespaces" | "cluster" | "access" | "audit" | "reach" | "capture";
+Right: "read" | "write" | "run" | "exec" | "work" | "operate" | "observe" | "namespaces" | "cluster" | "access" | "audit" | "reach" | "capture" | "plugins";
 /** @enum {string} */
 Role: "leader" | "follower" | "learner";
 RoleView: {
@@ -2727,6 +2801,8 @@ workflow: components["schemas"]["Workflow"];
 publish: components["schemas"]["PublishTarget"];
 } | {
 backup: components["schemas"]["BackupTarget"];
+} | {
+plugin: components["schemas"]["PluginTarget"];
 };
 /** @example t81923 */
 TaskId: string;
@@ -4821,6 +4897,151 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["Page_Outage"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_plugins: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_PluginView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+get_plugin: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["PluginView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+put_plugin: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["PluginSpec"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+201: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+delete_plugin: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+204: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
 };
 };
 default: {
