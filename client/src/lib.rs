@@ -51,6 +51,7 @@ mod history;
 mod namespaces;
 mod options;
 mod path;
+mod plugins;
 mod queues;
 mod runs;
 mod sender;

@@ -22,6 +22,7 @@ pub use spec::event::*;
 pub use spec::flow::{Concurrency, Dedup, DedupMode, RateLimit};
 pub use spec::graph::Graph;
 pub use spec::parts::{Broadcast, Part};
+pub use spec::plugin::*;
 pub use spec::schedule::{Dst, Schedule};
 pub use spec::target::*;
 pub use spec::task::*;
@@ -49,7 +50,7 @@ pub use {
     deprecated::*,
     internal::{
         access::*, alert::*, audit::*, backfill::*, calendar::*, cluster::*, codec, command::*, history::*, inbox::*,
-        namespace::*, own_event::*, run::*, secret::*, source::*, state::*, tokens::*, work::*, workflow::*,
+        namespace::*, own_event::*, plugin::*, run::*, secret::*, source::*, state::*, tokens::*, work::*, workflow::*,
     },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},

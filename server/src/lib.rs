@@ -23,6 +23,7 @@ mod inbox;
 mod leading;
 mod node;
 mod output;
+mod plugins;
 mod policy;
 mod prepare;
 mod scheduler;

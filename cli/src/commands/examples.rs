@@ -193,6 +193,10 @@ pub const RESTORE: &str = "Examples:
   campanile restore s3://backups/campanile --data ./data --node 1 --cluster 1=10.0.0.1:7801,2=10.0.0.2:7801,3=10.0.0.3:7801
   campanile restore ./old-data --data ./data --node 1 --cluster 1=127.0.0.1:7801 --hold --catch-up skip";
 
+pub const PLUGIN: &str = "Examples:
+  campanile plugin install word-count/plugin.yaml
+  campanile task create count --plugin word-count";
+
 pub const HOOK: &str = "Examples:
   campanile hook put github --type github.delivery --scheme github --secret github-hook";
 

@@ -234,6 +234,10 @@ pub fn target_of(target: &Target) -> String {
         Target::Handler(handler) => format!("handler {}", handler.name),
         Target::Publish(publish) => format!("publish {} to {}", publish.topic, publish.broker),
         Target::Backup(backup) => format!("backup to {}, keeping {}", backup.to, backup.keep),
+        Target::Plugin(plugin) => match &plugin.version {
+            Some(version) => format!("plug-in {}@{version}", plugin.name),
+            None => format!("plug-in {}", plugin.name),
+        },
         Target::Workflow(workflow) => format!("workflow of {}", count_steps(workflow.steps.len())),
     }
 }

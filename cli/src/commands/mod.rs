@@ -30,6 +30,7 @@ mod init;
 mod namespace;
 mod next;
 mod output;
+mod plugin;
 mod queue;
 #[cfg(test)]
 mod reference;
@@ -140,6 +141,9 @@ enum Command {
     /// Show the cluster's state, and change its members or leader
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    /// Install WebAssembly plug-ins, which tasks and events call
+    #[command(subcommand, after_help = examples::PLUGIN)]
+    Plugin(plugin::Plugin),
     /// Manage alert rules, and see which are firing
     #[command(subcommand, after_help = examples::ALERT)]
     Alert(alert::Alert),
@@ -241,6 +245,7 @@ impl Command {
             Self::Schema => apply::print_schema(output),
             Self::Calendar(calendar) => connection.block_on(async |client| calendar.run(client, output).await),
             Self::Event(event) => connection.block_on(async |client| event.run(client, output).await),
+            Self::Plugin(plugin) => connection.block_on(async |client| plugin.run(client, output).await),
             Self::Hook(hook) => connection.block_on(async |client| hook.run(client, output).await),
             Self::Broker(broker) => connection.block_on(async |client| broker.run(client, output).await),
             Self::Source(source) => connection.block_on(async |client| source.run(client, output).await),

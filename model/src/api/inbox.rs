@@ -115,7 +115,7 @@ impl HookView {
     }
 }
 
-/// The response to a write of a hook, a broker or a source.
+/// The response to a write of a hook, a broker, a source, an alert rule or a plug-in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]

@@ -19,6 +19,7 @@ mod logs;
 mod namespaces;
 #[cfg(feature = "openapi")]
 mod openapi;
+mod plugins;
 mod queues;
 mod runs;
 mod tasks;
@@ -37,6 +38,7 @@ pub use history::*;
 pub use inbox::*;
 pub use logs::*;
 pub use namespaces::*;
+pub use plugins::*;
 pub use queues::*;
 pub use runs::*;
 pub use tasks::*;

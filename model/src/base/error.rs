@@ -95,6 +95,7 @@ pub enum Code {
     // Alerts and backups.
     AlertNotFound,
     DumpNotFound,
+    PluginNotFound,
 }
 
 impl Code {

@@ -332,3 +332,33 @@ pub const BACKUPS_KEPT_MAX: u32 = 1000;
 pub const DUMPS: usize = 4;
 /// How long a dump stays readable without a request.
 pub const DUMP_IDLE: Millis = Millis::from_mins(5);
+
+/// Plug-ins of one namespace.
+pub const PLUGINS: usize = 100;
+/// Versions kept of one plug-in.
+pub const PLUGIN_VERSIONS: usize = 5;
+/// Bytes of a plug-in's name, and of a version's.
+pub const PLUGIN_NAME_BYTES: usize = 64;
+/// Bytes of a plug-in's module.
+pub const PLUGIN_BYTES: usize = 4 << 20;
+/// Bytes of the request that installs a plug-in, which has the module in base64.
+pub const PLUGIN_BODY_BYTES: usize = 6 << 20;
+/// Largest `fuel` of a plug-in.
+pub const PLUGIN_FUEL_MAX: u64 = 1_000_000_000_000;
+/// Largest `memory_mib` of a plug-in.
+pub const PLUGIN_MEMORY_MIB_MAX: u32 = 256;
+/// Longest `timeout` of a plug-in.
+pub const PLUGIN_TIMEOUT_MAX: Millis = Millis::from_mins(10);
+/// Nested function calls of a plug-in.
+pub const PLUGIN_CALL_DEPTH: usize = 10_000;
+/// Calls of plug-ins that one node runs at once.
+pub const PLUGIN_CALLS: usize = 16;
+
+/// Subscriptions of one gRPC progress stream.
+pub const SUBSCRIPTIONS: usize = 100;
+/// The id of a request on a progress stream.
+pub const SUBSCRIPTION_ID_BYTES: usize = 128;
+/// A gRPC request on a progress stream, to the health service or to reflection.
+pub const STREAM_MESSAGE_BYTES: usize = 16 << 10;
+/// Running runs whose progress one subscription reports.
+pub const WATCHED_RUNS: usize = 1000;

@@ -65,6 +65,8 @@ pub enum Right {
     Reach,
     /// Create tasks that store the responses of webhooks, which makes them readable.
     Capture,
+    /// Install and delete plug-ins.
+    Plugins,
 }
 
 impl Right {
@@ -76,7 +78,7 @@ impl Right {
 
     /// Returns the lowest feature level at which a role may have the permission.
     pub fn since(self) -> crate::Level {
-        if self == Self::Capture { crate::Level::V16 } else { crate::Level::BASELINE }
+        if matches!(self, Self::Capture | Self::Plugins) { crate::Level::V16 } else { crate::Level::BASELINE }
     }
 
     /// Returns whether the permission applies to the whole cluster. A grant for a single namespace never confers it.
@@ -194,13 +196,14 @@ impl Rights {
             Ok(ResolvedGrant { rights, namespace: grant.namespace.clone(), queues: grant.queues.clone() })
         };
         let mut grants: Vec<ResolvedGrant> = grants.iter().map(resolve).collect::<Result<_, E>>()?;
-        // A caller that could grant `admin` at level 15 must still be able to, although `admin` has gained `capture`. Its
-        // commands can already fetch any URL and print the response.
+        // A caller that could grant `admin` at level 15 must still be able to, although `admin` has gained `capture` and
+        // `plugins`. Its commands can already fetch any URL and run any code.
         if grants.iter().any(|grant| grant.rights.contains(&Right::Access) && grant.namespace.is_none()) {
-            let lacks_capture = |grant: &&mut ResolvedGrant| {
-                grant.rights.contains(&Right::Exec) && !grant.rights.contains(&Right::Capture)
-            };
-            grants.iter_mut().filter(lacks_capture).for_each(|grant| grant.rights.push(Right::Capture));
+            for gained in [Right::Capture, Right::Plugins] {
+                let lacks_it =
+                    |grant: &&mut ResolvedGrant| grant.rights.contains(&Right::Exec) && !grant.rights.contains(&gained);
+                grants.iter_mut().filter(lacks_it).for_each(|grant| grant.rights.push(gained));
+            }
         }
         Ok(Self::Granted(grants))
     }

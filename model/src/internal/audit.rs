@@ -69,7 +69,7 @@ pub struct AuditAction<'c> {
 impl Command {
     /// Describes the command for authorization and audit. Returns `None` for commands that only the cluster issues.
     pub fn audit_action(&self) -> Option<AuditAction<'_>> {
-        use Right::{Access, Namespaces, Operate, Run, Work, Write};
+        use Right::{Access, Namespaces, Operate, Plugins, Run, Work, Write};
         let (did, right, namespace, to) = match self {
             Self::PutTask(put) => ("put_task", Write, &put.task.namespace, put.task.name.clone()),
             Self::PauseTask(pause) => ("pause_task", Write, &pause.task.namespace, pause.task.name.clone()),
@@ -116,6 +116,10 @@ impl Command {
                 EventAction::SetAlert { name, spec: None } => ("delete_alert", Write, namespace, name.clone()),
                 EventAction::SilenceAlert { name, span: Some(_) } => ("silence_alert", Write, namespace, name.clone()),
                 EventAction::SilenceAlert { name, span: None } => ("unsilence_alert", Write, namespace, name.clone()),
+                EventAction::InstallPlugin { name, version, .. } => {
+                    ("put_plugin", Plugins, namespace, format!("{name}@{}", version.name))
+                }
+                EventAction::DeletePlugin { name } => ("delete_plugin", Plugins, namespace, name.clone()),
             },
             Self::ResumeCluster => return Some(AuditAction::cluster_wide("resume_cluster", Right::Cluster, "")),
             Self::SetBroker { name, broker } => {

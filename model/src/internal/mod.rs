@@ -17,6 +17,7 @@ pub(crate) mod inbox;
 pub(crate) mod level;
 pub(crate) mod namespace;
 pub(crate) mod own_event;
+pub(crate) mod plugin;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod source;

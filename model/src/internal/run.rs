@@ -113,7 +113,8 @@ impl Run {
     }
 
     /// The values of [`Self::target_kind`].
-    pub const TARGET_KINDS: [&str; 8] = ["http", "queue", "exec", "handler", "workflow", "publish", "backup", "parts"];
+    pub const TARGET_KINDS: [&str; 9] =
+        ["http", "queue", "exec", "handler", "workflow", "publish", "backup", "plugin", "parts"];
 
     /// Returns the kind of the run's target, or `parts` for a run whose work is split into parts.
     pub fn target_kind(&self) -> &'static str {

@@ -7,6 +7,7 @@ pub(crate) mod event;
 pub(crate) mod flow;
 pub(crate) mod graph;
 pub(crate) mod parts;
+pub(crate) mod plugin;
 pub(crate) mod schedule;
 pub mod secrets;
 pub(crate) mod target;

@@ -1,5 +1,5 @@
-//! Targets, which say where a task's runs go: a webhook, a queue, a command, a handler, a workflow, a broker or a
-//! backup.
+//! Targets, which say where a task's runs go: a webhook, a queue, a command, a handler, a workflow, a broker, a
+//! backup or a plug-in.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +30,8 @@ pub enum Target {
     Publish(crate::PublishTarget),
     /// A backup of the whole cluster, which a node writes.
     Backup(BackupTarget),
+    /// A WebAssembly module, which a node runs in a sandbox.
+    Plugin(crate::PluginTarget),
 }
 
 impl Target {
@@ -42,6 +44,7 @@ impl Target {
             Self::Exec(_) => Some(EXEC_QUEUE.to_owned()),
             Self::Publish(_) => Some(PUBLISH_QUEUE.to_owned()),
             Self::Backup(_) => Some(BACKUP_QUEUE.to_owned()),
+            Self::Plugin(_) => Some(crate::PLUGIN_QUEUE.to_owned()),
             Self::Handler(handler) => Some(format!("{HANDLER_QUEUE}{}", handler.name)),
         }
     }
@@ -51,7 +54,12 @@ impl Target {
         match self {
             Self::Http(http) => http.capture,
             Self::Exec(exec) => exec.capture,
-            Self::Queue(_) | Self::Handler(_) | Self::Workflow(_) | Self::Publish(_) | Self::Backup(_) => false,
+            Self::Queue(_)
+            | Self::Handler(_)
+            | Self::Workflow(_)
+            | Self::Publish(_)
+            | Self::Backup(_)
+            | Self::Plugin(_) => false,
         }
     }
 
@@ -68,6 +76,7 @@ impl Target {
             Self::Exec(exec) => Some(&exec.labels),
             Self::Handler(handler) => Some(&handler.labels),
             Self::Backup(backup) => Some(&backup.labels),
+            Self::Plugin(plugin) => Some(&plugin.labels),
         }
     }
 
@@ -79,6 +88,7 @@ impl Target {
             Self::Exec(exec) => Some(&mut exec.labels),
             Self::Handler(handler) => Some(&mut handler.labels),
             Self::Backup(backup) => Some(&mut backup.labels),
+            Self::Plugin(plugin) => Some(&mut plugin.labels),
         }
     }
 }

@@ -189,8 +189,9 @@ impl TaskSpec {
 
     /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
-        let is_new_target = matches!(self.target, Target::Workflow(_) | Target::Publish(_) | Target::Backup(_))
-            || self.target.captures();
+        let is_new_target =
+            matches!(self.target, Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) | Target::Plugin(_))
+                || self.target.captures();
         let sends_events = self.webhooks().any(|http| http.format != crate::EventFormat::Payload);
         if is_new_target || sends_events || self.keep_versions.is_some() || !self.triggers.is_empty() {
             return Level::V16;
@@ -253,7 +254,8 @@ impl TaskSpec {
                 | Target::Handler(_)
                 | Target::Workflow(_)
                 | Target::Publish(_)
-                | Target::Backup(_) => {}
+                | Target::Backup(_)
+                | Target::Plugin(_) => {}
             }
         }
         found.extend(self.callback.iter_mut().flat_map(|http| webhook_secrets(http, ("callback", ""), level)));
@@ -331,9 +333,12 @@ fn webhook_secrets<'a>(http: &'a mut HttpTarget, path: (&str, &str), level: Leve
 fn default_timeout(target: &Target) -> Millis {
     match target {
         Target::Http(_) | Target::Publish(_) => Millis::from_secs(30),
-        Target::Queue(_) | Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) | Target::Backup(_) => {
-            Millis::from_days(1)
-        }
+        Target::Queue(_)
+        | Target::Exec(_)
+        | Target::Handler(_)
+        | Target::Workflow(_)
+        | Target::Backup(_)
+        | Target::Plugin(_) => Millis::from_days(1),
     }
 }
 

@@ -90,9 +90,12 @@ pub fn check_templates(spec: &TaskSpec) -> Result<(), Rejection> {
             let target_root = match &spec.target {
                 Target::Http(_) => "host",
                 Target::Queue(_) => "queue",
-                Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) => {
-                    "task"
-                }
+                Target::Exec(_)
+                | Target::Handler(_)
+                | Target::Workflow(_)
+                | Target::Publish(_)
+                | Target::Backup(_)
+                | Target::Plugin(_) => "task",
             };
             if !["payload", "labels", "task", "namespace", target_root].contains(&root(path)) {
                 let known = "payload, labels, task, namespace, host (for a webhook) or queue (for a queue target)";
@@ -116,9 +119,12 @@ fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>) -> Value {
             (http.url.parse::<http::Uri>().ok().and_then(|uri| Some(uri.authority()?.to_string())), None)
         }
         Target::Queue(queue) => (None, Some(&queue.name)),
-        Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) => {
-            (None, None)
-        }
+        Target::Exec(_)
+        | Target::Handler(_)
+        | Target::Workflow(_)
+        | Target::Publish(_)
+        | Target::Backup(_)
+        | Target::Plugin(_) => (None, None),
     };
     json!({
         "payload": payload,

@@ -6,6 +6,7 @@ mod brokers;
 mod calendar_cache;
 pub(crate) mod json_errors;
 pub(crate) mod plan_cache;
+mod plugins;
 mod policies;
 pub(crate) mod spec_cache;
 mod triggers;
@@ -27,6 +28,7 @@ use crate::secrets::vault::is_sealed;
 pub use alerts::{ANOMALY_MIN_RUNS, check_alert};
 pub use brokers::{check_broker, check_source};
 use json_errors::{invalid_body, invalid_json};
+pub use plugins::{hook_task, read_plugin};
 use policies::check_policies;
 pub use triggers::check_hook;
 use warnings::warnings;
@@ -116,7 +118,7 @@ pub fn parse(fields: Fields<'_>) -> Result<TaskSpec, Rejection> {
         Some(_) => {
             return Err(invalid(
                 "target",
-                "a target must be exactly one of http, queue, exec, handler, workflow and publish, not several",
+                "a target must be exactly one of http, queue, exec, handler, workflow, publish, backup and plugin, not several",
             ));
         }
     }
@@ -241,6 +243,10 @@ fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
         }
         Target::Backup(backup) => {
             check_backup(backup)?;
+            limits::WORK_TIMEOUT_MAX
+        }
+        Target::Plugin(plugin) => {
+            plugins::check_plugin_target(plugin)?;
             limits::WORK_TIMEOUT_MAX
         }
         Target::Workflow(workflow) => {

@@ -82,6 +82,8 @@ pub(super) struct Backends {
     pub handlers: Handlers,
     pub publishers: Option<Publishers>,
     pub backups: Option<Arc<dyn BackupWriter>>,
+    #[cfg(feature = "plugins")]
+    pub plugins: Arc<crate::plugins::Plugins>,
     pub logs: Logs,
     pub clock: Clock,
     /// The threads of the embedding service. Handlers run there.
@@ -206,6 +208,31 @@ impl Backends {
             }
         };
         self.call(claimed, "backup", write, deadline).await
+    }
+
+    /// Calls a plug-in, under the same rules as a handler.
+    #[cfg(feature = "plugins")]
+    pub async fn call_plugin(
+        &self,
+        service: &Service,
+        namespace: &str,
+        claimed: &LocalRun,
+        target: &campanile_model::PluginTarget,
+        deadline: watch::Receiver<AttemptDeadline>,
+    ) -> Option<Completion> {
+        let (plugins, view, plugin) = (self.plugins.clone(), service.view(), (namespace.to_owned(), target.clone()));
+        let (input, env) = (input(claimed), variables(claimed));
+        let call = |mut context: HandlerContext, _| async move {
+            let printed = tokio::select! {
+                biased;
+                result = plugins.call(view, plugin, input, env) => result,
+                () = context.cancelled() => Err("the plug-in was stopped".to_owned()),
+            };
+            let mut captured = Captured::default();
+            captured.add(&printed.map_err(HandlerError::Failed)?);
+            captured.output(Vec::new(), true).map_err(HandlerError::Refused)
+        };
+        self.call(claimed, &target.name, call, deadline).await
     }
 
     async fn call<F: Future<Output = Result<Option<Json>, HandlerError>> + Send>(
@@ -354,6 +381,12 @@ fn completion_of(end: End, exec: &ExecTarget, timeout: Millis, deadline: Attempt
 }
 
 fn program(claimed: &LocalRun, exec: &ExecTarget) -> Program {
+    let (input, run_env) = (input(claimed), variables(claimed));
+    Program { exec: exec.clone(), input, run_env, timeout: claimed.spec.timeout, grace: limits::STOP_WITHIN }
+}
+
+/// Returns the environment variables that describe a run.
+fn variables(claimed: &LocalRun) -> BTreeMap<String, String> {
     let run = &claimed.run;
     let mut variables = BTreeMap::from([
         ("CAMPANILE_TASK".to_owned(), claimed.task.clone()),
@@ -371,13 +404,16 @@ fn program(claimed: &LocalRun, exec: &ExecTarget) -> Program {
         variables.insert("CAMPANILE_PART_INDEX".to_owned(), part.index.to_string());
         variables.insert("CAMPANILE_PART_TOTAL".to_owned(), part.total.to_string());
     }
-    // A JSON string is passed as plain text, and any other value as JSON.
     let step = run.step().into_iter().flat_map(campanile_model::StepLink::fields);
     let step = step.chain(run.event().into_iter().flat_map(campanile_model::CloudEvent::fields));
     variables.extend(step.map(|(name, value)| (name.to_ascii_uppercase().replace('-', "_"), value)));
+    variables
+}
+
+/// Returns a run's standard input: a JSON string as plain text, and any other payload as JSON.
+fn input(claimed: &LocalRun) -> Vec<u8> {
     let text = |json: &Json| serde_json::from_str(json.as_str()).unwrap_or_else(|_| json.as_str().to_owned());
-    let input = claimed.payload.as_ref().map(text).unwrap_or_default().into_bytes();
-    Program { exec: exec.clone(), input, run_env: variables, timeout: claimed.spec.timeout, grace: limits::STOP_WITHIN }
+    claimed.payload.as_ref().map(text).unwrap_or_default().into_bytes()
 }
 
 #[cfg(all(test, not(madsim)))]

@@ -1,4 +1,4 @@
-//! The executor: the node acts as a worker that claims and executes the runs of commands and handlers.
+//! The executor: the node acts as a worker that claims and executes the runs of commands, handlers and plug-ins.
 //!
 //! These runs wait in internal queues that only nodes may claim from, under the same leases as any worker's. So at most
 //! one node holds a run, whatever happens to leaders and networks, and only nodes that can execute a run take it. The
@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
 use campanile_model::secrets::is_secret_variable;
 use campanile_model::{
-    Claim, CompleteItem, Completion, EXEC_QUEUE, ExecTarget, Labels, Millis, NodeId, RunId, Target, Token,
-    labels_match, limits, node_labels, private_queue,
+    Claim, CompleteItem, Completion, EXEC_QUEUE, ExecTarget, Labels, Millis, NodeId, PLUGIN_QUEUE, RunId, Target,
+    Token, labels_match, limits, node_labels, private_queue,
 };
 use campanile_raft::{EffectEvent, EffectStream};
 use campanile_runner as runner;
@@ -61,11 +61,29 @@ const RESULT_BUFFER: usize = 1024;
 /// A namespace and a queue in it.
 type QueueName = (String, String);
 
+/// The kinds of runs that have slots of their own.
+#[derive(Clone, Copy)]
+enum SlotKind {
+    Handler,
+    Command,
+    Plugin,
+}
+
+impl SlotKind {
+    fn of(queue: &str) -> Self {
+        match queue {
+            EXEC_QUEUE => Self::Command,
+            PLUGIN_QUEUE => Self::Plugin,
+            _ => Self::Handler,
+        }
+    }
+}
+
 /// A run that this node holds a lease on.
 struct ActiveRun {
     namespace: String,
     token: Token,
-    is_command: bool,
+    slot: SlotKind,
     next_heartbeat: Instant,
     deadline: watch::Sender<AttemptDeadline>,
     /// The attempt's result, from when it ends until the log has it.
@@ -188,6 +206,8 @@ impl Executor {
             handlers,
             backups,
             publishers,
+            #[cfg(feature = "plugins")]
+            plugins: Arc::new(crate::plugins::Plugins::new(service.scan_threads.clone())),
             logs: service.logs.clone(),
             clock: clock.clone(),
             threads: Threads::current(),
@@ -311,16 +331,16 @@ impl Executor {
             self.register(now);
         }
         let mut next = self.next_registration;
-        // Slots in use by handlers and by commands. Claims in flight count at their maximum.
-        let mut in_use = [0_usize; 2];
-        self.running.values().for_each(|running| in_use[usize::from(running.is_command)] += 1);
-        self.claiming.iter().for_each(|((_, queue), max_runs)| in_use[usize::from(queue == EXEC_QUEUE)] += max_runs);
+        // Slots in use, by kind. Claims in flight count at their maximum.
+        let (mut in_use, slots) = ([0_usize; 3], [MAX_CONCURRENT_HANDLERS, self.max_commands, limits::PLUGIN_CALLS]);
+        self.running.values().for_each(|running| in_use[running.slot as usize] += 1);
+        self.claiming.iter().for_each(|((_, queue), max_runs)| in_use[SlotKind::of(queue) as usize] += max_runs);
         // Namespaces share the slots: the queue that has waited longest goes first.
         let mut candidates: Vec<_> = std::mem::take(&mut self.claim_at).into_iter().collect();
         candidates.sort_by_key(|(_, at)| *at);
         for (queue, at) in candidates {
-            let kind = usize::from(queue.1 == EXEC_QUEUE);
-            let free = [MAX_CONCURRENT_HANDLERS, self.max_commands][kind].saturating_sub(in_use[kind]);
+            let kind = SlotKind::of(&queue.1) as usize;
+            let free = slots[kind].saturating_sub(in_use[kind]);
             if at > now || free == 0 || self.claiming.contains_key(&queue) {
                 if at > now && free > 0 {
                     next = next.min(at);
@@ -504,13 +524,13 @@ impl Executor {
         let expires_in = claimed.lease_duration.to_std();
         let until = if planted!(CommandsOutlive) { sent_at + expires_in * 60 } else { sent_at + expires_in };
         let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(until));
-        let is_command = matches!(claimed.spec.target, Target::Exec(_));
+        let slot = SlotKind::of(&claimed.spec.target.queue().unwrap_or_default());
         let (namespace, secret_namespace) = (namespace.to_owned(), namespace.to_owned());
         // The claim was sent before the shutdown, and its response came late.
         let completion = self.shutting_down.then_some(Completion::Released);
         self.running.insert(
             run,
-            ActiveRun { namespace, token, is_command, next_heartbeat: sent_at + expires_in / 3, deadline, completion },
+            ActiveRun { namespace, token, slot, next_heartbeat: sent_at + expires_in / 3, deadline, completion },
         );
         if self.shutting_down {
             return;
@@ -533,6 +553,12 @@ impl Executor {
                     Target::Handler(handler) => backends.call_handler(&claimed, handler, deadline_rx).await,
                     Target::Publish(target) => backends.publish(&secret_namespace, &claimed, target, deadline_rx).await,
                     Target::Backup(target) => backends.back_up(&service, &claimed, target, deadline_rx).await,
+                    #[cfg(feature = "plugins")]
+                    Target::Plugin(target) => {
+                        backends.call_plugin(&service, &secret_namespace, &claimed, target, deadline_rx).await
+                    }
+                    #[cfg(not(feature = "plugins"))]
+                    Target::Plugin(_) => Some(Completion::Released),
                     Target::Http(_) | Target::Queue(_) | Target::Workflow(_) => None,
                 }
             };
@@ -605,7 +631,8 @@ mod tests {
         for (run, namespace) in [(1, "a"), (2, "b")] {
             let (namespace, token, deadline) =
                 (namespace.to_owned(), Token(run), watch::channel(AttemptDeadline::new(next_heartbeat)).0);
-            let running = ActiveRun { namespace, token, is_command: true, next_heartbeat, deadline, completion: None };
+            let running =
+                ActiveRun { namespace, token, slot: SlotKind::Command, next_heartbeat, deadline, completion: None };
             executor.running.insert(RunId(run), running);
         }
         executor.start_due_calls();
@@ -619,8 +646,8 @@ mod tests {
         let secs = Duration::from_secs;
         let respond = |holding: Holding, expires_in: Option<u64>| {
             let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(sent_at + secs(6)));
-            let (namespace, token, is_command, completion) = (String::new(), Token(1), true, None);
-            let mut running = ActiveRun { namespace, token, is_command, next_heartbeat: sent_at, deadline, completion };
+            let (namespace, token, slot, completion) = (String::new(), Token(1), SlotKind::Command, None);
+            let mut running = ActiveRun { namespace, token, slot, next_heartbeat: sent_at, deadline, completion };
             let by = (holding != Holding::Ok).then_some(sent_at + secs(30));
             running.on_heartbeat(sent_at, holding, expires_in.map(secs), by);
             let AttemptDeadline { lease_end: until, stop_by, .. } = *deadline_rx.borrow();

@@ -25,6 +25,7 @@ impl Executor {
             Some(name) => self.backends.handlers.get(name).is_some(),
             None if queue == campanile_model::PUBLISH_QUEUE => self.backends.publishers.is_some(),
             None if queue == campanile_model::BACKUP_QUEUE => self.backends.backups.is_some(),
+            None if queue == campanile_model::PLUGIN_QUEUE => cfg!(feature = "plugins"),
             None => queue == EXEC_QUEUE && self.backends.commands.is_some(),
         }
     }

@@ -95,6 +95,7 @@ impl Service {
         }
         result.warnings.extend(warnings);
         result.warnings.extend(unmatched.into_iter().flatten());
+        result.warnings.extend(self.plugin_warning(&task.namespace, &spec).await);
         if result.change != Change::Unchanged {
             result.warnings.extend(past);
         }

@@ -443,6 +443,7 @@ fn describe_no_workers(
             "no node has clients for brokers, or all are busy".to_owned()
         }
         None if queue == campanile_model::BACKUP_QUEUE => format!("no node{with} writes backups, or it is busy"),
+        None if queue == campanile_model::PLUGIN_QUEUE => format!("no node{with} runs plug-ins, or it is busy"),
         None if queue == EXEC_QUEUE => format!("no node{with} runs commands (exec_allow), or it is busy"),
         None => format!("no worker{with} that claims from this queue has been seen recently"),
     }))

@@ -31,6 +31,7 @@ mod logs;
 mod namespaces;
 pub mod operations;
 mod partitioning;
+mod plugins;
 mod queues;
 mod rate_limit;
 mod read;
@@ -106,8 +107,8 @@ pub struct Inner {
     pub disk_full: Arc<AtomicBool>,
     rate_limiter: RateLimiter,
     scan_limiter: ScanLimiter,
-    /// The low-priority threads that run scans.
-    scan_threads: Threads,
+    /// The low-priority threads that run scans and plug-ins.
+    pub scan_threads: Threads,
     /// Held while computing a digest, which reads the whole state.
     digest_lock: tokio::sync::Mutex<()>,
     /// Workers that wait for runs.

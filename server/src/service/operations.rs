@@ -2,7 +2,9 @@
 //!
 //! The router, the OpenAPI document and the access reference are derived from this table.
 
-use campanile_model::Right::{self, Access, Audit, Cluster, Namespaces, Observe, Operate, Read, Run, Work, Write};
+use campanile_model::Right::{
+    self, Access, Audit, Cluster, Namespaces, Observe, Operate, Plugins, Read, Run, Work, Write,
+};
 use campanile_model::limits;
 
 use super::rate_limit::RequestClass::{self, Control, Ordinary, WorkerReport};
@@ -133,6 +135,12 @@ operations! {
     SILENCE_ALERT = new("silence_alert", "POST", "/v1/namespaces/{ns}/alerts/{name}/silence", Permission(Write))
         .class(Control);
     UNSILENCE_ALERT = new("unsilence_alert", "DELETE", "/v1/namespaces/{ns}/alerts/{name}/silence", Permission(Write))
+        .class(Control);
+    LIST_PLUGINS = new("list_plugins", "GET", "/v1/namespaces/{ns}/plugins", Permission(Read));
+    GET_PLUGIN = new("get_plugin", "GET", "/v1/namespaces/{ns}/plugins/{name}", Permission(Read));
+    PUT_PLUGIN = new("put_plugin", "PUT", "/v1/namespaces/{ns}/plugins/{name}", Permission(Plugins))
+        .body_bytes(limits::PLUGIN_BODY_BYTES);
+    DELETE_PLUGIN = new("delete_plugin", "DELETE", "/v1/namespaces/{ns}/plugins/{name}", Permission(Plugins))
         .class(Control);
 
     FORECAST = new("forecast", "GET", "/v1/namespaces/{ns}/forecast", Permission(Read));

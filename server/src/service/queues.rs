@@ -2,7 +2,8 @@
 
 use campanile_model::api::{Page, QueueView, RunView};
 use campanile_model::{
-    BACKUP_QUEUE, Code, Command, EXEC_QUEUE, HANDLER_QUEUE, HTTP_QUEUE, PUBLISH_QUEUE, QueueSettings, limits,
+    BACKUP_QUEUE, Code, Command, EXEC_QUEUE, HANDLER_QUEUE, HTTP_QUEUE, PLUGIN_QUEUE, PUBLISH_QUEUE, QueueSettings,
+    limits,
 };
 
 use super::admission::check_page_size;
@@ -104,8 +105,8 @@ impl Service {
 
 pub fn check_queue_settings(queue: &str, settings: &QueueSettings) -> ServiceResult<()> {
     // Commands and handlers wait in internal queues, which can be limited and paused like any other.
-    let is_internal =
-        [EXEC_QUEUE, HTTP_QUEUE, PUBLISH_QUEUE, BACKUP_QUEUE].contains(&queue) || queue.starts_with(HANDLER_QUEUE);
+    let is_internal = [EXEC_QUEUE, HTTP_QUEUE, PUBLISH_QUEUE, BACKUP_QUEUE, PLUGIN_QUEUE].contains(&queue)
+        || queue.starts_with(HANDLER_QUEUE);
     check_queue_name("queue", queue.strip_prefix('@').filter(|_| is_internal).unwrap_or(queue))?;
     if queue == HTTP_QUEUE && *settings != (QueueSettings { retention: settings.retention, ..Default::default() }) {
         let message = "webhooks do not wait in a queue: only the retention of their dead letters can be set";

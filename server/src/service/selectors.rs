@@ -75,6 +75,7 @@ fn warning(spec: &TaskSpec) -> Warning {
         Target::Exec(_) => "target.exec.labels",
         Target::Handler(_) => "target.handler.labels",
         Target::Backup(_) => "target.backup.labels",
+        Target::Plugin(_) => "target.plugin.labels",
         Target::Queue(_) | Target::Http(_) | Target::Workflow(_) | Target::Publish(_) => "target.queue.labels",
     };
     let message = "no live worker or node has all of these labels; runs will not start until one does";

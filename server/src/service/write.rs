@@ -29,7 +29,7 @@ impl Service {
         }
     }
 
-    /// Commits the write of a hook, a broker, a source or an alert rule with this name.
+    /// Commits the write of a hook, a broker, a source, an alert rule or a plug-in with this name.
     pub(super) async fn store(&self, by: &Principal, command: Command, name: String) -> ServiceResult<Written> {
         let change = match self.write(by, command).await? {
             Reply::Stored(Stored::Created) => Change::Created,
@@ -117,7 +117,9 @@ fn set_author(command: &mut Command, by: &Principal) {
 fn adds_data(command: &Command) -> bool {
     match command {
         Command::PutSecret { instead_of, .. } => instead_of.is_none(),
-        Command::EventAction { action, .. } => matches!(**action, EventAction::Send(_)),
+        Command::EventAction { action, .. } => {
+            matches!(**action, EventAction::Send(_) | EventAction::InstallPlugin { .. })
+        }
         Command::EventStep { step, .. } if let EventStep::Read(read) = &**step => !read.messages.is_empty(),
         Command::Workflow(command) => matches!(command.action, campanile_model::WorkflowAction::Retry(_)),
         Command::PutTask(_)

@@ -1,4 +1,4 @@
-//! The `sources` family (level 16): hooks, sources, brokers, alerts, and what nodes report about themselves.
+//! The `sources` family (level 16): hooks, sources, brokers, alerts, plug-ins, and what nodes report about themselves.
 //!
 //! | Key | Value |
 //! |---|---|
@@ -9,9 +9,13 @@
 //! | 4, namespace, 0, rule, space, subject | `Alert` |
 //! | 5, namespace, 0, rule, space, number in hexadecimal | `Notification` |
 //! | 6, 0, node id in decimal | `NodeInfo` |
+//! | 7, namespace, 0, name | `Plugin` |
+//! | 8, namespace, 0, name, space, version | `PluginModule` |
 
 use campanile_model::codec::Versioned;
-use campanile_model::{Alert, AlertRule, BrokerSpec, HookSpec, NodeInfo, Notification, Partition, SourceRow};
+use campanile_model::{
+    Alert, AlertRule, BrokerSpec, HookSpec, NodeInfo, Notification, Partition, Plugin, PluginModule, SourceRow,
+};
 
 use super::keys::kind_key;
 use super::names::parse_subspace_key;
@@ -53,6 +57,19 @@ impl NamedRow for Notification {
 
 impl NamedRow for NodeInfo {
     const KIND: u8 = 6;
+}
+
+impl NamedRow for Plugin {
+    const KIND: u8 = 7;
+}
+
+impl NamedRow for PluginModule {
+    const KIND: u8 = 8;
+}
+
+/// Returns the name of the row with a version's module. A plug-in's name has no space.
+pub(crate) fn module_name(plugin: &str, version: &str) -> String {
+    format!("{plugin} {version}")
 }
 
 /// Returns the name of a row that belongs to an alert rule, whose own name has no space.

@@ -1,8 +1,8 @@
-//! Reads inboxes, the index of triggers, hooks, brokers, sources and alerts.
+//! Reads inboxes, the index of triggers, hooks, brokers, sources, alerts and plug-ins.
 
 use std::ops::Range;
 
-use campanile_model::{Alert, AlertSubject, Candidate, Inbox, Notification, StoredEvent};
+use campanile_model::{Alert, AlertSubject, Candidate, Inbox, Notification, PluginModule, StoredEvent};
 
 use super::View;
 use crate::error::StoreResult;
@@ -55,6 +55,10 @@ impl View {
 
     pub fn notification(&self, namespace: &str, rule: &str, number: u64) -> StoreResult<Option<Notification>> {
         self.named(namespace, &schema::notification_name(rule, number))
+    }
+
+    pub fn plugin_module(&self, namespace: &str, plugin: &str, version: &str) -> StoreResult<Option<PluginModule>> {
+        self.named(namespace, &schema::module_name(plugin, version))
     }
 
     /// Lists the hooks, sources or brokers of one namespace or of all, each with its namespace and its name.

@@ -4,8 +4,8 @@
 use std::mem::discriminant;
 
 use campanile_model::{
-    BackupTarget, EventFormat, ExecTarget, HandlerTarget, HttpMethod, HttpTarget, PublishTarget, QueueTarget, Target,
-    TaskSpec,
+    BackupTarget, EventFormat, ExecTarget, HandlerTarget, HttpMethod, HttpTarget, PluginTarget, PublishTarget,
+    QueueTarget, Target, TaskSpec,
 };
 use clap::Args;
 
@@ -81,6 +81,10 @@ pub struct TargetFlags {
     /// Backups to keep in that location [default: 7]
     #[arg(long, value_name = "COUNT", help_heading = "Target")]
     keep_backups: Option<u32>,
+    /// Call this plug-in, in its current version or in the given version
+    #[arg(long, value_name = "NAME[@VERSION]", help_heading = "Target")]
+    #[arg(conflicts_with_all = ["url", "queue", "exec", "shell", "handler", "broker", "backup"])]
+    plugin: Option<String>,
     /// Send the webhook or the message as the payload alone, or as a CloudEvent [default: payload]
     #[arg(long, value_name = "FORMAT", value_parser = words::<EventFormat>(&["payload", "cloudevents"]))]
     #[arg(help_heading = "Target")]
@@ -88,8 +92,8 @@ pub struct TargetFlags {
 }
 
 impl TargetFlags {
-    /// Returns the target that `--url`, `--queue`, `--exec`, `--shell`, `--handler`, `--broker` or `--backup` selects,
-    /// with default options.
+    /// Returns the target that `--url`, `--queue`, `--exec`, `--shell`, `--handler`, `--broker`, `--backup` or
+    /// `--plugin` selects, with default options.
     pub fn selected_target(&self) -> Option<Target> {
         let from_url = self.url.clone().map(http_target);
         let from_queue = || self.queue.clone().map(|name| Target::Queue(QueueTarget::new(name)));
@@ -100,6 +104,7 @@ impl TargetFlags {
         let from_broker = || self.broker.clone().map(|name| Target::Publish(PublishTarget::new(name, "")));
         let target = from_url.or_else(from_queue).or_else(from_handler).or_else(from_broker);
         let target = target.or_else(|| self.backup.clone().map(|to| Target::Backup(BackupTarget::new(to))));
+        let target = target.or_else(|| self.plugin.clone().map(|name| Target::Plugin(PluginTarget::new(name))));
         target.or_else(|| from_exec().or_else(from_shell).map(Target::Exec))
     }
 
@@ -147,6 +152,12 @@ impl TargetFlags {
                 exec.capture |= self.capture;
             }
             Target::Workflow(_) => {}
+            Target::Plugin(plugin) => {
+                if let Some(given) = self.plugin {
+                    let mut parts = given.splitn(2, '@').map(str::to_owned);
+                    (plugin.name, plugin.version) = (parts.next().unwrap_or_default(), parts.next());
+                }
+            }
             Target::Backup(backup) => {
                 set(&mut backup.to, self.backup);
                 set(&mut backup.keep, self.keep_backups);
@@ -196,6 +207,7 @@ impl TargetFlags {
             Target::Workflow(_) => "a workflow",
             Target::Publish(_) => BROKER,
             Target::Backup(_) => BACKUP,
+            Target::Plugin(_) => "a plug-in",
         };
         match flags.into_iter().find(|(_, is_set, flag_kind)| *is_set && *flag_kind != actual_kind) {
             Some((flag, _, flag_kind)) => {
@@ -259,6 +271,6 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
             None if field == "cwd" => exec.cwd.take().is_some(),
             None => field == "user" && exec.user.take().is_some(),
         },
-        Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) => false,
+        Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) | Target::Plugin(_) => false,
     }
 }

@@ -48,9 +48,12 @@ pub fn task(task: &TaskView) -> String {
     let (headers, is_signed, fair_key) = match &spec.target {
         Target::Http(http) => (pairs(&http.headers, ": "), http.signing_secret.is_some(), None),
         Target::Queue(queue) => (String::new(), false, queue.fair_key.clone()),
-        Target::Exec(_) | Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) => {
-            (String::new(), false, None)
-        }
+        Target::Exec(_)
+        | Target::Handler(_)
+        | Target::Workflow(_)
+        | Target::Publish(_)
+        | Target::Backup(_)
+        | Target::Plugin(_) => (String::new(), false, None),
     };
     let worker_labels = spec.target.labels().map(|labels| pairs(labels, "=")).unwrap_or_default();
     let exec = if let Target::Exec(exec) = &spec.target { Some(exec) } else { None };

@@ -1,4 +1,4 @@
-//! The commands on events, hooks, sources and alerts.
+//! The commands on events, hooks, sources, alerts and plug-ins.
 
 use bincode::{Decode, Encode};
 
@@ -29,6 +29,10 @@ pub enum EventAction {
     SetAlert { name: String, spec: Option<crate::AlertSpec> },
     /// Silences a rule for a span from now or, with `None`, ends its silence.
     SilenceAlert { name: String, span: Option<crate::Millis> },
+    /// Makes a version the current version of a plug-in. The reply is [`crate::Reply::Stored`].
+    InstallPlugin { name: String, version: crate::PluginVersion, module: crate::PluginModule },
+    /// Deletes all versions of a plug-in.
+    DeletePlugin { name: String },
 }
 
 impl EventAction {

@@ -307,7 +307,7 @@ pub enum Command {
         queue: String,
         set: String,
     },
-    /// A client's command on a namespace's events, hooks or sources.
+    /// A client's command on a namespace's events, hooks, sources, alert rules or plug-ins.
     EventAction {
         namespace: String,
         action: Box<EventAction>,

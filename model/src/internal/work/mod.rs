@@ -116,7 +116,7 @@ impl QueueBinding {
             share: FairnessBucket::of(fair.unwrap_or_default()),
             // A node asks a timed-out command or handler to stop, and then allows it time to do so.
             timeout: match spec.target {
-                Target::Exec(_) | Target::Handler(_) | Target::Publish(_) | Target::Backup(_) => {
+                Target::Exec(_) | Target::Handler(_) | Target::Publish(_) | Target::Backup(_) | Target::Plugin(_) => {
                     Millis(spec.timeout.0 + limits::STOP_WITHIN.0)
                 }
                 Target::Http(_) | Target::Queue(_) | Target::Workflow(_) => spec.timeout,

@@ -55,7 +55,8 @@ impl Targets {
             | Target::Handler(_)
             | Target::Workflow(_)
             | Target::Publish(_)
-            | Target::Backup(_) => {
+            | Target::Backup(_)
+            | Target::Plugin(_) => {
                 unreachable!("workers claim the runs of this target; the dispatcher never owns them")
             }
         }

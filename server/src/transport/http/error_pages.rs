@@ -24,6 +24,7 @@ pages! {
     HookNotFound => "hook_not_found",
     AlertNotFound => "alert_not_found",
     DumpNotFound => "dump_not_found",
+    PluginNotFound => "plugin_not_found",
     InvalidSignature => "invalid_signature",
     BrokerNotFound => "broker_not_found",
     BrokerInUse => "broker_in_use",

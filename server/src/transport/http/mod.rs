@@ -30,6 +30,7 @@ mod logs;
 mod measure;
 mod namespaces;
 pub mod openapi;
+mod plugins;
 pub mod problem;
 mod routes;
 mod runs;

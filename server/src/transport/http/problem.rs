@@ -66,6 +66,7 @@ pub fn status(code: Code) -> StatusCode {
         | Code::HookNotFound
         | Code::AlertNotFound
         | Code::DumpNotFound
+        | Code::PluginNotFound
         | Code::BrokerNotFound
         | Code::SourceNotFound
         | Code::LogNotFound => StatusCode::NOT_FOUND,
@@ -164,6 +165,7 @@ fn title(code: Code) -> &'static str {
         Code::HookNotFound => "The hook does not exist",
         Code::AlertNotFound => "The alert rule does not exist",
         Code::DumpNotFound => "The node has no such dump",
+        Code::PluginNotFound => "The plug-in does not exist",
         Code::InvalidSignature => "The webhook's signature does not hold",
         Code::BrokerNotFound => "The broker does not exist",
         Code::BrokerInUse => "A source still reads from the broker",

@@ -8,7 +8,7 @@ use http::Method;
 
 use super::{
     Api, access, activity, alerts, backfills, batch, brokers, calendars, cloudevents, cluster, dumps, events, health,
-    history, hooks, logs, namespaces, runs, secrets, session, tasks, work, workflows,
+    history, hooks, logs, namespaces, plugins, runs, secrets, session, tasks, work, workflows,
 };
 use crate::service::operations::{self as op, Operation};
 
@@ -83,6 +83,10 @@ handlers! {
         DELETE_ALERT => alerts::delete,
         SILENCE_ALERT => alerts::silence,
         UNSILENCE_ALERT => alerts::unsilence,
+        LIST_PLUGINS => plugins::list,
+        GET_PLUGIN => plugins::get,
+        PUT_PLUGIN => plugins::put,
+        DELETE_PLUGIN => plugins::delete,
         FORECAST => activity::forecast,
         LIST_OUTAGES => activity::outages,
         FIND_RUNS => activity::runs,

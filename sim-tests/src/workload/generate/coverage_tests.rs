@@ -16,7 +16,11 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 94] = [
+const UNPLANNED_ROUTES: [(&str, &str); 98] = [
+    ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
+    ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
+    ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
+    ("delete /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/alerts", "tested with real processes"),
     ("get /v1/namespaces/{ns}/alerts/{name}", "tested with real processes"),
     ("put /v1/namespaces/{ns}/alerts/{name}", "event workload"),
@@ -187,8 +191,9 @@ const UNPLANNED_PARAMETERS: [(&str, &str, &str); 68] = [
 
 /// Task fields that only the worker workload uses, and other checkers verify. In a plan, runs for workers would wait
 /// forever, and runs that share a key cannot be checked task by task.
-const WORKER_WORKLOAD_FIELDS: [&str; 15] = [
+const WORKER_WORKLOAD_FIELDS: [&str; 16] = [
     "target.backup",
+    "target.plugin",
     "shards",
     "broadcast",
     "success_ratio",
@@ -213,8 +218,9 @@ const CALENDAR_WORKLOAD_FIELDS: [&str; 4] =
 const EVENT_WORKLOAD_FIELDS: [&str; 2] = ["triggers", "target.publish"];
 
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
-const UNUSED_FIELDS: [(&str, &str); 12] = [
+const UNUSED_FIELDS: [(&str, &str); 13] = [
     ("target.backup", "a backup needs real files"),
+    ("target.plugin", "the simulated build has no sandbox"),
     ("target.exec.capture", "simulated programs print nothing"),
     ("callback.", "a callback is a webhook, and plans generate those"),
     ("target.exec.shell", "simulated programs are not processes; the runner's tests cover real ones"),

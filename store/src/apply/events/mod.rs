@@ -11,6 +11,7 @@ mod index;
 mod intake;
 mod listeners;
 mod own;
+mod plugins;
 mod sources;
 mod tidy;
 
@@ -35,6 +36,10 @@ impl Apply<'_> {
             EventAction::SetSource { name, source } => self.set_source(namespace, name, source.as_ref()),
             EventAction::SetAlert { name, spec } => self.set_alert_rule(namespace, name, spec.as_ref()),
             EventAction::SilenceAlert { name, span } => self.silence_alert_rule(namespace, name, *span),
+            EventAction::InstallPlugin { name, version, module } => {
+                self.install_plugin(namespace, name, version, module)
+            }
+            EventAction::DeletePlugin { name } => self.delete_plugin(namespace, name),
         }
     }
 
@@ -115,7 +120,8 @@ impl Apply<'_> {
         Ok(done)
     }
 
-    /// Deletes the events, the index, the hooks, the sources and the alerts of a namespace that is being removed.
+    /// Deletes the events, the index, the hooks, the sources, the alerts and the plug-ins of a namespace that is being
+    /// removed.
     pub fn delete_namespace_events(&mut self, namespace: &str) {
         for family in [schema::EVENTS, schema::TRIGGERS] {
             self.inbox_key(namespace).delete_all(self.overlay, family);
@@ -123,6 +129,8 @@ impl Apply<'_> {
         schema::delete_named_rows::<HookSpec>(self.overlay, self.partition, namespace, "");
         schema::delete_named_rows::<SourceRow>(self.overlay, self.partition, namespace, "");
         schema::delete_named_rows::<campanile_model::AlertRule>(self.overlay, self.partition, namespace, "");
+        schema::delete_named_rows::<campanile_model::Plugin>(self.overlay, self.partition, namespace, "");
+        schema::delete_named_rows::<campanile_model::PluginModule>(self.overlay, self.partition, namespace, "");
         self.delete_alerts(namespace, "");
         self.emit(Effect::SourcesChanged);
     }

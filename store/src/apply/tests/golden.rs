@@ -506,9 +506,11 @@ fn every_stored_format_still_decodes() {
     add_rows(&mut all, &events);
     let operations = super::alerts::script_operations();
     add_rows(&mut all, &operations);
+    let plugins = super::plugins::script_plugins();
+    add_rows(&mut all, &plugins);
     all.add(&crate::DumpPage { family: "tasks".into(), rows: vec![(vec![1], vec![2, 3])], next: Some(vec![2, 1]) });
     for (_, entry) in
-        [&machine, &workflows, &history, &events, &operations].into_iter().flat_map(|machine| &machine.log)
+        [&machine, &workflows, &history, &events, &operations, &plugins].into_iter().flat_map(|machine| &machine.log)
     {
         all.add(entry);
         commands.extend(entry.commands.iter().map(<&str>::from));
@@ -620,7 +622,9 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
         schema::SOURCES if key[1] == 3 => add::<AlertRule>(all, value),
         schema::SOURCES if key[1] == 4 => add::<Alert>(all, value),
         schema::SOURCES if key[1] == 5 => add::<Notification>(all, value),
-        schema::SOURCES => add::<NodeInfo>(all, value),
+        schema::SOURCES if key[1] == 6 => add::<NodeInfo>(all, value),
+        schema::SOURCES if key[1] == 7 => add::<campanile_model::Plugin>(all, value),
+        schema::SOURCES => add::<campanile_model::PluginModule>(all, value),
         schema::STEPS if key[8] == 0 => add::<campanile_model::WorkflowRun>(all, value),
         schema::STEPS if key[8] == 1 => add::<campanile_model::StepRow>(all, value),
         _ => {}

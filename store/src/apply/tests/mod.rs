@@ -11,6 +11,7 @@ mod golden;
 mod history;
 mod history_formats;
 mod level_1;
+mod plugins;
 mod properties;
 mod queue_model;
 mod run_index;

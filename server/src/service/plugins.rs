@@ -1,0 +1,140 @@
+//! Operations on plug-ins, and on the tasks that call them for their hooks.
+
+use campanile_model::api::{PluginView, Warning, Written};
+use campanile_model::{
+    Code, Command, DeleteTask, EventAction, Plugin, PluginSpec, PutMode, Right, Target, TaskName, TaskSpec, Trigger,
+    hook_task_name,
+};
+use campanile_store::View;
+
+use super::{Consistency, Principal, PutRequest, Service, ServiceError, ServiceResult, check_namespace, op};
+use crate::definition::{Definition, hook_task, read_plugin};
+
+/// How often the task of a plug-in's hooks is written while other requests keep replacing the plug-in.
+const HOOK_WRITES: usize = 5;
+
+fn command(namespace: &str, action: EventAction) -> Command {
+    Command::EventAction { namespace: namespace.to_owned(), action: Box::new(action) }
+}
+
+impl Service {
+    /// Lists a namespace's plug-ins by name.
+    pub async fn list_plugins(&self, by: &Principal, namespace: &str) -> ServiceResult<Vec<PluginView>> {
+        self.authorize(&op::LIST_PLUGINS, by, Some(namespace)).await?;
+        let plugins = self.current_view(namespace).await?.all_named(Some(namespace))?;
+        Ok(plugins.into_iter().map(|(_, name, plugin)| PluginView::new(name, plugin)).collect())
+    }
+
+    pub async fn get_plugin(&self, by: &Principal, namespace: &str, name: String) -> ServiceResult<PluginView> {
+        self.authorize(&op::GET_PLUGIN, by, Some(namespace)).await?;
+        let missing = || ServiceError::new(Code::PluginNotFound, format!("there is no plug-in {name:?}"));
+        let plugin = self.current_view(namespace).await?.named(namespace, &name)?.ok_or_else(missing)?;
+        Ok(PluginView::new(name, plugin))
+    }
+
+    /// Installs a version as the current version, and then its hooks. Repeating an interrupted request completes it.
+    pub async fn put_plugin(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        name: String,
+        spec: PluginSpec,
+    ) -> ServiceResult<Written> {
+        self.authorize(&op::PUT_PLUGIN, by, Some(namespace)).await?;
+        let own_name = name.clone();
+        let (version, module) = self.read(namespace, move |_| Ok(read_plugin(&own_name, spec)?)).await?;
+        self.check_may_set_hooks(by, namespace, &name, &version.hooks).await?;
+        let install = command(namespace, EventAction::InstallPlugin { name: name.clone(), version, module });
+        let written = self.store(by, install, name).await?;
+        self.write_hooks(by, namespace, &written.name).await.map_err(|mut error| {
+            error.0.message = format!("the plug-in is installed, but its hooks are not: {}", error.0.message);
+            error
+        })?;
+        Ok(written)
+    }
+
+    /// Deletes a plug-in with its hooks. Other tasks that call it remain, and their attempts fail.
+    pub async fn delete_plugin(&self, by: &Principal, namespace: &str, name: String) -> ServiceResult<()> {
+        self.authorize(&op::DELETE_PLUGIN, by, Some(namespace)).await?;
+        self.check_may_set_hooks(by, namespace, &name, &[]).await?;
+        let deleted = self.write(by, command(namespace, EventAction::DeletePlugin { name: name.clone() })).await;
+        // Even if the plug-in was gone: an interrupted request may have left its hooks.
+        self.write_hooks(by, namespace, &name).await?;
+        deleted.map(drop)
+    }
+
+    /// Returns a view that has all acknowledged writes, and the namespace.
+    async fn current_view(&self, namespace: &str) -> ServiceResult<View> {
+        self.barrier(Consistency::Linearizable).await?;
+        let view = self.view();
+        check_namespace(&view, namespace)?;
+        Ok(view)
+    }
+
+    async fn check_may_set_hooks(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        plugin: &str,
+        hooks: &[Trigger],
+    ) -> ServiceResult<()> {
+        match active_hooks(&self.current_view(namespace).await?, namespace, plugin)? {
+            Some(active) if active != hooks => by.check(Right::Write, Some(namespace)),
+            None if !hooks.is_empty() => {
+                let task = hook_task_name(plugin);
+                let message = format!("the hooks need the task name {task:?}, and a task with another target has it");
+                Err(ServiceError::new(Code::TaskExists, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives the task of a plug-in's hooks the hooks of the current version, or deletes it if there are none.
+    async fn write_hooks(&self, by: &Principal, namespace: &str, plugin: &str) -> ServiceResult<()> {
+        for _ in 0..HOOK_WRITES {
+            let (hooks, active) = {
+                let view = self.current_view(namespace).await?;
+                let installed: Plugin = view.named(namespace, plugin)?.unwrap_or_default();
+                let hooks = installed.version(None).map(|version| version.hooks.clone());
+                (hooks.unwrap_or_default(), active_hooks(&view, namespace, plugin)?)
+            };
+            if active.is_none_or(|active| active == hooks) {
+                return Ok(());
+            }
+            let task = TaskName { namespace: namespace.to_owned(), name: hook_task_name(plugin) };
+            if hooks.is_empty() {
+                self.write(by, Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: false })).await?;
+            } else {
+                let (definition, mode) = (Definition::stored(hook_task(plugin, hooks)), PutMode::Upsert);
+                let request = PutRequest { task, definition, mode, idempotency: None, trace: None, rollback_of: None };
+                self.put_authorized(by, request).await?;
+            }
+        }
+        Err(ServiceError::new(Code::Conflict, "other requests keep replacing the plug-in"))
+    }
+
+    /// Warns about a plug-in that a definition calls and that is not installed.
+    pub(super) async fn plugin_warning(&self, namespace: &str, spec: &TaskSpec) -> Option<Warning> {
+        let missing = || {
+            spec.targets().find_map(|target| match target {
+                Target::Plugin(target) => crate::plugins::find_version(&self.view(), namespace, target).err(),
+                _ => None,
+            })
+        };
+        missing()?;
+        // This node may be behind.
+        self.barrier(Consistency::Linearizable).await.ok()?;
+        Some(Warning::new("no_plugin", format!("{}; attempts will fail until it is", missing()?)))
+    }
+}
+
+/// Returns the triggers of the task of a plug-in's hooks, or `None` if a task with another target has its name.
+fn active_hooks(view: &View, namespace: &str, plugin: &str) -> ServiceResult<Option<Vec<Trigger>>> {
+    let task = view.find_task(&TaskName { namespace: namespace.to_owned(), name: hook_task_name(plugin) })?;
+    let spec = task.map(|task| view.spec(task.id, task.version)).transpose()?.flatten();
+    Ok(match spec {
+        None => Some(Vec::new()),
+        Some(TaskSpec { target: Target::Plugin(target), triggers, .. }) if target.name == plugin => Some(triggers),
+        Some(_) => None,
+    })
+}
