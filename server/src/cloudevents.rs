@@ -99,6 +99,13 @@ pub fn with_body(mut event: CloudEvent, content_type: Option<&str>, body: &[u8])
     checked(declared.into_iter().fold(event, |event, declared| event.with_attribute("datacontenttype", declared)))
 }
 
+/// Gives an event the trace context of its request, unless it has its own.
+pub fn with_trace(event: CloudEvent, trace: Option<&str>) -> CloudEvent {
+    let Some(trace) = trace.filter(|_| !event.attributes.contains_key("traceparent")) else { return event };
+    let parts = ["traceparent", "tracestate"].into_iter().zip(trace.splitn(2, ' '));
+    parts.fold(event, |event, (name, value)| event.with_attribute(name, value))
+}
+
 /// Returns the event that carries a run's payload, in the JSON format. `task` is the name of the run's own task.
 pub fn of_run(run: &Run, (namespace, task): (&str, &str), id: &str, payload: Option<&Json>) -> Vec<u8> {
     let task = run.task_name(task);

@@ -273,7 +273,7 @@ impl Node {
             names,
             draining: draining.clone(),
         };
-        let router = http::router(state);
+        let router = crate::transport::router(state);
         let local_router = LocalRouter::new(router.clone());
         let server_ended = listening.map(|(listener, _)| {
             let server = listener::serve(connections.api, listener, config.tls, router, metrics.clone(), api_drain);

@@ -42,6 +42,8 @@ mod selectors;
 mod staleness;
 mod steps;
 mod tasks;
+#[cfg(feature = "grpc")]
+pub mod watch;
 mod workers;
 mod workflows;
 mod write;

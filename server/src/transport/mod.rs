@@ -2,5 +2,17 @@
 
 #[cfg(feature = "console")]
 mod console;
+#[cfg(feature = "grpc")]
+mod grpc;
 pub(crate) mod http;
 pub(crate) mod listener;
+
+/// Builds the router of the API port.
+pub(crate) fn router(state: http::ApiState) -> axum::Router {
+    let api = http::Api::new(state);
+    let router = http::router(&api);
+    // `merge` keeps the fallback of its argument.
+    #[cfg(feature = "grpc")]
+    let router = grpc::router(&api).merge(router);
+    router
+}

@@ -116,7 +116,12 @@ impl BodyBudget {
     /// Reserves budget for a caller's body, or returns `None` if the body is too small to count. A body of unknown size
     /// counts as [`limits::BODY_BYTES`]. One caller may hold at most three quarters of the budget.
     pub fn admit(&self, caller: &str, body: &Body) -> Result<Option<BodyPermit>, ServiceError> {
-        let bytes = body.size_hint().upper().unwrap_or(limits::BODY_BYTES as u64).min(limits::WORKFLOW_BYTES as u64);
+        self.reserve(caller, body.size_hint().upper().unwrap_or(limits::BODY_BYTES as u64))
+    }
+
+    /// Like [`Self::admit`], for a body of a known size.
+    pub fn reserve(&self, caller: &str, bytes: u64) -> Result<Option<BodyPermit>, ServiceError> {
+        let bytes = bytes.min(limits::WORKFLOW_BYTES as u64);
         if bytes <= SMALL_BODY_BYTES {
             return Ok(None);
         }

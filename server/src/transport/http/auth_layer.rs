@@ -29,7 +29,7 @@ pub struct PeerIp(pub IpAddr);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How much of a rejected request's body is read, and for how long. HTTP/2 clients lose a response that arrives before
 /// they have finished sending.
-const DISCARD_BYTES: usize = 64 << 10;
+pub const DISCARD_BYTES: usize = 64 << 10;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Passes a request to its handler with the caller's `Principal` attached, or rejects it.
@@ -57,20 +57,11 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         path_params.iter().find(|(is_namespace, _)| *is_namespace == namespace_wanted).map(|(_, value)| value.clone())
     };
     let (namespace, resource) = (find(true), find(false).unwrap_or_default());
-    let source = parts
-        .extensions
-        .get::<PeerIp>()
-        .map(|PeerIp(peer)| forwarded::client(*peer, &parts.headers, &api.trusted_proxies));
-    let (reason, request_id) = (audit_header(&parts.headers, REASON), audit_header(&parts.headers, REQUEST_ID));
     let operation = listed.unwrap_or(&op::UNKNOWN);
-    if operation.requirement != Public
-        && let Some(token) = credentials::token(&parts.headers)
-    {
-        api.service.auth.fetch_missing_key(token, source, api.service.clock.instant()).await;
-    }
     let info =
-        RequestInfo { action: format!("{method} {route}"), operation, namespace, resource, source, reason, request_id };
-    let caller = match info.admit(&api, &parts).await {
+        RequestInfo { namespace, resource, ..RequestInfo::new(&api, &parts, format!("{method} {route}"), operation) };
+    let admitting = async { info.admit(&api, &parts, info.authenticate(&api, &parts).await?).await };
+    let caller = match admitting.await {
         Ok(caller) => caller,
         Err(error) => {
             discard_body(&parts, &mut body, DISCARD_BYTES).await;
@@ -103,8 +94,7 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
             return error.into_response();
         }
     };
-    let user = audit_header(&parts.headers, USER);
-    parts.extensions.insert(caller.with_request_info(info.reason.clone(), info.request_id.clone(), user));
+    parts.extensions.insert(info.annotate(&caller, &parts.headers));
     let started = api.service.clock.instant();
     let response = next.run(Request::from_parts(parts, body)).await;
     let error_code = response.extensions().get::<Code>().copied();
@@ -129,20 +119,21 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
 
 /// Reads and drops the body of a rejected request. A client that sent `Expect` has not sent its body, so nothing is
 /// read.
-async fn discard_body(parts: &Parts, body: &mut Body, max_bytes: usize) {
+pub async fn discard_body(parts: &Parts, body: &mut Body, max_bytes: usize) {
     if !parts.headers.contains_key(EXPECT) {
         discard(body, max_bytes, DISCARD_TIMEOUT).await;
     }
 }
 
 /// The parts of a request that authorization and the audit log need.
-struct RequestInfo {
+#[derive(Clone)]
+pub struct RequestInfo {
     /// Method and route.
     action: String,
-    operation: &'static Operation,
-    namespace: Option<String>,
+    pub operation: &'static Operation,
+    pub namespace: Option<String>,
     /// The path parameter other than the namespace, if any.
-    resource: String,
+    pub resource: String,
     source: Option<IpAddr>,
     /// The `Campanile-Reason` header.
     reason: Option<String>,
@@ -150,33 +141,50 @@ struct RequestInfo {
 }
 
 impl RequestInfo {
-    /// Authenticates and authorizes the caller. Records a denial in the audit log.
-    async fn admit(&self, api: &Api, parts: &Parts) -> Result<Principal, ServiceError> {
-        let deny = |name: &str, error: ServiceError| {
-            self.record_denial(api, name, error.0.code);
-            error
-        };
+    /// Describes a request whose namespace and resource are not known yet.
+    pub fn new(api: &Api, parts: &Parts, action: String, operation: &'static Operation) -> Self {
+        let peer = parts.extensions.get::<PeerIp>();
+        let source = peer.map(|PeerIp(peer)| forwarded::client(*peer, &parts.headers, &api.trusted_proxies));
+        let (reason, request_id) = (audit_header(&parts.headers, REASON), audit_header(&parts.headers, REQUEST_ID));
+        Self { action, operation, namespace: None, resource: String::new(), source, reason, request_id }
+    }
+
+    /// Identifies the caller. Records a denial in the audit log.
+    pub async fn authenticate(&self, api: &Api, parts: &Parts) -> Result<Principal, ServiceError> {
         // An in-process caller is already authenticated.
-        let local_caller = parts.extensions.get::<Principal>().cloned();
-        let caller = match (local_caller, self.operation.requirement) {
-            (Some(principal), _) => principal,
-            (None, Public) => Principal::anonymous(),
-            (None, _) => {
-                let now = (api.service.clock.now(), api.service.clock.instant());
-                let (token, certificate) =
-                    (credentials::token(&parts.headers), parts.extensions.get::<PeerCertificate>());
-                let credentials = Credentials { token, certificate, from: self.source };
-                let identity = api.service.auth.identify(&api.service.replica, credentials, now.0, now.1).await;
-                identity.map_err(|(name, error)| deny(&name, error))?
-            }
-        };
+        if let Some(principal) = parts.extensions.get::<Principal>() {
+            return Ok(principal.clone());
+        }
+        if self.operation.requirement == Public {
+            return Ok(Principal::anonymous());
+        }
+        let (service, token) = (&api.service, credentials::token(&parts.headers));
+        if let Some(token) = token {
+            service.auth.fetch_missing_key(token, self.source, service.clock.instant()).await;
+        }
+        let credentials =
+            Credentials { token, certificate: parts.extensions.get::<PeerCertificate>(), from: self.source };
+        let identity =
+            service.auth.identify(&service.replica, credentials, service.clock.now(), service.clock.instant());
+        identity.await.map_err(|(name, error)| {
+            self.record_denial(api, &name, error.0.code);
+            error
+        })
+    }
+
+    /// Authorizes an authenticated caller. Records a denial in the audit log.
+    pub async fn admit(&self, api: &Api, parts: &Parts, caller: Principal) -> Result<Principal, ServiceError> {
         // Public routes, such as health checks, skip the rate limits and the CSRF checks.
         if self.operation.requirement == Public {
             return Ok(caller);
         }
-        self.authorize(api, parts, caller.with_address(self.source))
-            .await
-            .map_err(|error| deny(&caller.to_string(), error))
+        let admitted = self.authorize(api, parts, caller.with_address(self.source)).await;
+        admitted.inspect_err(|error| self.record_denial(api, &caller.to_string(), error.0.code))
+    }
+
+    /// Adds to a caller what the request's headers say for the audit log.
+    pub fn annotate(&self, caller: &Principal, headers: &HeaderMap) -> Principal {
+        caller.with_request_info(self.reason.clone(), self.request_id.clone(), audit_header(headers, USER))
     }
 
     /// Applies the CSRF checks, and has the service admit an authenticated caller.
@@ -201,7 +209,7 @@ impl RequestInfo {
         })
     }
 
-    fn record_denial(&self, api: &Api, caller: &str, code: Code) {
+    pub fn record_denial(&self, api: &Api, caller: &str, code: Code) {
         let Self { action, namespace, resource, reason, request_id, .. } = self;
         let (reason, request_id) = (reason.clone(), request_id.clone());
         let source = self.source.map(|source| source.to_string());
@@ -211,7 +219,7 @@ impl RequestInfo {
     }
 
     /// Checks that an admitted caller still has the permission.
-    fn recheck(&self, api: &Api, caller: &Principal) -> Result<(), Rejection> {
+    pub fn recheck(&self, api: &Api, caller: &Principal) -> Result<(), Rejection> {
         let Requirement::Permission(right) = self.operation.requirement else { return Ok(()) };
         let (view, now) = (api.service.view(), api.service.clock.now());
         api.service.auth.reauthorize(&view, now, caller, right, self.namespace.as_deref())

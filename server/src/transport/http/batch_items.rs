@@ -1,14 +1,16 @@
-//! Parses heartbeat and completion requests item by item, so that one invalid item does not fail the others.
+//! Handles heartbeat and completion requests item by item, so that one invalid item does not fail the others.
 
 use axum::body::Body;
+use campanile_model::api::{BeatRequest, BeatRun, Beaten, BeatenRun, CompleteRun, Completed};
 use campanile_model::json::{MAX_DEPTH, Text, check};
 use campanile_model::{Rejection, RunId, Token, limits};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::Api;
 use super::extract::{body, read_json};
 use crate::definition::json_errors::{invalid_body, invalid_json};
-use crate::service::{ServiceResult, check_count};
+use crate::service::{Principal, ServiceError, ServiceResult, check_count, rejected_completion};
 
 /// The nesting depth around an item: the body object and its `runs` array.
 const OUTER_DEPTH: usize = 2;
@@ -26,6 +28,47 @@ pub struct InvalidItem {
     pub run: Option<RunId>,
     pub token: Option<Token>,
     pub error: Rejection,
+}
+
+impl WorkerReport<Result<BeatRun, InvalidItem>> {
+    /// Renews the leases. An invalid item still renews its lease if its run and fencing token are readable.
+    pub async fn heartbeat(self, api: &Api, caller: &Principal, namespace: String) -> ServiceResult<Beaten> {
+        let Self { worker, runs } = self;
+        let (mut items, mut invalid) = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
+        for item in runs {
+            let lease = item.as_ref().err().and_then(|item| item.run.zip(item.token));
+            items.extend(lease.map(|(run, token)| BeatRun { run, token, progress: None, checkpoint: None }));
+            match item {
+                Ok(item) => {
+                    items.push(item);
+                    invalid.push(None);
+                }
+                Err(item) => invalid.push(Some(item)),
+            }
+        }
+        let request = BeatRequest { worker, runs: items };
+        let mut results = api.service.heartbeat(caller, namespace, request).await?.runs.into_iter();
+        let item_result = |invalid: Option<InvalidItem>| {
+            let Some(InvalidItem { run, token, error }) = invalid else { return results.next() };
+            let (code, detail) = (error.code, ServiceError(error).detail());
+            match run.zip(token) {
+                Some(_) => results
+                    .next()
+                    .map(|result| result.with_error(code, format!("the item's other fields were ignored: {detail}"))),
+                None => Some(BeatenRun::refused(run.unwrap_or(RunId(0)), code, detail)),
+            }
+        };
+        Ok(Beaten { runs: invalid.into_iter().filter_map(item_result).collect() })
+    }
+}
+
+impl WorkerReport<Result<CompleteRun, InvalidItem>> {
+    /// Completes the valid items, and rejects the others.
+    pub async fn complete(self, api: &Api, caller: &Principal, namespace: String) -> ServiceResult<Completed> {
+        let reject = |item: InvalidItem| rejected_completion(item.run.unwrap_or(RunId(0)), ServiceError(item.error));
+        let runs = self.runs.into_iter().map(|item| item.map_err(reject)).collect();
+        api.service.complete(caller, namespace, self.worker, runs).await
+    }
 }
 
 /// Reads a worker's request, and returns each item or its parse error. `max_items` bounds the item-by-item fallback;
@@ -65,7 +108,6 @@ fn parse_item<T: DeserializeOwned>(item: Text<'_>) -> Result<T, InvalidItem> {
 #[cfg(test)]
 mod tests {
     use campanile_model::Code;
-    use campanile_model::api::BeatRun;
 
     use super::*;
 

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use super::events::{KEEP_ALIVE, event_stream};
 use super::extract::{self, Empty, Params, Segments, page_position, page_size, page_token};
 use super::{Api, ServiceResult};
-use crate::cloudevents::{self, ReadEvent, STRUCTURED};
+use crate::cloudevents::{self, ReadEvent, STRUCTURED, with_trace};
 use crate::service::operations as op;
 use crate::service::{CloudEventQuery, EventRange, Principal, ServiceError};
 
@@ -72,13 +72,6 @@ fn attributes(headers: &HeaderMap) -> impl Iterator<Item = Result<(String, Strin
                 .map_err(invalid),
         )
     })
-}
-
-/// Gives an event the trace context of its request, unless it has its own.
-fn with_trace(event: CloudEvent, trace: Option<&str>) -> CloudEvent {
-    let Some(trace) = trace.filter(|_| !event.attributes.contains_key("traceparent")) else { return event };
-    let parts = ["traceparent", "tracestate"].into_iter().zip(trace.splitn(2, ' '));
-    parts.fold(event, |event, (name, value)| event.with_attribute(name, value))
 }
 
 #[derive(Deserialize)]

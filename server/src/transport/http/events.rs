@@ -23,7 +23,7 @@ use crate::service::operations as op;
 use crate::service::{EventQuery, Principal, ServiceError};
 
 /// How often an idle stream sends a keep-alive.
-pub(super) const KEEP_ALIVE: Millis = Millis::from_secs(15);
+pub const KEEP_ALIVE: Millis = Millis::from_secs(15);
 
 /// A stream pauses this long per subscriber between polls, and sends the events of that time together. If hundreds of
 /// streams polled after every log entry, other requests would wait for seconds.
@@ -69,7 +69,7 @@ impl Subscribers {
 
 impl SubscriberSlot {
     /// Returns how long the stream pauses between polls.
-    fn pause(&self) -> Duration {
+    pub fn pause(&self) -> Duration {
         let subscribers: usize = self.subscribers.counts().values().sum();
         PAUSE_PER_SUBSCRIBER * subscribers as u32
     }

@@ -24,16 +24,18 @@ use crate::service::{Consistency, ServiceError};
 
 /// Reads a body of at most `max` bytes, within the request read timeout.
 pub async fn body(body: Body, max: usize) -> Result<Bytes, ServiceError> {
-    let read = seam::timeout(limits::REQUEST_READ.to_std(), Limited::new(body, max).collect()).await;
-    match read {
-        None => Err(ServiceError::new(
-            Code::RequestTimeout,
-            format!("the body did not arrive within {}", limits::REQUEST_READ),
-        )),
-        Some(Ok(collected)) => Ok(collected.to_bytes()),
-        Some(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(max)),
-        Some(Err(error)) => Err(ServiceError::new(Code::MalformedJson, format!("cannot read the whole body: {error}"))),
+    match within_read_timeout(Limited::new(body, max).collect()).await? {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => Err(too_large(max)),
+        Err(error) => Err(ServiceError::new(Code::MalformedJson, format!("cannot read the whole body: {error}"))),
     }
+}
+
+/// Fails if reading a body takes longer than the request read timeout.
+pub async fn within_read_timeout<T>(reading: impl Future<Output = T>) -> Result<T, ServiceError> {
+    seam::timeout(limits::REQUEST_READ.to_std(), reading).await.ok_or_else(|| {
+        ServiceError::new(Code::RequestTimeout, format!("the body did not arrive within {}", limits::REQUEST_READ))
+    })
 }
 
 pub fn too_large(max: usize) -> ServiceError {
@@ -278,9 +280,13 @@ pub fn idempotency(headers: &HeaderMap, request: &[&[u8]]) -> Result<Option<Idem
 
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ServiceError> {
     let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
-    let field = "Idempotency-Key";
-    let key =
-        value.to_str().map_err(|_| ServiceError::field(Code::InvalidField, field, "the key is not ASCII text"))?;
+    check_idempotency_key("Idempotency-Key", value.as_bytes()).map(Some)
+}
+
+/// Validates an idempotency key. Errors point to `field`.
+pub fn check_idempotency_key(field: &str, key: &[u8]) -> Result<String, ServiceError> {
+    let key = str::from_utf8(key).ok().filter(|key| key.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\t')));
+    let key = key.ok_or_else(|| ServiceError::field(Code::InvalidField, field, "the key is not ASCII text"))?;
     if key.is_empty() {
         return Err(ServiceError::field(Code::InvalidField, field, "the key is empty"));
     }
@@ -288,7 +294,7 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ServiceErr
         let message = format!("the key has {} bytes, the limit is {}", key.len(), limits::IDEMPOTENCY_KEY_BYTES);
         return Err(ServiceError::field(Code::LimitExceeded, field, message));
     }
-    Ok(Some(key.to_owned()))
+    Ok(key.to_owned())
 }
 
 /// Hashes the parts of a request, to detect an idempotency key that is reused for another request.

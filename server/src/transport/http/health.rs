@@ -9,7 +9,7 @@ use campanile_model::Code;
 use campanile_seam as seam;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderMap};
 
-use super::Api;
+use super::{Api, ServiceResult};
 use crate::service::{ServiceError, TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
 use crate::telemetry::text_format;
 
@@ -18,37 +18,39 @@ pub(super) async fn livez() -> &'static str {
     "ok\n"
 }
 
-/// Reports whether the node can take writes: there is a leader, its committed entries are applied here, and the log
-/// lists this node as up.
-pub(super) async fn readyz(State(api): State<Api>) -> Response {
+pub(super) async fn readyz(State(api): State<Api>) -> ServiceResult<String> {
+    check_ready(&api).await?;
+    let (status, time) = (api.service.replica.status(), api.service.view().time());
+    if time_ahead(&status, time, api.service.clock.now()) <= TIME_AHEAD_TOLERANCE {
+        return Ok("ok\n".to_owned());
+    }
+    // The node still accepts writes, so it is ready.
+    Ok(format!("ok, but the clocks were set back: nothing fires until {time}\n"))
+}
+
+/// Checks that the node can take writes: there is a leader, its committed entries are applied here, and the log lists
+/// this node as up.
+pub async fn check_ready(api: &Api) -> ServiceResult<()> {
+    let not_ready = |message: &str| Err(ServiceError::new(Code::NotReady, message));
     if api.draining.load(Ordering::Relaxed) {
-        return ServiceError::new(Code::ShuttingDown, "this node is shutting down").into_response();
+        return Err(ServiceError::new(Code::ShuttingDown, "this node is shutting down"));
     }
     if api.service.replica.is_removed() {
         let node = api.service.node;
-        let message = format!("node {node} was removed from the cluster permanently; stop it and delete its data");
-        return ServiceError::new(Code::NotReady, message).into_response();
+        return not_ready(&format!(
+            "node {node} was removed from the cluster permanently; stop it and delete its data"
+        ));
     }
     if api.service.replica.leadership().borrow().leader.is_none() {
-        return ServiceError::new(Code::NotReady, "this node knows of no leader").into_response();
+        return not_ready("this node knows of no leader");
     }
     let leader_responds = api.service.replica.status().leader.is_some();
     let timeout = if leader_responds { READY_TIMEOUT } else { READY_TIMEOUT_SILENT_LEADER };
     match seam::timeout(timeout, api.service.replica.read_barrier()).await {
-        Some(Ok(())) if !is_registered(&api.service.replica) => {
-            ServiceError::new(Code::NotReady, "this node is new, and the leader has not registered it yet")
-                .into_response()
-        }
-        Some(Ok(())) => {
-            let (status, time) = (api.service.replica.status(), api.service.view().time());
-            if time_ahead(&status, time, api.service.clock.now()) <= TIME_AHEAD_TOLERANCE {
-                return "ok\n".into_response();
-            }
-            // The node still accepts writes, so it is ready.
-            format!("ok, but the clocks were set back: nothing fires until {time}\n").into_response()
-        }
-        Some(Err(error)) => ServiceError::new(Code::NotReady, error.to_string()).into_response(),
-        None => ServiceError::new(Code::NotReady, "a majority did not confirm the leader in time").into_response(),
+        Some(Ok(())) if is_registered(&api.service.replica) => Ok(()),
+        Some(Ok(())) => not_ready("this node is new, and the leader has not registered it yet"),
+        Some(Err(error)) => not_ready(&error.to_string()),
+        None => not_ready("a majority did not confirm the leader in time"),
     }
 }
 

@@ -7,19 +7,21 @@ use campanile_model::Level;
 use http::HeaderValue;
 
 use super::{Api, extract};
-use crate::service::operations as op;
+use crate::service::operations::{self as op, Operation};
 use crate::telemetry::metrics::RequestLabels;
 use crate::telemetry::traces::{Span, SpanContext, SpanKind};
 
 const STALENESS: &str = "campanile-staleness-ms";
 
+/// A gRPC call has two extensions: its request has its `Operation`, and its response has the HTTP status that stands for
+/// its result.
 pub async fn measure(State(api): State<Api>, mut request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned()).unwrap_or_default();
     let (started, span) = (api.service.clock.instant(), begin_span(&api, &route, &mut request));
     let is_stale = request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "consistency=stale"));
     let staleness = if is_stale { Some(api.service.staleness().await) } else { None };
     let mut response = next.run(request).await;
-    let status = response.status();
+    let status = response.extensions().get().copied().unwrap_or(response.status());
     if let Some(staleness) = staleness.filter(|_| status.is_success() || status == http::StatusCode::NOT_FOUND) {
         response.headers_mut().insert(STALENESS, HeaderValue::from(campanile_model::Millis::from(staleness).0));
     }
@@ -39,8 +41,11 @@ pub async fn measure(State(api): State<Api>, mut request: Request, next: Next) -
 fn begin_span(api: &Api, route: &str, request: &mut Request) -> Option<Span> {
     api.service.tracer.exporter.as_ref()?;
     let parent = extract::trace(request.headers(), Level::V16).and_then(|trace| SpanContext::parse(&trace));
-    let is_of_worker = [op::CLAIM, op::BEAT, op::COMPLETE].iter().flat_map(op::Operation::routes).any(|of| of == route);
-    if !route.starts_with("/v1/") || (parent.is_none() && (request.method().is_safe() || is_of_worker)) {
+    let grpc = request.extensions().get::<&Operation>().copied();
+    let (http_route, is_read) = grpc.map_or((route, request.method().is_safe()), |op| (op.route, op.method == "GET"));
+    let is_of_worker =
+        [op::CLAIM, op::BEAT, op::COMPLETE].iter().flat_map(Operation::routes).any(|of| of == http_route);
+    if !http_route.starts_with("/v1/") || (parent.is_none() && (is_read || is_of_worker)) {
         return None;
     }
     let (context, now) = (api.service.tracer.sample_request(parent)?, api.service.clock.now());
@@ -49,15 +54,19 @@ fn begin_span(api: &Api, route: &str, request: &mut Request) -> Option<Span> {
         request.headers_mut().remove("tracestate");
     }
     let method = request.method().as_str();
+    let (name, attributes) = match route.trim_start_matches('/') {
+        name if grpc.is_some() => (name.to_owned(), vec![("rpc.system", "grpc".into()), ("rpc.method", name.into())]),
+        _ => (format!("{method} {route}"), vec![("http.request.method", method.into()), ("http.route", route.into())]),
+    };
     Some(Span {
         context,
         parent: parent.map(|parent| parent.span),
         link: None,
-        name: format!("{method} {route}"),
+        name,
         kind: SpanKind::Server,
         start: now,
         end: now,
-        attributes: vec![("http.request.method", method.into()), ("http.route", route.into())],
+        attributes,
         error: None,
     })
 }

@@ -10,7 +10,7 @@ mod alerts;
 pub mod auth_layer;
 mod backfills;
 mod batch;
-mod batch_items;
+pub(super) mod batch_items;
 mod brokers;
 mod calendars;
 mod cloudevents;
@@ -19,24 +19,24 @@ mod credentials;
 mod csrf;
 mod dumps;
 mod error_pages;
-mod events;
-mod extract;
+pub(super) mod events;
+pub(super) mod extract;
 mod filters;
 mod forwarded;
-mod health;
+pub(super) mod health;
 mod history;
 mod hooks;
 mod logs;
-mod measure;
+pub(super) mod measure;
 mod namespaces;
 pub mod openapi;
 mod plugins;
 pub mod problem;
 mod routes;
-mod runs;
+pub(super) mod runs;
 mod secrets;
 mod session;
-mod tasks;
+pub(super) mod tasks;
 mod work;
 mod workflows;
 
@@ -71,6 +71,12 @@ pub struct ApiState {
     pub draining: Arc<AtomicBool>,
 }
 
+impl Api {
+    pub fn new(state: ApiState) -> Self {
+        Self(Arc::new(state))
+    }
+}
+
 impl std::ops::Deref for Api {
     type Target = ApiState;
 
@@ -80,13 +86,12 @@ impl std::ops::Deref for Api {
 }
 
 /// Builds the router with all routes and middleware.
-pub fn router(state: ApiState) -> Router {
-    let api = Api(Arc::new(state));
+pub fn router(api: &Api) -> Router {
     let router = routes::bind(routes::router(), &op::GET_OPENAPI, openapi::document);
     let router = routes::bind(router, &op::GET_ERROR_PAGE, openapi::error_page)
         .layer(from_fn_with_state(api.clone(), auth_layer::authorize_request));
     // `merge` keeps the fallback of its argument, and the API's answers unknown paths with a problem.
     #[cfg(feature = "console")]
     let router = super::console::router().merge(router);
-    router.layer(from_fn_with_state(api.clone(), measure::measure)).with_state(api)
+    router.layer(from_fn_with_state(api.clone(), measure::measure)).with_state(api.clone())
 }

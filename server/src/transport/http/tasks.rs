@@ -73,7 +73,7 @@ pub async fn post(
 }
 
 /// Parses a definition. A large one, such as a workflow of many steps, is parsed off the threads that serve requests.
-async fn read_definition(api: &Api, bytes: bytes::Bytes) -> ServiceResult<definition::Definition> {
+pub async fn read_definition(api: &Api, bytes: bytes::Bytes) -> ServiceResult<definition::Definition> {
     const LARGE_BYTES: usize = 64 << 10;
     let now = api.service.clock.now();
     if bytes.len() < LARGE_BYTES {
@@ -98,7 +98,7 @@ pub(super) async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) 
 }
 
 /// Returns the request's trace context.
-pub(super) fn trace(api: &Api, headers: &HeaderMap) -> Option<String> {
+pub fn trace(api: &Api, headers: &HeaderMap) -> Option<String> {
     extract::trace(headers, api.service.replica.levels().current())
 }
 

@@ -5,16 +5,16 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::{Extension, Json};
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, BeatenRun, ClaimRequest, Claimed, CompleteRequest, CompleteRun, Completed,
-    DeadAnswer, DeadRequest, Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunView, Triggered,
-    WhyView, WorkerView,
+    BeatRequest, BeatRun, Beaten, ClaimRequest, Claimed, CompleteRequest, CompleteRun, Completed, DeadAnswer,
+    DeadRequest, Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunView, Triggered, WhyView,
+    WorkerView,
 };
-use campanile_model::{Code, QueueSettings, RunId, WorkerName, WorkerOrder, limits};
+use campanile_model::{Code, QueueSettings, WorkerName, WorkerOrder, limits};
 use campanile_store::WorkerQuery;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
-use super::batch_items::{InvalidItem, WorkerReport, read_report};
+use super::batch_items::read_report;
 use super::extract::{
     Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, json, page_position, page_size,
     page_token, read_json,
@@ -22,7 +22,7 @@ use super::extract::{
 use super::runs::RunPath;
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
-use crate::service::{Consistency, DeadLetterFilter, Principal, ServiceError, rejected_completion};
+use crate::service::{Consistency, DeadLetterFilter, Principal};
 
 /// A response whose items succeed or fail separately. If one lacks a permission, the extension makes the auth layer
 /// audit a denial.
@@ -62,32 +62,8 @@ pub async fn beat(
     Params(Empty {}): Params<Empty>,
     request: Body,
 ) -> ServiceResult<PartialResponse<Beaten>> {
-    let WorkerReport { worker, runs } = read_report::<BeatRun>(request, limits::BEAT_RUNS).await?;
-    let (mut items, mut invalid) = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
-    for item in runs {
-        // An invalid item still renews its lease if its run and fencing token are readable.
-        let lease = item.as_ref().err().and_then(|item| item.run.zip(item.token));
-        items.extend(lease.map(|(run, token)| BeatRun { run, token, progress: None, checkpoint: None }));
-        match item {
-            Ok(item) => {
-                items.push(item);
-                invalid.push(None);
-            }
-            Err(item) => invalid.push(Some(item)),
-        }
-    }
-    let mut results = api.service.heartbeat(&caller, ns, BeatRequest { worker, runs: items }).await?.runs.into_iter();
-    let item_result = |invalid: Option<InvalidItem>| {
-        let Some(InvalidItem { run, token, error }) = invalid else { return results.next() };
-        let (code, detail) = (error.code, ServiceError(error).detail());
-        match run.zip(token) {
-            Some(_) => results
-                .next()
-                .map(|result| result.with_error(code, format!("the item's other fields were ignored: {detail}"))),
-            None => Some(BeatenRun::refused(run.unwrap_or(RunId(0)), code, detail)),
-        }
-    };
-    let runs: Vec<BeatenRun> = invalid.into_iter().filter_map(item_result).collect();
+    let Beaten { runs } =
+        read_report::<BeatRun>(request, limits::BEAT_RUNS).await?.heartbeat(&api, &caller, ns).await?;
     let is_forbidden = runs.iter().filter_map(|run| run.code.as_deref()).any(is_forbidden);
     Ok(partial_response(Beaten { runs }, is_forbidden))
 }
@@ -102,10 +78,8 @@ pub async fn complete(
     Params(Empty {}): Params<Empty>,
     request: Body,
 ) -> ServiceResult<PartialResponse<Completed>> {
-    let WorkerReport { worker, runs } = read_report::<CompleteRun>(request, limits::CLAIM_RUNS as usize).await?;
-    let reject_item = |item: InvalidItem| rejected_completion(item.run.unwrap_or(RunId(0)), ServiceError(item.error));
-    let runs = runs.into_iter().map(|item| item.map_err(reject_item)).collect();
-    let completed = api.service.complete(&caller, ns, worker, runs).await?;
+    let report = read_report::<CompleteRun>(request, limits::CLAIM_RUNS as usize).await?;
+    let completed = report.complete(&api, &caller, ns).await?;
     let is_forbidden = completed.runs.iter().filter_map(|run| run.code.as_deref()).any(is_forbidden);
     Ok(partial_response(completed, is_forbidden))
 }

@@ -1,0 +1,112 @@
+//! The service `Runs`.
+
+use campanile_model::api::{RetryRequest, RunView};
+use campanile_model::{AttemptRecord, AttemptResult, RunState};
+use campanile_proto::v1::{self as pb, runs_server::Runs};
+use campanile_store::{RunFilter, RunQuery};
+use tonic::{Request, Response};
+
+use super::call::Call;
+use super::events::event;
+use super::fields::{
+    Paging, json_text, part, read_duration, read_enum, read_json, same_variant, started_run, step_context, text,
+    timestamp,
+};
+use super::{Answer, Handlers};
+use crate::service::{Consistency, ServiceResult};
+use crate::transport::http::runs::parse_run;
+
+pub const STATES: [(RunState, pb::RunState); 8] = [
+    (RunState::Pending, pb::RunState::Pending),
+    (RunState::Running, pb::RunState::Running),
+    (RunState::Retrying, pb::RunState::Retrying),
+    (RunState::Succeeded, pb::RunState::Succeeded),
+    (RunState::Failed, pb::RunState::Failed),
+    (RunState::Cancelled, pb::RunState::Cancelled),
+    (RunState::TimedOut, pb::RunState::TimedOut),
+    (RunState::Missed, pb::RunState::Missed),
+];
+
+#[tonic::async_trait]
+impl Runs for Handlers {
+    async fn get(&self, request: Request<pb::RunsGetRequest>) -> Answer<pb::RunsGetResponse> {
+        let (Call { api, caller, namespace, .. }, message) = Call::of(request)?;
+        let view =
+            api.service.get_run(&caller, &namespace, parse_run(&message.run)?, Consistency::Linearizable).await?;
+        Ok(Response::new(pb::RunsGetResponse { run: Some(run(view)) }))
+    }
+
+    async fn list(&self, request: Request<pb::RunsListRequest>) -> Answer<pb::RunsListResponse> {
+        let (call, pb::RunsListRequest { task, state, page_size, page_token, .. }) = Call::of(request)?;
+        let paging = Paging::new(format!("runs/{}/{task}?{state}", call.namespace), page_size, page_token)?;
+        let wanted: pb::RunState = read_enum("state", state)?;
+        let state = STATES.iter().find(|(_, message)| *message == wanted).map(|(state, _)| *state);
+        let (service, after, max) = (&call.api.service, paging.after.clone(), paging.max);
+        let (runs, next) = if task.is_empty() {
+            let (namespace, states) = (call.namespace, state.into_iter().collect());
+            let filter = RunFilter { namespace, states, since: None, until: None, labels: Vec::new(), after, max };
+            service.find_runs(&call.caller, filter, Consistency::Linearizable).await?
+        } else {
+            let query = RunQuery { state, max, after };
+            service.list_runs(&call.caller, call.task(task), query, Consistency::Linearizable).await?
+        };
+        let runs = runs.into_iter().map(run).collect();
+        Ok(Response::new(pb::RunsListResponse { runs, next_page_token: paging.next_token(next) }))
+    }
+
+    async fn cancel(&self, request: Request<pb::RunsCancelRequest>) -> Answer<pb::RunsCancelResponse> {
+        let (call, message) = Call::of(request)?;
+        Ok(Response::new(pb::RunsCancelResponse { run: Some(cancel(&call, &message.run, message.grace).await?) }))
+    }
+
+    async fn retry(&self, request: Request<pb::RunsRetryRequest>) -> Answer<pb::RunsRetryResponse> {
+        let (call, pb::RunsRetryRequest { run, payload_json, idempotency_key, .. }) = Call::of(request)?;
+        let idempotency = call.idempotency(&idempotency_key, "retry", &[&run, &payload_json])?;
+        let request = RetryRequest { payload: read_json("payload_json", &payload_json, 1)?, ..RetryRequest::default() };
+        let started =
+            call.api.service.retry(&call.caller, call.namespace, parse_run(&run)?, request, idempotency).await?;
+        Ok(Response::new(pb::RunsRetryResponse { run: Some(started_run(&started)) }))
+    }
+}
+
+pub async fn cancel(call: &Call, id: &str, grace: Option<prost_types::Duration>) -> ServiceResult<pb::Run> {
+    let grace = read_duration("grace", grace)?.unwrap_or_default();
+    call.api.service.cancel_run(&call.caller, &call.namespace, parse_run(id)?, grace).await.map(run)
+}
+
+pub fn state(state: RunState) -> i32 {
+    STATES.iter().find(|(own, _)| *own == state).map_or(0, |(_, message)| (*message).into())
+}
+
+fn run(view: RunView) -> pb::Run {
+    pb::Run {
+        id: view.id.to_string(),
+        occurrence_id: view.occurrence_id.to_string(),
+        task_id: view.task_id.to_string(),
+        task: view.task.unwrap_or_default(),
+        version: view.version,
+        state: state(view.state),
+        attempt: view.attempt,
+        fencing_token: view.fencing_token.0,
+        scheduled_at: Some(timestamp(view.scheduled_at)),
+        fired_at: Some(timestamp(view.fired_at)),
+        retry_at: view.retry_at.map(timestamp),
+        finished_at: view.finished_at.map(timestamp),
+        attempts: view.attempts.into_iter().map(attempt).collect(),
+        queue: view.queue.unwrap_or_default(),
+        worker: view.worker.unwrap_or_default(),
+        progress: view.progress.map(f64::from),
+        payload_json: json_text(view.payload),
+        output_json: json_text(view.output),
+        retry_of: text(view.retry_of),
+        workflow: view.workflow.map(step_context),
+        part: view.part.map(part),
+        event: view.event.map(event),
+    }
+}
+
+fn attempt(record: AttemptRecord) -> pb::Attempt {
+    let AttemptRecord { number, result, ended_at, status, error, .. } = record;
+    let result = same_variant!(result, AttemptResult => AttemptResult: Succeeded | Failed | TimedOut | Cancelled | OutcomeUnknown);
+    pb::Attempt { number, result, ended_at: Some(timestamp(ended_at)), status, error }
+}

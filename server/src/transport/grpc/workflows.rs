@@ -1,0 +1,59 @@
+//! The service `Workflows`.
+
+use campanile_model::StepState;
+use campanile_model::api::StepView;
+use campanile_proto::v1::{self as pb, workflows_server::Workflows};
+use tonic::{Request, Response};
+
+use super::call::Call;
+use super::fields::{Paging, json_text, optional, read_json, same_variant, started_run, text, timestamp};
+use super::{Answer, Handlers};
+use crate::service::{Consistency, StepQuery};
+use crate::transport::http::runs::parse_run;
+
+#[tonic::async_trait]
+impl Workflows for Handlers {
+    async fn start(&self, request: Request<pb::WorkflowsStartRequest>) -> Answer<pb::WorkflowsStartResponse> {
+        let (call, pb::WorkflowsStartRequest { name, payload_json, idempotency_key, .. }) = Call::of(request)?;
+        let idempotency = call.idempotency(&idempotency_key, "trigger", &[&name, &payload_json])?;
+        let (task, payload) = (call.task(name), read_json("payload_json", &payload_json, 1)?);
+        let started = call.api.service.start_workflow(&call.caller, task, payload, call.trace, idempotency).await?;
+        Ok(Response::new(pb::WorkflowsStartResponse { run: Some(started_run(&started)) }))
+    }
+
+    async fn list_steps(
+        &self,
+        request: Request<pb::WorkflowsListStepsRequest>,
+    ) -> Answer<pb::WorkflowsListStepsResponse> {
+        let (Call { api, caller, namespace, .. }, message) = Call::of(request)?;
+        let run = parse_run(&message.run)?;
+        let list = format!("steps/{namespace}/{run}?{}", message.step);
+        let paging = Paging::new(list, message.page_size, message.page_token)?;
+        let query = StepQuery { step: optional(message.step), max: paging.max, after: paging.after.clone() };
+        let (steps, next) = api.service.list_steps(&caller, namespace, run, query, Consistency::Linearizable).await?;
+        let steps = steps.into_iter().map(step).collect();
+        Ok(Response::new(pb::WorkflowsListStepsResponse { steps, next_page_token: paging.next_token(next) }))
+    }
+
+    async fn signal(&self, request: Request<pb::WorkflowsSignalRequest>) -> Answer<pb::WorkflowsSignalResponse> {
+        let (Call { api, caller, namespace, .. }, message) = Call::of(request)?;
+        let (run, output) = (parse_run(&message.run)?, read_json("output_json", &message.output_json, 1)?);
+        let view = api.service.signal_step(&caller, &namespace, run, message.step, output).await?;
+        Ok(Response::new(pb::WorkflowsSignalResponse { step: Some(step(view)) }))
+    }
+}
+
+fn step(view: StepView) -> pb::Step {
+    pb::Step {
+        name: view.step,
+        item: view.item,
+        state: same_variant!(view.state, StepState => StepState:
+            Waiting | Running | Succeeded | Failed | Cancelled | Skipped | Blocked),
+        why: view.why.unwrap_or_default(),
+        run: text(view.run),
+        output_json: json_text(view.output),
+        started_at: view.started_at.map(timestamp),
+        finished_at: view.finished_at.map(timestamp),
+        awaits_signal: view.awaits_signal,
+    }
+}
