@@ -1,0 +1,92 @@
+"""An HTTP proxy between a worker and one node. It records the worker's calls, and can drop requests and responses."""
+
+import http.client
+import json
+import select
+import threading
+import time
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from harness import DEADLINE_SECONDS, HOST, Json
+
+
+@dataclass
+class Call:
+    kind: str
+    """`claims`, `heartbeats` or `completions`."""
+    request: Json
+    token: str
+    received_at: float
+    status: int | None = None
+    """The node's status, once the node has responded."""
+
+
+class Proxy(ThreadingHTTPServer):
+    def __init__(self, node):
+        super().__init__((HOST, 0), Handler)
+        self.node = node
+        self.endpoint = f"http://{HOST}:{self.server_port}"
+        self.recorded = []
+        self.drop_requests = set()
+        """Calls of these kinds do not reach the node."""
+        self.drop_response = None
+        """The next successful response to a call of this kind is dropped, if it lists a run."""
+        self.dropped = None
+        """The call whose response was dropped."""
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def __exit__(self, *_):
+        self.shutdown()
+        self.server_close()
+
+    def calls(self, kind):
+        return [call for call in self.recorded if call.kind == kind]
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def handle(self):
+        # Tests kill workers and nodes in the middle of calls.
+        with suppress(OSError, http.client.HTTPException):
+            super().handle()
+
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"]))
+        if not self.forward(body):
+            self.close_connection = True
+
+    def forward(self, body):
+        """Returns whether the worker got a response."""
+        proxy = self.server
+        if len(body) < int(self.headers["content-length"]):
+            return False
+        kind = self.path.rpartition("/")[2]
+        token = self.headers.get("authorization", "").removeprefix("Bearer ")
+        call = Call("heartbeats" if kind == "beats" else kind, json.loads(body), token, time.monotonic())
+        proxy.recorded.append(call)
+        if call.kind in proxy.drop_requests:
+            return False
+        headers = {name: value for name, value in self.headers.items() if name.lower() != "accept-encoding"}
+        with closing(http.client.HTTPConnection(HOST, proxy.node.port, timeout=DEADLINE_SECONDS)) as upstream:
+            upstream.request("POST", self.path, body, headers)
+            # If the worker abandons a waiting claim, the node must see its connection close too.
+            if upstream.sock not in select.select([upstream.sock, self.connection], [], [])[0]:
+                return False
+            response = upstream.getresponse()
+            content = response.read()
+        call.status = response.status
+        if call.kind == proxy.drop_response and response.status == 200 and json.loads(content)["runs"]:
+            proxy.drop_response, proxy.dropped = None, call
+            return False
+        self.send_response_only(response.status)
+        for name, value in response.getheaders():
+            if name.lower() not in ("content-length", "transfer-encoding", "connection"):
+                self.send_header(name, value)
+        self.send_header("content-length", str(len(content)))
+        self.end_headers()
+        self.wfile.write(content)
+        return True

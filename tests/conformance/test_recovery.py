@@ -1,0 +1,83 @@
+"""A worker recovers by itself from a missing queue, a revoked token, a dead endpoint and lost responses."""
+
+import socket
+
+from harness import HOST, wait_for
+from scenario import SHORT_LEASE, ClusterCase, endpoint, in_every_language, results
+
+REJECTED_TOKEN = (401, 429)
+"""A node returns 429 after many invalid tokens from one address, which all workers here share."""
+
+
+class Recovery(ClusterCase):
+    def assert_runs_once(self, scenario, worker, run):
+        self.assertEqual(results(scenario.ended(run)), ["succeeded"])
+        self.assertEqual([event for event in worker.events("start") if event[0] == run], [(run, 1)])
+
+    @in_every_language
+    def test_a_worker_waits_for_a_queue_that_does_not_exist_yet(self, scenario):
+        proxy = scenario.start_proxy()
+        worker = scenario.start_worker(proxy.endpoint)
+        wait_for("two rejected claims", lambda: sum(call.status == 404 for call in proxy.calls("claims")) >= 2)
+        self.assert_runs_once(scenario, worker, scenario.trigger("echo"))
+
+    @in_every_language
+    def test_a_result_and_later_claims_wait_for_a_new_token(self, scenario):
+        (name, old), (_, new) = scenario.create_token(), scenario.create_token()
+        scenario.write_token(old)
+        run, proxy = scenario.trigger_held("wait"), scenario.start_proxy()
+        worker = scenario.start_worker(proxy.endpoint)
+        worker.wait_for_event("start", run)
+        scenario.node.call("DELETE", f"/v1/tokens/{name}")
+        scenario.let_finish()
+        wait_for("a rejected completion", lambda: any(c.status in REJECTED_TOKEN for c in proxy.calls("completions")))
+        scenario.write_token(new)
+        self.assert_runs_once(scenario, worker, run)
+        self.assert_runs_once(scenario, worker, scenario.trigger("echo"))
+
+    @in_every_language
+    def test_heartbeats_get_a_new_token_while_the_handler_blocks(self, scenario):
+        (name, old), (_, new) = scenario.create_token(), scenario.create_token()
+        scenario.write_token(old)
+        run, proxy = scenario.trigger_held("block"), scenario.start_proxy()
+        worker = scenario.start_worker(proxy.endpoint, lease=SHORT_LEASE)
+        worker.wait_for_event("start", run)
+        scenario.write_token(new)
+        scenario.node.call("DELETE", f"/v1/tokens/{name}")
+        wait_for("the new token", lambda: any((c.token, c.status) == (new, 200) for c in proxy.calls("heartbeats")))
+        scenario.let_finish()
+        self.assert_runs_once(scenario, worker, run)
+
+    @in_every_language
+    def test_a_worker_skips_a_dead_first_endpoint(self, scenario):
+        # A bound socket that does not listen refuses connections, and keeps other programs off its port.
+        dead = scenario.enter_context(socket.socket())
+        dead.bind((HOST, 0))
+        run = scenario.trigger("echo")
+        worker = scenario.start_worker(f"http://{HOST}:{dead.getsockname()[1]}", *map(endpoint, self.nodes))
+        self.assert_runs_once(scenario, worker, run)
+
+    def lose_response(self, scenario, kind):
+        """Checks that a run succeeds although a response is lost. Returns that call's request, and the next one."""
+        run, proxy = scenario.trigger("echo"), scenario.start_proxy()
+        proxy.drop_response = kind
+        worker = scenario.start_worker(proxy.endpoint)
+        lost = wait_for("the lost response", lambda: proxy.dropped)
+        later = wait_for("another call", lambda: [c for c in proxy.calls(kind) if c.received_at > lost.received_at])
+        self.assert_runs_once(scenario, worker, run)
+        return lost.request, later[0].request
+
+    @in_every_language
+    def test_a_lost_claim_response_loses_no_run_and_costs_no_attempt(self, scenario):
+        lost, repeated = self.lose_response(scenario, "claims")
+        self.assertEqual(repeated["claim_id"], lost["claim_id"])
+
+    @in_every_language
+    def test_a_first_heartbeat_is_repeated_if_its_response_is_lost(self, scenario):
+        lost, repeated = self.lose_response(scenario, "heartbeats")
+        self.assertEqual(repeated, lost)
+
+    @in_every_language
+    def test_a_completion_is_repeated_if_its_response_is_lost(self, scenario):
+        lost, repeated = self.lose_response(scenario, "completions")
+        self.assertEqual(repeated, lost)

@@ -1,0 +1,66 @@
+"""Starts the conformance worker of each language, and reads its events."""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+from harness import environment, expect, unique, wait_for
+
+SDK = Path(__file__).resolve().parents[2] / "sdk"
+
+
+def command(variable, *arguments):
+    program = os.environ.get(variable)
+    return [program, *arguments] if program else None
+
+
+COMMANDS = {
+    "rust": command("CAMPANILE_TEST_RUST"),
+    "python": command("CAMPANILE_TEST_PYTHON", SDK / "python/tests/conformance_worker.py"),
+    "typescript": command("CAMPANILE_TEST_NODE", SDK / "typescript/test/conformance-worker.mjs"),
+}
+"""The command of each language's worker, or `None` if `run` could not provide it."""
+
+
+class Worker:
+    """A worker process. Its output goes to files, so that a full pipe never blocks it."""
+
+    def __init__(self, language, arguments, directory):
+        name = unique()
+        self.stdout, self.stderr = directory / f"{name}.out", directory / f"{name}.err"
+        with self.stdout.open("wb") as stdout, self.stderr.open("wb") as stderr:
+            self.process = subprocess.Popen(
+                [*COMMANDS[language], *map(str, arguments)],
+                env=environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=stdout,
+                stderr=stderr,
+            )
+
+    def events(self, kind):
+        """The run and attempt of each event of this kind so far, in order."""
+        *lines, _incomplete = self.stdout.read_text().split("\n")
+        return [(event["run"], event["attempt"]) for event in map(json.loads, lines) if event["event"] == kind]
+
+    def wait_for_event(self, kind, run, attempt=1):
+        def has_event():
+            status = self.process.poll()
+            found = (run, attempt) in self.events(kind)
+            expect(found or status is None, f"the worker exited with status {status}")
+            return found
+
+        wait_for(f"the event {kind!r} of attempt {attempt} of run {run}", has_event)
+
+    def exit_status(self):
+        """Waits until the process has exited."""
+        wait_for("the worker to exit", lambda: self.process.poll() is not None)
+        return self.process.returncode
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def log(self):
+        """The end of the worker's output, for a failure's message."""
+        return f"worker {self.process.pid}:\n{self.stdout.read_text()[-1000:]}{self.stderr.read_text()[-3000:]}"
