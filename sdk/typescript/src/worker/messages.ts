@@ -15,7 +15,7 @@ export type Result =
   | { result: 'fail'; error: string; retry: string }
   | { result: 'release' | 'decline'; delay?: string };
 
-/** Takes over claimed runs. The lease thread writes each one's `stopAt`: when work on it must stop, on `now`'s clock. */
+/** Takes over claimed runs. The lease thread writes each one's `stopAt`: when its work must stop, on `now`'s clock. */
 export interface Hold {
   type: 'hold';
   runs: { key: number; run: string; token: number }[];
