@@ -123,7 +123,7 @@ class Processes(Case):
     def test_the_wheel_runs_the_guides_first_example_outside_the_checkout(self):
         python = self.directory / "venv/bin/python"
         build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", self.directory]
-        subprocess.run(build, cwd=SDK, check=True, capture_output=True)
+        subprocess.run(build, cwd=SDK, check=True)
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.directory / "venv"], check=True)
         pip = [sys.executable, "-m", "pip", "--python", python, "--quiet", "--disable-pip-version-check"]
         subprocess.run([*pip, "install", "--no-compile", *self.directory.glob("campanile-*.whl")], check=True)
