@@ -8,7 +8,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import support
-from harness import DEFAULT, HOST, unique, wait_for
+from harness import DEFAULT, HOST, expect, unique, wait_for
+
 from proxy import Proxy
 from worker import COMMANDS, Worker
 
@@ -131,8 +132,7 @@ def wait_for_heartbeats(proxy, worker, leases):
     earlier = len(proxy.calls("heartbeats"))
 
     def is_long_enough():
-        if worker.process.poll() is not None:
-            raise AssertionError(f"the worker exited with status {worker.process.returncode}")
+        expect(worker.process.poll() is None, f"the worker exited with status {worker.process.returncode}")
         times = [call.received_at for call in proxy.calls("heartbeats")[earlier:] if call.status == 200]
         return times and times[-1] - times[0] >= leases * SHORT_LEASE
 
