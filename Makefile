@@ -6,7 +6,7 @@
 #   make demo SECURE=1  the same with tokens and TLS
 #   make build          builds target/release/campanile
 #   make install        the same, and installs it as `cargo install` does
-#   make package        builds a stripped tarball and a .deb in target/package
+#   make package        builds a stripped tarball, a .deb, the Python wheel and the npm tarball in target/package
 #
 #   make check          the fast loop: format, clippy and unit tests
 #   make check-sim      the fast loop of the simulator: the stories and 8 seeds
@@ -14,6 +14,8 @@
 #   make test-long      before a release: mixed clusters, regression scenarios, planted bugs and 300 seeds
 #   make console        builds the web console into server/dist; needs Node.js
 #   make console-test   lints the console, and tests it in Chromium against three nodes
+#   make sdks           lints and tests the Python and TypeScript SDKs, and runs the conformance suite of all workers
+#   make generate       generates the gRPC code and the SDKs' types again
 #   make fix            formats, and applies the fixes that clippy suggests
 #
 #   make sim            simulates whole clusters under faults and checks them: 60 seeds, or SEEDS=100000, which resumes
@@ -47,7 +49,8 @@ run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run,test) --wor
 release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 \
 	$(if $(wildcard /usr/lib/*/libssl.a),OPENSSL_STATIC=1) RUSTFLAGS="$${RUSTFLAGS:-}" cargo
 
-.PHONY: build install demo check check-sim test test-long lint unit usage brokers operations package openapi console console-test compat sim sim-build sim-unit stories scenarios \
+.PHONY: build install demo check check-sim test test-long lint unit usage brokers operations package openapi console console-test \
+	sdks grpc plugins generate compat sim sim-build sim-unit stories scenarios \
 	regressions hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
@@ -61,6 +64,8 @@ install: tools
 
 package: build
 	scripts/package.sh target/release/campanile target/package
+	sdk/python/run package target/package
+	sdk/typescript/run package target/package
 
 demo: build
 	target/release/campanile demo $(if $(FOR),--for $(FOR)s) $(if $(SECURE),--secure)
@@ -73,7 +78,7 @@ check: setup
 check-sim: stories
 	"$(SIMULATOR)" sweep --seeds 8
 
-test: lint unit usage brokers operations openapi console-test sim licences
+test: lint unit usage brokers operations openapi sdks grpc plugins console-test sim licences
 
 test-long: compat regressions hunt
 	$(MAKE) sim SEEDS=300
@@ -109,6 +114,28 @@ operations: unit
 # Generates a Python client from the served OpenAPI document, and calls a node with it.
 openapi: unit
 	tests/openapi/run "$(TARGET)/debug/campanile"
+
+sdks: unit
+	sdk/python/run check
+	sdk/python/run test "$(TARGET)/debug/campanile"
+	sdk/typescript/run check
+	sdk/typescript/run test "$(TARGET)/debug/campanile"
+	cargo build --workspace --locked --example conformance
+	tests/conformance/run "$(TARGET)/debug/campanile"
+
+# Lints the .proto files, and calls nodes with grpcurl and grpcio, which it installs.
+grpc: unit
+	tests/grpc/run "$(TARGET)/debug/campanile"
+
+# Builds the example plug-in and faulty modules from source, and runs them.
+plugins: unit
+	tests/plugins/run "$(TARGET)/debug/campanile"
+
+generate: setup
+	UPDATE_GOLDEN=1 cargo test --workspace --locked --test generated
+	$(build-debug)
+	sdk/python/run generate "$(TARGET)/debug/campanile"
+	sdk/typescript/run generate "$(TARGET)/debug/campanile"
 
 console:
 	console/run build
