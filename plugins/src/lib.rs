@@ -89,7 +89,10 @@ impl Module {
             (Some(code), _) => format!("exit code {code}"),
             (_, Some(TrapCode::OutOfFuel)) => format!("the plug-in used up its fuel of {}", limits.fuel),
             (_, Some(TrapCode::GrowthOperationLimited)) => {
-                format!("the plug-in exceeded its memory limit of {} MiB", limits.memory_mib)
+                format!(
+                    "the plug-in exceeded its memory limit of {} MiB, or the size limit of a table",
+                    limits.memory_mib
+                )
             }
             (_, Some(trap)) => format!("the plug-in trapped: {trap}"),
             _ => error.to_string(),

@@ -19,7 +19,6 @@ const OUTPUT_BYTES: usize = limits::OUTPUT_BYTES + 1024;
 const ERROR_BYTES: usize = 1024;
 /// The most buffers of one read or write, and subscriptions of one poll.
 const LIST_ITEMS: u64 = 1024;
-const TABLE_ELEMENTS: usize = 1 << 20;
 /// How often a sleeping call checks whether it must end.
 const SLEEP_SLICE: Duration = Duration::from_millis(10);
 
@@ -83,8 +82,8 @@ impl Host {
     pub fn new(call: Call) -> Self {
         let limiter = StoreLimitsBuilder::new()
             .memory_size((call.limits.memory_mib as usize) << 20)
-            .tables(4)
-            .table_elements(TABLE_ELEMENTS)
+            .tables(campanile_model::limits::PLUGIN_TABLES)
+            .table_elements(campanile_model::limits::PLUGIN_TABLE_ELEMENTS)
             .trap_on_grow_failure(true)
             .build();
         Self { call, started: Instant::now(), input_read: 0, output: Vec::new(), error: Vec::new(), limiter }

@@ -155,8 +155,8 @@ pub enum Role {
     Set {
         #[arg(value_name = "NAME")]
         name: String,
-        /// read, write, run, exec, allow_denied_networks, capture, work, operate, observe, namespaces, cluster, access
-        /// or audit
+        /// read, write, run, exec, allow_denied_networks, capture, plugins, work, operate, observe, namespaces, cluster,
+        /// access or audit
         #[arg(value_name = "PERMISSION", required = true, value_parser = parse_permission)]
         rights: Vec<Right>,
         /// Whether tokens created by a caller with this role must expire no later than that caller [default: unchanged]

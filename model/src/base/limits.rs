@@ -351,6 +351,10 @@ pub const PLUGIN_MEMORY_MIB_MAX: u32 = 256;
 pub const PLUGIN_TIMEOUT_MAX: Millis = Millis::from_mins(10);
 /// Nested function calls of a plug-in.
 pub const PLUGIN_CALL_DEPTH: usize = 10_000;
+/// The function tables of a plug-in.
+pub const PLUGIN_TABLES: usize = 4;
+/// The elements of one of them.
+pub const PLUGIN_TABLE_ELEMENTS: usize = 1 << 20;
 /// Calls of plug-ins that one node runs at once.
 pub const PLUGIN_CALLS: usize = 16;
 

@@ -308,7 +308,9 @@ impl Backends {
                 changed = deadline.changed() => if changed.is_err() { return None },
                 () = clock.sleep(time_until(end_by)), if abort_tx.is_some() => {
                     if stop_result.is_none() {
-                        let error = format!("handler {name} took longer than {}", claimed.spec.timeout);
+                        let is_plugin = matches!(claimed.spec.target, campanile_model::Target::Plugin(_));
+                        let kind = if is_plugin { "plug-in" } else { "handler" };
+                        let error = format!("{kind} {name} took longer than {}", claimed.spec.timeout);
                         stop_result = Some(failed(error, RetryAsked::TimedOut));
                         end_by = clock.instant() + limits::STOP_WITHIN.to_std();
                         cancel_tx.send_replace(true);

@@ -95,7 +95,7 @@ impl Service {
         }
         result.warnings.extend(warnings);
         result.warnings.extend(unmatched.into_iter().flatten());
-        result.warnings.extend(self.plugin_warning(&task.namespace, &spec).await);
+        result.warnings.extend(self.plugin_warnings(&task.namespace, &[&spec]).await.into_iter().flatten());
         if result.change != Change::Unchanged {
             result.warnings.extend(past);
         }
@@ -183,6 +183,7 @@ impl Service {
     ) -> Vec<Result<TaskWritten, Rejection>> {
         let specs: Vec<&TaskSpec> = chunk.iter().flatten().map(|put| &put.command.spec).collect();
         let mut unmatched = self.selector_warnings(namespace, &specs).await.into_iter();
+        let mut missing_plugins = self.plugin_warnings(namespace, &specs).await.into_iter();
         let uses_calendars = specs.iter().any(|spec| !spec.calendars().is_empty());
         let mut commands = Vec::with_capacity(chunk.len());
         let mut take_command = |Put { command, warnings, past }| {
@@ -196,6 +197,7 @@ impl Service {
         let mut respond = |(task, mut warnings, past): (TaskName, Vec<Warning>, PastInstants)| {
             let reply = replies.as_mut().map_err(|error| error.0.clone())?.next();
             warnings.extend(unmatched.next().flatten());
+            warnings.extend(missing_plugins.next().flatten());
             let reply = reply.ok_or_else(|| Rejection::new(Code::Internal, "the log returned too few replies"))?;
             let reply = expect_task(reply).map_err(|error| error.0)?;
             warnings.extend(past.warnings(&reply));

@@ -114,17 +114,19 @@ impl Service {
     }
 
     /// Warns about a plug-in that a definition calls and that is not installed.
-    pub(super) async fn plugin_warning(&self, namespace: &str, spec: &TaskSpec) -> Option<Warning> {
-        let missing = || {
-            spec.targets().find_map(|target| match target {
+    pub(super) async fn plugin_warnings(&self, namespace: &str, specs: &[&TaskSpec]) -> Vec<Option<Warning>> {
+        let warning = |spec: &&TaskSpec| {
+            let missing = spec.targets().find_map(|target| match target {
                 Target::Plugin(target) => crate::plugins::find_version(&self.view(), namespace, target).err(),
                 _ => None,
-            })
+            })?;
+            Some(Warning::new("no_plugin", format!("{missing}; attempts will fail until it is")))
         };
-        missing()?;
         // This node may be behind.
-        self.barrier(Consistency::Linearizable).await.ok()?;
-        Some(Warning::new("no_plugin", format!("{}; attempts will fail until it is", missing()?)))
+        if specs.iter().all(|spec| warning(spec).is_none()) || self.barrier(Consistency::Linearizable).await.is_err() {
+            return Vec::new();
+        }
+        specs.iter().map(warning).collect()
     }
 }
 
