@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod committed;
 pub mod demo;
 pub mod exposition;
+mod grpc;
 pub mod latency;
 pub mod load;
 pub mod receiver;

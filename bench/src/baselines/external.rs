@@ -1,4 +1,4 @@
-//! Starts an external server (Redis, beanstalkd or NATS) for the length of a measurement, if it is installed.
+//! Starts an external server (etcd, Redis, beanstalkd or NATS) for the length of a measurement, if it is installed.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};

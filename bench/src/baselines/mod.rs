@@ -1,12 +1,13 @@
 //! Baselines: what this machine can do without a cluster, measured in the same run. Benchmark rates are also reported
 //! as ratios to these, so that results can be compared across machines and machine loads.
 //!
-//! Redis and beanstalkd serve as comparisons, each as a single process that syncs every write. They are measured only
-//! if installed; beanstalkd is measured with the benchmark that does the same work.
+//! etcd, Redis and beanstalkd serve as comparisons, each syncing every write. They are measured only if installed; etcd
+//! and beanstalkd are measured with the benchmarks that do the same work.
 
 pub mod beanstalkd;
 mod disk;
 mod echo;
+pub mod etcd;
 pub(crate) mod external;
 mod redis;
 mod rocksdb;

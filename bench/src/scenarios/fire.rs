@@ -1,8 +1,5 @@
-//! Measures how fast fires are committed and applied on all three nodes, and how late. Delivery is kept out of the
+//! Measures how fast fires are committed and applied on all nodes, and how late. Delivery is kept out of the
 //! measurement: the receiver never responds, and each node may open only one connection to it.
-//!
-//! If some fires are still not applied shortly after the last was due, the rate counts only the applied ones, and the
-//! row says so. Fires that late go through rate-limited catch-up.
 
 use std::time::{Duration, Instant};
 
@@ -15,6 +12,7 @@ use tokio::time::sleep;
 use super::BenchOptions;
 use super::tasks::{BATCH, batch_json, repeating_json};
 use crate::clock;
+use crate::cluster::{ClusterOptions, ProcessCluster};
 use crate::exposition::Exposition;
 use crate::load::{Endpoint, Load as Submit};
 use crate::receiver::{Behaviour, Receiver};
@@ -22,31 +20,49 @@ use crate::report::{Floor, Row};
 
 pub const BURST: &str = "fire_commit_burst";
 pub const SCATTERED: &str = "fire_commit_scattered";
+pub const ONE_NODE: &str = "fire_one_node";
+pub const ONE_NODE_LATENESS: &str = "fire_one_node_lateness";
 const CONNECTIONS: usize = 6;
 /// The submit rate assumed when choosing the first due time: a third of the target for batches.
 const SETUP_PER_SECOND: u64 = 20_000;
 const SETTLE: Duration = Duration::from_secs(60);
-/// Fires that are later than this no longer count, because they belong to the catch-up backlog.
-const MAX_LATENESS: Duration = Duration::from_secs(10);
+/// The benchmark fails if a fire is later than this.
+const MAX_LATENESS: Duration = Duration::from_secs(600);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 /// A response delay that outlasts the measurement.
 const NEVER: Duration = Duration::from_secs(3600);
-const POLL: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(50);
 
 /// Fires one-time tasks that were submitted in the order of their due times.
 pub async fn burst(options: &BenchOptions) -> Result<Vec<Row>> {
     let (count, within) = options.size((1_000_000, Millis(10_000)), (100_000, Millis(2000)));
-    let load = Load { count, within };
-    let fired = fire(options, load, move |url, start, first| {
-        batch_json(url, (first..first + BATCH as u64).map(|n| start.saturating_add(Millis(n * within.0 / count))))
-    });
-    Ok(vec![options.floor(fired.await?.row(BURST, load, "one-time tasks in order"), Floor::AtLeast(60_000.0))])
+    let load = Load { count, within, nodes: 3 };
+    let row = fire_in_order(options, load).await?.row(BURST, load, IN_ORDER);
+    Ok(vec![options.floor(row, Floor::AtLeast(60_000.0))])
+}
+
+/// Offers a single node 250,000 fires a second to find its limit, and then 100,000 a second to see how late they are.
+pub async fn one_node(options: &BenchOptions) -> Result<Vec<Row>> {
+    let within = options.size(Millis(4000), Millis(1000));
+    let [limit, steady] = [250, 100].map(|per_milli| Load { count: per_milli * within.0, within, nodes: 1 });
+    let rate = fire_in_order(options, limit).await?.row(ONE_NODE, limit, IN_ORDER);
+    let fired = fire_in_order(options, steady).await?;
+    let lateness = Row { value: fired.p99_ms, unit: "ms (p99)", ..fired.row(ONE_NODE_LATENESS, steady, IN_ORDER) };
+    Ok(vec![options.floor(rate, Floor::AtLeast(245_000.0)), options.floor(lateness, Floor::AtMost(50.0))])
+}
+
+const IN_ORDER: &str = "one-time tasks in order";
+
+async fn fire_in_order(options: &BenchOptions, load: Load) -> Result<FireResult> {
+    let due = move |start: Timestamp, n: u64| start.saturating_add(Millis(n * load.within.0 / load.count));
+    fire(options, load, move |url, start, first| batch_json(url, (first..first + BATCH as u64).map(|n| due(start, n))))
+        .await
 }
 
 /// Fires recurring tasks whose due times are unrelated to their submission order.
 pub async fn scattered(options: &BenchOptions) -> Result<Vec<Row>> {
     let (count, within) = options.size((500_000, Millis(10_000)), (60_000, Millis(2000)));
-    let load = Load { count, within };
+    let load = Load { count, within, nodes: 3 };
     let fired = fire(options, load, move |url, start, first| {
         let offset = |n: u64| Millis((n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20) % within.0);
         repeating_json(url, (first..first + BATCH as u64).map(|n| start.saturating_add(offset(n))))
@@ -60,11 +76,11 @@ pub async fn scattered(options: &BenchOptions) -> Result<Vec<Row>> {
 struct Load {
     count: u64,
     within: Millis,
+    nodes: u64,
 }
 
 struct FireResult {
-    applied: u64,
-    /// The time from the first due time until `applied` fires were applied on all nodes.
+    /// The time from the first due time until all fires were applied on all nodes.
     took: Duration,
     p50_ms: f64,
     p99_ms: f64,
@@ -75,12 +91,12 @@ impl FireResult {
     fn row(&self, name: &str, load: Load, what: &str) -> Row {
         let (p50_ms, p99_ms, max_ms) = (Some(self.p50_ms), Some(self.p99_ms), Some(self.max_ms));
         let took = self.took.as_secs_f64();
-        let row = Row { p50_ms, p99_ms, max_ms, ..Row::new(name, self.applied as f64 / took, "fires/s") };
+        let row = Row { p50_ms, p99_ms, max_ms, ..Row::new(name, load.count as f64 / took, "fires/s") };
         let within = load.within.to_std().as_secs();
         row.detail(format!(
-            "{} {what}, due over {within} s, {} applied on all nodes after {took:.2} s; latencies are commit \
+            "{} {what}, due over {within} s, applied on all nodes after {took:.2} s; latencies are commit \
              lateness, from a histogram",
-            load.count, self.applied
+            load.count
         ))
     }
 }
@@ -89,7 +105,9 @@ async fn fire<F>(options: &BenchOptions, load: Load, batch: F) -> Result<FireRes
 where
     F: Fn(&str, Timestamp, u64) -> Bytes + Send + Sync + 'static,
 {
-    let cluster = options.cluster_with(&["--http-connections-per-host", "1"]).await?;
+    let (scratch, serve_args) = (options.scratch.clone(), vec!["--http-connections-per-host=1".to_owned()]);
+    let settings = ClusterOptions { nodes: load.nodes, scratch, serve_args, ..ClusterOptions::new(&options.binary) };
+    let cluster = ProcessCluster::start(settings).await?;
     let receiver = Receiver::start()?;
     receiver.set_behaviour(Behaviour { delay: NEVER, ..Behaviour::default() });
     let setup_time = Duration::from_secs(2 + load.count / SETUP_PER_SECOND);
@@ -107,13 +125,12 @@ where
     let nodes = cluster.ids().into_iter().map(client_for).collect::<Result<Vec<Client>, _>>()?;
     sleep(load.within.to_std() + start.since(clock::now()).to_std()).await;
     let deadline = Instant::now() + MAX_LATENESS;
-    let mut applied = applied_everywhere(&nodes).await?;
-    while applied < load.count && Instant::now() < deadline {
+    while applied_everywhere(&nodes).await? < load.count {
+        ensure!(Instant::now() < deadline, "some fires are more than {} s late", MAX_LATENESS.as_secs());
         sleep(POLL).await;
-        applied = applied_everywhere(&nodes).await?;
     }
     let took = clock::now().since(start).to_std();
-    read_result(&client_for(leader)?, applied, load.count, took).await
+    read_result(&client_for(leader)?, load.count, took).await
 }
 
 /// Returns how many fires every node has applied, from its count of live runs.
@@ -125,7 +142,7 @@ async fn applied_everywhere(nodes: &[Client]) -> Result<u64> {
     Ok(least)
 }
 
-async fn read_result(leader: &Client, applied: u64, count: u64, took: Duration) -> Result<FireResult> {
+async fn read_result(leader: &Client, count: u64, took: Duration) -> Result<FireResult> {
     let metrics = exposition(leader).await?;
     let decisions = metrics.value("campanile_decisions_total")? as u64;
     ensure!(
@@ -136,7 +153,7 @@ async fn read_result(leader: &Client, applied: u64, count: u64, took: Duration) 
     let at = |quantile: f64| {
         lateness.quantile(quantile).map(|seconds| seconds * 1000.0).context("the lateness histogram is empty")
     };
-    Ok(FireResult { applied, took, p50_ms: at(0.5)?, p99_ms: at(0.99)?, max_ms: at(1.0)? })
+    Ok(FireResult { took, p50_ms: at(0.5)?, p99_ms: at(0.99)?, max_ms: at(1.0)? })
 }
 
 async fn exposition(node: &Client) -> Result<Exposition> {

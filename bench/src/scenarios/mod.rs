@@ -96,9 +96,12 @@ enum Scenario {
     SubmitBatch { connections: usize },
     FireBurst,
     FireScattered,
+    FireOneNode,
     DeliverBurst,
     DeliverLargeBurst,
     PacedLateness,
+    GrpcSubmit,
+    EtcdSubmit,
     SecuredSubmit,
     SecuredLateness,
     Overload,
@@ -136,7 +139,7 @@ enum Scenario {
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 44] = [
+const SCENARIOS: [Scenario; 47] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
@@ -144,9 +147,12 @@ const SCENARIOS: [Scenario; 44] = [
     Scenario::SubmitBatch { connections: 64 },
     Scenario::FireBurst,
     Scenario::FireScattered,
+    Scenario::FireOneNode,
     Scenario::DeliverBurst,
     Scenario::DeliverLargeBurst,
     Scenario::PacedLateness,
+    Scenario::GrpcSubmit,
+    Scenario::EtcdSubmit,
     Scenario::SecuredSubmit,
     Scenario::SecuredLateness,
     Scenario::Overload,
@@ -191,9 +197,12 @@ impl Scenario {
             Self::SubmitBatch { connections } => vec![submit::batch_name(connections)],
             Self::FireBurst => vec![fire::BURST.into()],
             Self::FireScattered => vec![fire::SCATTERED.into()],
+            Self::FireOneNode => vec![fire::ONE_NODE.into(), fire::ONE_NODE_LATENESS.into()],
             Self::DeliverBurst => vec![deliver::BURST.into()],
             Self::DeliverLargeBurst => vec![deliver::LARGE_BURST.into()],
             Self::PacedLateness => vec![deliver::PACED.into()],
+            Self::GrpcSubmit => vec![submit::GRPC.into()],
+            Self::EtcdSubmit => vec![submit::ETCD.into()],
             Self::SecuredSubmit => vec![submit::SECURED.into()],
             Self::SecuredLateness => vec![deliver::SECURED.into(), deliver::GUESSED.into()],
             Self::Overload => {
@@ -257,7 +266,9 @@ impl Scenario {
     fn is_long(self) -> bool {
         let is_short = matches!(self, Self::SubmitSingle { .. } | Self::SubmitBatch { .. } | Self::DeliverBurst);
         let is_short_workflow = matches!(self, Self::WorkflowChain | Self::WorkflowDiamonds | Self::WorkflowFanOut);
-        !is_short && !is_short_workflow && !matches!(self, Self::SecuredSubmit | Self::TracedSubmit)
+        let is_comparison =
+            matches!(self, Self::GrpcSubmit | Self::EtcdSubmit | Self::SecuredSubmit | Self::TracedSubmit);
+        !is_short && !is_short_workflow && !is_comparison
     }
 
     /// Returns the baseline that the scenario's rates are compared with.
@@ -265,7 +276,7 @@ impl Scenario {
         match self {
             Self::SubmitSingle { .. } => baselines::APPENDS,
             Self::SubmitBatch { .. } | Self::FireBurst | Self::FireScattered | Self::QueueBatches => baselines::PUTS,
-            Self::EventIntake | Self::EventSource => baselines::PUTS,
+            Self::FireOneNode | Self::EventIntake | Self::EventSource => baselines::PUTS,
             Self::QueueSingle | Self::EventToWorker => baselines::APPENDS,
             Self::DeliverBurst | Self::DeliverLargeBurst => baselines::ECHO,
             // The remaining scenarios have no closer baseline, and most report no rates.
@@ -273,7 +284,7 @@ impl Scenario {
                 baselines::APPENDS
             }
             Self::FireToWorker | Self::IdleWorkers | Self::RateLimited | Self::Fairness => baselines::APPENDS,
-            Self::SecuredSubmit | Self::SecuredLateness => baselines::APPENDS,
+            Self::GrpcSubmit | Self::EtcdSubmit | Self::SecuredSubmit | Self::SecuredLateness => baselines::APPENDS,
             Self::Commands | Self::ShardMove => baselines::APPENDS,
             Self::Rebalance | Self::RebalanceNodes => baselines::APPENDS,
             Self::WorkflowChain | Self::WorkflowDiamonds | Self::WorkflowFanOut => baselines::APPENDS,
@@ -290,9 +301,12 @@ impl Scenario {
             Self::SubmitBatch { connections } => submit::batch(options, connections).await,
             Self::FireBurst => fire::burst(options).await,
             Self::FireScattered => fire::scattered(options).await,
+            Self::FireOneNode => fire::one_node(options).await,
             Self::DeliverBurst => deliver::burst(options).await,
             Self::DeliverLargeBurst => deliver::large_burst(options).await,
             Self::PacedLateness => deliver::paced(options).await,
+            Self::GrpcSubmit => submit::over_grpc(options).await,
+            Self::EtcdSubmit => submit::beside_etcd(options).await,
             Self::SecuredSubmit => submit::secured(options).await,
             Self::SecuredLateness => deliver::secured(options).await,
             Self::Overload => overload::measure(options).await,

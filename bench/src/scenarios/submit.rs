@@ -8,11 +8,12 @@ use bytes::Bytes;
 
 use super::BenchOptions;
 use super::tasks::{BATCH, batch_json, far_future, task_json};
-use crate::clock;
+use crate::baselines::etcd::Etcd;
 use crate::cluster::ProcessCluster;
 use crate::latency::Latencies;
 use crate::load::{Endpoint, Load, Submitted};
 use crate::report::{Floor, Row};
+use crate::{clock, grpc};
 
 /// Never called: the tasks are due in days.
 const URL: &str = "http://127.0.0.1:9000/hook";
@@ -37,6 +38,10 @@ pub fn batch_name(connections: usize) -> String {
 
 /// The row for the cost of authentication and TLS.
 pub const SECURED: &str = "secured_submit";
+pub const GRPC: &str = "grpc_submit";
+pub const ETCD: &str = "etcd_submit";
+/// How often each side of a comparison is measured.
+const TURNS: u32 = 4;
 
 pub async fn single(options: &BenchOptions, connections: usize) -> Result<Vec<Row>> {
     let submitted = submit(&options.cluster().await?, connections, options.size(FULL_TIME, QUICK_TIME)).await?;
@@ -49,21 +54,57 @@ pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![compare(options, &clusters, SECURED, "tokens and TLS").await?.floor(Floor::AtLeast(0.85))])
 }
 
-/// Compares single submits at 64 connections on a plain cluster and on a second with a `feature`. The two alternate, so
-/// that a temporary slowdown of the machine affects both.
+/// Compares single submits over gRPC with those over HTTP.
+pub async fn over_grpc(options: &BenchOptions) -> Result<Vec<Row>> {
+    let (plain, other, now) = (options.cluster().await?, options.cluster().await?, clock::now());
+    let (nodes, request) =
+        (other.endpoints(), |n| grpc::message(&[(3, task_json(URL, far_future(now, n)).as_bytes())]));
+    let requests: Vec<Bytes> = (0..SINGLE_BODIES).map(request).collect();
+    let over_grpc = |_, within| {
+        let requests = requests.clone();
+        let request = move |n| requests[(n % SINGLE_BODIES) as usize].clone();
+        grpc::closed_loop(&nodes, "/campanile.v1.Tasks/Create", 64, within, request)
+    };
+    let [(http, _), (rate, latencies)] = in_turns(options, &plain, over_grpc).await?;
+    let detail = format!("{rate:.0} tasks/s over gRPC, {http:.0} over HTTP, measured alternately");
+    Ok(vec![Row::new(GRPC, rate / http, "of HTTP").latencies(&latencies).detail(detail).floor(Floor::AtLeast(1.0))])
+}
+
+/// Compares single submits with writes of the same bytes to etcd. There is no row if etcd is not installed.
+pub async fn beside_etcd(options: &BenchOptions) -> Result<Vec<Row>> {
+    let Some(etcd) = Etcd::start(&options.scratch).await? else { return Ok(Vec::new()) };
+    let (cluster, task) = (options.cluster().await?, task_json(URL, far_future(clock::now(), 0)));
+    let write = |turn, within| etcd.write(turn, task.clone(), 64, within);
+    let [(rate, latencies), (writes, _)] = in_turns(options, &cluster, write).await?;
+    let detail = format!("{rate:.0} tasks/s, {writes:.0} writes/s to three members of etcd, measured alternately");
+    Ok(vec![Row::new(ETCD, rate / writes, "of etcd").latencies(&latencies).detail(detail).floor(Floor::AtLeast(2.0))])
+}
+
+/// Compares single submits on a plain cluster and on a second with a `feature`.
 pub async fn compare(options: &BenchOptions, clusters: &[ProcessCluster; 2], name: &str, feature: &str) -> Result<Row> {
-    const TURNS: u32 = 4;
+    let with_feature = |_, within| submit(&clusters[1], 64, within);
+    let [(plain, _), (rate, latencies)] = in_turns(options, &clusters[0], with_feature).await?;
+    let detail = format!("{rate:.0} tasks/s with {feature}, {plain:.0} without, measured alternately");
+    Ok(Row::new(name, rate / plain, "of plain").latencies(&latencies).detail(detail))
+}
+
+/// Returns the rates and latencies of single submits at 64 connections and of another load, which gets the number and
+/// the length of its turn. The two alternate, so that a temporary slowdown of the machine affects both.
+async fn in_turns<F: Future<Output = Result<Submitted>>>(
+    options: &BenchOptions,
+    cluster: &ProcessCluster,
+    other: impl Fn(u32, Duration) -> F,
+) -> Result<[(f64, Latencies); 2]> {
+    let within = options.size(FULL_TIME, QUICK_TIME) / TURNS;
     let mut results: [(f64, Latencies); 2] = Default::default();
-    for _ in 0..TURNS {
-        for (cluster, (rate, latencies)) in clusters.iter().zip(&mut results) {
-            let submitted = submit(cluster, 64, options.size(FULL_TIME, QUICK_TIME) / TURNS).await?;
+    for turn in 0..TURNS {
+        let loads = [submit(cluster, 64, within).await?, other(turn, within).await?];
+        for (submitted, (rate, latencies)) in loads.iter().zip(&mut results) {
             *rate += submitted.per_second() / f64::from(TURNS);
             latencies.add(&submitted.latencies);
         }
     }
-    let [(plain, _), (rate, latencies)] = results;
-    let detail = format!("{rate:.0} tasks/s with {feature}, {plain:.0} without, measured alternately");
-    Ok(Row::new(name, rate / plain, "of plain").latencies(&latencies).detail(detail))
+    Ok(results)
 }
 
 async fn submit(cluster: &ProcessCluster, connections: usize, within: Duration) -> Result<Submitted> {
