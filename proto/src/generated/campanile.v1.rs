@@ -826,7 +826,7 @@ pub mod runs_client {
             req.extensions_mut().insert(GrpcMethod::new("campanile.v1.Runs", "Get"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the runs of a task or of a namespace, newest first.
+        /// Lists the runs of a task or of a namespace, newest first. In a namespace, a finished run counts from its end.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::RunsListRequest>,
@@ -911,7 +911,7 @@ pub mod runs_server {
             &self,
             request: tonic::Request<super::RunsGetRequest>,
         ) -> std::result::Result<tonic::Response<super::RunsGetResponse>, tonic::Status>;
-        /// Lists the runs of a task or of a namespace, newest first.
+        /// Lists the runs of a task or of a namespace, newest first. In a namespace, a finished run counts from its end.
         async fn list(
             &self,
             request: tonic::Request<super::RunsListRequest>,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use campanile_model::api::{EventId, RunEvent, RunView};
-use campanile_model::{Code, Millis, Ratio, RunId, RunState, TaskName, limits};
+use campanile_model::{Code, Millis, Ratio, RunId, RunState, TaskId, TaskName, limits};
 use campanile_store::{RunFilter, RunQuery};
 
 use super::runs::{find_run, summary};
@@ -128,7 +128,12 @@ impl Service {
             (false, false) => wait.min(PROGRESS_INTERVAL),
         };
         watch.query.after = Some(watch.position);
-        let page = self.run_events(by, &watch.query, wait).await?;
+        let task = self.task_of(&watch.query)?;
+        let mut page = self.run_events(by, &watch.query, wait).await?;
+        if self.task_of(&watch.query)? != task {
+            // Another task has taken the name meanwhile, and the page may lack its events.
+            page.next = page.items.last().map_or(watch.position, |event| event.id);
+        }
         (watch.position, watch.is_over) = (page.next, watch.had_ended && page.items.is_empty());
         let mut updates = Vec::new();
         for event in page.items {
@@ -149,6 +154,11 @@ impl Service {
             self.read_progress(watch, &mut updates)?;
         }
         Ok(updates)
+    }
+
+    fn task_of(&self, query: &EventQuery) -> ServiceResult<Option<TaskId>> {
+        let Some(name) = query.task.clone() else { return Ok(None) };
+        Ok(self.view().find_task(&TaskName { namespace: query.namespace.clone(), name })?.map(|task| task.id))
     }
 
     /// Adds an update for each running run whose progress has changed.

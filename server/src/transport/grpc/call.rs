@@ -85,6 +85,11 @@ impl Call {
         Ok(self.info.recheck(&self.api, &self.caller).inspect_err(|rejection| self.record_denial(rejection.code))?)
     }
 
+    /// Completes when the caller loses the permission.
+    pub async fn until_denied(&self) {
+        self.info.clone().until_denied(self.api.clone(), self.caller.clone()).await;
+    }
+
     fn record_denial(&self, code: Code) {
         self.info.record_denial(&self.api, &self.caller.to_string(), code);
     }

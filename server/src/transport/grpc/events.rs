@@ -6,12 +6,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use campanile_model::api::EventResult;
 use campanile_model::json::Text;
-use campanile_model::{CloudEvent, Json, Millis, limits};
+use campanile_model::{CloudEvent, Code, Json, Millis, Rejection, limits};
 use campanile_proto::v1::{self as pb, event::Data, events_server::Events};
 use tonic::{Request, Response};
 
 use super::call::Call;
-use super::fields::{json_text, optional, page_size, read_duration, read_json};
+use super::fields::{json_text, optional, page_size, read_duration, read_json, rename_field};
 use super::status::item_error;
 use super::{Answer, Handlers};
 use crate::cloudevents::{self, ReadEvent, with_trace};
@@ -39,9 +39,10 @@ impl Events for Handlers {
             kind: optional(message.r#type),
             source: optional(message.source),
             range: EventRange::From(message.start),
-            max: page_size(message.page_size),
+            max: page_size(message.page_size)?,
         };
-        let (page, _) = call.api.service.list_events(&call.caller, &query, wait).await?;
+        let (page, _) =
+            call.api.service.list_events(&call.caller, &query, wait).await.map_err(rename_field("from", "start"))?;
         // The caller may have lost the permission during the wait.
         call.recheck()?;
         Ok(Response::new(pb::EventsListResponse {
@@ -54,6 +55,12 @@ impl Events for Handlers {
 /// Reads an event by way of the JSON format, so that it passes the same checks.
 fn read_event(event: pb::Event) -> ReadEvent {
     let pb::Event { id, source, r#type, attributes, data } = event;
+    if let Some(name) =
+        ["id", "source", "type", "data", "data_base64"].into_iter().find(|name| attributes.contains_key(*name))
+    {
+        let message = "this is a field of the event, and cannot be among its attributes";
+        return Err((optional(id), Rejection::new(Code::InvalidField, message).with_field(name)));
+    }
     let string = |text: String| Json::from_value(&text.into());
     let mut fields = BTreeMap::from([("specversion".to_owned(), string("1.0".to_owned()))]);
     fields.extend(attributes.into_iter().map(|(name, value)| (name, string(value))));
@@ -86,6 +93,6 @@ pub fn event(event: CloudEvent) -> pb::Event {
 
 fn result(result: EventResult) -> pb::EventResult {
     let EventResult { id, duplicate, matched, code, detail, field, .. } = result;
-    let error = item_error(code, detail).map(|error| pb::Error { field: field.unwrap_or_default(), ..error });
+    let error = item_error(code, detail, field);
     pb::EventResult { id: id.unwrap_or_default(), duplicate, matched, error }
 }

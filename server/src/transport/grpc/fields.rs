@@ -2,11 +2,11 @@
 
 use campanile_model::api::{StepContext, Triggered};
 use campanile_model::json::{MAX_DEPTH, check};
-use campanile_model::{Code, Json, Millis, Part, Timestamp};
+use campanile_model::{Code, Json, Millis, Part, Timestamp, limits};
 use campanile_proto::v1 as pb;
 
 use crate::definition::json_errors::invalid_json;
-use crate::service::{ServiceError, ServiceResult};
+use crate::service::{ServiceError, ServiceResult, check_count};
 use crate::transport::http::extract;
 
 pub fn optional(text: String) -> Option<String> {
@@ -69,7 +69,7 @@ pub struct Paging {
 impl Paging {
     pub fn new(list: String, size: u32, token: String) -> ServiceResult<Self> {
         let after = extract::page_position(&list, optional(token).as_deref())?;
-        Ok(Self { list, max: page_size(size), after })
+        Ok(Self { list, max: page_size(size)?, after })
     }
 
     pub fn next_token(&self, position: Option<Vec<u8>>) -> String {
@@ -77,8 +77,14 @@ impl Paging {
     }
 }
 
-pub fn page_size(size: u32) -> usize {
-    extract::page_size((size > 0).then_some(size as usize))
+pub fn page_size(size: u32) -> ServiceResult<usize> {
+    check_count("page_size", size as usize, limits::PAGE_ITEMS)?;
+    Ok(extract::page_size((size > 0).then_some(size as usize)))
+}
+
+/// Makes an error name a field as the message does. The service uses the names of the HTTP API.
+pub fn rename_field(http: &'static str, grpc: &'static str) -> impl Fn(ServiceError) -> ServiceError {
+    move |error| if error.0.field.as_deref() == Some(http) { error.0.with_field(grpc).into() } else { error }
 }
 
 pub fn started_run(triggered: &Triggered) -> pb::StartedRun {

@@ -179,7 +179,10 @@ impl Subscription {
     async fn read(&mut self) -> ServiceResult<()> {
         let api = self.call.api.clone();
         api.service.clock.sleep(self.slot.pause()).await;
-        let updates = api.service.poll_watch(&self.call.caller, &mut self.watch, KEEP_ALIVE).await?;
+        let updates = tokio::select! {
+            updates = api.service.poll_watch(&self.call.caller, &mut self.watch, KEEP_ALIVE) => updates?,
+            () = self.call.until_denied() => Vec::new(),
+        };
         self.call.recheck()?;
         for update in updates {
             match update {

@@ -9,8 +9,8 @@ use tonic::{Request, Response};
 use super::call::Call;
 use super::events::event;
 use super::fields::{
-    Paging, json_text, part, read_duration, read_enum, read_json, same_variant, started_run, step_context, text,
-    timestamp,
+    Paging, json_text, part, read_duration, read_enum, read_json, rename_field, same_variant, started_run,
+    step_context, text, timestamp,
 };
 use super::{Answer, Handlers};
 use crate::service::{Consistency, ServiceResult};
@@ -64,7 +64,8 @@ impl Runs for Handlers {
         let idempotency = call.idempotency(&idempotency_key, "retry", &[&run, &payload_json])?;
         let request = RetryRequest { payload: read_json("payload_json", &payload_json, 1)?, ..RetryRequest::default() };
         let started =
-            call.api.service.retry(&call.caller, call.namespace, parse_run(&run)?, request, idempotency).await?;
+            call.api.service.retry(&call.caller, call.namespace, parse_run(&run)?, request, idempotency).await;
+        let started = started.map_err(rename_field("payload", "payload_json"))?;
         Ok(Response::new(pb::RunsRetryResponse { run: Some(started_run(&started)) }))
     }
 }

@@ -88,8 +88,8 @@ pub fn partial_response<T>(message: T, is_forbidden: bool) -> tonic::Response<T>
 }
 
 /// Returns the error of an item, if it has a code.
-pub fn item_error(code: Option<String>, detail: Option<String>) -> Option<pb::Error> {
-    code.map(|code| pb::Error { code, detail: detail.unwrap_or_default(), field: String::new() })
+pub fn item_error(code: Option<String>, detail: Option<String>, field: Option<String>) -> Option<pb::Error> {
+    code.map(|code| pb::Error { code, detail: detail.unwrap_or_default(), field: field.unwrap_or_default() })
 }
 
 pub fn any_forbidden<'a>(mut errors: impl Iterator<Item = &'a pb::Error>) -> bool {

@@ -7,7 +7,9 @@ use campanile_store::TaskQuery;
 use tonic::{Request, Response};
 
 use super::call::Call;
-use super::fields::{Paging, json_text, optional, read_enum, read_json, same_variant, started_run, timestamp};
+use super::fields::{
+    Paging, json_text, optional, read_enum, read_json, rename_field, same_variant, started_run, timestamp,
+};
 use super::{Answer, Handlers};
 use crate::definition;
 use crate::service::{Consistency, PutRequest, ServiceError, check_count};
@@ -17,6 +19,9 @@ use crate::transport::http::tasks::read_definition;
 impl Tasks for Handlers {
     async fn put(&self, request: Request<pb::TasksPutRequest>) -> Answer<pb::TasksPutResponse> {
         let (call, pb::TasksPutRequest { name, definition_json, if_version, .. }) = Call::of(request)?;
+        if name.is_empty() {
+            return Err(ServiceError::field(Code::InvalidField, "name", "the name must not be empty").into());
+        }
         let definition = read_definition(&call.api, definition_json.into()).await?;
         let (task, mode) = (call.task(name), if_version.map_or(PutMode::Upsert, PutMode::UpdateVersion));
         let request = PutRequest { task, definition, mode, idempotency: None, trace: call.trace, rollback_of: None };
@@ -100,7 +105,8 @@ impl Tasks for Handlers {
         let (call, pb::TasksTriggerRequest { name, payload_json, idempotency_key, .. }) = Call::of(request)?;
         let idempotency = call.idempotency(&idempotency_key, "trigger", &[&name, &payload_json])?;
         let (task, payload) = (call.task(name), read_json("payload_json", &payload_json, 1)?);
-        let triggered = call.api.service.trigger_task(&call.caller, task, payload, call.trace, idempotency).await?;
+        let triggered = call.api.service.trigger_task(&call.caller, task, payload, call.trace, idempotency).await;
+        let triggered = triggered.map_err(rename_field("payload", "payload_json"))?;
         Ok(Response::new(pb::TasksTriggerResponse { run: Some(started_run(&triggered)) }))
     }
 }

@@ -47,7 +47,9 @@ impl Workers for Handlers {
                 .map(|held| pb::CancelledRun { run: held.run.to_string(), fencing_token: held.token.0 })
                 .collect(),
             mode: same_variant!(claimed.order, WorkerOrder => WorkerMode: Work | Pause | Drain),
-            refused: refused.filter_map(|it| Some((it.queue, item_error(Some(it.code), Some(it.detail))?))).collect(),
+            refused: refused
+                .filter_map(|it| Some((it.queue, item_error(Some(it.code), Some(it.detail), None)?)))
+                .collect(),
         };
         let is_forbidden = any_forbidden(response.refused.values());
         Ok(partial_response(response, is_forbidden))
@@ -58,8 +60,9 @@ impl Workers for Handlers {
         check_count("runs", runs.len(), limits::BEAT_RUNS)?;
         let read = |item: &pb::Heartbeat| read_item(&item.run, item.fencing_token, |run| read_heartbeat(run, item));
         let report = WorkerReport { worker, runs: runs.iter().map(read).collect() };
+        let fields = invalid_fields(&report);
         let results = report.heartbeat(&call.api, &call.caller, call.namespace).await?.runs;
-        let results: Vec<_> = results.into_iter().map(heartbeat_result).collect();
+        let results: Vec<_> = results.into_iter().zip(fields).map(heartbeat_result).collect();
         let is_forbidden = any_forbidden(results.iter().flat_map(|result| &result.error));
         Ok(partial_response(pb::WorkersHeartbeatResponse { results }, is_forbidden))
     }
@@ -69,8 +72,9 @@ impl Workers for Handlers {
         check_count("runs", runs.len(), limits::CLAIM_RUNS as usize)?;
         let read = |item: &pb::Completion| read_item(&item.run, item.fencing_token, |run| read_completion(run, item));
         let report = WorkerReport { worker, runs: runs.iter().map(read).collect() };
+        let fields = invalid_fields(&report);
         let results = report.complete(&call.api, &call.caller, call.namespace).await?.runs;
-        let results: Vec<_> = results.into_iter().map(completion_result).collect();
+        let results: Vec<_> = results.into_iter().zip(fields).map(completion_result).collect();
         let is_forbidden = any_forbidden(results.iter().flat_map(|result| &result.error));
         Ok(partial_response(pb::WorkersCompleteResponse { results }, is_forbidden))
     }
@@ -81,6 +85,11 @@ fn read_item<T>(run: &str, token: u64, read: impl FnOnce(RunId) -> ServiceResult
     let id = run.parse::<RunId>().ok();
     let item = id.map_or_else(|| Err(ServiceError::field(Code::InvalidField, "run", "this is not a run id")), read);
     item.map_err(|error| InvalidItem { run: id, token: Some(Token(token)), error: error.0 })
+}
+
+/// Returns for each item the field that could not be read, if any.
+fn invalid_fields<T>(report: &WorkerReport<Result<T, InvalidItem>>) -> Vec<Option<String>> {
+    report.runs.iter().map(|item| item.as_ref().err()?.error.field.clone()).collect()
 }
 
 fn read_heartbeat(run: RunId, item: &pb::Heartbeat) -> ServiceResult<BeatRun> {
@@ -136,21 +145,21 @@ fn claimed_run(run: ClaimedRun) -> pb::ClaimedRun {
     }
 }
 
-fn heartbeat_result(result: BeatenRun) -> pb::HeartbeatResult {
+fn heartbeat_result((result, field): (BeatenRun, Option<String>)) -> pb::HeartbeatResult {
     pb::HeartbeatResult {
         run: result.run.to_string(),
         state: same_variant!(result.state, Holding => LeaseState: Ok | Cancel | Lost | Refused),
         expires_in: result.expires_in.and_then(duration),
-        error: item_error(result.code, result.reason.clone()),
+        error: item_error(result.code, result.reason.clone(), field),
         reason: result.reason.unwrap_or_default(),
     }
 }
 
-fn completion_result(result: CompletedRun) -> pb::CompletionResult {
+fn completion_result((result, field): (CompletedRun, Option<String>)) -> pb::CompletionResult {
     let state = STATES.iter().find(|(state, _)| Some(state.as_str()) == result.state.as_deref());
     pb::CompletionResult {
         run: result.run.to_string(),
         state: state.map_or(0, |(_, message)| (*message).into()),
-        error: item_error(result.code, result.detail),
+        error: item_error(result.code, result.detail, field),
     }
 }

@@ -6,7 +6,7 @@ use campanile_proto::v1::{self as pb, workflows_server::Workflows};
 use tonic::{Request, Response};
 
 use super::call::Call;
-use super::fields::{Paging, json_text, optional, read_json, same_variant, started_run, text, timestamp};
+use super::fields::{Paging, json_text, optional, read_json, rename_field, same_variant, started_run, text, timestamp};
 use super::{Answer, Handlers};
 use crate::service::{Consistency, StepQuery};
 use crate::transport::http::runs::parse_run;
@@ -17,7 +17,8 @@ impl Workflows for Handlers {
         let (call, pb::WorkflowsStartRequest { name, payload_json, idempotency_key, .. }) = Call::of(request)?;
         let idempotency = call.idempotency(&idempotency_key, "trigger", &[&name, &payload_json])?;
         let (task, payload) = (call.task(name), read_json("payload_json", &payload_json, 1)?);
-        let started = call.api.service.start_workflow(&call.caller, task, payload, call.trace, idempotency).await?;
+        let started = call.api.service.start_workflow(&call.caller, task, payload, call.trace, idempotency).await;
+        let started = started.map_err(rename_field("payload", "payload_json"))?;
         Ok(Response::new(pb::WorkflowsStartResponse { run: Some(started_run(&started)) }))
     }
 
@@ -38,7 +39,8 @@ impl Workflows for Handlers {
     async fn signal(&self, request: Request<pb::WorkflowsSignalRequest>) -> Answer<pb::WorkflowsSignalResponse> {
         let (Call { api, caller, namespace, .. }, message) = Call::of(request)?;
         let (run, output) = (parse_run(&message.run)?, read_json("output_json", &message.output_json, 1)?);
-        let view = api.service.signal_step(&caller, &namespace, run, message.step, output).await?;
+        let view = api.service.signal_step(&caller, &namespace, run, message.step, output).await;
+        let view = view.map_err(rename_field("output", "output_json"))?;
         Ok(Response::new(pb::WorkflowsSignalResponse { step: Some(step(view)) }))
     }
 }

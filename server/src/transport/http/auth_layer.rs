@@ -226,7 +226,7 @@ impl RequestInfo {
     }
 
     /// Completes when the caller loses the permission.
-    async fn until_denied(self, api: Api, caller: Principal) {
+    pub async fn until_denied(self, api: Api, caller: Principal) {
         while self.recheck(&api, &caller).is_ok() {
             api.service.clock.sleep(RECHECK_INTERVAL).await;
         }
