@@ -195,7 +195,7 @@ pub const RESTORE: &str = "Examples:
 
 pub const PLUGIN: &str = "Examples:
   campanile plugin install word-count/plugin.yaml
-  campanile task create count --plugin word-count";
+  campanile plugin get word-count";
 
 pub const HOOK: &str = "Examples:
   campanile hook put github --type github.delivery --scheme github --secret github-hook";
