@@ -46,8 +46,10 @@ build-debug = cargo build --workspace --locked --bins --tests
 run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run,test) --workspace --locked --no-fail-fast
 
 # Release builds link RocksDB and OpenSSL statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
+# pkg-config never links a system library statically, so OpenSSL's directory is named.
+STATIC_SSL := $(dir $(firstword $(wildcard /usr/lib/$(shell uname -m)-*/libssl.a)))
 release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 \
-	$(if $(wildcard /usr/lib/*/libssl.a),OPENSSL_STATIC=1) RUSTFLAGS="$${RUSTFLAGS:-}" cargo
+	$(if $(STATIC_SSL),OPENSSL_STATIC=1 OPENSSL_LIB_DIR=$(STATIC_SSL) OPENSSL_INCLUDE_DIR=/usr/include) RUSTFLAGS="$${RUSTFLAGS:-}" cargo
 
 .PHONY: build install demo check check-sim test test-long lint unit usage brokers operations package openapi console console-test \
 	sdks grpc plugins generate compat sim sim-build sim-unit stories scenarios \
