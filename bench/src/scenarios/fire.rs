@@ -151,7 +151,9 @@ async fn read_result(leader: &Client, count: u64, took: Duration) -> Result<Fire
     );
     let lateness = metrics.histogram("campanile_commit_lateness_seconds")?;
     let at = |quantile: f64| {
-        lateness.quantile(quantile).map(|seconds| seconds * 1000.0).context("the lateness histogram is empty")
+        // The last buckets are wider than the whole measurement.
+        let seconds = lateness.quantile(quantile).context("the lateness histogram is empty")?;
+        anyhow::Ok(seconds.min(took.as_secs_f64()) * 1000.0)
     };
     Ok(FireResult { took, p50_ms: at(0.5)?, p99_ms: at(0.99)?, max_ms: at(1.0)? })
 }
