@@ -75,7 +75,7 @@ class Cluster(WorkflowCase):
     def test_counters_start_at_zero_and_count_each_failure_once(self):
         for node in self.nodes:
             wait_for("the counters", lambda node=node: samples(node, "runs_finished_total", namespace=self.namespace))
-            for metric, series in [("runs_finished", 40), ("workflow_steps", 5), ("occurrences", 5)]:
+            for metric, series in [("runs_finished", 45), ("workflow_steps", 5), ("occurrences", 5)]:
                 self.assertEqual(samples(node, f"{metric}_total", namespace=self.namespace), [0] * series, metric)
         self.fail_once("command", FALSE)
         self.fail_once("webhook", {"http": self.receiver(status=500)[0]})
