@@ -1,6 +1,6 @@
-//! Catch-up of overdue timers: those that were overdue when this node became leader, or became so later. The backlog
-//! decides them oldest first, at a bounded rate and in its own lane, so that it never delays timers that are on time
-//! (P8).
+//! Catch-up of overdue timers: those that were overdue when this node became leader, or became so in a later
+//! outage. The backlog decides them oldest first, at a bounded rate and in its own lane, so that it never delays timers
+//! that are on time (P8).
 //!
 //! It also takes decisions that were not committed in time, and leases that look expired only because the clock jumped.
 //! Timers of paused tasks go last: they fire nothing, and a hundred thousand can be due at one instant. Task expiries
@@ -13,7 +13,8 @@ use campanile_raft::Lane;
 use campanile_seam::{knob, sometimes};
 use campanile_store::{StoreError, TimerKey, View};
 
-use super::decide::{decide_leases, decide_retry, decide_task, late_after, rearm};
+use super::busy_period::late_after;
+use super::decide::{decide_leases, decide_retry, decide_task, rearm};
 use super::due_queue::Expired;
 use super::proposals::{Proposals, Redo, Subject};
 use super::window::{WheelTimer, Window, timer_of_row};

@@ -2,12 +2,12 @@
 //!
 //! A timer that is on time, or overdue by no more than its task's grace, takes the fast path: one-shot and fixed-period
 //! tasks fire without reading a row, and others need only their compiled plan. A later timer, like that of a task with
-//! calendars, is decided from the task's row, by its catch-up policy. A timer that is later still goes to the backlog,
-//! so that it never delays those that are on time (P8).
+//! calendars, is decided from the task's row, by its catch-up policy. A timer that an outage has made later still goes to
+//! the backlog, so that it never delays those that are on time (P8).
 
 use campanile_model::{
-    AttemptAction, AttemptItem, CatchUpPolicy, Decision, FireItem, Lease, LogPosition, Millis, Next, Run, RunId,
-    TaskId, TaskState, TaskStatus, Timer, Timestamp, Token, limits,
+    AttemptAction, AttemptItem, CatchUpPolicy, Decision, FireItem, Lease, LogPosition, Next, Run, RunId, TaskId,
+    TaskState, TaskStatus, Timer, Timestamp, Token, limits,
 };
 use campanile_seam::{self as seam, knob, planted};
 use campanile_store::{StoreError, TaskTimer, TimerKey, View};
@@ -15,17 +15,13 @@ use campanile_timer::following;
 use rand::Rng;
 
 use super::Context;
+use super::busy_period::late_after;
 use super::due_queue::{DueQueue, Expired};
 use super::proposals::{DecisionInfo, Proposals, Redo, Subject};
 use super::window::{WheelTimer, Window};
 use crate::definition::plan_cache::PlanError;
 use crate::policy::attempt::{after_lease, when_due};
 use crate::policy::occurrence::{Decisions, decide};
-
-/// Returns how overdue a timer may be before it goes to the backlog.
-pub(crate) fn late_after() -> Millis {
-    knob!(LateAfter, Millis::from_secs(10))
-}
 
 /// Plans loaded in one batch. Far fewer than the plan cache holds.
 const PLAN_BATCH: usize = 512;
@@ -53,7 +49,7 @@ pub(crate) fn decide_expired(
             prefetch_plans(context, &mut view, queue, now)?;
         }
         let Some((wake_at, armed)) = queue.pop() else { break };
-        if matches!(armed, WheelTimer::Task(_, timer) if now.since(timer.next.due_at) > late_after()) {
+        if matches!(armed, WheelTimer::Task(_, timer) if queue.is_for_backlog(timer.next.due_at, now)) {
             late.push((wake_at, armed));
             continue;
         }
@@ -196,7 +192,7 @@ fn prefetch_plans(
 ) -> Result<(), StoreError> {
     let missing = queue.iter().take(knob!(PlansPerBatch, PLAN_BATCH)).filter_map(|(_, armed)| match armed {
         WheelTimer::Task(task, timer) => {
-            let needs_plan = !timer.one_shot && timer.period.is_none() && now.since(timer.next.due_at) <= late_after();
+            let needs_plan = !timer.one_shot && timer.period.is_none() && !queue.is_for_backlog(timer.next.due_at, now);
             (needs_plan && context.plans.cached(*task, timer.version).is_none()).then_some(*task)
         }
         WheelTimer::Retry(..) | WheelTimer::Expire(_) | WheelTimer::Leases(_) => None,

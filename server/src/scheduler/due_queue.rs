@@ -11,8 +11,9 @@ use campanile_model::Timestamp;
 use campanile_seam::{knob, sometimes};
 
 use super::burst_throttle::BurstThrottle;
+use super::busy_period::{BusyPeriod, late_after};
 pub(crate) use super::window::Expired;
-use super::window::{STEP, WheelTimer};
+use super::window::{CAPACITY, STEP, WheelTimer};
 
 /// One timer may overtake for this many decided timers of the burst.
 const OVERTAKE_COST: u32 = 4;
@@ -30,14 +31,15 @@ pub(crate) struct DueQueue {
     credit: u32,
     /// Slows the burst while a few timers overtake it.
     pub throttle: BurstThrottle,
+    pub busy: BusyPeriod,
     /// The instant that the wheel was last advanced to.
     pub advanced_to: Timestamp,
 }
 
 impl DueQueue {
     pub fn new(now: Timestamp) -> Self {
-        let throttle = BurstThrottle::default();
-        Self { burst: VecDeque::new(), later: VecDeque::new(), credit: Self::full_credit(), throttle, advanced_to: now }
+        let (burst, later, throttle, busy) = Default::default();
+        Self { burst, later, credit: Self::full_credit(), throttle, busy, advanced_to: now }
     }
 
     fn full_credit() -> u32 {
@@ -61,6 +63,17 @@ impl DueQueue {
         } else {
             self.later.extend(due);
         }
+        // Timers that have waited this long are part of the burst, and those that are on time overtake them too.
+        while let Some(overdue) = self.later.pop_front_if(|(wake_at, _)| now.since(*wake_at) > late_after()) {
+            self.burst.push_back(overdue);
+        }
+    }
+
+    /// Returns whether an occurrence goes to the backlog: an outage has made it overdue, or an overload has and the
+    /// queue is full.
+    pub fn is_for_backlog(&self, due_at: Timestamp, now: Timestamp) -> bool {
+        let is_full = self.len() > 2 * knob!(WindowTimers, CAPACITY);
+        (if is_full { now } else { self.busy.start(now) }).since(due_at) > late_after()
     }
 
     /// Returns whether to read more of a burst from disk: less than half a page of it is left.
@@ -136,6 +149,30 @@ mod tests {
         queue.extend(expired(20_000..20_002), now);
         assert!(queue.next_overtakes());
         assert_eq!(pop_many(&mut queue, 4), [20_000, 20_001, 2, 3]);
+    }
+
+    #[test]
+    fn a_punctual_timer_overtakes_those_that_an_overload_has_made_overdue() {
+        let mut queue = DueQueue::new(Timestamp::from_millis(0));
+        for (wake_at, now) in [(0..100, 100), (100..5000, 5000), (20_000..20_001, 20_000)] {
+            queue.extend(expired(wake_at), Timestamp::from_millis(now));
+        }
+        assert_eq!(pop_many(&mut queue, 2), [20_000, 0]);
+    }
+
+    #[test]
+    fn an_overload_sends_timers_to_the_backlog_only_when_the_queue_is_full() {
+        let second = |second: i64| Timestamp::from_millis(second * 1000);
+        let (mut queue, now) = (DueQueue::new(second(100)), second(160));
+        assert!(queue.is_for_backlog(second(100), now), "nothing was committed meanwhile");
+        for at in (100..=160).map(second) {
+            queue.busy.record_commit(Duration::ZERO, at);
+            queue.busy.set_behind(true, at);
+        }
+        assert!(!queue.is_for_backlog(second(100), now));
+        assert!(queue.is_for_backlog(second(89), now), "it was overdue before the overload");
+        queue.extend(expired(0..2 * CAPACITY as u64 + 1), now);
+        assert!(queue.is_for_backlog(second(100), now));
     }
 
     #[test]

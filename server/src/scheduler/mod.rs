@@ -12,6 +12,7 @@
 mod backlog;
 mod balancer;
 mod burst_throttle;
+mod busy_period;
 mod decide;
 mod due_queue;
 mod gc;
@@ -48,7 +49,7 @@ const EFFECT_BUFFER: usize = 1024;
 #[derive(Clone)]
 pub struct SchedulerConfig {
     pub node: NodeId,
-    /// Overdue timers handled per second once a leader takes over.
+    /// Timers handled per second that an outage has left overdue.
     pub catch_up_rate: u32,
     /// Interval of the periodic work that no timer triggers: placement, backlog and garbage collection.
     pub tick: Duration,
@@ -263,6 +264,7 @@ impl LeaderTerm {
             self.due_queue.extend_burst(due);
         }
         let late = decide::decide_expired(&self.context, &mut self.due_queue, now, &mut self.proposals)?;
+        self.due_queue.busy.set_behind(!self.due_queue.is_empty() || self.window.first_due() <= now, now);
         self.backlog.add(late, now);
         self.submit()
     }
@@ -278,6 +280,9 @@ impl LeaderTerm {
         let now = clock.instant();
         if let Some(latency) = result.latency(now) {
             self.due_queue.throttle.record_latency(latency);
+            if result.is_committed() {
+                self.due_queue.busy.record_commit(latency, clock.now());
+            }
         }
         self.proposals.handle_result(result, now, clock.now(), &self.context.metrics);
         // Decide now instead of through the loop: even a zero-length sleep takes up to a millisecond.

@@ -108,6 +108,10 @@ pub(crate) struct ProposalResult {
 }
 
 impl ProposalResult {
+    pub fn is_committed(&self) -> bool {
+        self.result.is_ok()
+    }
+
     /// Returns the time since the decision, for proposals of on-time timers only.
     pub fn latency(&self, now: Instant) -> Option<Duration> {
         let decided_at = self.proposal.decided_at.filter(|_| self.source == Source::Wheel)?;

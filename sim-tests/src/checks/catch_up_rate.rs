@@ -1,5 +1,5 @@
-//! Checks that the leader decides overdue occurrences at no more than `catch_up_rate`, so that a backlog never delays
-//! punctual ones.
+//! Checks that the leader decides the occurrences that an outage has left overdue at no more than `catch_up_rate`, so
+//! that a backlog never delays punctual ones. An outage ends with a new term, or with the first entry after a gap.
 //!
 //! The checker replays the late decisions of each term through a token bucket. A task counts once per entry, however
 //! many of its occurrences the entry decides. The bucket holds two batches, because both appear at once if the first
@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Millis, Origin, Reason, TaskId, TaskStatus};
+use campanile_model::{Millis, Origin, Reason, TaskId, TaskStatus, Timestamp};
 use campanile_seam::sim::Bound;
 
 use super::index::Facts;
@@ -25,7 +25,10 @@ pub fn check(facts: &Facts) -> Finding {
     if header.source != Source::Simulated {
         return Finding::NotApplicable { needs: "nodes with a known catch-up rate" };
     }
-    let late = header.time(Bound::LateAfter, LATE_AFTER).0 + COMMIT_DELAY.0;
+    let late_after = header.time(Bound::LateAfter, LATE_AFTER).0;
+    let outage_ends = outage_ends(facts, late_after + COMMIT_DELAY.0);
+    // The first entry after an outage may take half of that time to commit.
+    let late = late_after * 3 / 2 + COMMIT_DELAY.0;
     let mut report = Report::new("catch_up_rate");
     // By log index: the tasks for which the entry decided a long-overdue occurrence.
     let mut decided: BTreeMap<u64, BTreeSet<TaskId>> = BTreeMap::new();
@@ -41,7 +44,7 @@ pub fn check(facts: &Facts) -> Finding {
             _ => continue,
         };
         // An update, a pause or a similar command decides the due occurrences in its own entry, outside the rate.
-        let is_late = facts.entry_time(index).is_some_and(|time| time.since(due_at).0 > late);
+        let is_late = outage_ends.range(..=index).next_back().is_some_and(|(_, end)| end.since(due_at).0 > late);
         if is_late && !is_changed(facts, task, index) {
             decided.entry(index).or_default().insert(task);
         }
@@ -69,6 +72,18 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("long-overdue occurrences")
 }
 
+/// Returns the index and the time of each entry that begins a term or follows a gap of more than `gap` milliseconds.
+fn outage_ends(facts: &Facts, gap: u64) -> BTreeMap<u64, Timestamp> {
+    let (mut ends, mut previous) = (BTreeMap::new(), None);
+    for entry in &facts.entries {
+        if previous.is_none_or(|(term, time)| entry.term != term || entry.time.since(time).0 > gap) {
+            ends.insert(entry.index, entry.time);
+        }
+        previous = Some((entry.term, entry.time));
+    }
+    ends
+}
+
 /// Returns whether the entry changed the task in some way other than deciding its due occurrences.
 fn is_changed(facts: &Facts, task: TaskId, index: u64) -> bool {
     let Some(task_facts) = facts.tasks.get(&task) else { return false };
@@ -85,7 +100,11 @@ mod tests {
 
     /// Fires `count` tasks that were due at second 1, starting at second 30 and `apart` milliseconds apart.
     fn late(count: u64, apart: u64) -> Script {
-        (0..count).fold(Script::new().with_bound(Bound::CatchUpRate, 10), |script, nth| {
+        late_after(Script::new(), count, apart)
+    }
+
+    fn late_after(before: Script, count: u64, apart: u64) -> Script {
+        (0..count).fold(before.with_bound(Bound::CatchUpRate, 10), |script, nth| {
             let index = 10 + nth;
             let at = 30_000 + nth * apart;
             let run = changed(&fired(index, 1), |row| {
@@ -94,6 +113,15 @@ mod tests {
             });
             script.at(at).entry(index).row(&run)
         })
+    }
+
+    #[test]
+    fn the_rate_applies_only_after_a_gap_in_the_log() {
+        let log = |seconds: &[u64]| {
+            (3..).zip(seconds).fold(Script::new(), |script, (index, second)| script.at(second * 1000).entry(index))
+        };
+        permits(NAME, late_after(log(&[1, 10, 20]), 8, 0));
+        refuses(NAME, late_after(log(&[1, 10]), 8, 0));
     }
 
     #[test]
