@@ -51,6 +51,8 @@ fn all_recorded_peer_formats_still_decode() {
         ProposeResponse::OutcomeUnknown,
         ProposeResponse::ClockSkew,
     ]));
+    fixtures.add(&AppliedRequest { index: 300 });
+    fixtures.add(&AppliedResponse);
     fixtures.add(&ReadIndexResponse::At(id));
     fixtures.add(&ReadIndexResponse::NotLeader);
     fixtures.add(&ReadIndexResponse::TimedOut);

@@ -155,6 +155,7 @@ impl Replica {
             metrics: metrics.clone(),
             stopping: stopping.clone(),
             supervisor: supervisor.clone(),
+            threads: Threads::current(),
         };
         let proposer = Proposer::start(deps, running_sender.clone())?;
         let deps = read_index::Deps {

@@ -52,7 +52,7 @@ pub enum Traffic {
     Control,
     Log,
     Snapshot,
-    /// Queries about runs. The output of a command may be large, and a query may wait for it.
+    /// Calls that may wait or be large, such as queries for the output of a command.
     Output,
 }
 

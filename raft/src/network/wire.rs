@@ -60,9 +60,12 @@ pub const RUN_QUERY: Call = call("/peer/about-run", SMALL, PROPOSAL);
 /// Older builds refuse this call too.
 pub const LOAD: Call = call("/peer/load", SMALL, PROPOSAL);
 
-pub const CALLS: [Call; 14] = [
+/// Waits briefly until the node has applied an entry. Made only from level 16.
+pub const APPLIED: Call = call("/peer/applied", SMALL, SMALL);
+
+pub const CALLS: [Call; 15] = [
     VOTE, PRE_VOTE, TRANSFER, APPEND, SNAPSHOT, PROPOSE, READ_INDEX, HEARTBEAT, MEMBERS, HELLO, BOOTSTRAP, SELF_CHECK,
-    RUN_QUERY, LOAD,
+    RUN_QUERY, LOAD, APPLIED,
 ];
 
 /// Implements `Versioned` for messages. The names key the format fixtures, and must not change.
@@ -104,7 +107,17 @@ messages! {
     RunQueryReply: "what is known of a run",
     LoadRequest: "load request",
     LoadResponse: "load response",
+    AppliedRequest: "applied request",
+    AppliedResponse: "applied response",
 }
+
+#[derive(Debug, Encode, Decode)]
+pub struct AppliedRequest {
+    pub index: u64,
+}
+
+#[derive(Debug, Encode, Decode)]
+pub struct AppliedResponse;
 
 #[derive(Debug, Encode, Decode)]
 pub struct PeerVoteRequest {

@@ -308,6 +308,11 @@ impl Server {
                 encoded(&handler(run, query).await.map_err(unavailable)?, level)
             }
             path if path == wire::LOAD.path => encoded(&wire::LoadResponse(node.load.borrow().clone()), level),
+            path if path == wire::APPLIED.path => {
+                let wire::AppliedRequest { index } = decoded(&body)?;
+                node.reads.wait_applied(index, crate::proposer::MAX_APPLY_WAIT).await;
+                encoded(&wire::AppliedResponse, level)
+            }
             // `admit` lets no other call in.
             _ => encoded(&node.bootstrap.hello(), level),
         })

@@ -21,6 +21,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 
 use super::lanes::{Job, Lane, Lanes, ProposeResponse};
+use super::write_window::{LARGE_ENTRY_WRITES, WriteWindow, applied_by_followers};
 use super::{Deps, Prepared};
 use crate::types::{Content, TypeConfig};
 
@@ -50,6 +51,8 @@ const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 struct InFlight {
     /// The lanes that its jobs came from.
     lanes: Vec<Lane>,
+    /// It holds a slot of the write window.
+    is_large: bool,
     began: Instant,
     jobs: Vec<(Job, Range<usize>)>,
     result: Option<ClientWriteResult<TypeConfig>>,
@@ -87,6 +90,9 @@ struct Batcher {
     lanes: Arc<Lanes>,
     deps: Deps,
     in_flight: FuturesUnordered<BoxFuture<'static, InFlight>>,
+    window: WriteWindow,
+    /// One future for each large entry that is committed, and that the followers are still applying.
+    applying: FuturesUnordered<BoxFuture<'static, ()>>,
     last_timestamp: Timestamp,
     entries: u64,
     /// When the last entry was started, and whether it combined several proposals.
@@ -103,6 +109,8 @@ pub async fn run(lanes: Arc<Lanes>, deps: Deps) {
     let mut batcher = Batcher {
         lanes,
         in_flight: FuturesUnordered::new(),
+        window: WriteWindow::default(),
+        applying: FuturesUnordered::new(),
         last_timestamp: Timestamp::MIN,
         entries: 0,
         began: deps.clock.instant(),
@@ -118,6 +126,7 @@ pub async fn run(lanes: Arc<Lanes>, deps: Deps) {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => break,
             Some(done) = batcher.in_flight.next() => batcher.finish(done),
+            Some(()) = batcher.applying.next() => batcher.window.release(),
             changed = leadership.changed() => if changed.is_err() { break },
             () = lanes.arrived() => {}
             () = batcher.deps.clock.sleep(pause.unwrap_or_default()), if pause.is_some() => {}
@@ -177,7 +186,10 @@ impl Batcher {
         if self.entries % LOWEST_FIRST_EVERY == LOWEST_FIRST_EVERY - 1 {
             order.reverse();
         }
-        let take_from = |lane: Lane| self.lanes.take(lane, knob!(EntryBytes, ENTRY_BYTES), lane.entry_commands());
+        let take_from = |lane: Lane| match lane {
+            Lane::Api if self.window.is_full(self.deps.clock.instant()) => Vec::new(),
+            _ => self.lanes.take(lane, knob!(EntryBytes, ENTRY_BYTES), lane.entry_commands()),
+        };
         if waiting < SMALL_QUEUE_BYTES {
             return Lane::ALL.into_iter().flat_map(take_from).collect();
         }
@@ -228,6 +240,7 @@ impl Batcher {
             return;
         }
         let lanes = draft.lanes();
+        let is_large = lanes == [Lane::Api] && draft.commands.len() >= LARGE_ENTRY_WRITES;
         let jobs = draft.jobs;
         let content = Content::new(&Entry { time, commands: draft.commands }, self.deps.levels.current());
         let (responder, result) = OneshotResponder::new_pair();
@@ -242,12 +255,23 @@ impl Batcher {
         lanes.iter().for_each(|lane| self.lanes.entry_started(*lane));
         let began = self.deps.clock.instant();
         (self.began, self.is_shared) = (began, jobs.len() > 1);
-        self.in_flight.push(Box::pin(async move { InFlight { lanes, began, jobs, result: result.await.ok() } }));
+        if is_large {
+            self.window.acquire();
+        } else if lanes.contains(&Lane::Fire) {
+            self.window.record_fire(began);
+        }
+        let finished = async move { InFlight { lanes, is_large, began, jobs, result: result.await.ok() } };
+        self.in_flight.push(Box::pin(finished));
     }
 
     fn finish(&mut self, done: InFlight) {
         done.lanes.iter().for_each(|lane| self.lanes.entry_finished(*lane));
         self.last_latency = self.deps.clock.instant().saturating_duration_since(done.began);
+        match &done.result {
+            _ if !done.is_large => {}
+            Some(Ok(response)) => self.applying.push(applied_by_followers(&self.deps, response.log_id.index)),
+            _ => self.window.release(),
+        }
         let mut replies = match done.result {
             Some(Ok(response)) => response.data.0,
             Some(Err(ClientWriteError::ForwardToLeader(_))) => {

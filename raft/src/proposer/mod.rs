@@ -15,6 +15,7 @@ mod dedup;
 mod forwarder;
 mod lanes;
 mod rejected;
+mod write_window;
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -42,6 +43,7 @@ use lanes::{Job, Lanes, ProposeResponse};
 
 pub use lanes::Lane;
 pub use rejected::RejectedItems;
+pub use write_window::MAX_APPLY_WAIT;
 
 /// Fills in what a command needs from the leader: see `campanile_model::command`.
 pub trait Prepare: Send + Sync + 'static {
@@ -125,6 +127,8 @@ pub struct Deps {
     pub metrics: Arc<Metrics>,
     pub stopping: watch::Receiver<bool>,
     pub supervisor: Supervisor,
+    /// For calls to peers, because the batcher's own thread has no sockets.
+    pub threads: seam::Threads,
 }
 
 impl Proposer {
