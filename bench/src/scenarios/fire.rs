@@ -125,26 +125,28 @@ where
     let nodes = cluster.ids().into_iter().map(client_for).collect::<Result<Vec<Client>, _>>()?;
     sleep(load.within.to_std() + start.since(clock::now()).to_std()).await;
     let deadline = Instant::now() + MAX_LATENESS;
-    while applied_everywhere(&nodes).await? < load.count {
+    let leader = client_for(leader)?;
+    while decisions(&exposition(&leader).await?)? < load.count {
         ensure!(Instant::now() < deadline, "some fires are more than {} s late", MAX_LATENESS.as_secs());
         sleep(POLL).await;
     }
+    // A linearizable read waits until its node has applied what is committed.
+    for node in &nodes {
+        while let Err(error) = node.get_namespace("default").await {
+            ensure!(Instant::now() < deadline, "a node has not applied the fires: {error}");
+        }
+    }
     let took = clock::now().since(start).to_std();
-    read_result(&client_for(leader)?, load.count, took).await
+    read_result(&leader, load.count, took).await
 }
 
-/// Returns how many fires every node has applied, from its count of live runs.
-async fn applied_everywhere(nodes: &[Client]) -> Result<u64> {
-    let mut least = u64::MAX;
-    for node in nodes {
-        least = least.min(exposition(node).await?.value("campanile_live_runs")? as u64);
-    }
-    Ok(least)
+fn decisions(metrics: &Exposition) -> Result<u64> {
+    Ok(metrics.value("campanile_decisions_total")? as u64)
 }
 
 async fn read_result(leader: &Client, count: u64, took: Duration) -> Result<FireResult> {
     let metrics = exposition(leader).await?;
-    let decisions = metrics.value("campanile_decisions_total")? as u64;
+    let decisions = decisions(&metrics)?;
     ensure!(
         decisions <= count,
         "the leader committed {decisions} decisions for {count} occurrences: an occurrence fired twice"
