@@ -40,6 +40,11 @@ impl BurstThrottle {
         self.paused_until = self.paused_until.max(Some(now + self.latency));
     }
 
+    /// Forgets earlier overtakes, so that the burst goes on without pauses.
+    pub fn switch_off(&mut self) {
+        self.overtaken_at = None;
+    }
+
     /// Records one decision of the burst.
     pub fn record_decision(&mut self, now: Instant) {
         self.batch_left -= 1;

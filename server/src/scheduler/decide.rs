@@ -54,7 +54,7 @@ pub(crate) fn decide_expired(
             continue;
         }
         if urgent {
-            queue.throttle.record_overtake(decided_at);
+            queue.record_overtake(decided_at);
         } else {
             queue.throttle.record_decision(decided_at);
         }

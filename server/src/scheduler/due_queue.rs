@@ -94,9 +94,17 @@ impl DueQueue {
     /// Returns how long the next timer must wait so that others find the log free. The burst is throttled only while
     /// few timers overtake it, or it would never finish.
     pub fn throttle_delay(&self, now: Instant) -> Duration {
-        let few_overtake = self.credit >= Self::full_credit() / 2;
-        let is_throttled = few_overtake && self.burst.len() >= MIN_THROTTLED_BURST && !self.next_overtakes();
+        let is_throttled = self.few_overtake() && self.burst.len() >= MIN_THROTTLED_BURST && !self.next_overtakes();
         if is_throttled { self.throttle.remaining_pause(now) } else { Duration::ZERO }
+    }
+
+    fn few_overtake(&self) -> bool {
+        self.credit >= Self::full_credit() / 2
+    }
+
+    /// Records that a timer overtook the burst. Many such timers are a burst themselves, and do not throttle the rest.
+    pub fn record_overtake(&mut self, now: Instant) {
+        if self.few_overtake() { self.throttle.record_overtake(now) } else { self.throttle.switch_off() }
     }
 
     /// Removes and returns the next timer to decide.
@@ -209,6 +217,25 @@ mod tests {
         pop_many(&mut queue, 1);
         queue.credit = DueQueue::full_credit();
         assert!(queue.throttle_delay(start).is_zero(), "the rest of the burst is too small to throttle");
+    }
+
+    #[test]
+    fn a_burst_is_not_throttled_for_its_own_later_part() {
+        let (now, start) = (Timestamp::from_millis(0), campanile_seam::clock::instant());
+        let mut queue = DueQueue::new(now);
+        queue.throttle.record_latency(Duration::from_millis(5));
+        queue.extend(expired(0..10_000), now);
+        queue.extend(expired(10_000..11_000), now);
+        while queue.len() > MIN_THROTTLED_BURST {
+            let overtakes = queue.next_overtakes();
+            queue.pop();
+            if overtakes {
+                queue.record_overtake(start);
+            }
+        }
+        assert!(queue.throttle_delay(start).is_zero());
+        queue.record_overtake(start);
+        assert!(!queue.throttle_delay(start).is_zero(), "a single timer throttles it");
     }
 
     #[test]
