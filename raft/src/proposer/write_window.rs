@@ -20,7 +20,7 @@ pub const LARGE_ENTRY_WRITES: usize = 128;
 /// The longest wait for a follower to apply an entry, so that a slow follower only slows large writes down.
 pub const MAX_APPLY_WAIT: Duration = Duration::from_millis(100);
 const SLOTS: usize = 4;
-/// Under threefold overload, the p99 lateness of webhooks was 67 ms with one slot, and 185 ms with two.
+/// Under threefold overload, the p99 lateness of webhooks was almost three times as high with two slots.
 const SLOTS_WHILE_FIRING: usize = 1;
 /// Tasks count as firing for this long after a fire.
 const FIRING_FOR: Duration = Duration::from_secs(1);
