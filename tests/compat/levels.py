@@ -2,6 +2,7 @@
 """Upgrades clusters whose logs have entries below feature level 15, and lets a node of the new build join them."""
 
 import argparse
+import shutil
 import sys
 import tempfile
 from functools import partial
@@ -83,7 +84,10 @@ def upgrade_and_join(old: Path, new: Path, level: int) -> None:
 
 
 def refuse_newer_level(old: Path, new: Path) -> None:
-    """Checks that the release refuses a cluster of the new level, even if no user has written to it."""
+    """Checks that the level alone stops the release.
+
+    The upgraded state has a table that the release lacks, so the state from before the upgrade is put back.
+    """
     with tempfile.TemporaryDirectory(prefix="campanile-levels-") as name:
         directory, ports, level = Path(name), free_ports(2), highest_level(new)
         arguments = [*KEY_ARGUMENTS, "--cluster", f"1={HOST}:{ports[1]}", "--node", "1", "--data", "1"]
@@ -92,16 +96,17 @@ def refuse_newer_level(old: Path, new: Path) -> None:
             node.start(old)
             node.wait_until_ready()
             node.stop()
+            shutil.copytree(directory / "1/state", directory / "old-state")
             node.start(new)
             node.wait_until_ready()
             wait_for(f"level {level}", lambda: node.get("/v1/cluster")["level"] == level)
             node.stop()
         finally:
             node.kill()
+        shutil.rmtree(directory / "1/state")
+        (directory / "old-state").rename(directory / "1/state")
         result = run(old, node.arguments, cwd=directory)
-        # Which refusal comes depends on whether the node has written a row to a new column family yet.
-        names_cause = "level" in result.stderr or "Column families not opened" in result.stderr
-        expect(result.returncode != 0 and names_cause, f"status {result.returncode}: {result.stderr}")
+        expect(result.returncode != 0 and "level" in result.stderr, f"status {result.returncode}: {result.stderr}")
 
 
 def main() -> int:
