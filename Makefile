@@ -26,7 +26,7 @@
 #   make scenarios      simulates each scenario file and checks its expectations
 #
 #   make bench          runs the benchmarks and writes target/bench/report.md and report.json; QUICK=1 for a short run
-#   make bench-full     the same with ten million tasks, a growth test and a soak test; takes over two hours
+#   make bench-full     the same with ten million tasks, a growth test and a one-hour soak test
 #   make bench-micro    criterion benchmarks of the timing wheel, the codec, apply and keys
 #   make bench-embedded embedded nodes: resource use of an idle node, and handler throughput of three nodes
 
