@@ -1,10 +1,10 @@
-"""Nodes, an HTTP client and a webhook receiver for the compatibility tests. All of it stays on loopback."""
+"""Nodes, an HTTP client and a webhook receiver for the tests. All of it stays on loopback."""
 
+import functools
 import http.client
 import json
 import os
 import random
-import shutil
 import signal
 import socket
 import subprocess
@@ -12,6 +12,7 @@ import tempfile
 import threading
 import time
 import tomllib
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -22,6 +23,8 @@ from typing import Any, TypeAlias, TypeVar
 Json: TypeAlias = Any
 T = TypeVar("T")
 
+ROOT = Path(__file__).resolve().parents[2]
+BINARY = Path(os.environ.get("CAMPANILE_BINARY") or ROOT / "target/debug/campanile").resolve()
 HOST = "127.0.0.1"
 DEFAULT = "/v1/namespaces/default"
 DEADLINE_SECONDS = 90.0
@@ -45,6 +48,7 @@ def expect(condition: object, message: str) -> None:
 def wait_for(what: str, probe: Callable[[], T | None]) -> T:
     """Polls until `probe` returns a true value. An unavailable node counts as "not yet"."""
     deadline = time.monotonic() + DEADLINE_SECONDS
+    pause = 0.01
     while True:
         detail = ""
         try:
@@ -53,19 +57,40 @@ def wait_for(what: str, probe: Callable[[], T | None]) -> T:
         except Unavailable as error:
             detail = f": {error}"
         expect(time.monotonic() < deadline, f"timed out waiting for {what}{detail}")
-        time.sleep(0.1)
+        time.sleep(pause)
+        pause = min(1.5 * pause, 0.1)
 
 
-def free_ports(count: int) -> list[int]:
-    """Ports below the ephemeral range, so that no outgoing connection takes one while its node is down."""
+_reservations: deque[socket.socket] = deque()
+MAX_RESERVATIONS = 256
+"""Far more ports than the tests of one process use at a time."""
+
+
+def reserve_port(port: int) -> bool:
+    """Reserves a free TCP port by holding the UDP port of that number, which the tests of all processes respect."""
+    reservation = socket.socket(type=socket.SOCK_DGRAM)
+    try:
+        reservation.bind((HOST, port))
+        with socket.socket() as probe:
+            probe.bind((HOST, port))
+    except OSError:
+        reservation.close()
+        return False
+    _reservations.append(reservation)
+    if len(_reservations) > MAX_RESERVATIONS:
+        _reservations.popleft().close()
+    return True
+
+
+def free_ports(count: int, offsets: Sequence[int] = (0,)) -> list[int]:
+    """Reserves ports, and those at `offsets` from each.
+
+    They are below the ephemeral range, so that no outgoing connection takes one while its node is down.
+    """
     ports: list[int] = []
     for port in random.sample(range(20000, 32000), 1000):
-        with socket.socket() as probe:
-            try:
-                probe.bind((HOST, port))
-            except OSError:
-                continue
-        ports.append(port)
+        if all(reserve_port(port + offset) for offset in offsets):
+            ports.append(port)
         if len(ports) == count:
             return ports
     raise Failure("no free ports")
@@ -98,17 +123,28 @@ def run(
 KEY_ARGUMENTS = ("--tokens", "tokens.toml", "--secret-keys", "secrets.toml")
 
 
-def create_keys(binary: Path, directory: Path) -> str:
-    """Writes the files that `KEY_ARGUMENTS` names into `directory`, and returns the admin's token."""
+@functools.cache
+def _keys(binary: Path) -> dict[str, str]:
     with tempfile.TemporaryDirectory() as scratch:
         keys = Path(scratch, "keys")
         result = run(binary, ["init", str(keys), "--cluster", f"1={HOST}:7801"])
         expect(result.returncode == 0, f"init failed: {result.stderr}")
-        for name in ("tokens.toml", "secrets.toml"):
-            shutil.copy(keys / name, directory)
-        return (keys / "admin.token").read_text().strip()
+        return {name: (keys / name).read_text() for name in ("tokens.toml", "secrets.toml", "admin.token")}
 
 
+def create_keys(binary: Path, directory: Path) -> str:
+    """Writes the files that `KEY_ARGUMENTS` names into `directory`, and returns the admin's token.
+
+    Within a process, a binary always gives the same keys.
+    """
+    keys = _keys(binary)
+    for name in ("tokens.toml", "secrets.toml"):
+        (directory / name).touch(0o600)
+        (directory / name).write_text(keys[name])
+    return keys["admin.token"].strip()
+
+
+@functools.cache
 def highest_level(binary: Path) -> int:
     """The highest feature level that a binary supports."""
     result = run(binary, ["serve", "--print-config", "--node", "1", "--data", "data", "--cluster", f"1={HOST}:7801"])

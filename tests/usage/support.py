@@ -1,6 +1,5 @@
 """A test case with real nodes, the command line and a webhook receiver, all on loopback."""
 
-import os
 import queue
 import tempfile
 import threading
@@ -8,9 +7,8 @@ import unittest
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from harness import DEFAULT, HOST, KEY_ARGUMENTS, Node, create_keys, free_ports, highest_level, run, wait_for
+from harness import BINARY, DEFAULT, HOST, KEY_ARGUMENTS, Node, create_keys, free_ports, highest_level, run, wait_for
 
-BINARY = Path(os.environ["CAMPANILE_BINARY"])
 QUEUE = {"queue": {"name": "q"}}
 
 

@@ -1,15 +1,12 @@
 """Starts real nodes on loopback. As a program, it prints a node's OpenAPI document."""
 
 import json
-import os
 import sys
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness import HOST, KEY_ARGUMENTS, Node, create_keys, free_ports, highest_level, wait_for
-
-BINARY = Path(os.environ["CAMPANILE_BINARY"])
+from harness import BINARY, HOST, KEY_ARGUMENTS, Node, create_keys, free_ports, highest_level, wait_for
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from unittest import mock
 from campanile import ApiError, AsyncClient, CampanileError, Client, OutcomeUnknownError, UnreachableError
 from harness import HOST, Node, free_ports, run, unique, wait_for
 from nodes import BINARY
-from support import DROP, GUIDE_ENDPOINT, GUIDE_EXAMPLES, SDK, Case, problem
+from sdk_support import DROP, GUIDE_ENDPOINT, GUIDE_EXAMPLES, SDK, Case, problem
 
 
 class Calls(Case):

@@ -7,7 +7,7 @@ import threading
 
 from campanile import AsyncClient, PermanentError, Release, RetryLater, Worker, trace_context
 from harness import DEADLINE_SECONDS, wait_for
-from support import GUIDE_EXAMPLES, SDK, Case, wait
+from sdk_support import GUIDE_EXAMPLES, SDK, Case, wait
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 

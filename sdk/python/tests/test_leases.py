@@ -4,7 +4,7 @@ import asyncio
 import threading
 
 from harness import wait_for
-from support import DROP, Case, problem, wait
+from sdk_support import DROP, Case, problem, wait
 
 LEASE = 3
 

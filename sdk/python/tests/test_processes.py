@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from harness import wait_for
-from support import GUIDE_ENDPOINT, GUIDE_EXAMPLES, SDK, Case
+from sdk_support import GUIDE_ENDPOINT, GUIDE_EXAMPLES, SDK, Case
 
 BLOCKING_WORKER = """
 import pathlib, sys, time, campanile

@@ -10,7 +10,7 @@ import httpx
 
 from campanile import FencingGuard, SignatureError, StaleTokenError, Webhook, verify_webhook
 from harness import DEADLINE_SECONDS, HOST, free_ports, wait_for
-from support import GUIDE_EXAMPLES, SDK, Case
+from sdk_support import GUIDE_EXAMPLES, SDK, Case
 
 KEY = bytes(range(32))
 SECRET = "whsec_" + base64.b64encode(KEY).decode()

@@ -15,6 +15,7 @@ import unittest
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from unittest import mock
 
 from campanile import Client, Worker
 from harness import DEADLINE_SECONDS, ENDED, HOST, environment, unique, wait_for
@@ -26,8 +27,6 @@ GUIDE_ENDPOINT = "http://127.0.0.1:7701"
 DROP = object()
 """A proxy's rule returns this to close the connection without a response."""
 
-for variable in [name for name in os.environ if name.startswith("CAMPANILE_")]:
-    del os.environ[variable]
 # Most tests provoke warnings.
 logging.getLogger("campanile").addHandler(logging.NullHandler())
 
@@ -49,6 +48,7 @@ def problem(status, code, retryable=True):
 
 class Case(unittest.TestCase):
     def setUp(self):
+        self.enterContext(mock.patch.dict(os.environ, environment(), clear=True))
         self.node = shared_node()
         self.endpoint = f"http://{HOST}:{self.node.port}"
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))

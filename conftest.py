@@ -1,0 +1,43 @@
+"""What all tests share: the number of workers, the order of the tests, the marker `requires` and the binary."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+import programs
+from harness import BINARY
+
+
+def pytest_configure() -> None:
+    # Fixtures stop their nodes and servers after an interrupt, but not after SIGTERM's default action.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """Tests mostly wait for nodes, so each core gets two workers. A single file needs none."""
+    if len(config.args) == 1 and Path(config.args[0].split("::")[0]).is_file():
+        return 0
+    return min(2 * len(os.sched_getaffinity(0)), 8)
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Starts the long tests first, so that the workers finish together."""
+    long = {item.parent for item in items if item.get_closest_marker("long")}
+    items.sort(key=lambda item: item.parent not in long)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if not item.get_closest_marker("lint") and not BINARY.is_file():
+        pytest.fail(f"{BINARY} is missing: run `cargo build`, or set CAMPANILE_BINARY", pytrace=False)
+    for marker in item.iter_markers("requires"):
+        for name in marker.args:
+            programs.require(name)
+
+
+@pytest.fixture(scope="session")
+def binary() -> Path:
+    """The `campanile` executable under test."""
+    return BINARY

@@ -1,0 +1,23 @@
+#!/usr/bin/env bash
+# Runs npm in a directory. First it installs the directory's packages, if its lock file has changed since the last time.
+#
+#     scripts/npm.sh console run build
+#     scripts/npm.sh console              only installs
+set -euo pipefail
+cd "${1:?usage: scripts/npm.sh DIRECTORY [npm arguments]}"
+
+is_recent='const [major, minor] = process.versions.node.split("."); process.exitCode = +(major * 100 + +minor < 2019)'
+if ! command -v npm >/dev/null || ! node -e "$is_recent"; then
+    echo "$1 needs Node.js 20.19 or later with npm" >&2
+    exit 1
+fi
+
+(
+    flock 9
+    if ! cmp -s package-lock.json node_modules/.installed; then
+        echo "installing package-lock.json in $PWD/node_modules"
+        npm ci --prefer-offline --no-audit --no-fund --loglevel=error
+        cp package-lock.json node_modules/.installed
+    fi
+) 9<. >&2
+[[ $# -eq 1 ]] || exec npm "${@:2}"

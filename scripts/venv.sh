@@ -1,0 +1,29 @@
+#!/usr/bin/env bash
+# Creates the Python environment of the tests and tools if it is missing, and prints its directory.
+#
+#     $(scripts/venv.sh)/bin/pytest
+set -euo pipefail
+
+requirements=$(dirname "${BASH_SOURCE[0]}")/../tests/requirements.txt
+if ! python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+    echo "The tests need python3 in version 3.11 or later, with the venv module (on Debian: python3-venv)." \
+        "Found: $(python3 --version 2>/dev/null || echo none)." >&2
+    exit 1
+fi
+
+# Other requirements or another interpreter get another environment, so checkouts can share the cache.
+key=$({ python3 -c 'import sys; print(sys.base_prefix, sys.version)'; cat "$requirements"; } | cksum)
+cache=$(realpath -m "${CAMPANILE_CACHE:-$HOME/.cache/campanile}")
+venv=$cache/venv-${key%% *}
+mkdir -p "$cache"
+
+exec 9>"$venv.lock"
+flock 9
+# The marker is written last: an interrupted installation starts again.
+if [[ ! -e $venv/installed ]]; then
+    echo "installing tests/requirements.txt in $venv"
+    python3 -m venv --clear "$venv"
+    "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --requirement "$requirements"
+    touch "$venv/installed"
+fi >&2
+echo "$venv"

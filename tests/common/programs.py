@@ -1,0 +1,134 @@
+"""Provides the programs that tests need: from PATH, or else installed once in the cache.
+
+Nothing here needs root, starts a service or writes outside the cache and `node_modules`.
+"""
+
+import fcntl
+import functools
+import getpass
+import os
+import shutil
+import subprocess
+import tempfile
+import warnings
+from collections.abc import Callable
+from pathlib import Path
+from typing import NoReturn
+
+import pytest
+
+from harness import ROOT
+
+CACHE = Path(os.environ.get("CAMPANILE_CACHE") or Path.home() / ".cache/campanile").resolve()
+
+
+class InstallError(Exception):
+    """A program could not be installed."""
+
+
+def missing(reason: str) -> NoReturn:
+    """Skips the test, because a developer's machine may lack a program. CI must not pass without it, and fails."""
+    __tracebackhide__ = True
+    if os.environ.get("CI") == "true":
+        pytest.fail(reason, pytrace=False)
+    pytest.skip(reason)
+
+
+def call(*command: str | Path, cwd: Path | None = None) -> str:
+    """Runs a step of an installation, and returns its output."""
+    if not shutil.which(command[0]):
+        raise InstallError(f"{command[0]} is not in PATH")
+    result = subprocess.run(command, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise InstallError(f"{command[0]} failed: {result.stderr.strip()[-1000:]}")
+    return result.stdout.strip()
+
+
+def install(name: str, fill: Callable[[Path], object]) -> Path:
+    """Returns a directory of the cache. Calls `fill` to create it, unless that has succeeded before."""
+    directory = CACHE / "programs" / name
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    with open(f"{directory}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        # The marker is written last: an interrupted installation starts again.
+        if not (directory / "installed").exists():
+            shutil.rmtree(directory, ignore_errors=True)
+            fill(directory)
+            (directory / "installed").touch()
+            # A warning is the only output of a passing test that pytest shows.
+            warnings.warn(f"installed {directory}", stacklevel=1)
+    return directory
+
+
+def conda_forge(package: str) -> Path:
+    create = ["micromamba", "create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge"]
+    return install(package.replace("=", "-"), lambda directory: call(*create, "--prefix", directory, package))
+
+
+def unpack_debian(directory: Path, *packages: str) -> None:
+    """Unpacks packages and those of their dependencies that the system lacks. It runs none of their scripts."""
+    with tempfile.TemporaryDirectory() as scratch:
+        for name in ("lists", "archives"):
+            Path(scratch, name, "partial").mkdir(parents=True)
+        settings = [f"Dir::State::Lists={scratch}/lists", f"Dir::Cache={scratch}", "Debug::NoLocking=true"]
+        settings += [f"APT::Sandbox::User={getpass.getuser()}"]
+        apt = ["apt-get", "-qq", *(f"--option={setting}" for setting in settings)]
+        call(*apt, "update")
+        call(*apt, "install", "--download-only", "--reinstall", "--no-install-recommends", *packages)
+        for archive in Path(scratch).glob("archives/*.deb"):
+            call("dpkg-deb", "--extract", archive, directory)
+
+
+def debian(package: str) -> Path:
+    return install(package, lambda directory: unpack_debian(directory, package)) / "usr"
+
+
+SOURCES: dict[str, Callable[[], Path]] = {
+    "buf": lambda: conda_forge("buf=1.66"),
+    "grpcurl": lambda: conda_forge("grpcurl=1.9"),
+    "helm": lambda: conda_forge("kubernetes-helm"),
+    "minio": lambda: conda_forge("minio-server"),
+    "mosquitto": lambda: conda_forge("mosquitto=2.0"),
+    "nats-server": lambda: debian("nats-server"),
+    "prometheus": lambda: debian("prometheus"),
+    "promtool": lambda: debian("prometheus"),
+    "rabbitmq-server": lambda: conda_forge("rabbitmq-server=4.2"),
+    "wat2wasm": lambda: debian("wabt"),
+}
+"""Installs each program, and returns the directory that has its `bin` or `sbin`."""
+
+
+@functools.cache
+def find(name: str) -> Path | InstallError:
+    """Remembers failures too, so that not every test tries again."""
+    if path := shutil.which(name):
+        return Path(path)
+    if name not in SOURCES:
+        return InstallError(f"{name} is not in PATH")
+    try:
+        prefix = SOURCES[name]()
+    except InstallError as error:
+        return InstallError(f"{name} is not in PATH, and could not be installed: {error}")
+    path = shutil.which(name, path=f"{prefix}/bin:{prefix}/sbin")
+    return Path(path) if path else InstallError(f"{name} is neither in PATH nor in {prefix}")
+
+
+def require(name: str) -> Path:
+    """Returns the path of a program, and appends its directory to PATH. Without it, the test is skipped or fails."""
+    __tracebackhide__ = True
+    found = find(name)
+    if isinstance(found, InstallError):
+        missing(str(found))
+    if not shutil.which(name):
+        os.environ["PATH"] += f"{os.pathsep}{found.parent}"
+    return found
+
+
+def npm_project(path: str) -> Path:
+    """Returns a directory of the repository, once the packages of its lock file are installed."""
+    __tracebackhide__ = True
+    try:
+        call(ROOT / "scripts/npm.sh", path, cwd=ROOT)
+    except InstallError as error:
+        missing(str(error))
+    return ROOT / path
