@@ -8,7 +8,6 @@ from datetime import UTC, datetime, timedelta
 
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, wait_for
 from support import BINARY
-
 from test_backup import BackupCase, files
 
 TASKS = f"{DEFAULT}/tasks"
@@ -147,20 +146,23 @@ class Restore(BackupCase):
 
 
 class Gap(BackupCase):
-    """Each task has five occurrences, which are all due between the backup and the restore."""
+    """Each task has five occurrences, which the backup has not decided and which are all due before the restore."""
 
     def setUp(self):
         super().setUp()
         self.start()
-        start = (datetime.now(UTC) + timedelta(seconds=2)).isoformat(timespec="milliseconds")
-        schedules = [{"repeat": f"R5/{start}/PT0.1S"}]
+        self.backup()
+        # A held cluster fires nothing, so the backup below has no decisions however long it takes.
+        self.restore(self.location, "--hold")
+        self.location = str(self.directory / "gap")
+        schedules = [{"delay": f"{n}00ms"} for n in range(1, 6)]
         self.put("left", schedules=schedules, catch_up={"grace": "1h"})
         for name in ("paused", "deleted"):
             self.put(name, schedules=[*schedules, {"every": "1d"}], catch_up={"grace": "1h"})
+        all_due = datetime.now(UTC) + timedelta(milliseconds=500)
         self.backup()
-        if self.runs("left"):
-            self.skipTest("the machine is too busy: the backup was not written before the first occurrence")
-        wait_for("the occurrences to pass", lambda: len(self.runs("left")) == 5)
+        self.assertEqual(self.decided(), {})
+        wait_for("the occurrences to pass", lambda: datetime.now(UTC) > all_due)
 
     def decided(self):
         tally = self.node.get(f"{TASKS}/left")["tally"]
