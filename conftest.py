@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,8 @@ from harness import BINARY
 def pytest_configure() -> None:
     # Fixtures stop their nodes and servers after an interrupt, but not after SIGTERM's default action.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # Commands from the guides call `python`, and other tests call the environment's tools.
+    os.environ["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:

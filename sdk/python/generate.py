@@ -11,7 +11,7 @@ from typing import Any, TypeAlias
 
 Schema: TypeAlias = dict[str, Any]
 
-NOTICE = "Generated from the OpenAPI document by `sdk/python/run generate`. Do not edit."
+NOTICE = "Generated from the OpenAPI document by `make generate`. Do not edit."
 SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
 JSON, NDJSON = "application/json", "application/x-ndjson"
 

@@ -20,12 +20,13 @@ import confluent_kafka
 import nats
 import pika
 from confluent_kafka.admin import AdminClient, NewTopic
-from harness import DEADLINE_SECONDS, HOST, environment, expect, free_ports, unique, wait_for
 from paho.mqtt import client as mqtt
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-PATH = os.pathsep.join(filter(None, [os.environ.get("CAMPANILE_TEST_SERVERS"), os.environ["PATH"]]))
+from harness import DEADLINE_SECONDS, HOST, environment, expect, free_ports, unique, wait_for
+from programs import require
+
 USER, PASSWORD = "tester", f"password-{unique()}"
 
 
@@ -70,21 +71,16 @@ class Server:
     def __exit__(self, *_):
         self.close()
 
-    def program(self, name):
-        if path := shutil.which(name, path=PATH):
-            return path
-        raise unittest.SkipTest(f"{name} is not installed")
-
     def write(self, name, *lines):
         (self.directory / name).write_text("\n".join([*lines, ""]))
         return str(self.directory / name)
 
     def spawn(self, port, name, *arguments, **variables):
         """Starts a program, and waits until it listens on `port`."""
-        log, variables = self.directory / "log", environment() | {"PATH": PATH} | variables
+        log, variables = self.directory / "log", environment() | variables
         with log.open("ab") as output:
             streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
-            process = subprocess.Popen([self.program(name), *arguments], cwd=self.directory, env=variables, **streams)
+            process = subprocess.Popen([name, *arguments], cwd=self.directory, env=variables, **streams)
         self.processes.append(process)
 
         def is_listening():
@@ -168,7 +164,6 @@ class RabbitMq(Server):
     kind, attribute_prefix = "amqp", "cloudEvents_"
 
     def start(self):
-        self.program("rabbitmq-server")
         epmd_port, distribution_port = self.other_ports
         settings = {
             "listeners.tcp.1": f"{HOST}:{self.port}",
@@ -184,6 +179,8 @@ class RabbitMq(Server):
         }
         variables = {
             "HOME": str(self.directory),
+            # The Erlang beside the server comes before any other.
+            "PATH": f"{require('rabbitmq-server').parent}{os.pathsep}{os.environ['PATH']}",
             "ERL_EPMD_ADDRESS": HOST,
             "ERL_EPMD_PORT": str(epmd_port),
             "RABBITMQ_NODENAME": "test@localhost",
@@ -235,7 +232,7 @@ class Mosquitto(Server):
 
     def start(self):
         users = self.directory / "users"
-        subprocess.run([self.program("mosquitto_passwd"), "-c", "-b", users, USER, PASSWORD], check=True)
+        subprocess.run([require("mosquitto_passwd"), "-c", "-b", users, USER, PASSWORD], check=True)
         # `user root` keeps a server that root starts from changing its user. It has no effect for other users.
         general = ["user root", f"password_file {users}", "persistence true", "max_queued_messages 0"]
         tls = [f"cafile {self.ca}", f"certfile {self.certificate}", f"keyfile {self.key}", "require_certificate true"]

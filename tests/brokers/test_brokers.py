@@ -1,28 +1,27 @@
 """Sources and the publish target, on one cluster of three nodes. Each test has its own namespace, broker and topic."""
 
-import atexit
 import json
 import os
-import signal
 import threading
 import unittest
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 import support
 from harness import DEFAULT, HOST, run, unique, wait_for
-
 from servers import PASSWORD, Kafka, KafkaMock, Message, Mosquitto, Nats, RabbitMq
 
 STRUCTURED = "application/cloudevents+json"
 WRONG_PASSWORD = f"wrong-{unique()}"
 cluster = support.Case()
+pytestmark = [pytest.mark.long, pytest.mark.requires("openssl")]
 
 
-def setUpModule():
-    # unittest runs no cleanups after an interrupt, but Python runs its exit handlers.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    atexit.register(cluster.doCleanups)
+@pytest.fixture(scope="module", autouse=True)
+def running_cluster(request):
+    request.addfinalizer(cluster.doCleanups)
     cluster.setUp()
     cluster.start(count=3)
     for name, value in [("password", PASSWORD), ("wrong", WRONG_PASSWORD)]:
@@ -251,8 +250,6 @@ class EveryBroker:
         self.publish_run("after")
 
     def test_a_wrong_password(self):
-        if not self.server.username:
-            self.skipTest("Kafka's mock has no SASL, and CAMPANILE_TEST_KAFKA takes no credentials")
         self.put_broker(password={"secret": "wrong"})
         self.put_source("failing")
         self.expect_failing("authoriz|refused|password")
@@ -264,8 +261,6 @@ class EveryBroker:
         self.expect_runs([0])
 
     def test_a_deleted_topic_that_is_created_again(self):
-        if self.server.kind == "mqtt":
-            self.skipTest("MQTT has no topics to delete")
         self.put_source()
         self.publish(range(3))
         self.expect_runs(range(3))
@@ -350,6 +345,7 @@ class StoredPosition(EveryBroker):
         self.expect_once(range(12))
 
 
+@pytest.mark.requires("nats-server")
 class NatsTest(StoredPosition, unittest.TestCase):
     new_server = Nats
 
@@ -368,14 +364,20 @@ class NatsTest(StoredPosition, unittest.TestCase):
 
 class KafkaTest(StoredPosition, unittest.TestCase):
     new_server = Kafka if os.environ.get("CAMPANILE_TEST_KAFKA") else KafkaMock
+    # The mock has no SASL, and CAMPANILE_TEST_KAFKA takes no credentials.
+    test_a_wrong_password = None
 
 
+@pytest.mark.requires("rabbitmq-server")
 class RabbitMqTest(EveryBroker, unittest.TestCase):
     new_server = RabbitMq
 
 
+@pytest.mark.requires("mosquitto")
 class MqttTest(EveryBroker, unittest.TestCase):
     new_server = Mosquitto
+    # MQTT has no topics to delete.
+    test_a_deleted_topic_that_is_created_again = None
 
     def test_retained_messages_are_ignored(self):
         self.server.publish(self.name, [plain(0)], retain=True)

@@ -7,6 +7,7 @@ import fcntl
 import functools
 import getpass
 import os
+import shlex
 import shutil
 import subprocess
 import tempfile
@@ -83,16 +84,65 @@ def debian(package: str) -> Path:
     return install(package, lambda directory: unpack_debian(directory, package)) / "usr"
 
 
+def write_launcher(path: Path, *command: str | Path) -> None:
+    """Writes a script that runs `command` with the script's arguments."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, command))} "$@"\n')
+    path.chmod(0o755)
+
+
+def unpack_alertmanager(directory: Path) -> None:
+    """Debian's build has no flag for the path of its templates, so this copy gets a relative path of equal length."""
+    unpack_debian(directory, "prometheus-alertmanager")
+    program, templates = directory / "usr/bin/prometheus-alertmanager", b"share/prometheus/alertmanager"
+    program.write_bytes(program.read_bytes().replace(b"/usr/" + templates, b".////" + templates))
+    write_launcher(directory / "bin" / program.name, "env", f"--chdir={directory}/usr", program)
+
+
+def unpack_chromium(directory: Path) -> None:
+    unpack_debian(directory, "chromium", "fonts-dejavu-core")
+    fonts = directory / "fonts.conf"
+    fonts.write_text(
+        f"<fontconfig><dir>{directory}/usr/share/fonts</dir><cachedir>{directory}/font-cache</cachedir></fontconfig>"
+    )
+    libraries = [*directory.glob("**/lib/*-linux-gnu"), *directory.glob("usr/lib/*-linux-gnu/pulseaudio")]
+    variables = [f"LD_LIBRARY_PATH={':'.join(map(str, libraries))}", f"FONTCONFIG_FILE={fonts}"]
+    write_launcher(directory / "bin/chromium", "env", *variables, directory / "usr/lib/chromium/chromium")
+
+
+def wasi_clang() -> Path:
+    """Provides `wasi-clang`: the system's clang, with the linker and the libraries for WASI."""
+    version, resources = call("clang", "-dumpversion").split(".")[0], Path(call("clang", "-print-resource-dir"))
+
+    def fill(directory: Path) -> None:
+        command: list[str | Path] = [require("clang")]
+        try:
+            call(*command, "--target=wasm32-wasi", "-o", os.devnull, ROOT / "examples/plugins/word-count/word-count.c")
+        except InstallError:
+            unpack_debian(directory, f"lld-{version}", "wasi-libc", f"libclang-rt-{version}-dev-wasm32")
+            own_resources = directory / resources.relative_to("/")
+            (own_resources / "include").symlink_to(resources / "include")
+            command += ["--sysroot", directory / "usr", "-resource-dir", own_resources, "-B", directory / "usr/bin"]
+        write_launcher(directory / "bin/wasi-clang", *command)
+
+    return install(f"wasi-clang-{version}", fill)
+
+
 SOURCES: dict[str, Callable[[], Path]] = {
     "buf": lambda: conda_forge("buf=1.66"),
+    "chromium": lambda: install("chromium", unpack_chromium),
     "grpcurl": lambda: conda_forge("grpcurl=1.9"),
     "helm": lambda: conda_forge("kubernetes-helm"),
+    "jq": lambda: conda_forge("jq"),
     "minio": lambda: conda_forge("minio-server"),
     "mosquitto": lambda: conda_forge("mosquitto=2.0"),
+    "mosquitto_passwd": lambda: conda_forge("mosquitto=2.0"),
     "nats-server": lambda: debian("nats-server"),
     "prometheus": lambda: debian("prometheus"),
+    "prometheus-alertmanager": lambda: install("prometheus-alertmanager", unpack_alertmanager),
     "promtool": lambda: debian("prometheus"),
     "rabbitmq-server": lambda: conda_forge("rabbitmq-server=4.2"),
+    "wasi-clang": wasi_clang,
     "wat2wasm": lambda: debian("wabt"),
 }
 """Installs each program, and returns the directory that has its `bin` or `sbin`."""

@@ -4,20 +4,22 @@ import functools
 import tempfile
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
+
+import pytest
 
 import support
 from harness import DEFAULT, HOST, expect, unique, wait_for
-
 from proxy import Proxy
-from worker import COMMANDS, Worker
+from worker import LANGUAGES, Worker, worker_command
 
 SHORT_LEASE = 6
 """Seconds, for tests that wait for heartbeats or for a lease's end. A worker survives a stall of half of that."""
 LONG_LEASE = 30
 
 
+@pytest.mark.long
 class ClusterCase(unittest.TestCase):
     """Its tests share a three-node cluster with authentication."""
 
@@ -37,17 +39,22 @@ class ClusterCase(unittest.TestCase):
             with Scenario(language, self.nodes) as scenario:
                 test(scenario)
 
-        with ThreadPoolExecutor(len(COMMANDS)) as threads:
+        with ThreadPoolExecutor(len(LANGUAGES)) as threads:
             results = {language: threads.submit(run, language) for language in available_languages()}
-        for language in COMMANDS:
+        for language in LANGUAGES:
             with self.subTest(language):
-                if language not in results:
-                    self.skipTest(f"the {language} worker is missing")
+                # Reports a missing worker.
+                worker_command(language)
                 results[language].result()
 
 
 def available_languages():
-    return [language for language, command in COMMANDS.items() if command]
+    available = []
+    for language in LANGUAGES:
+        with suppress(pytest.skip.Exception, pytest.fail.Exception):
+            worker_command(language)
+            available.append(language)
+    return available
 
 
 def in_every_language(test):
@@ -88,7 +95,8 @@ class Scenario(ExitStack):
     def start_worker(self, *endpoints, lease=LONG_LEASE, concurrency=1):
         """Starts a worker for the queue. By default it connects to all nodes."""
         endpoints = ",".join(endpoints or map(endpoint, self.nodes))
-        worker = Worker(self.language, [endpoints, self.queue, lease, concurrency, self.token_file], self.directory)
+        arguments = [endpoints, self.queue, lease, concurrency, self.token_file]
+        worker = Worker(worker_command(self.language), arguments, self.directory)
 
         @self.push
         def stop(_type, error, _traceback):

@@ -4,7 +4,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import DEADLINE_SECONDS, DEFAULT, wait_for
-
 from scenario import ClusterCase, available_languages, endpoint
 
 CONCURRENCY = 16

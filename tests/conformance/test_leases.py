@@ -3,7 +3,6 @@
 import time
 
 from harness import wait_for
-
 from scenario import SHORT_LEASE, ClusterCase, in_every_language, results, wait_for_heartbeats
 
 LONGER_THAN_A_LEASE = 1.25

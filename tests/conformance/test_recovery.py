@@ -3,7 +3,6 @@
 import socket
 
 from harness import HOST, wait_for
-
 from scenario import SHORT_LEASE, ClusterCase, endpoint, in_every_language, results
 
 REJECTED_TOKEN = (401, 429)

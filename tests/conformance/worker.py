@@ -1,37 +1,42 @@
 """Starts the conformance worker of each language, and reads its events."""
 
 import json
-import os
 import subprocess
-from pathlib import Path
+import sys
 
-from harness import environment, expect, unique, wait_for
+from harness import BINARY, ROOT, environment, expect, unique, wait_for
+from javascript import typescript_sdk
+from programs import missing
 
-SDK = Path(__file__).resolve().parents[2] / "sdk"
-
-
-def command(variable, *arguments):
-    program = os.environ.get(variable)
-    return [program, *arguments] if program else None
+LANGUAGES = ("rust", "python", "typescript")
 
 
-COMMANDS = {
-    "rust": command("CAMPANILE_TEST_RUST"),
-    "python": command("CAMPANILE_TEST_PYTHON", SDK / "python/tests/conformance_worker.py"),
-    "typescript": command("CAMPANILE_TEST_NODE", SDK / "typescript/test/conformance-worker.mjs"),
-}
-"""The command of each language's worker, or `None` if `run` could not provide it."""
+def worker_command(language):
+    """The command of a language's worker. Without its toolchain, the test is skipped or fails."""
+    if language == "python":
+        return [
+            "env",
+            f"PYTHONPATH={ROOT}/sdk/python/src",
+            sys.executable,
+            ROOT / "sdk/python/tests/conformance_worker.py",
+        ]
+    if language == "typescript":
+        return ["node", typescript_sdk() / "test/conformance-worker.mjs"]
+    program = BINARY.parent / "examples/conformance"
+    if not program.is_file():
+        missing(f"{program} is missing: run `cargo build --workspace --example conformance`")
+    return [program]
 
 
 class Worker:
     """A worker process. Its output goes to files, so that a full pipe never blocks it."""
 
-    def __init__(self, language, arguments, directory):
+    def __init__(self, command, arguments, directory):
         name = unique()
         self.stdout, self.stderr = directory / f"{name}.out", directory / f"{name}.err"
         with self.stdout.open("wb") as stdout, self.stderr.open("wb") as stderr:
             self.process = subprocess.Popen(
-                [*COMMANDS[language], *map(str, arguments)],
+                [*command, *map(str, arguments)],
                 env=environment(),
                 stdin=subprocess.DEVNULL,
                 stdout=stdout,

@@ -10,11 +10,13 @@ from pathlib import Path
 
 import grpc
 from campanile.v1 import progress_pb2, runs_pb2
+
 from harness import DEADLINE_SECONDS, HOST, Unavailable, free_ports, run, unique, wait_for
 from support import BINARY, QUEUE, Case
 
 ROOT = Path(__file__).resolve().parents[2]
 GUIDE = ROOT / "docs/guide/grpc.md"
+STUBS = Path(runs_pb2.__file__).parents[2]
 FILES = [
     importlib.import_module(f"campanile.v1.{path.stem}_pb2").DESCRIPTOR
     for path in sorted(ROOT.glob("proto/campanile/v1/*.proto"))

@@ -2,9 +2,8 @@
 
 import re
 
-from harness import unique, wait_for
-
 from grpc_support import GUIDE, METHODS, NO_RUN, ROOT, GrpcCase, SharedNodeCase, definition, failure, lease, summary
+from harness import unique, wait_for
 
 NAMESPACE = "/v1/namespaces/{ns}"
 

@@ -1,21 +1,16 @@
 """The commands in docs/guide/grpc.md and the example worker work as written."""
 
 import re
-import shutil
 import subprocess
 import sys
-import unittest
 
+import pytest
+
+from grpc_support import GUIDE, ROOT, STUBS, GrpcCase, TlsCase
 from harness import DEADLINE_SECONDS, HOST, environment, wait_for
-
-from grpc_support import GUIDE, ROOT, GrpcCase, TlsCase
 
 BLOCKS = re.findall(r"^```sh\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
 TLS_BLOCKS = [block for block in BLOCKS if "-cacert" in block]
-
-
-def needs(*programs):
-    return unittest.skipUnless(all(map(shutil.which, programs)), f"needs {' and '.join(programs)}")
 
 
 def run_blocks(case, blocks, **variables):
@@ -28,7 +23,7 @@ def run_blocks(case, blocks, **variables):
 
 
 class Guide(GrpcCase):
-    @needs("grpcurl", "jq")
+    @pytest.mark.requires("grpcurl", "jq")
     def test_the_commands_work_without_authentication(self):
         self.start_alone()
         (self.directory / "proto").symlink_to(ROOT / "proto")
@@ -39,7 +34,7 @@ class Guide(GrpcCase):
 
 
 class SecureGuide(TlsCase):
-    @needs("grpcurl")
+    @pytest.mark.requires("grpcurl")
     def test_the_command_with_tls_and_a_token_works(self):
         self.put()
         output = run_blocks(self, TLS_BLOCKS, CAMPANILE_CA=str(self.keys / "ca.pem"), CAMPANILE_TOKEN=self.token)
@@ -50,7 +45,7 @@ class Example(GrpcCase):
     def test_the_worker_waits_for_its_queue_renews_fails_stops_and_drains(self):
         self.start()
         command = [sys.executable, ROOT / "examples/grpc/worker.py", "q", f"{HOST}:{self.node.port}"]
-        variables = environment() | {"CAMPANILE_TOKEN": self.new_token("worker")[1]}
+        variables = environment() | {"CAMPANILE_TOKEN": self.new_token("worker")[1], "PYTHONPATH": str(STUBS)}
         worker = self.enterContext(subprocess.Popen(command, env=variables, stderr=subprocess.PIPE, text=True))
         self.addCleanup(worker.kill)
         self.assertIn("trying again", worker.stderr.readline())

@@ -4,10 +4,10 @@ import json
 
 from campanile.v1 import runs_pb2 as pb
 from campanile.v1 import workers_pb2, workflows_pb2
-from harness import wait_for
-from support import QUEUE
 
 from grpc_support import BIG_NUMBERS, NO_RUN, SharedNodeCase, json_string
+from harness import wait_for
+from support import QUEUE
 
 
 class Runs(SharedNodeCase):

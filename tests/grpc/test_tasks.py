@@ -4,10 +4,10 @@ import json
 import time
 
 from campanile.v1 import tasks_pb2 as pb
-from harness import wait_for
-from support import QUEUE
 
 from grpc_support import BIG_NUMBERS, SharedNodeCase, definition, json_string
+from harness import wait_for
+from support import QUEUE
 
 YEARLY = [{"cron": "0 0 1 1 *"}]
 

@@ -7,7 +7,6 @@ from unittest import mock
 import grpc
 from google.protobuf import descriptor_pb2, empty_pb2, unknown_fields
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from harness import DEADLINE_SECONDS, wait_for
 
 from grpc_support import (
     FILES,
@@ -20,6 +19,7 @@ from grpc_support import (
     json_string,
     summary,
 )
+from harness import DEADLINE_SECONDS, wait_for
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 TRACE_METADATA = [("traceparent", f"00-{TRACE}-00f067aa0ba902b7-01"), ("tracestate", "shop=1")]

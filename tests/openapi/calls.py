@@ -1,13 +1,12 @@
 """Uses the generated client as a user would: with its functions and models, never with handwritten requests.
 
-`check.py` imports this module after it has generated `campanile_client`. Each check has its own tasks and queue, and
-depends on no other check.
+`test_openapi.py` imports this module after it has generated `campanile_client`, and runs each `check_` function as a
+test. Each has its own tasks and queue, and depends on no other.
 """
 
 import io
 import json
 from calendar import SATURDAY
-from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import TypeVar
 
@@ -50,19 +49,12 @@ from campanile_client.api.work import (
 from campanile_client.api.workflows import list_steps, pause_run, resume_run, signal_step
 from campanile_client.types import File
 
-from check import DEADLINE_SECONDS, poll
+from harness import DEADLINE_SECONDS, wait_for
 
 T = TypeVar("T")
-Check = Callable[[Client], None]
 
 NS = "default"
 FAR_FUTURE = datetime(2099, 1, 1, tzinfo=UTC)
-CHECKS: list[Check] = []
-
-
-def check(function: Check) -> Check:
-    CHECKS.append(function)
-    return function
 
 
 def connect(url: str) -> Client:
@@ -103,8 +95,7 @@ def send_completion(client: Client, worker: str, run: m.CompleteRun) -> m.Comple
     return completed
 
 
-@check
-def each_kind_of_schedule_is_read_back(client: Client) -> None:
+def check_each_kind_of_schedule_is_read_back(client: Client) -> None:
     schedules = {
         "at": m.ScheduleAt(at=FAR_FUTURE),
         "delay": m.ScheduleDelay(delay="1h"),
@@ -120,8 +111,7 @@ def each_kind_of_schedule_is_read_back(client: Client) -> None:
     assert [item.scheduled_at for item in preview.items] == [FAR_FUTURE], preview
 
 
-@check
-def each_kind_of_target_is_read_back(client: Client) -> None:
+def check_each_kind_of_target_is_read_back(client: Client) -> None:
     # These tasks have no schedule and are never triggered, so nothing is sent or run.
     def target_of(name: str, target: object) -> object:
         return put_and_read(client, f"target-{name}", m.TaskSpecSentBack(target=target)).target
@@ -142,8 +132,7 @@ def each_kind_of_target_is_read_back(client: Client) -> None:
     assert handler.name == "resize", handler
 
 
-@check
-def nested_settings_are_read_back(client: Client) -> None:
+def check_nested_settings_are_read_back(client: Client) -> None:
     settings = {
         "retry": m.Retry(max_attempts=2, initial="2s", factor=3, max_="1m", jitter=0.5),
         "catch_up": m.CatchUp(grace="2s", window="1h", policy=m.CatchUpPolicy.SKIP),
@@ -159,16 +148,14 @@ def nested_settings_are_read_back(client: Client) -> None:
     assert {name: getattr(task, name) for name in settings} == settings, task
 
 
-@check
-def a_task_that_was_read_can_be_sent_back(client: Client) -> None:
+def check_a_task_that_was_read_can_be_sent_back(client: Client) -> None:
     task = put_and_read(client, "sent-back", queue_task("sent-back", schedules=[m.ScheduleEvery(every="1h")]))
     body = m.TaskSpecSentBack.from_dict(task.to_dict())
     written = expect(m.TaskWritten, put_task.sync(NS, task.name, client=client, body=body, if_match='"1"'))
     assert written.change == m.Change.UNCHANGED, written
 
 
-@check
-def tasks_are_listed_in_pages(client: Client) -> None:
+def check_tasks_are_listed_in_pages(client: Client) -> None:
     tasks = [put_and_read(client, f"listed-{number}", queue_task("listed")) for number in range(3)]
     first = expect(m.PageTaskView, list_tasks.sync(NS, client=client, prefix="listed-", limit=2))
     rest = list_tasks.sync(NS, client=client, prefix="listed-", limit=2, page_token=first.next_page_token)
@@ -176,16 +163,14 @@ def tasks_are_listed_in_pages(client: Client) -> None:
     assert [expect(m.TaskView, item).id for item in items] == [task.id for task in tasks], items
 
 
-@check
-def a_task_is_created_paused_and_deleted(client: Client) -> None:
+def check_a_task_is_created_paused_and_deleted(client: Client) -> None:
     answer = create_task.sync(NS, client=client, body=queue_task("unnamed"), idempotency_key="order-1")
     task = expect(m.TaskWritten, answer).id
     assert expect(m.TaskWritten, pause_task.sync(NS, task, client=client)).state == m.TaskStatus.PAUSED
     assert expect(m.TaskWritten, delete_task.sync(NS, task, client=client)).change == m.Change.DELETED
 
 
-@check
-def a_batch_is_sent_and_answered_as_ndjson(client: Client) -> None:
+def check_a_batch_is_sent_and_answered_as_ndjson(client: Client) -> None:
     line = json.dumps(queue_task("batch", name="batch").to_dict())
     answer = create_batch.sync(NS, client=client, body=File(io.BytesIO(f"{line}\n{line}\n".encode())))
     created, refused = map(json.loads, expect(File, answer).payload)
@@ -196,8 +181,7 @@ def a_batch_is_sent_and_answered_as_ndjson(client: Client) -> None:
     assert m.BatchLineTask.from_dict(planned).task.change == m.Change.UNCHANGED, planned
 
 
-@check
-def a_worker_claims_heartbeats_and_completes(client: Client) -> None:
+def check_a_worker_claims_heartbeats_and_completes(client: Client) -> None:
     run = trigger_and_claim(client, "work")
     heartbeat = m.BeatRun(run=run.run, token=run.token, progress=0.5, checkpoint={"sent": 1})
     request = m.BeatRequest(worker="work", runs=[heartbeat])
@@ -215,16 +199,14 @@ def a_worker_claims_heartbeats_and_completes(client: Client) -> None:
     assert [(attempt.token, attempt.result) for attempt in ended.attempts] == [(run.token, m.AttemptResult.SUCCEEDED)]
 
 
-@check
-def a_token_that_differs_only_above_32_bits_is_refused(client: Client) -> None:
+def check_a_token_that_differs_only_above_32_bits_is_refused(client: Client) -> None:
     run = trigger_and_claim(client, "fenced")
     success = m.CompleteRun(run=run.run, token=run.token + 2**32, result=m.WorkResult.SUCCEED)
     completed = send_completion(client, "fenced", success)
     assert (completed.status, completed.code) == (409, "lease_lost"), completed
 
 
-@check
-def a_failed_run_is_a_dead_letter(client: Client) -> None:
+def check_a_failed_run_is_a_dead_letter(client: Client) -> None:
     run = trigger_and_claim(client, "dead")
     failure = m.CompleteRun(run=run.run, token=run.token, result=m.WorkResult.FAIL, error="bounced", retry="never")
     assert send_completion(client, "dead", failure).state == "failed"
@@ -232,18 +214,18 @@ def a_failed_run_is_a_dead_letter(client: Client) -> None:
     assert (dead.id, dead.attempts[0].error) == (run.run, "bounced"), dead
 
 
-@check
-def a_scheduled_run_is_in_the_ledger_and_says_why_it_waits(client: Client) -> None:
+def check_a_scheduled_run_is_in_the_ledger_and_says_why_it_waits(client: Client) -> None:
     expect(m.QueueView, put_queue.sync(NS, "paused", client=client, body=m.QueueSettingsSentBack(paused=True)))
     put_and_read(client, "ledger", queue_task("paused", schedules=[m.ScheduleDelay(delay="100ms")]))
-    [line] = poll("the task to fire", lambda: expect(m.LedgerView, get_ledger.sync(NS, "ledger", client=client)).items)
+    [line] = wait_for(
+        "the task to fire", lambda: expect(m.LedgerView, get_ledger.sync(NS, "ledger", client=client)).items
+    )
     assert (line.kind, line.origin) == (m.Kind.FIRED, m.OriginView.SCHEDULE), line
     reason = expect(m.WhyView, why.sync(NS, line.run, client=client))
     assert (reason.state, reason.why) == (m.RunState.PENDING, m.Why.QUEUE_PAUSED), reason
 
 
-@check
-def a_workflow_is_written_signalled_and_retried(client: Client) -> None:
+def check_a_workflow_is_written_signalled_and_retried(client: Client) -> None:
     steps = m.WorkflowSteps()
     steps["approve"] = m.Step(signal=m.Signal(fail_unless="output.ok"))
     steps["each"] = m.Step(needs=["approve"], join=1, for_each=m.ForEach(items=[1, 2]), sleep="0s")
@@ -258,7 +240,7 @@ def a_workflow_is_written_signalled_and_retried(client: Client) -> None:
     assert not expect(m.RunView, resume_run.sync(NS, run, client=client)).paused
     signal = m.SignalRequest(output={"ok": True})
     assert expect(m.StepView, signal_step.sync(NS, run, "approve", client=client, body=signal)).step == "approve"
-    poll("the run to succeed", lambda: get_run.sync(NS, run, client=client).state == m.RunState.SUCCEEDED)
+    wait_for("the run to succeed", lambda: get_run.sync(NS, run, client=client).state == m.RunState.SUCCEEDED)
     listed = expect(m.PageStepView, list_steps.sync(NS, run, client=client)).items
     assert [step.state for step in listed] == [m.StepState.SUCCEEDED] * 2 + [m.StepState.SKIPPED], listed
     assert expect(m.StepCounts, listed[1].items).succeeded == 2, listed
@@ -267,8 +249,7 @@ def a_workflow_is_written_signalled_and_retried(client: Client) -> None:
     assert expect(m.Triggered, retry_run.sync(NS, run, client=client, body=retry)).kept == 2
 
 
-@check
-def versions_are_read_and_rolled_back(client: Client) -> None:
+def check_versions_are_read_and_rolled_back(client: Client) -> None:
     put_and_read(client, "history", queue_task("history", payload=1, keep_versions=5))
     expect(m.TaskWritten, put_task.sync(NS, "history", client=client, body=queue_task("history", payload=2)))
     written = rollback_task.sync(NS, "history", client=client, body=m.RollbackRequest(version=1), if_match='"2"')
@@ -282,8 +263,7 @@ def versions_are_read_and_rolled_back(client: Client) -> None:
     assert pause.paused_by == "anonymous", pause
 
 
-@check
-def a_calendar_is_written_used_and_deleted(client: Client) -> None:
+def check_a_calendar_is_written_used_and_deleted(client: Client) -> None:
     window = m.TimeWindow(from_=FAR_FUTURE, until=FAR_FUTURE + timedelta(hours=1))
     body = m.CalendarSpecSentBack(weekdays=["sat"], windows=[window])
     assert expect(m.CalendarWritten, put_calendar.sync(NS, "days", client=client, body=body)).change == m.Change.CREATED
@@ -301,22 +281,22 @@ def a_calendar_is_written_used_and_deleted(client: Client) -> None:
     assert delete_calendar.sync_detailed(NS, "days", client=client).status_code == 204
 
 
-@check
-def a_backfill_is_previewed_started_and_cancelled(client: Client) -> None:
+def check_a_backfill_is_previewed_started_and_cancelled(client: Client) -> None:
     put_and_read(client, "backfill", queue_task("backfill", schedules=[m.ScheduleCron(cron="0 0 1 1 *")]))
     years = [datetime(year, 1, 1, tzinfo=UTC) for year in (2020, 2021)]
     request = m.BackfillRequest(from_=years[0], to=years[1], rate="1/h")
     assert expect(m.BackfillPreview, preview_backfill.sync(NS, "backfill", client=client, body=request)).items == years
     started = expect(m.BackfillView, start_backfill.sync(NS, "backfill", client=client, body=request))
-    [run] = poll("the first run", lambda: expect(m.PageRunView, list_runs.sync(NS, "backfill", client=client)).items)
+    [run] = wait_for(
+        "the first run", lambda: expect(m.PageRunView, list_runs.sync(NS, "backfill", client=client)).items
+    )
     assert (run.backfill, run.scheduled_at) == (True, years[0]), run
     expect(m.BackfillView, cancel_backfill.sync(NS, "backfill", started.id, client=client))
     [listed] = expect(m.PageBackfillView, list_backfills.sync(NS, "backfill", client=client)).items
     assert (listed.state, listed.started, listed.total) == (m.BackfillState.CANCELLED, 1, 2), listed
 
 
-@check
-def a_failure_shows_in_lists_counts_and_the_status(client: Client) -> None:
+def check_a_failure_shows_in_lists_counts_and_the_status(client: Client) -> None:
     run = trigger_and_claim(client, "failing")
     failure = m.CompleteRun(run=run.run, token=run.token, result=m.WorkResult.FAIL, retry="never")
     assert send_completion(client, "failing", failure).state == "failed"
@@ -329,8 +309,7 @@ def a_failure_shows_in_lists_counts_and_the_status(client: Client) -> None:
     assert (status.last_result, status.consecutive_failures) == (m.RunState.FAILED, 1), status
 
 
-@check
-def the_forecast_and_outages_are_read(client: Client) -> None:
+def check_the_forecast_and_outages_are_read(client: Client) -> None:
     labels = m.TaskSpecSentBackLabels.from_dict({"check": "forecast"})
     put_and_read(client, "forecast", queue_task("forecast", schedules=[m.ScheduleEvery(every="2h")], labels=labels))
     due = expect(m.Forecast, forecast.sync(NS, client=client, within="5h", label="check=forecast", limit=1))
@@ -338,8 +317,7 @@ def the_forecast_and_outages_are_read(client: Client) -> None:
     expect(m.PageOutage, list_outages.sync(NS, client=client))
 
 
-@check
-def a_run_is_released_with_a_delay(client: Client) -> None:
+def check_a_run_is_released_with_a_delay(client: Client) -> None:
     run = trigger_and_claim(client, "later")
     release = m.CompleteRun(run=run.run, token=run.token, result=m.WorkResult.RELEASE, delay="1h")
     assert send_completion(client, "later", release).state == "pending"
@@ -347,8 +325,7 @@ def a_run_is_released_with_a_delay(client: Client) -> None:
     assert expect(m.Claimed, claim.sync(NS, client=client, body=request)).runs == []
 
 
-@check
-def queues_are_read_and_listed(client: Client) -> None:
+def check_queues_are_read_and_listed(client: Client) -> None:
     settings = m.QueueSettingsSentBack(rate="1000/s", concurrency=2**32 - 1)
     written = expect(m.QueueView, put_queue.sync(NS, "limited", client=client, body=settings))
     assert (written.rate, written.concurrency) == ("1000/s", 2**32 - 1), written
@@ -356,31 +333,27 @@ def queues_are_read_and_listed(client: Client) -> None:
     assert written in expect(m.PageQueueView, list_queues.sync(NS, client=client)).items
 
 
-@check
-def workers_are_listed(client: Client) -> None:
+def check_workers_are_listed(client: Client) -> None:
     trigger_and_claim(client, "seen")
     workers = expect(m.PageWorkerView, list_workers.sync(NS, client=client)).items
     [worker] = [expect(m.WorkerView, worker) for worker in workers if worker.name == "seen"]
     assert (worker.state, worker.queues) == (m.WorkerLife.ALIVE, ["seen"]), worker
 
 
-@check
-def a_quota_keeps_all_64_bits(client: Client) -> None:
+def check_a_quota_keeps_all_64_bits(client: Client) -> None:
     body = m.PutNamespaceSentBack(quota=m.Quota(tasks=2**63 - 1))
     expect(m.NamespaceView, create_namespace.sync("billing", client=client, body=body))
     namespace = expect(m.NamespaceView, get_namespace.sync("billing", client=client))
     assert expect(m.Quota, namespace.quota).tasks == 2**63 - 1, namespace
 
 
-@check
-def the_cluster_status_is_read(client: Client) -> None:
+def check_the_cluster_status_is_read(client: Client) -> None:
     cluster = expect(m.ClusterView, get_cluster.sync(client=client))
     assert cluster.leader == 1, cluster
     assert [(node.id, node.role) for node in cluster.nodes] == [(1, m.Role.LEADER)], cluster
 
 
-@check
-def errors_are_problems(client: Client) -> None:
+def check_errors_are_problems(client: Client) -> None:
     missing = expect(m.Problem, get_task.sync(NS, "missing", client=client))
     assert (missing.status, missing.code, missing.retryable) == (404, "task_not_found", False), missing
     # The operation does not list this status, so the client reads it as the default response.

@@ -2,12 +2,12 @@
 
 import json
 import re
-import shutil
 import subprocess
 import threading
-import unittest
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
 
 from event_support import EventCase, on
 from harness import HOST, Node, free_ports, wait_for
@@ -170,8 +170,7 @@ class Conditions(AlertCase):
 
     def test_lateness_after_an_outage(self):
         self.rule({"lateness": "1s"})
-        due = datetime.now(UTC) + timedelta(seconds=3)
-        self.put("t", schedules=[{"at": due.isoformat(timespec="milliseconds")}])
+        due = datetime.fromisoformat(self.put("t", schedules=[{"delay": "3s"}])["next"]["due_at"])
         self.node.kill()
         wait_for("the occurrence to be overdue", lambda: datetime.now(UTC) > due + timedelta(seconds=1))
         self.node.start(BINARY)
@@ -261,7 +260,7 @@ class Notifications(AlertCase):
         self.assertEqual(resolved, firing | {"endsAt": resolved["endsAt"]})
         self.assertLess(resolved["endsAt"], firing["endsAt"])
 
-    @unittest.skipUnless(shutil.which("prometheus-alertmanager"), "prometheus-alertmanager is not in PATH")
+    @pytest.mark.requires("prometheus-alertmanager")
     def test_alertmanager_lists_the_alert_while_it_fires(self):
         config, [port] = self.directory / "alertmanager.yml", free_ports(1)
         config.write_text("route: {receiver: none}\nreceivers: [{name: none}]\n")
@@ -272,8 +271,7 @@ class Notifications(AlertCase):
         alertmanager = Node(self.directory, [], [port, 0], "", config)
         wait_for("Alertmanager", lambda: process.poll() is not None or alertmanager.send("GET", "/-/ready")[0] == 200)
         if process.poll() is not None:
-            self.assertIn("default.tmpl: no such file", process.stderr.read())
-            self.skipTest("Debian's Alertmanager finds its templates only if its package is installed")
+            self.fail(f"Alertmanager has exited:\n{process.stderr.read()}")
         self.rule(notify={"url": f"http://{HOST}:{port}", "format": "alertmanager"}, labels={"on-call": "db"})
         self.execute(FAIL)
         [alert] = wait_for("the alert", lambda: alertmanager.get("/api/v2/alerts"))

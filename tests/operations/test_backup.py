@@ -3,7 +3,6 @@
 import json
 import os
 import resource
-import shutil
 import signal
 import subprocess
 import threading
@@ -14,6 +13,7 @@ from pathlib import Path
 from unittest import mock
 
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, environment, free_ports, unique, wait_for
+from programs import require
 from support import BINARY, QUEUE, Case
 
 BUCKET = "s3://backups/prod"
@@ -45,8 +45,7 @@ class BackupCase(Case):
 
     def use_minio(self):
         """Starts MinIO, and makes its bucket `self.location`."""
-        if not shutil.which("minio"):
-            self.skipTest("minio is not in PATH")
+        require("minio")
         (self.directory / "minio/backups").mkdir(parents=True)
         variables = environment() | {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "HOME": str(self.directory)}
         variables |= {"MINIO_ROOT_USER": "tester", "MINIO_ROOT_PASSWORD": os.environ["AWS_SECRET_ACCESS_KEY"]}

@@ -2,14 +2,15 @@
 
 import json
 import re
-import shutil
 import subprocess
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import urlencode
 
+import pytest
 import yaml
+
 from event_support import STRUCTURED, event
 from harness import HOST, Node, free_ports, unique, wait_for
 from workflow_support import FAIL, WorkflowCase, failing, step
@@ -29,10 +30,6 @@ NEEDS_MORE_SETUP = {
 """Metrics without samples in a cluster that has no TLS, issuers or sources. Only the guide vouches for their names."""
 
 
-def needs(program):
-    return unittest.skipUnless(shutil.which(program), f"{program} is not installed")
-
-
 def promtool(*arguments, stdin=""):
     result = subprocess.run(["promtool", *arguments], input=stdin, capture_output=True, text=True, check=False)
     return result.returncode, (result.stdout + result.stderr).strip()
@@ -46,7 +43,7 @@ def samples(node, metric, **labels):
 
 
 class Rules(unittest.TestCase):
-    @needs("promtool")
+    @pytest.mark.requires("promtool")
     def test_the_rules_are_valid_and_pass_their_tests(self):
         for arguments in [("check", "rules", RULES), ("test", "rules", RULES.with_name("rules_test.yml"))]:
             status, output = promtool(*arguments)
@@ -141,7 +138,7 @@ class Cluster(WorkflowCase):
         self.assertEqual({name: line.get(name) for name in expected}, expected)
         self.assertIn("3", line["error"])
 
-    @needs("promtool")
+    @pytest.mark.requires("promtool")
     def test_promtool_accepts_the_metrics_of_leader_and_followers(self):
         self.fail_once("a", FALSE)
         self.expect_count(1, "runs_finished_total")
@@ -172,7 +169,7 @@ class Cluster(WorkflowCase):
         wait_for("Prometheus", lambda: server.send("GET", "/-/ready")[0] == 200)
         return server
 
-    @needs("prometheus")
+    @pytest.mark.requires("prometheus")
     def test_prometheus_evaluates_the_rules_and_the_dashboard(self):
         def query(expression):
             variables = {"$job": "campanile", "$namespace": ".+", "$__rate_interval": "1m", "$__range": "1h"}

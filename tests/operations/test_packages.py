@@ -11,21 +11,17 @@ import ssl
 import subprocess
 import tempfile
 import tomllib
-import unittest
 from pathlib import Path
 from unittest import mock
 
+import pytest
 import yaml
+
 from harness import DEADLINE_SECONDS, HOST, Node, Unavailable, environment, free_ports, run, wait_for
 from support import BINARY, Case
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 CHART = REPOSITORY / "deploy/helm/campanile"
-
-
-def needs(*programs):
-    missing = [program for program in programs if not shutil.which(program)]
-    return unittest.skipIf(missing, f"not installed: {', '.join(missing)}")
 
 
 def output(*command, **variables):
@@ -35,7 +31,7 @@ def output(*command, **variables):
     return result.stdout
 
 
-@needs("strip")
+@pytest.mark.requires("strip")
 class Packages(Case):
     @classmethod
     def setUpClass(cls):
@@ -49,7 +45,7 @@ class Packages(Case):
         self.check_files(root, "/usr/local")
         self.check_node(root / "bin/campanile", root / "etc/campanile/campanile.toml")
 
-    @needs("dpkg-deb", "dpkg-shlibdeps")
+    @pytest.mark.requires("dpkg-deb", "dpkg-shlibdeps")
     def test_deb(self):
         (deb,) = self.packages.glob("*.deb")
         root = self.directory / "root"
@@ -59,7 +55,7 @@ class Packages(Case):
         self.check_files(root / "usr", "/usr")
         self.check_node(root / "usr/bin/campanile", root / "etc/campanile/campanile.toml")
 
-    @needs("systemd-analyze")
+    @pytest.mark.requires("systemd-analyze")
     def test_systemd_accepts_the_unit(self):
         unit = self.directory / "campanile.service"
         text = (REPOSITORY / "deploy/systemd" / unit.name).read_text()
@@ -164,7 +160,7 @@ class Compose(Containers):
         self.check("--insecure")
 
 
-@needs("helm")
+@pytest.mark.requires("helm")
 class Helm(Containers):
     HOSTS = tuple(f"jobs-{n}.jobs.ops.svc.cluster.local" for n in range(3))
 
@@ -192,7 +188,6 @@ class Helm(Containers):
             for n in range(spec["replicas"])
         ]
 
-    @needs("kubernetes-validate")
     def test_manifests_are_valid(self):
         extras = {"storage": {"className": "ssd"}, "envFrom": [{"secretRef": {"name": "aws"}}]}
         for values in ({"insecure": True}, {"keysSecret": "keys", **extras}):

@@ -7,8 +7,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 from unittest import mock
 
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, Failure, unique, wait_for
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+
+from harness import DEADLINE_SECONDS, DEFAULT, HOST, Failure, unique, wait_for
 from support import QUEUE, Case
 from workflow_support import fence, step, workflow
 

@@ -1,10 +1,11 @@
 """A test case that builds plug-ins from WebAssembly text, and installs them with the command line."""
 
 import json
-import shutil
 import subprocess
 import tempfile
 from pathlib import Path
+
+import pytest
 
 from harness import DEADLINE_SECONDS
 from workflow_support import WorkflowCase
@@ -56,13 +57,9 @@ def plugin(name, **fields):
     return {"plugin": {"name": name, **fields}}
 
 
+@pytest.mark.requires("wat2wasm")
 class PluginCase(WorkflowCase):
     """The tests of a class share nodes, and each test has a namespace."""
-
-    def setUp(self):
-        if not shutil.which("wat2wasm"):
-            self.skipTest("wat2wasm is not in PATH")
-        super().setUp()
 
     def command(self, *arguments, status=0):
         return self.cli("--namespace", self.namespace, *arguments, status=status)

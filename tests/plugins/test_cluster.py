@@ -1,8 +1,7 @@
 """Every node of a cluster calls the current version, also after it was down."""
 
-from support import BINARY
-
 from plugin_support import SLEEP, PluginCase, module, plugin
+from support import BINARY
 
 
 class Cluster(PluginCase):

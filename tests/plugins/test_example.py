@@ -5,10 +5,10 @@ import re
 import shutil
 import subprocess
 import tempfile
-import unittest
 from pathlib import Path
 
 from harness import DEADLINE_SECONDS, HOST, environment, wait_for
+from programs import require
 from support import BINARY
 from workflow_support import WorkflowCase
 
@@ -21,13 +21,13 @@ def blocks(language):
     return re.findall(rf"^```{language}\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
 
 
-@unittest.skipUnless(os.environ.get("CAMPANILE_TEST_WASI"), "clang cannot build for WASI")
 class Example(WorkflowCase):
     def setUp(self):
         super().setUp()
         self.checkout = Path(tempfile.mkdtemp(dir=self.directory))
         shutil.copytree(ROOT / EXAMPLE, self.checkout / EXAMPLE, ignore=shutil.ignore_patterns("*.wasm"))
         (self.checkout / "campanile").symlink_to(BINARY)
+        (self.checkout / "clang").symlink_to(require("wasi-clang"))
         self.shell(blocks("sh")[0])
 
     def shell(self, script):

@@ -4,7 +4,6 @@ import re
 from pathlib import Path
 
 from harness import wait_for
-
 from plugin_support import LOOP, ONCE, PRINT, SLEEP, PluginCase, assemble, module, plugin, wasi
 
 BAD_DESCRIPTOR = 8

@@ -3,9 +3,8 @@
 from pathlib import Path
 
 from harness import HOST, run, unique, wait_for
-from support import BINARY, warnings
-
 from plugin_support import ONCE, PluginCase, module, plugin
+from support import BINARY, warnings
 
 
 class Versions(PluginCase):

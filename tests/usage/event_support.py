@@ -4,7 +4,6 @@ import http.client
 import json
 
 from harness import DEADLINE_SECONDS, HOST, unique, wait_for
-
 from support import QUEUE
 from workflow_support import WorkflowCase
 

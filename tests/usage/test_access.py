@@ -5,8 +5,9 @@ import json
 import shutil
 import subprocess
 
-from harness import DEFAULT, HOST
+import pytest
 
+from harness import DEFAULT, HOST
 from support import QUEUE, Case
 
 
@@ -137,6 +138,7 @@ def base64url(data):
     return base64.urlsafe_b64encode(data).decode()
 
 
+@pytest.mark.requires("openssl")
 class Issuers(Case):
     def openssl(self, arguments):
         return subprocess.run(
@@ -156,7 +158,8 @@ class Issuers(Case):
         (self.directory / "keys.json").write_text(json.dumps({"keys": [key, key]}))
         (self.directory / "issuers.toml").write_text(
             "[corp]\nissuer = 'i'\nkeys = 'keys.json'\naudience = 'app'\naudience_claim = 'client_id'\n"
-            "groups = 'https://corp.example/groups'\nrequire.repository = 'corp/*'\ngrants.ops = [{ role = 'viewer' }]\n"
+            "groups = 'https://corp.example/groups'\n"
+            "require.repository = 'corp/*'\ngrants.ops = [{ role = 'viewer' }]\n"
         )
         self.start("--issuers", "issuers.toml")
         claims = {"client_id": "app", "repository": "corp/app", "https://corp.example/groups": ["ops"]}

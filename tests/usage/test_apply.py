@@ -6,7 +6,6 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from harness import DEFAULT, HOST, free_ports, run, wait_for
-
 from support import BINARY, QUEUE, Case
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -4,7 +4,6 @@ import shutil
 import subprocess
 
 from harness import DEFAULT, HOST, environment, wait_for
-
 from support import BINARY
 from test_apply import FilesCase, calendar, task
 

@@ -3,7 +3,6 @@
 import json
 
 from harness import wait_for
-
 from support import BINARY
 from workflow_support import WorkflowCase, step, workflow
 

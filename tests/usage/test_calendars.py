@@ -4,7 +4,6 @@ import json
 from datetime import UTC, datetime, timedelta
 
 from harness import DEFAULT, run, wait_for
-
 from support import BINARY, Case
 
 

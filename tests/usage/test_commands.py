@@ -4,7 +4,6 @@ import os
 import unittest
 
 from harness import DEFAULT, wait_for
-
 from support import Case
 
 

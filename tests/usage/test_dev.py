@@ -7,14 +7,13 @@ import unittest
 from pathlib import Path
 
 from harness import DEADLINE_SECONDS, environment, free_ports
-
 from support import BINARY
 
 
 class Dev(unittest.TestCase):
     def check_stop(self, stop):
         temporary = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        command = [BINARY, "dev", "--nodes", "1", "--base-port", str(free_ports(1)[0])]
+        command = [BINARY, "dev", "--nodes", "1", "--base-port", str(free_ports(1, offsets=(0, 100))[0])]
         variables = {**environment(), "TMPDIR": str(temporary)}
         dev = self.enterContext(subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, text=True))
         self.addCleanup(dev.kill)

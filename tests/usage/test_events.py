@@ -8,9 +8,8 @@ import json
 import subprocess
 import time
 
-from harness import DEADLINE_SECONDS, HOST, environment, wait_for
-
 from event_support import BATCH, STRUCTURED, EventCase, event, on
+from harness import DEADLINE_SECONDS, HOST, environment, wait_for
 from support import BINARY
 
 BINARY_MODE = {"ce-specversion": "1.0", "ce-type": "order", "ce-source": "/shop"}
@@ -147,7 +146,10 @@ class CommandLine(EventCase):
             f"{{kind: broker, name: {self.namespace}, url: 'nats://{HOST}:1', namespaces: [{self.namespace}]}}",
             f"{{kind: source, name: s, broker: {self.namespace}, topic: orders, paused: true}}",
             "{kind: hook, name: h, type: order, secret: key}",
-            f"{{name: a, triggers: [event: {{type: order}}], target: {{publish: {{broker: {self.namespace}, topic: t}}}}}}",
+            (
+                f"{{name: a, triggers: [event: {{type: order}}], "
+                f"target: {{publish: {{broker: {self.namespace}, topic: t}}}}}}"
+            ),
         ]
         files = "\n---\n".join(documents)
         self.cli("apply", "-f", "-", "--set", "s", stdin=files)

@@ -7,7 +7,6 @@ import subprocess
 from datetime import UTC, datetime, timedelta
 
 from harness import DEADLINE_SECONDS, DEFAULT, HOST, environment, run, wait_for
-
 from support import BINARY, Case
 
 ONCE = {"max_attempts": 1}

@@ -4,7 +4,6 @@ import json
 import socket
 
 from harness import DEFAULT, HOST, free_ports, highest_level, wait_for
-
 from support import BINARY, QUEUE, Case
 
 TASK = f"{DEFAULT}/tasks/a"

@@ -3,7 +3,6 @@
 import json
 
 from harness import DEFAULT, run
-
 from support import BINARY, Case
 
 CRONTAB = """\

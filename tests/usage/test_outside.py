@@ -9,8 +9,9 @@ import subprocess
 import time
 import urllib.request
 
-from harness import DEFAULT, HOST, environment, free_ports, run, wait_for
+import pytest
 
+from harness import DEFAULT, HOST, environment, free_ports, run, wait_for
 from support import BINARY, QUEUE, Case, warnings
 
 TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
@@ -82,6 +83,7 @@ class Http(Case):
         self.assertEqual(warnings(self.put("c", schedules=[{**cron, "time_zone": "UTC"}])), ["zone_overridden"])
 
 
+@pytest.mark.requires("openssl")
 class Files(Case):
     def test_an_unusable_proxy_stops_the_start(self):
         for proxy in (f"https://user:hush@{HOST}:1", f"socks5://{HOST}:1", "http://a b"):

@@ -5,7 +5,6 @@ import shlex
 from pathlib import Path
 
 from harness import HOST
-
 from support import Case
 
 README = Path(__file__).resolve().parents[2] / "README.md"

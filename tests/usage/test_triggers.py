@@ -3,9 +3,8 @@
 import json
 from datetime import datetime, timedelta
 
-from harness import wait_for
-
 from event_support import EventCase, event, on
+from harness import wait_for
 from support import QUEUE
 from workflow_support import FAIL, step, workflow
 

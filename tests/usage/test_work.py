@@ -3,7 +3,6 @@
 from datetime import UTC, datetime, timedelta
 
 from harness import DEFAULT, HOST, free_ports, run, wait_for
-
 from support import BINARY, Case, warnings
 
 

@@ -1,7 +1,6 @@
 """Signals, pause, cancel, timeouts, undo, and retrying a workflow run from steps."""
 
 from harness import unique, wait_for
-
 from support import QUEUE
 from workflow_support import FAIL, SIGNAL, WorkflowCase, diamond, echo, failing, fence, step, succeed, workflow
 

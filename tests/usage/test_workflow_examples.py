@@ -7,7 +7,6 @@ import sys
 from pathlib import Path
 
 from harness import DEFAULT, HOST, environment
-
 from workflow_support import WorkflowCase
 
 ROOT = Path(__file__).resolve().parents[2]

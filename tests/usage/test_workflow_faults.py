@@ -3,7 +3,6 @@
 from collections import defaultdict
 
 from harness import wait_for
-
 from support import BINARY, QUEUE
 from workflow_support import SIGNAL, WorkflowCase, diamond, echo, failing, label, step, workflow
 

@@ -1,7 +1,6 @@
 """Steps start in the order of their graph: joins, conditions, items, limits and child workflows."""
 
 from harness import wait_for
-
 from support import QUEUE, warnings
 from workflow_support import FAIL, SIGNAL, WorkflowCase, diamond, echo, failing, label, step, succeed, workflow
 

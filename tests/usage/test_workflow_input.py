@@ -1,7 +1,6 @@
 """Bad workflows and bad requests get a clear error, and change nothing."""
 
 from harness import wait_for
-
 from support import QUEUE
 from workflow_support import SIGNAL, WorkflowCase, diamond, fence, step, succeed, workflow
 

@@ -4,7 +4,6 @@ import json
 import re
 
 from harness import HOST, wait_for
-
 from support import QUEUE
 from workflow_support import FAIL, WorkflowCase, echo, label, step, succeed, workflow
 

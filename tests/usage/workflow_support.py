@@ -4,7 +4,6 @@ import time
 from urllib.parse import quote
 
 from harness import DEADLINE_SECONDS, ENDED, unique, wait_for
-
 from support import QUEUE, Case
 
 FAIL = {"result": "fail", "error": "boom", "retry": "never"}

@@ -1,6 +1,7 @@
 // A cluster of real nodes on loopback, with authentication on.
 import { spawn, type ChildProcess } from 'node:child_process';
 import { createHash, randomBytes, randomInt } from 'node:crypto';
+import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { mkdtempSync, openSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
@@ -19,18 +20,26 @@ export const ENVIRONMENT = Object.fromEntries(
   Object.entries(process.env).filter(([name]) => !name.startsWith('CAMPANILE_')),
 );
 
-function isFree(port: number): Promise<boolean> {
-  return new Promise((resolve) => {
-    const server = createServer().once('error', () => resolve(false));
-    server.listen(port, '127.0.0.1', () => server.close(() => resolve(true)));
-  });
+/** Reserves a free TCP port by holding the UDP port of that number, which the tests of all processes respect. */
+async function reserve(port: number): Promise<boolean> {
+  const reservation = createSocket('udp4').unref();
+  try {
+    await once(reservation.bind(port, '127.0.0.1'), 'listening');
+    const probe = createServer().listen(port, '127.0.0.1');
+    await once(probe, 'listening');
+    await once(probe.close(), 'close');
+    return true;
+  } catch {
+    reservation.close();
+    return false;
+  }
 }
 
 /** Returns a base for the ports of `campanile dev`. It is below the ephemeral range, so a stopped node keeps its ports. */
 export async function freeBasePort(): Promise<number> {
   for (;;) {
     const base = randomInt(20_000, 31_000);
-    if ((await Promise.all([0, 1, 2, 100, 101, 102].map((offset) => isFree(base + offset)))).every(Boolean))
+    if ((await Promise.all([0, 1, 2, 100, 101, 102].map((offset) => reserve(base + offset)))).every(Boolean))
       return base;
   }
 }

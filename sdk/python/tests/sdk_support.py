@@ -84,7 +84,7 @@ class Case(unittest.TestCase):
         """Starts Python in the test's directory, with the variables that lead a client to the test's namespace."""
         variables = {
             **environment(),
-            "PYTHONPATH": "",
+            "PYTHONPATH": str(SDK / "src") if python == sys.executable else "",
             "CAMPANILE_ENDPOINT": self.endpoint,
             "CAMPANILE_NAMESPACE": self.options["namespace"],
             "CAMPANILE_TOKEN": self.node.token,

@@ -21,7 +21,7 @@ class Calls(Case):
         subprocess.run([sys.executable, SDK / "generate.py", self.directory], input=document, text=True, check=True)
         for name in ("types.py", "_operations.py"):
             is_current = (self.directory / name).read_text() == (SDK / "src/campanile" / name).read_text()
-            self.assertTrue(is_current, f"{name} is out of date: run `sdk/python/run generate BINARY`")
+            self.assertTrue(is_current, f"{name} is out of date: run `make generate`")
 
     def test_the_guides_example(self):
         printed = self.output(self.spawn("-c", GUIDE_EXAMPLES[2].replace(GUIDE_ENDPOINT, self.endpoint)))

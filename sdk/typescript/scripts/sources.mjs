@@ -3,7 +3,7 @@ import { fileURLToPath } from 'node:url';
 
 import { format, resolveConfig } from 'prettier';
 
-const HEADER = '// Generated from the OpenAPI document by `sdk/typescript/run generate`. Do not edit.\n';
+const HEADER = '// Generated from the OpenAPI document by `make generate`. Do not edit.\n';
 const JSON_TYPE = 'application/json';
 const NDJSON_TYPE = 'application/x-ndjson';
 /** The type of a line of each NDJSON request, which the document does not give. */

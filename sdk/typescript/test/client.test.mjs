@@ -17,7 +17,7 @@ const loseResponse = async (_, forward) => void (await forward());
 
 test('the generated sources match the OpenAPI document', async () => {
   for (const [file, text] of await generateSources(node.endpoint)) {
-    assert.ok(readFileSync(file, 'utf8') === text, `${file} is out of date: run sdk/typescript/run generate BINARY`);
+    assert.ok(readFileSync(file, 'utf8') === text, `${file} is out of date: run make generate`);
   }
 });
 

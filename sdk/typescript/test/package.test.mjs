@@ -27,7 +27,7 @@ const run = async (program, ...args) => (await promisify(execFile)(program, args
 
 mkdirSync(project);
 writeFileSync(join(project, 'package.json'), '{"type": "module"}');
-const tarball = (await run(join(SDK, 'run'), 'package', '.')).trim();
+const tarball = (await run(join(SDK, 'scripts/package.sh'), '.')).trim();
 await run('npm', 'install', '--offline', '--no-audit', '--no-fund', `./${tarball}`);
 const installed = readdirSync(join(project, 'node_modules')).filter((name) => !name.startsWith('.'));
 for (const name of ['express', '@types'])

@@ -1,6 +1,6 @@
 """A call for each operation of the API.
 
-Generated from the OpenAPI document by `sdk/python/run generate`. Do not edit.
+Generated from the OpenAPI document by `make generate`. Do not edit.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The API's requests and responses, as dictionaries. A newer node may add fields and enum values.
 
-Generated from the OpenAPI document by `sdk/python/run generate`. Do not edit.
+Generated from the OpenAPI document by `make generate`. Do not edit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-// Generated from the OpenAPI document by `sdk/typescript/run generate`. Do not edit.
+// Generated from the OpenAPI document by `make generate`. Do not edit.
 import type { CallOptions, Send } from '../http/call.js';
 import type * as T from './types.js';
 

@@ -1,4 +1,4 @@
-// Generated from the OpenAPI document by `sdk/typescript/run generate`. Do not edit.
+// Generated from the OpenAPI document by `make generate`. Do not edit.
 export type AddNode = { id: NodeId; peer: string; votes?: boolean };
 export type AlertCondition =
   | { consecutive_failures: number }

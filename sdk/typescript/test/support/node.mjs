@@ -1,6 +1,7 @@
 // A real node on loopback, and ways to wait for it.
 import { spawn } from 'node:child_process';
 import { randomInt } from 'node:crypto';
+import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createServer } from 'node:net';
@@ -28,18 +29,26 @@ export async function stopProcess(child, signal = 'SIGKILL') {
   if (child.kill(signal)) await once(child, 'exit');
 }
 
-function isFree(port) {
-  return new Promise((resolve) => {
-    const server = createServer().once('error', () => resolve(false));
-    server.listen(port, '127.0.0.1', () => server.close(() => resolve(true)));
-  });
+/** Reserves a free TCP port by holding the UDP port of that number, which the tests of all processes respect. */
+async function reserve(port) {
+  const reservation = createSocket('udp4').unref();
+  try {
+    await once(reservation.bind(port, '127.0.0.1'), 'listening');
+    const probe = createServer().listen(port, '127.0.0.1');
+    await once(probe, 'listening');
+    await once(probe.close(), 'close');
+    return true;
+  } catch {
+    reservation.close();
+    return false;
+  }
 }
 
 /** Returns a free port that has another free port 100 above it. Both are below the ephemeral range. */
 export async function freePort() {
   for (;;) {
     const port = randomInt(20_000, 31_000);
-    if ((await isFree(port)) && (await isFree(port + 100))) return port;
+    if ((await reserve(port)) && (await reserve(port + 100))) return port;
   }
 }
 

@@ -1,0 +1,52 @@
+"""The linters of everything but Rust."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from harness import ROOT
+from programs import CACHE, npm_project
+
+pytestmark = [pytest.mark.lint, pytest.mark.long]
+
+
+def check(directory: Path, *command: str | Path, advice: str = "") -> None:
+    __tracebackhide__ = True
+    result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        pytest.fail(f"{result.stdout}{result.stderr}{advice}", pytrace=False)
+
+
+@pytest.mark.parametrize("command", ["check", "format --check"])
+def test_ruff(command: str) -> None:
+    check(ROOT, "ruff", *command.split(), "--no-cache")
+
+
+def test_mypy() -> None:
+    check(ROOT / "sdk/python", "mypy", "--cache-dir", CACHE / "mypy")
+
+
+@pytest.mark.requires("buf")
+def test_buf() -> None:
+    check(ROOT / "proto", "buf", "lint")
+
+
+@pytest.mark.parametrize(
+    ("project", "command"),
+    [
+        ("console", "prettier --check ."),
+        ("console", "eslint ."),
+        ("console", "svelte-check --fail-on-warnings"),
+        ("sdk/typescript", "prettier --check ."),
+        ("sdk/typescript", "eslint ."),
+        ("sdk/typescript", "tsc --noEmit"),
+    ],
+)
+def test_npm_project(project: str, command: str) -> None:
+    check(npm_project(project), *f"node_modules/.bin/{command}".split())
+
+
+def test_the_embedded_console_matches_its_source(tmp_path: Path) -> None:
+    check(npm_project("console"), "node_modules/.bin/vite", "build", "--logLevel=warn", "--outDir", tmp_path)
+    check(ROOT, "diff", "-rq", tmp_path, "server/dist", advice="server/dist is out of date: run `make console`")

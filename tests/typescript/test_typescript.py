@@ -1,0 +1,30 @@
+"""Runs the TypeScript SDK's tests with `node --test`."""
+
+import functools
+import json
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from harness import BINARY, ROOT, environment
+from javascript import FileRun, each_test, typescript_sdk
+
+
+@functools.cache
+def run(file: Path) -> FileRun:
+    sdk = typescript_sdk()
+    variables = environment() | {"CAMPANILE_BINARY": str(BINARY)}
+    with tempfile.NamedTemporaryFile("r") as report:
+        command = ["node", "--test", "--test-timeout=600000"]
+        command += ["--test-reporter=spec", "--test-reporter-destination=stdout"]
+        command += ["--test-reporter=./test/support/results.mjs", f"--test-reporter-destination={report.name}"]
+        process = subprocess.run([*command, file], cwd=sdk, env=variables, capture_output=True, text=True, check=False)
+        return FileRun(file, process, [tuple(json.loads(line)) for line in report])
+
+
+@pytest.mark.long
+@each_test(ROOT.glob("sdk/typescript/test/*.test.mjs"))
+def test_sdk(file: Path, title: str) -> None:
+    run(file).check(title)
