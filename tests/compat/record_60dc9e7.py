@@ -13,8 +13,9 @@ from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from filler import FUTURE, SIGNING_SECRET, Filler
 from harness import DEFAULT, HOST, Json, Node, expect, free_ports, wait_for, webhook_receiver
-from record import FUTURE, SIGNING_SECRET, Filler, save
+from record import save_answers, save_archive
 
 TASKS = f"{DEFAULT}/tasks"
 ELSEWHERE = {"http": {"url": "http://receiver.invalid/"}}
@@ -34,6 +35,11 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 
 def from_now(seconds: int) -> str:
     return (datetime.now(UTC) + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def save(directory: Path, out: Path, name: str, header: Json, answers: list[Json]) -> None:
+    save_archive(directory, out / f"{name}.tar.gz")
+    save_answers(header, answers, out / f"{name}.json")
 
 
 class FirstFiller(Filler):
