@@ -1,0 +1,33 @@
+// Compiles only while the SDK exports every type of release 0.3.
+import type { Schemas as S } from 'campanile';
+
+export type Released = [
+  S.AddNode, S.AlertCondition, S.AlertFormat, S.AlertReceiver, S.AlertRuleView, S.AlertSelector, S.AlertSpec,
+  S.AlertView, S.Anomaly, S.AttemptRecord, S.AttemptResult, S.AuditPage, S.AuditView, S.BTreeMap, S.BackfillPreview,
+  S.BackfillRequest, S.BackfillState, S.BackfillView, S.BackupTarget, S.BatchLine, S.BeatRequest, S.BeatRun, S.Beaten,
+  S.BeatenRun, S.Broadcast, S.BrokerKind, S.BrokerSpec, S.BrokerTls, S.BrokerView, S.CalendarSpec, S.CalendarView,
+  S.CalendarWritten, S.CatchUp, S.CatchUpPolicy, S.Change, S.ClaimRequest, S.Claimed, S.ClaimedRun, S.CloudEvent,
+  S.CloudEventPage, S.ClusterView, S.CompleteRequest, S.CompleteRun, S.Completed, S.CompletedRun, S.Concurrency,
+  S.CreateToken, S.DeadAnswer, S.DeadRequest, S.DeadRun, S.Debounce, S.Dedup, S.DedupMode, S.Delivery, S.DigestView,
+  S.Dst, S.Dump, S.EndedRun, S.EventFilter, S.EventFormat, S.EventId, S.EventResult, S.EventResults, S.EventWait,
+  S.ExecLimits, S.ExecTarget, S.FailureRate, S.ForEach, S.Forecast, S.ForecastItem, S.ForecastMinute, S.Grant,
+  S.HandlerTarget, S.Held, S.Holding, S.HookSpec, S.HookView, S.HttpMethod, S.HttpTarget, S.InboxView, S.Join, S.Json,
+  S.Kind, S.LedgerLineView, S.LedgerView, S.Level, S.LoadSample, S.LogLine, S.Millis, S.NamespaceState, S.NamespaceView,
+  S.Namespaces, S.NetworkRules, S.NextView, S.NodeId, S.NodeLoad, S.NodeView, S.OccurrenceId, S.OnFinish, S.OriginView,
+  S.Outage, S.Overlap, S.PageAlertRuleView, S.PageBackfillView, S.PageBrokerView, S.PageCalendarView, S.PageHookView,
+  S.PageNodeLoad, S.PageOutage, S.PagePauseView, S.PagePluginView, S.PageQueueView, S.PageRoleView, S.PageRunCounts,
+  S.PageRunView, S.PageSecretView, S.PageSourceView, S.PageStepView, S.PageTaskView, S.PageTokenView, S.PageVersionInfo,
+  S.PageWorkerView, S.Part, S.PartsView, S.PauseView, S.PluginLimits, S.PluginSpec, S.PluginTarget, S.PluginVersionView,
+  S.PluginView, S.Preview, S.PriorityRequest, S.Problem, S.PublishTarget, S.PutNamespace, S.PutRole, S.PutSecret,
+  S.QueueSettings, S.QueueTarget, S.QueueView, S.Quota, S.Rate, S.RateLimit, S.Ratio, S.Reason, S.RecentRun,
+  S.RefusedQueue, S.RejectedMessage, S.ResultsView, S.Retention, S.Retry, S.RetryAsked, S.RetryFrom, S.RetryRequest,
+  S.RetryVersion, S.Right, S.Role, S.RoleView, S.RollbackRequest, S.RunCounts, S.RunEvent, S.RunEventPage, S.RunId,
+  S.RunLog, S.RunState, S.RunView, S.SaslMechanism, S.Schedule, S.SecretView, S.Session, S.ShardMap, S.Shift, S.Signal,
+  S.SignalRequest, S.SignatureScheme, S.Silence, S.SourcePartition, S.SourceSpec, S.SourceStart, S.SourceState,
+  S.SourceView, S.Step, S.StepContext, S.StepCounts, S.StepDefaults, S.StepState, S.StepView, S.Tally, S.Target,
+  S.TaskId, S.TaskSpec, S.TaskStatus, S.TaskView, S.TaskWritten, S.TimeWindow, S.Timestamp, S.Token, S.TokenCreated,
+  S.TokenView, S.TransferLeader, S.Trigger, S.TriggerRequest, S.Triggered, S.Undo, S.VersionInfo, S.VersionView,
+  S.Warning, S.Whoami, S.Why, S.WhyView, S.WorkResult, S.WorkerLife, S.WorkerOrder, S.WorkerView, S.Workflow, S.Written,
+  S.AlertSpecSentBack, S.CalendarSpecSentBack, S.HookSpecSentBack, S.BrokerSpecSentBack, S.SourceSpecSentBack,
+  S.TaskSpecSentBack, S.QueueSettingsSentBack, S.PutNamespaceSentBack, S.PutRoleSentBack, S.PurgeRequest,
+];
