@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Upgrades clusters whose logs have entries below feature level 15, and lets a node of the new build join them."""
+"""Checks that a release refuses a newer feature level. With a1c7896 as the release, also upgrades clusters whose logs
+have entries below level 15, and lets a node of the new build join them.
+"""
 
 import argparse
 import shutil
@@ -26,6 +28,8 @@ from mixed import Report
 # The kinds of entry that a joining node meets: those of level 1 it replays, and those of later levels it cannot.
 FIRST_LEVEL = 1
 UNRELEASED_LEVEL = 7
+A1C7896_LEVEL = 15
+"""No later release can write the levels below it."""
 
 
 def write_history(node: Node, level: int) -> None:
@@ -64,7 +68,7 @@ def upgrade_and_join(old: Path, new: Path, level: int) -> None:
                 expect_refusal(first, new)
             first.start(old)
             first.wait_until_ready()
-            wait_for("level 15", lambda: first.get("/v1/cluster")["level"] == 15)
+            wait_for("the released level", lambda: first.get("/v1/cluster")["level"] == A1C7896_LEVEL)
             first.stop()
 
             first.start(new)
@@ -86,7 +90,7 @@ def upgrade_and_join(old: Path, new: Path, level: int) -> None:
 def refuse_newer_level(old: Path, new: Path) -> None:
     """Checks that the level alone stops the release.
 
-    The upgraded state has a table that the release lacks, so the state from before the upgrade is put back.
+    The upgraded state may have a table that the release lacks, so the state from before the upgrade is put back.
     """
     with tempfile.TemporaryDirectory(prefix="campanile-levels-") as name:
         directory, ports, level = Path(name), free_ports(2), highest_level(new)
@@ -115,11 +119,14 @@ def main() -> int:
     parser.add_argument("new", type=Path, help="the binary to test")
     arguments = parser.parse_args()
     old, new, report = arguments.old.resolve(), arguments.new.resolve(), Report()
-    for level in (FIRST_LEVEL, UNRELEASED_LEVEL):
-        action = partial(upgrade_and_join, old, new, level)
-        report.check(f"a node joins a cluster that was once held at level {level}", action)
+    if highest_level(old) == A1C7896_LEVEL:
+        for level in (FIRST_LEVEL, UNRELEASED_LEVEL):
+            action = partial(upgrade_and_join, old, new, level)
+            report.check(f"a node joins a cluster that was once held at level {level}", action)
     if highest_level(new) > highest_level(old):
         report.check("the old binary refuses an empty cluster of the new level", partial(refuse_newer_level, old, new))
+    if not report.passed + report.failed:
+        parser.error("nothing to check: the new binary has no higher feature level than the old one")
     print(f"{report.passed} passed, {report.failed} failed")
     return 1 if report.failed else 0
 

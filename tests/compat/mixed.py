@@ -1,16 +1,16 @@
 #!/usr/bin/env python3
-"""Upgrades a three-node cluster under load, goes back, upgrades again, and then uses the old command line on it."""
+"""Transfers leadership between the nodes of two builds. Then upgrades a three-node cluster under load, goes back,
+upgrades again, and uses the old command line on it.
+"""
 
 import argparse
-import json
 import re
-import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import pairwise
@@ -33,11 +33,13 @@ from harness import (
     wait_for,
     webhook_receiver,
 )
+from old_command_line import OldCommandLine
+from unfinished import Delayed, Waiting
 
 PERIOD = timedelta(seconds=1)
 SECRET = "open-sesame"
 HISTORY_LEVEL = 16
-"""The feature level of history, calendars, backfills and the run index."""
+"""The feature level of workflows, events, plug-ins, history, calendars, backfills and the run index."""
 PAST = {"from": "2020-01-01T00:00:00Z", "to": "2022-01-01T00:00:00Z"}
 YEARLY = {"schedules": [{"cron": "0 0 1 1 *"}], "target": {"queue": {"name": "yearly"}}}
 SETTINGS = (
@@ -45,9 +47,12 @@ SETTINGS = (
     *("--data", "data", "--exec-allow", "/bin/echo"),
     # The smallest log, so that a node soon needs a snapshot.
     *("--snapshot-log-bytes", "1MiB"),
-    # Slow elections, so that a busy machine does not move the leader.
-    *("--heartbeat", "200ms", "--election-min", "1500ms", "--election-max", "2500ms"),
+    *("--heartbeat", "200ms"),
 )
+SLOW_ELECTIONS = ("--election-min", "1500ms", "--election-max", "2500ms")
+"""A busy machine does not move the leader."""
+SLOWER_THAN_A_TRANSFER = ("--election-min", "6s", "--election-max", "7s")
+"""A transfer fails after 5 s, so the election that follows a timeout cannot be mistaken for one."""
 
 
 class Report:
@@ -68,15 +73,21 @@ class Report:
         print(f"ok     {name}", flush=True)
         return True
 
+    def check_in_order(self, steps: Sequence[tuple[str, Callable[[], None]]]) -> bool:
+        """Runs the steps up to the first that fails, since each builds on those before it."""
+        return all(self.check(name, step) for name, step in steps)
+
 
 class Cluster:
     """Three nodes with two schedules: `tick` sends webhooks, and `job` fills the queue `jobs`."""
 
-    def __init__(self, old: Path, new: Path, directory: Path, receiver: Receiver) -> None:
+    def __init__(self, old: Path, new: Path, directory: Path, receiver: Receiver, elections: Sequence[str]) -> None:
         self.old = old
         self.new = new
         self.receiver = receiver
         self.completed: list[str] = []
+        self.unfinished: str | None = None
+        directory.mkdir()
         self.token = create_keys(old, directory)
         free = free_ports(6)
         ports = {1: free[0:2], 2: free[2:4], 3: free[4:6]}
@@ -87,15 +98,18 @@ class Cluster:
             home.mkdir()
             for keys in directory.glob("*.toml"):
                 shutil.copy(keys, home)
-            arguments = ["--node", str(number), "--cluster", members, *SETTINGS]
+            arguments = ["--node", str(number), "--cluster", members, *SETTINGS, *elections]
             self.nodes[number] = Node(home, arguments, own, self.token, directory / f"node-{number}.log")
 
-    def form(self) -> None:
+    def start(self) -> None:
         for node in self.nodes.values():
             node.start(self.old)
         for node in self.nodes.values():
             node.wait_until_ready()
         self.wait_for_level(self.old)
+
+    def form(self) -> None:
+        self.start()
         node = self.nodes[1]
         node.call("PUT", f"{DEFAULT}/secrets/key", {"value": SECRET})
         webhook = {"url": f"{self.receiver.url}/200", "headers": {"authorization": "Bearer {{ secrets.key }}"}}
@@ -126,6 +140,18 @@ class Cluster:
             return False
 
         wait_for(f"node {number} to lead", leads)
+
+    def transfer(self, source: int, target: int) -> None:
+        """Checks that one request makes `target` the leader of the next term, and that it then commits writes."""
+        self.compare_digests()
+        before = self.nodes[source].get("/v1/cluster")
+        expect(before["leader"] == source, f"node {before['leader']} leads before the transfer")
+        status, answer = self.nodes[source].send("POST", "/v1/cluster/leader", {"to": target})
+        expect(status == 200, f"the transfer was answered {status}: {answer}")
+        for node in self.nodes.values():
+            node.call("PUT", f"{DEFAULT}/tasks/yearly", {**YEARLY, "payload": unique()})
+            after = node.get("/v1/cluster")
+            expect((after["leader"], after["term"]) == (target, before["term"] + 1), f"{before} became {after}")
 
     def restart_behind(self, number: int, binary: Path, *, leader: int) -> None:
         """Keeps a node down until the leader has purged the log that it needs, so that it gets a snapshot."""
@@ -163,9 +189,26 @@ class Cluster:
             self.write_through(node)
             wait_for("a run in the queue", partial(self.work, node))
         wait_for("more webhooks", lambda: len(self.ticks()) >= delivered + 2)
+        level = highest_level(level_of)
+        if level >= HISTORY_LEVEL:
+            self.finish_work()
+            self.start_work(self.nodes[leader])
         self.compare_digests()
-        levels, level = self.levels(), highest_level(level_of)
+        levels = self.levels()
         expect(levels == {level}, f"the nodes are at levels {levels}, expected {level}")
+
+    def start_work(self, node: Node) -> None:
+        """Leaves workflows, events, backfills and alerts halfway, for the next mix of builds to finish."""
+        self.unfinished = unique()
+        Waiting(node, f"waiting-{self.unfinished}").start()
+        Delayed(node, f"delayed-{self.unfinished}").start("3s")
+
+    def finish_work(self) -> None:
+        if self.unfinished:
+            # These two nodes are upgraded first and last.
+            Waiting(self.nodes[3], f"waiting-{self.unfinished}").finish()
+            Delayed(self.nodes[1], f"delayed-{self.unfinished}").finish()
+            self.unfinished = None
 
     def write_through(self, node: Node) -> None:
         name = f"write-{unique()}"
@@ -231,8 +274,10 @@ class Cluster:
         return lines
 
     def check_webhooks(self) -> None:
-        fired = {(line["occurrence_id"], line["run"]) for line in self.fired("tick")}
-        expect(fired == self.ticks(), f"the ledger and the receiver differ in {fired ^ self.ticks()}")
+        fired = Counter((line["occurrence_id"], line["run"]) for line in self.fired("tick"))
+        # The `webhook-id` of a cluster that was founded at level 16 or later ends in the cluster's tag.
+        seen = Counter((webhook_id.partition("_")[0], run_id) for webhook_id, run_id in self.ticks())
+        expect(fired == seen, f"not received: {fired - seen}; received too often: {seen - fired}")
         # A killed node's deliveries are repeated, but as later attempts of the same run.
         repeated = [one for one, count in Counter(self.receiver.deliveries).items() if count > 1]
         expect(not repeated, f"attempts were sent twice: {repeated}")
@@ -272,15 +317,14 @@ class Cluster:
         node = self.nodes[3]
         node.stop()
         result = run(self.old, node.arguments, cwd=node.directory)
-        # The release opens the tables before it reads the level. `levels.py` checks its error for the level alone.
-        is_refused = result.returncode != 0 and re.search("Column families not opened: .*run_index", result.stderr)
+        # A release opens the tables before it reads the level. `levels.py` checks its error for the level alone.
+        is_refused = result.returncode != 0 and re.search("Column families not opened|feature level", result.stderr)
         expect(is_refused, f"status {result.returncode}: {result.stderr}")
         self.restart(3, self.new)
         self.compare_digests()
 
 
 def upgrade(cluster: Cluster, report: Report) -> bool:
-    """Runs the steps up to the first that fails, since each builds on those before it."""
     old, new = cluster.old, cluster.new
     is_before_history = highest_level(old) < HISTORY_LEVEL
     steps: list[tuple[str, Callable[[], None]]] = [
@@ -303,110 +347,36 @@ def upgrade(cluster: Cluster, report: Report) -> bool:
     ]
     if highest_level(new) > highest_level(old):
         steps.append(("the old binary refuses data of the new level", cluster.check_old_binary_refuses))
-    return all(report.check(name, step) for name, step in steps)
+    return report.check_in_order(steps)
 
 
-def use_old_command_line(cluster: Cluster, report: Report) -> None:
-    node = cluster.nodes[1]
-    endpoints = ",".join(f"http://{HOST}:{one.port}" for one in cluster.nodes.values())
-    options = ["--endpoint", endpoints, "--token", cluster.token]
+def transfer_leadership(cluster: Cluster, report: Report) -> None:
+    """Transfers between all kinds of node, with an old and with a new node as the third voter."""
+    steps: list[tuple[str, Callable[[], None]]] = [
+        ("three old nodes with slow elections form a cluster", cluster.start),
+        ("node 1 leads", partial(cluster.lead, 1)),
+        ("node 3 is upgraded", partial(cluster.restart, 3, cluster.new)),
+        ("one new node: transfer from old to new", partial(cluster.transfer, 1, 3)),
+        ("one new node: transfer from new to old", partial(cluster.transfer, 3, 2)),
+        ("one new node: transfer from old to old", partial(cluster.transfer, 2, 1)),
+        ("node 2 is upgraded", partial(cluster.restart, 2, cluster.new)),
+        ("two new nodes: transfer from old to new", partial(cluster.transfer, 1, 2)),
+        ("two new nodes: transfer from new to new", partial(cluster.transfer, 2, 3)),
+        ("two new nodes: transfer from new to old", partial(cluster.transfer, 3, 1)),
+    ]
+    report.check_in_order(steps)
 
-    def cli(line: str, *expected: str, status: int = 0, stdin: str = "") -> None:
-        """Checks the exit status of a command, and that it prints each of `expected`."""
 
-        def action() -> None:
-            result = run(cluster.old, [*options, *shlex.split(line)], stdin)
-            output = result.stdout + result.stderr
-            expect(result.returncode == status, f"exit status {result.returncode}: {output}")
-            expect(all(text in output for text in expected), f"expected {expected} in: {output}")
-            if "--json" in line and status == 0:
-                json.loads(result.stdout)
-
-        report.check(f"old command line: {line}", action)
-
-    def newest_run(task: str, state: str) -> str:
-        run_id = str(node.items(f"{DEFAULT}/tasks/{task}/runs")[0]["id"])
-        node.wait_for_run(DEFAULT, run_id, state)
-        return run_id
-
-    cli(f"task create report --cron '0 3 1 1 *' --tz Europe/Berlin --url {cluster.receiver.url}/200", "report")
-    cli("task create report --queue mail", "task_exists", status=1)
-    cli("task update report --label team=billing", "updated")
-    cli("task get report", "Europe/Berlin", "billing")
-    cli("task get tick --json", "secrets.key")
-    cli("task list", "report", "tick", "job")
-    cli("task list --all --json", "report")
-    cli("task preview report", "-01-01")
-    cli("task pause report", "paused")
-    cli("task resume report", "resumed")
-    cli("task trigger report")
-    webhook = newest_run("report", "succeeded")
-    cli("task runs report", webhook, "succeeded")
-    cli("task ledger report", webhook, "fired")
-    cli("task ledger tick --json", "fired")
-    cli(f"run get {webhook}", "succeeded")
-    cli(f"run why {webhook} --json", "finished")
-    cli(f"run retry {webhook}")
-    cli("task delete report", "deleted")
-    cli("task get report", "task_not_found", status=1)
-    # This task was rolled back and backfilled, and its queue is in a set.
-    cli("task get yearly --json", "yearly")
-    cli("task runs yearly", "2020-01-01")
-    cli("task ledger yearly", "2020-01-01", "fired")
-    cli("queue show yearly", "yearly")
-
-    cli("task create echo --exec /bin/echo --arg hello", "echo")
-    cli("task trigger echo")
-    cli(f"run logs {newest_run('echo', 'succeeded')}", "hello")
-    cli(f"task create sweep --url {cluster.receiver.url}/200 --shards 2", "sweep")
-    cli("task trigger sweep")
-    cli(f"run parts {newest_run('sweep', 'succeeded')}", "succeeded")
-
-    cli("task create welcome --queue mail --concurrency mail=5 --rate-limit mail=100/s --on-success echo", "welcome")
-    cli("queue set mail --rate 100/s --concurrency 7", "100/s")
-    cli("task trigger welcome --payload 1")
-    leases = wait_for("a run in the queue", lambda: node.claim(DEFAULT, "mail", "mailer"))
-    node.complete(DEFAULT, "mailer", leases, {"result": "fail", "error": "no such mailbox", "retry": "never"})
-    cli("queue dead mail", leases[0]["run"], "no such mailbox")
-    cli("queue replay mail", leases[0]["run"])
-    waiting = newest_run("welcome", "pending")
-    cli("queue pause mail", "paused")
-    cli(f"run why {waiting} --json", "queue_paused")
-    cli("queue resume mail", "mail")
-    cli("queue list", "mail", "jobs")
-    cli("queue show mail", "100/s")
-    cli("queue runs mail", waiting)
-    cli(f"run prioritize {waiting} 50", waiting)
-    cli(f"run cancel {waiting}", "cancelled")
-    cli(f"run cancel {webhook}", "run_finished", status=1)
-    cli("queue purge mail")
-    cli("worker list", "mailer")
-    for order in ("pause", "drain", "resume"):
-        cli(f"worker {order} mailer", "mailer")
-
-    cli("namespace create billing", "billing")
-    cli("namespace quota billing --tasks 123", "123")
-    cli("namespace networks billing --deny 192.168.0.0/16", "192.168.0.0/16")
-    cli("namespace show billing", "billing", "123")
-    cli("namespace list", "billing", "default")
-    cli("role set auditor read audit", "auditor")
-    cli("role list", "auditor", "admin", "viewer")
-    cli("token create ci --role auditor --expires-in 30d", "cmp_ci_")
-    cli("token show ci", "auditor")
-    cli("token list", "ci")
-    cli("token revoke ci")
-    cli("role delete auditor")
-    cli("whoami", "admin")
-    cli("secret set api-key", "api-key", stdin="value")
-    cli("secret list", "api-key")
-    cli("secret delete api-key")
-    cli("namespace delete billing")
-    cli("audit", "admin", "billing")
-    cli("audit --export", "auditor")
-    cli("cluster status", "leader", "follower")
-    cli("cluster status --json", "level")
-    cli("cluster transfer-leader 2", "leader")
-    cli("doctor")
+def upgrade_and_use(cluster: Cluster, report: Report) -> None:
+    if upgrade(cluster, report):
+        commands = OldCommandLine(cluster.old, list(cluster.nodes.values()), cluster.receiver.url, report.check)
+        report.check("the old command line ran to its end", commands.use_level_15)
+        if highest_level(cluster.old) >= HISTORY_LEVEL:
+            report.check("the old command line of level 16 ran to its end", commands.use_level_16)
+        report.check("the last workflows, events and backfills end exactly once", cluster.finish_work)
+        report.check("every webhook occurrence fired exactly once", cluster.check_webhooks)
+        report.check("every queue occurrence fired and completed exactly once", cluster.check_queue)
+        report.check("the final states are equal", cluster.compare_digests)
 
 
 def main() -> int:
@@ -414,19 +384,16 @@ def main() -> int:
     parser.add_argument("old", type=Path, help="the released campanile binary")
     parser.add_argument("new", type=Path, help="the binary to test")
     arguments = parser.parse_args()
-    report = Report()
+    old, new, report = arguments.old.resolve(), arguments.new.resolve(), Report()
     directory = Path(tempfile.mkdtemp(prefix="campanile-mixed-"))
     with webhook_receiver() as receiver:
-        cluster = Cluster(arguments.old.resolve(), arguments.new.resolve(), directory, receiver)
-        try:
-            if upgrade(cluster, report):
-                report.check("the old command line ran to its end", lambda: use_old_command_line(cluster, report))
-                report.check("every webhook occurrence fired exactly once", cluster.check_webhooks)
-                report.check("every queue occurrence fired and completed exactly once", cluster.check_queue)
-                report.check("the final states are equal", cluster.compare_digests)
-        finally:
-            for node in cluster.nodes.values():
-                node.kill()
+        for scenario, elections in ((transfer_leadership, SLOWER_THAN_A_TRANSFER), (upgrade_and_use, SLOW_ELECTIONS)):
+            cluster = Cluster(old, new, directory / scenario.__name__, receiver, elections)
+            try:
+                scenario(cluster, report)
+            finally:
+                for node in cluster.nodes.values():
+                    node.kill()
     if report.failed:
         print(f"The nodes' logs and data are in {directory}")
     else:
