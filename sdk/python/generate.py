@@ -208,11 +208,12 @@ def operations_module(types: Types, paths: dict[str, dict[str, Schema]]) -> str:
 
 def tidy(source: str, name: str) -> str:
     """Removes unused imports, and formats with the project's settings."""
+    path = Path(__file__).resolve().parent / "src/campanile" / name
     for command in (["check", "--quiet", "--fix-only", "--select", "F401"], ["format"]):
         source = subprocess.run(
-            [sys.executable, "-m", "ruff", *command, "--stdin-filename", f"src/campanile/{name}"],
+            [sys.executable, "-m", "ruff", *command, "--no-cache", "--stdin-filename", path],
             input=source,
-            cwd=Path(__file__).parent,
+            cwd=path.parents[2],
             stdout=subprocess.PIPE,
             encoding="utf-8",
             check=True,
