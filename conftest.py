@@ -1,5 +1,6 @@
 """What all tests share: the number of workers, the order of the tests, the marker `requires` and the binary."""
 
+import functools
 import os
 import signal
 import sys
@@ -8,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import programs
-from harness import BINARY
+from harness import BINARY, run
 
 
 def pytest_configure() -> None:
@@ -31,10 +32,18 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item.parent not in long)
 
 
+@functools.cache
+def binary_problem() -> str | None:
+    if not BINARY.is_file():
+        return f"{BINARY} is missing: run `cargo build`, or set CAMPANILE_BINARY"
+    result = run(BINARY, ["--version"])
+    return f"{BINARY} does not run: {result.stderr}" if result.returncode != 0 else None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if not item.get_closest_marker("lint") and not BINARY.is_file():
-        pytest.fail(f"{BINARY} is missing: run `cargo build`, or set CAMPANILE_BINARY", pytrace=False)
+    if not item.get_closest_marker("lint") and (problem := binary_problem()):
+        pytest.fail(problem, pytrace=False)
     for marker in item.iter_markers("requires"):
         for name in marker.args:
             programs.require(name)

@@ -88,7 +88,8 @@ class Server:
             with socket.socket() as probe:
                 return probe.connect_ex((HOST, port)) == 0
 
-        wait_for(name, is_listening)
+        # On a busy machine, RabbitMQ can take more than a minute to start.
+        wait_for(name, is_listening, seconds=4 * DEADLINE_SECONDS)
 
     def stop(self, how=signal.SIGTERM):
         """Stops the broker. `start` brings it back with its data and its ports."""

@@ -45,9 +45,9 @@ def expect(condition: object, message: str) -> None:
         raise Failure(message)
 
 
-def wait_for(what: str, probe: Callable[[], T | None]) -> T:
+def wait_for(what: str, probe: Callable[[], T | None], seconds: float = DEADLINE_SECONDS) -> T:
     """Polls until `probe` returns a true value. An unavailable node counts as "not yet"."""
-    deadline = time.monotonic() + DEADLINE_SECONDS
+    deadline = time.monotonic() + seconds
     pause = 0.01
     while True:
         detail = ""

@@ -41,11 +41,12 @@ class ClusterCase(unittest.TestCase):
 
         with ThreadPoolExecutor(len(LANGUAGES)) as threads:
             results = {language: threads.submit(run, language) for language in available_languages()}
-        for language in LANGUAGES:
+        for language, result in results.items():
             with self.subTest(language):
-                # Reports a missing worker.
-                worker_command(language)
-                results[language].result()
+                result.result()
+        # A missing worker skips or fails the whole test, because pytest's summary leaves out skipped subtests.
+        for language in LANGUAGES:
+            worker_command(language)
 
 
 def available_languages():

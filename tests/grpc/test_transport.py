@@ -5,6 +5,7 @@ import queue
 from unittest import mock
 
 import grpc
+import pytest
 from google.protobuf import descriptor_pb2, empty_pb2, unknown_fields
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
@@ -57,6 +58,7 @@ def without_additions(encoded):
     return file
 
 
+@pytest.mark.long
 class Messages(SharedNodeCase):
     def send(self, path, *messages):
         """Sends encoded messages, and returns the call."""

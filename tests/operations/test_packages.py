@@ -31,6 +31,7 @@ def output(*command, **variables):
     return result.stdout
 
 
+@pytest.mark.long
 @pytest.mark.requires("strip")
 class Packages(Case):
     @classmethod
