@@ -3,9 +3,7 @@
 //! This is the only crate that serves the HTTP API and sends webhooks. It writes by proposing to the log through
 //! `raft`, reads from `store` views, and computes due times with `timer`.
 
-mod alerts;
 mod auth;
-mod background;
 mod backups;
 mod brokers;
 mod capture;
@@ -20,13 +18,11 @@ mod events;
 mod executor;
 mod expression;
 mod inbox;
-mod leading;
+mod leader;
 mod node;
 mod output;
 mod plugins;
 mod policy;
-mod prepare;
-mod scheduler;
 mod secrets;
 mod service;
 mod telemetry;
@@ -34,8 +30,6 @@ mod telemetry;
 mod testing;
 mod ticker;
 mod transport;
-mod workflows;
-mod zones;
 
 pub use auth::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
 pub use backups::BackupWriter;
@@ -90,7 +84,7 @@ pub fn hide_secrets(spec: &mut campanile_model::TaskSpec) {
 
 /// Returns the seed for a task's jitter and for `~` in its cron expressions. It depends only on the task's name.
 pub fn spread_of(task: &campanile_model::TaskName) -> u64 {
-    prepare::spread_of(task)
+    leader::prepare::spread_of(task)
 }
 
 /// Parses a definition from a file's JSON. A rejection names the field. Limits are not checked.

@@ -13,7 +13,7 @@ use campanile_store::engine::MemDisk;
 
 use crate::auth::Auth;
 use crate::definition::plan_cache::PlanCache;
-use crate::prepare::Preparer;
+use crate::leader::prepare::Preparer;
 use crate::secrets::vault::{Vault, VaultKeys};
 
 /// Returns the time `secs` seconds after the clock's initial value, which is a whole minute.

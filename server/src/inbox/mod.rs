@@ -16,7 +16,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use crate::expression::Engine;
-use crate::leading::{wait_for_resume, while_leading};
+use crate::leader::leading::{wait_for_resume, while_leading};
 use matcher::Matcher;
 
 const EFFECT_BUFFER: usize = 1024;

@@ -24,14 +24,14 @@ use crate::delivery::{Dispatcher, DispatcherConfig, DispatcherHandle};
 use crate::drain::{self};
 use crate::events::{self};
 use crate::executor::{self, Executor};
+use crate::leader::observer;
+use crate::leader::prepare::Preparer;
+use crate::leader::scheduler::{self, SchedulerConfig};
 use crate::output::Logs;
-use crate::prepare::Preparer;
-use crate::scheduler::{self, SchedulerConfig};
 use crate::service::claims::waiters;
 use crate::service::{self, Service, read_local_output};
 use crate::telemetry::certificates::Certificates;
 use crate::telemetry::metrics::Metrics;
-use crate::telemetry::observer;
 use crate::telemetry::traces::Tracer;
 use crate::transport::http::{self, ApiState};
 use crate::transport::listener;
@@ -154,15 +154,15 @@ impl Node {
             &consensus,
             supervisor,
             "background",
-            crate::background::run(replica.clone(), clock.clone(), plans.clone()),
+            crate::leader::background::run(replica.clone(), clock.clone(), plans.clone()),
         );
-        start(&consensus, supervisor, "evaluator", crate::workflows::run(replica.clone(), clock.clone()));
+        start(&consensus, supervisor, "evaluator", crate::leader::workflows::run(replica.clone(), clock.clone()));
         start(&consensus, supervisor, "inboxes", crate::inbox::run(replica.clone(), clock.clone()));
-        start(&scans, supervisor, "alerts", crate::alerts::evaluate(replica.clone(), metrics.clone()));
+        start(&scans, supervisor, "alerts", crate::leader::alerts::evaluate(replica.clone(), metrics.clone()));
         let notifying = replica.clone();
         start(&deliveries, supervisor, "notifications", async move {
             let Ok(targets) = targets.await else { return Ok(()) };
-            crate::alerts::notify(notifying, targets).await
+            crate::leader::alerts::notify(notifying, targets).await
         });
         start(&deliveries, supervisor, "observer", observer::run(replica.clone(), metrics.clone(), tracer.clone()));
         let info = NodeInfo {
@@ -170,7 +170,12 @@ impl Node {
             zone: config.labels.get(ZONE_LABEL).cloned(),
             preferred_zone: config.preferred_zone.clone(),
         };
-        start(&consensus, supervisor, "zones", crate::zones::run(replica.clone(), info, config.replica.timing.beat));
+        start(
+            &consensus,
+            supervisor,
+            "zones",
+            crate::leader::zones::run(replica.clone(), info, config.replica.timing.beat),
+        );
         let gauges = gauges::watch(
             node,
             replica.clone(),

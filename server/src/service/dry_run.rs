@@ -10,7 +10,7 @@ use campanile_store::View;
 
 use super::definitions::{Put, write_response};
 use super::{Consistency, Principal, Service, ServiceResult};
-use crate::prepare::Preparer;
+use crate::leader::prepare::Preparer;
 
 impl Service {
     pub(super) async fn dry_run(

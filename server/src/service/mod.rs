@@ -86,7 +86,7 @@ pub use runs::run_view;
 use scan_limiter::ScanLimiter;
 pub use steps::StepQuery;
 pub use tasks::TaskExtra;
-pub(crate) use workers::{check_count, deregistration_commands};
+pub(crate) use workers::check_count;
 
 /// The entry point for all operations. Clones share state.
 #[derive(Clone)]

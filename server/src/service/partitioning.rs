@@ -3,7 +3,7 @@
 
 use campanile_model::{Idempotency, Partition, TaskId, TaskName};
 
-use crate::prepare::spread_of;
+use crate::leader::prepare::spread_of;
 
 /// The number of partitions, fixed when the cluster is formed.
 pub const PARTITIONS: u8 = 1;

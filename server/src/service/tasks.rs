@@ -224,7 +224,7 @@ impl Service {
         }
         let plans = self.plans.clone();
         let preview = self.read(&namespace, move |view| {
-            let plan = Plan::compile(&spec, Anchors::new(now, crate::prepare::spread_of(&task)))?;
+            let plan = Plan::compile(&spec, Anchors::new(now, crate::leader::prepare::spread_of(&task)))?;
             let plan = plans.with_calendars(view, &task.namespace, &spec, plan)??.require_firing()?;
             let preview = occurrences(&plan, after.unwrap_or(Timestamp::MIN), count, spec.remaining);
             Ok(Preview { schedules: spec.schedules.iter().map(describe).collect(), ..preview })

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use campanile_model::api::WorkerView;
-use campanile_model::{
-    AboutWorker, Code, Command, Millis, NodeId, WorkerName, WorkerOrder, WorkerState, limits, node_worker,
-    parse_node_worker,
-};
+use campanile_model::{Code, Command, Millis, NodeId, WorkerName, WorkerOrder, WorkerState, limits, parse_node_worker};
 use campanile_raft::Lane;
 use campanile_seam::{self as seam, knob};
 use campanile_store::{StoreError, View, WorkerQuery};
@@ -14,11 +11,10 @@ use campanile_store::{StoreError, View, WorkerQuery};
 use super::admission::check_page_size;
 use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
+use crate::leader::scheduler::deregistration::{WORKER_BATCH, deregistration_commands};
 
 /// The longest time between two reports of the workers waiting on this node.
 const MAX_TOUCH_INTERVAL: Duration = Duration::from_secs(20);
-/// Workers updated or forgotten by one log entry.
-const WORKER_BATCH: usize = 1000;
 
 impl Service {
     /// Lists workers by name.
@@ -131,26 +127,6 @@ impl Service {
     }
 }
 
-/// Builds the commands that deregister a removed node as a worker. Otherwise a run that all other nodes have declined
-/// would wait a minute for it.
-pub(crate) fn deregistration_commands(view: &View, node: NodeId) -> Result<Vec<Command>, StoreError> {
-    let served = served_by(view, node)?;
-    Ok(served.chunks(WORKER_BATCH).map(|workers| Command::HearWorkers { workers: workers.to_vec() }).collect())
-}
-
-/// Returns the node's worker name in each namespace where it serves queues, with the empty metadata that deregisters
-/// it.
-fn served_by(view: &View, node: NodeId) -> Result<Vec<(WorkerName, AboutWorker)>, StoreError> {
-    let mut served = Vec::new();
-    for namespace in view.namespaces()?.into_keys() {
-        let worker = WorkerName { namespace, name: node_worker(node) };
-        if view.worker(&worker)?.is_some_and(|stored| !stored.about.queues.is_empty()) {
-            served.push((worker, AboutWorker::default()));
-        }
-    }
-    Ok(served)
-}
-
 /// Validates a worker name. The names of nodes are reserved, so that a worker cannot be mistaken for a node.
 pub fn check_worker(name: &str) -> ServiceResult<()> {
     if name.is_empty() || name.contains(char::is_control) {
@@ -201,24 +177,10 @@ fn touch_interval(view: &View, queues: Vec<(String, String)>) -> Result<Duration
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::{EXEC_QUEUE, QueueSettings};
+    use campanile_model::QueueSettings;
 
     use super::*;
     use crate::testing::OneNode;
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_removed_node_is_deregistered_as_a_worker() {
-        let node = OneNode::start().await;
-        let about = AboutWorker { queues: vec![EXEC_QUEUE.into()], ..AboutWorker::default() };
-        let worker = |id| WorkerName { namespace: "default".into(), name: node_worker(NodeId(id)) };
-        let workers = vec![(worker(2), about.clone()), (worker(3), about)];
-        node.write(Command::HearWorkers { workers }).await;
-        let served = |id| served_by(&node.replica.store().view(), NodeId(id)).unwrap();
-        assert_eq!([served(2).len(), served(3).len()], [1, 1]);
-        node.write(Command::HearWorkers { workers: served(2) }).await;
-        assert_eq!([served(2).len(), served(3).len()], [0, 1]);
-        node.stop().await;
-    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn waiters_are_touched_before_they_count_as_weak() {

@@ -1,9 +1,8 @@
-//! What a node tells about itself and its runs: metrics, traces and the log line of a failed run.
+//! What a node tells about itself and its runs: metrics and traces.
 
 pub(crate) mod certificates;
 mod events;
 pub(crate) mod metrics;
-pub(crate) mod observer;
 mod process;
 pub(crate) mod queues;
 pub(crate) mod runs;

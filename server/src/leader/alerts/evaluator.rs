@@ -19,7 +19,7 @@ use futures::FutureExt;
 
 use super::conditions::{Subject, rounded};
 use super::rules::{Rules, is_about_tasks, selects};
-use crate::leading::{wait_for_resume, while_leading};
+use crate::leader::leading::{wait_for_resume, while_leading};
 use crate::telemetry::metrics::Metrics;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);

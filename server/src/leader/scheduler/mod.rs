@@ -14,6 +14,7 @@ mod balancer;
 mod burst_throttle;
 mod busy_period;
 mod decide;
+pub(crate) mod deregistration;
 mod due_queue;
 mod gc;
 mod placement;

@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 
 use super::formats;
 use crate::delivery::Targets;
-use crate::leading::{wait_for_resume, while_leading};
+use crate::leader::leading::{wait_for_resume, while_leading};
 
 /// The most rules whose notifications are posted at once.
 const CONCURRENT_RULES: usize = 64;

@@ -9,9 +9,9 @@ use campanile_model::{AttemptResult, Run, RunId, RunState, Timestamp};
 use campanile_raft::{EffectEvent, Replica};
 use campanile_store::{Effect, RunChange, StoreResult, View};
 
-use super::metrics::Metrics;
-use super::traces::{RunTrace, Span, SpanContext, SpanExporter, SpanKind, Tracer};
-use crate::leading::while_leading;
+use crate::leader::leading::while_leading;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::traces::{RunTrace, Span, SpanContext, SpanExporter, SpanKind, Tracer};
 
 const EFFECT_BUFFER: usize = 4096;
 /// The most attempts whose starts are remembered. The span of another begins at the end of the attempt before it.

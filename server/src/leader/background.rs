@@ -14,7 +14,7 @@ use campanile_store::{Effect, PendingRearm, StoreResult, View, backfill_waits};
 use futures::FutureExt;
 
 use crate::definition::plan_cache::{PlanCache, PlanError};
-use crate::leading::{wait_for_resume, while_leading};
+use crate::leader::leading::{wait_for_resume, while_leading};
 use crate::policy::occurrence::rearm_item;
 
 const EFFECT_BUFFER: usize = 16;

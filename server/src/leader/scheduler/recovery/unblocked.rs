@@ -44,7 +44,7 @@ fn wakes_too_late(view: &View, run: &Run) -> StoreResult<bool> {
 mod tests {
     use super::super::recover_runs;
     use super::*;
-    use crate::scheduler::testing::leader_context;
+    use crate::leader::scheduler::testing::leader_context;
     use crate::testing::{OneNode, named, queue_task};
     use campanile_model::{Command, Reply};
     use campanile_model::{

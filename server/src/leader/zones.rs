@@ -6,7 +6,7 @@ use campanile_model::{ClusterStep, Command, Level, NodeId, NodeInfo};
 use campanile_raft::{Lane, Replica, Role};
 use campanile_store::StoreResult;
 
-use crate::leading::while_leading;
+use crate::leader::leading::while_leading;
 
 /// The intervals, in heartbeat intervals of the nodes.
 const CHECK_INTERVAL: u32 = 4;

@@ -28,8 +28,8 @@ use campanile_store::{StoreResult, View};
 use rand::Rng;
 
 use super::Context;
+use super::deregistration::deregistration_commands;
 use crate::policy::attempt::after_pinned_node_lost;
-use crate::service::deregistration_commands;
 use unblocked::is_unblocked;
 
 /// Live runs scanned in one step.
