@@ -5,9 +5,7 @@
 
 mod auth;
 mod backups;
-mod brokers;
 mod capture;
-mod cloudevents;
 mod commands;
 mod definition;
 mod delivery;
@@ -17,12 +15,12 @@ mod error;
 mod events;
 mod executor;
 mod expression;
-mod inbox;
 mod leader;
 mod node;
 mod output;
 mod plugins;
 mod policy;
+mod run_feed;
 mod secrets;
 mod service;
 mod telemetry;

@@ -20,8 +20,8 @@ use tokio::sync::{oneshot, watch};
 use super::handlers::{HandlerContext, HandlerError, Handlers};
 use super::unrunnable::Unrunnable;
 use crate::backups::BackupWriter;
-use crate::brokers::Publishers;
 use crate::capture::Captured;
+use crate::events::brokers::Publishers;
 use crate::output::Logs;
 use crate::service::{LocalRun, Service};
 

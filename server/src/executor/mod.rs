@@ -186,7 +186,7 @@ impl Executor {
         commands: Option<&CommandsConfig>,
         (handlers, publishers, backups): (
             Handlers,
-            Option<crate::brokers::Publishers>,
+            Option<crate::events::brokers::Publishers>,
             Option<Arc<dyn crate::backups::BackupWriter>>,
         ),
         effects: EffectStream,

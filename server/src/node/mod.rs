@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 
 use crate::auth::{Auth, Principal};
 use crate::drain::Drainer;
-use crate::events::RunEvents;
 use crate::output::Logs;
+use crate::run_feed::RunEvents;
 use crate::service::claims::waiters::Waiters;
 use crate::service::is_registered;
 use crate::telemetry::metrics::Metrics;

@@ -17,17 +17,17 @@ use super::config::NodeConfig;
 use super::fd_budget::ConnectionLimits;
 use super::{Node, NodeError, gauges, scrub};
 use crate::auth::Auth;
-use crate::brokers::{self, Publishers};
 use crate::definition::check_node_labels;
 use crate::definition::plan_cache::PlanCache;
 use crate::delivery::{Dispatcher, DispatcherConfig, DispatcherHandle};
 use crate::drain::{self};
-use crate::events::{self};
+use crate::events::brokers::{self, Publishers};
 use crate::executor::{self, Executor};
 use crate::leader::observer;
 use crate::leader::prepare::Preparer;
 use crate::leader::scheduler::{self, SchedulerConfig};
 use crate::output::Logs;
+use crate::run_feed;
 use crate::service::claims::waiters;
 use crate::service::{self, Service, read_local_output};
 use crate::telemetry::certificates::Certificates;
@@ -157,7 +157,7 @@ impl Node {
             crate::leader::background::run(replica.clone(), clock.clone(), plans.clone()),
         );
         start(&consensus, supervisor, "evaluator", crate::leader::workflows::run(replica.clone(), clock.clone()));
-        start(&consensus, supervisor, "inboxes", crate::inbox::run(replica.clone(), clock.clone()));
+        start(&consensus, supervisor, "inboxes", crate::events::inbox::run(replica.clone(), clock.clone()));
         start(&scans, supervisor, "alerts", crate::leader::alerts::evaluate(replica.clone(), metrics.clone()));
         let notifying = replica.clone();
         start(&deliveries, supervisor, "notifications", async move {
@@ -204,7 +204,7 @@ impl Node {
         }
 
         // Subscribe before the service reads the applied index, so that no event is missed in between.
-        let changes = replica.subscribe("run-events", knob!(EventEffects, events::EFFECTS), events::is_relevant);
+        let changes = replica.subscribe("run-events", knob!(EventEffects, run_feed::EFFECTS), run_feed::is_relevant);
         let service = Service::new(service::Deps {
             insecure: config.insecure,
             replica: replica.clone(),

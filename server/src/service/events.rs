@@ -9,7 +9,7 @@ use campanile_seam::{self as seam, sometimes};
 use campanile_store::RunChange;
 
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
-use crate::events::EventsGone;
+use crate::run_feed::EventsGone;
 
 /// How long to wait for an applied entry to reach the event buffer.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,8 +5,8 @@ use campanile_model::{CloudEvent, Code, Command, EventAction, HookSpec, Millis, 
 use http::header::CONTENT_TYPE;
 
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
-use crate::cloudevents;
 use crate::definition::check_hook;
+use crate::events::cloudevents;
 use crate::secrets::signature::SignedRequest;
 
 fn set_hook(namespace: String, name: &str, hook: Option<HookSpec>) -> Command {

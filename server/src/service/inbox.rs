@@ -9,8 +9,8 @@ use campanile_store::View;
 
 use super::admission::check_page_size;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
-use crate::cloudevents::ReadEvent;
 use crate::error::unexpected_reply;
+use crate::events::cloudevents::ReadEvent;
 
 /// The least time between two reads of a caller that waits for events.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

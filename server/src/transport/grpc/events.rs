@@ -14,7 +14,7 @@ use super::call::Call;
 use super::fields::{json_text, optional, page_size, read_duration, read_json, rename_field};
 use super::status::item_error;
 use super::{Answer, Handlers};
-use crate::cloudevents::{self, ReadEvent, with_trace};
+use crate::events::cloudevents::{self, ReadEvent, with_trace};
 use crate::service::{CloudEventQuery, EventRange, check_count};
 
 #[tonic::async_trait]

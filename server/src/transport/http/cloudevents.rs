@@ -17,7 +17,7 @@ use serde::Deserialize;
 use super::events::{KEEP_ALIVE, event_stream};
 use super::extract::{self, Empty, Params, Segments, page_position, page_size, page_token};
 use super::{Api, ServiceResult};
-use crate::cloudevents::{self, ReadEvent, STRUCTURED, with_trace};
+use crate::events::cloudevents::{self, ReadEvent, STRUCTURED, with_trace};
 use crate::service::operations as op;
 use crate::service::{CloudEventQuery, EventRange, Principal, ServiceError};
 

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::Shared;
 
 use super::{usable_broker, with_timeout};
-use crate::cloudevents;
+use crate::events::cloudevents;
 use crate::service::{LocalRun, Service};
 
 /// A connection that is being made, or its result.

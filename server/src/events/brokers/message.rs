@@ -4,7 +4,7 @@ use campanile_model::json::Text;
 use campanile_model::{CloudEvent, Code, Rejection, SourceSpec, limits, text};
 use campanile_seam::broker::Message;
 
-use crate::cloudevents::{self, ReadEvent, STRUCTURED};
+use crate::events::cloudevents::{self, ReadEvent, STRUCTURED};
 
 /// What precedes the names of attributes in the binary modes of NATS, Kafka, AMQP and MQTT.
 const PREFIXES: [&str; 5] = ["ce-", "ce_", "cloudevents:", "cloudevents_", ""];
