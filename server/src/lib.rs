@@ -4,9 +4,6 @@
 //! `raft`, reads from `store` views, and computes due times with `timer`.
 
 mod auth;
-mod backups;
-mod capture;
-mod commands;
 mod definition;
 mod delivery;
 mod drain;
@@ -17,8 +14,7 @@ mod executor;
 mod expression;
 mod leader;
 mod node;
-mod output;
-mod plugins;
+mod node_commands;
 mod policy;
 mod run_feed;
 mod secrets;
@@ -30,11 +26,11 @@ mod ticker;
 mod transport;
 
 pub use auth::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
-pub use backups::BackupWriter;
 pub use campanile_runner::Rules;
 pub use definition::json_errors::humanize;
 pub use definition::{check_alert, check_broker, check_hook, check_source, unify_urls};
 pub use egress::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
+pub use executor::backups::BackupWriter;
 pub use executor::{CommandsConfig, HandlerContext, HandlerError, Handlers};
 pub use node::bind_check::{Exposed, Port, Ports};
 pub use node::{Node, NodeConfig, NodeError};

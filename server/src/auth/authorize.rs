@@ -6,7 +6,7 @@ use campanile_store::View;
 
 use super::principal::Principal;
 use super::{Auth, principal, rights, storage_error};
-use crate::commands::node_commands;
+use crate::node_commands::node_commands;
 
 impl Auth {
     /// Authorizes a command by the actor that it carries. The leader calls this as the final check before appending.

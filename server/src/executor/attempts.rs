@@ -19,10 +19,10 @@ use tokio::sync::{oneshot, watch};
 
 use super::handlers::{HandlerContext, HandlerError, Handlers};
 use super::unrunnable::Unrunnable;
-use crate::backups::BackupWriter;
-use crate::capture::Captured;
 use crate::events::brokers::Publishers;
-use crate::output::Logs;
+use crate::executor::backups::BackupWriter;
+use crate::executor::output::Logs;
+use crate::executor::output::capture::Captured;
 use crate::service::{LocalRun, Service};
 
 /// Which programs a node runs, and how.
@@ -83,7 +83,7 @@ pub(super) struct Backends {
     pub publishers: Option<Publishers>,
     pub backups: Option<Arc<dyn BackupWriter>>,
     #[cfg(feature = "plugins")]
-    pub plugins: Arc<crate::plugins::Plugins>,
+    pub plugins: Arc<crate::executor::plugins::Plugins>,
     pub logs: Logs,
     pub clock: Clock,
     /// The threads of the embedding service. Handlers run there.

@@ -5,8 +5,11 @@
 //! executor claims, sends heartbeats and reports results. It makes no scheduling decisions.
 
 mod attempts;
+pub(crate) mod backups;
 mod calls;
 mod handlers;
+pub(crate) mod output;
+pub(crate) mod plugins;
 mod registration;
 mod unrunnable;
 
@@ -187,7 +190,7 @@ impl Executor {
         (handlers, publishers, backups): (
             Handlers,
             Option<crate::events::brokers::Publishers>,
-            Option<Arc<dyn crate::backups::BackupWriter>>,
+            Option<Arc<dyn crate::executor::backups::BackupWriter>>,
         ),
         effects: EffectStream,
         metrics: Arc<Metrics>,
@@ -207,7 +210,7 @@ impl Executor {
             backups,
             publishers,
             #[cfg(feature = "plugins")]
-            plugins: Arc::new(crate::plugins::Plugins::new(service.scan_threads.clone())),
+            plugins: Arc::new(crate::executor::plugins::Plugins::new(service.scan_threads.clone())),
             logs: service.logs.clone(),
             clock: clock.clone(),
             threads: Threads::current(),

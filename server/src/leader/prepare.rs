@@ -20,9 +20,9 @@ use campanile_timer::{Anchors, Plan, unify_zone};
 use rand::{Rng, rngs::SmallRng};
 
 use crate::auth::Auth;
-use crate::commands::node_commands;
 use crate::definition::plan_cache::{CompiledTask, PlanCache, PlanError};
 use crate::definition::unify_urls;
+use crate::node_commands::node_commands;
 use crate::policy::attempt::{self, ResultKind, SendResult};
 use crate::policy::occurrence::{decide, decided_until, uses_up_fires};
 use crate::secrets::redact;

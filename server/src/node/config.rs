@@ -56,7 +56,7 @@ pub struct NodeConfig {
     /// The clients for message brokers. Without them, the node publishes nothing, and the sources that it holds fail.
     pub connector: Option<std::sync::Arc<dyn campanile_seam::broker::Connector>>,
     /// Writes the backups of `backup` tasks. Without it, the node claims none of their runs.
-    pub backups: Option<std::sync::Arc<dyn crate::backups::BackupWriter>>,
+    pub backups: Option<std::sync::Arc<dyn crate::executor::backups::BackupWriter>>,
     /// Samples and exports traces. Without it, the node only passes trace contexts on.
     pub spans: Option<std::sync::Arc<dyn crate::telemetry::traces::SpanExporter>>,
     /// As the leader, this node hands over to a healthy voter in this zone. A node's zone is its label `zone`.

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 use crate::auth::{Auth, Principal};
 use crate::drain::Drainer;
-use crate::output::Logs;
+use crate::executor::output::Logs;
 use crate::run_feed::RunEvents;
 use crate::service::claims::waiters::Waiters;
 use crate::service::is_registered;

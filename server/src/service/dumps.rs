@@ -11,7 +11,7 @@ use campanile_store::View;
 use rand::Rng;
 
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
-use crate::backups::BackupWriter;
+use crate::executor::backups::BackupWriter;
 
 /// The states of open dumps by their ids, and when each was last read.
 type Open = Mutex<BTreeMap<String, (View, Instant)>>;

@@ -7,7 +7,7 @@ use campanile_runner::Stream;
 
 use super::runs::find_run;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
-use crate::output::{Chunk, Logs};
+use crate::executor::output::{Chunk, Logs};
 
 /// The longest that a request waits for an attempt that has not started.
 const NOT_STARTED_WAIT: Millis = Millis(200);

@@ -62,7 +62,7 @@ pub use crate::auth::Principal;
 use crate::definition::plan_cache::PlanCache;
 use crate::delivery::DispatcherHandle;
 pub use crate::error::{ServiceError, ServiceResult};
-use crate::output::Logs;
+use crate::executor::output::Logs;
 use crate::run_feed::RunEvents;
 use crate::secrets::vault::{Secrets, Vault};
 use crate::telemetry::traces::Tracer;

@@ -117,7 +117,7 @@ impl Service {
     pub(super) async fn plugin_warnings(&self, namespace: &str, specs: &[&TaskSpec]) -> Vec<Option<Warning>> {
         let warning = |spec: &&TaskSpec| {
             let missing = spec.targets().find_map(|target| match target {
-                Target::Plugin(target) => crate::plugins::find_version(&self.view(), namespace, target).err(),
+                Target::Plugin(target) => crate::executor::plugins::find_version(&self.view(), namespace, target).err(),
                 _ => None,
             })?;
             Some(Warning::new("no_plugin", format!("{missing}; attempts will fail until it is")))

@@ -10,8 +10,8 @@ use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
 use crate::auth::{Principal, check_no_token};
-use crate::commands::node_commands;
 use crate::error::{ServiceError, ServiceResult, unexpected_reply};
+use crate::node_commands::node_commands;
 
 /// How long a write waits for a feature level, and how often it polls. A new cluster reaches the newest level once all
 /// its nodes have reported, and callers should not have to retry meanwhile.

@@ -29,11 +29,11 @@ use lru::LruCache;
 
 pub use super::redirect::SIGNATURE;
 use super::{Attempt, Deliver, redirect};
-use crate::capture::Captured;
 use crate::egress::config::{Egress, Proxies};
 use crate::egress::connect::{Connector, RawStatus, ReuseState, root_cause};
 use crate::egress::network_policy::{Denied, NetworkPolicy};
 use crate::events::cloudevents;
+use crate::executor::output::capture::Captured;
 use crate::policy::attempt::{ResultKind, SendResult};
 use crate::secrets::signature::sign;
 use crate::secrets::vault::Secrets;

@@ -3,7 +3,7 @@
 use campanile_model::{Json, limits};
 use campanile_runner::Stream;
 
-use crate::output::Redactor;
+use crate::executor::output::Redactor;
 
 /// Bytes of an error response that the attempt's error quotes.
 const EXCERPT_BYTES: usize = 1024;

@@ -4,6 +4,7 @@
 //! Output is not part of the replicated state. It can be followed while the command runs. Afterwards it is a file,
 //! until newer files evict it.
 
+pub(crate) mod capture;
 mod files;
 mod redact;
 
