@@ -33,7 +33,9 @@ use crate::service::{self, Service, read_local_output};
 use crate::telemetry::certificates::Certificates;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Tracer;
-use crate::transport::http::{self, ApiState};
+use crate::transport::common::ApiState;
+use crate::transport::common::admission::{BatchLimiter, BodyBudget};
+use crate::transport::common::subscribers::Subscribers;
 use crate::transport::listener;
 use crate::transport::listener::LocalRouter;
 
@@ -271,9 +273,9 @@ impl Node {
             service,
             metrics: metrics.clone(),
             certificates,
-            batches: http::BatchLimiter::default(),
-            bodies: http::BodyBudget::default(),
-            subscribers: http::Subscribers::default(),
+            batches: BatchLimiter::default(),
+            bodies: BodyBudget::default(),
+            subscribers: Subscribers::default(),
             trusted_proxies: config.trusted_proxies.clone(),
             names,
             draining: draining.clone(),

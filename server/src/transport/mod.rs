@@ -1,5 +1,6 @@
 //! The ways in which requests reach a node. A transport parses and prints; the service decides.
 
+pub(crate) mod common;
 #[cfg(feature = "console")]
 mod console;
 #[cfg(feature = "grpc")]
@@ -8,8 +9,8 @@ pub(crate) mod http;
 pub(crate) mod listener;
 
 /// Builds the router of the API port.
-pub(crate) fn router(state: http::ApiState) -> axum::Router {
-    let api = http::Api::new(state);
+pub(crate) fn router(state: common::ApiState) -> axum::Router {
+    let api = common::Api::new(state);
     let router = http::router(&api);
     // `merge` keeps the fallback of its argument.
     #[cfg(feature = "grpc")]

@@ -16,9 +16,9 @@ use super::status;
 use crate::auth::hide_tokens;
 use crate::service::operations::Operation;
 use crate::service::{Principal, ServiceError, ServiceResult};
-use crate::transport::http::auth_layer::{DISCARD_BYTES, RequestInfo, discard_body};
-use crate::transport::http::extract::{check_idempotency_key, fingerprint, too_large, within_read_timeout};
-use crate::transport::http::{Api, tasks};
+use crate::transport::common::auth_layer::{DISCARD_BYTES, RequestInfo, discard_body};
+use crate::transport::common::extract::{check_idempotency_key, fingerprint, too_large, within_read_timeout};
+use crate::transport::common::{Api, requests};
 
 /// A message starts with a byte that says whether it is compressed, and four bytes of length.
 const PREFIX_BYTES: usize = 5;
@@ -122,7 +122,7 @@ async fn admit(
     namespace: String,
 ) -> ServiceResult<Call> {
     let caller = info.annotate(&info.admit(&api, parts, caller).await?, &parts.headers);
-    Ok(Call { trace: tasks::trace(&api, &parts.headers), api, caller, namespace, info })
+    Ok(Call { trace: requests::trace(&api, &parts.headers), api, caller, namespace, info })
 }
 
 fn describe(api: &Api, parts: &Parts, operation: &'static Operation) -> RequestInfo {

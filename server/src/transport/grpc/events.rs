@@ -33,7 +33,8 @@ impl Events for Handlers {
     async fn list(&self, request: Request<pb::EventsListRequest>) -> Answer<pb::EventsListResponse> {
         let (call, message) = Call::of(request)?;
         let wait = read_duration("wait", message.wait)?.unwrap_or_default();
-        let _slot = (wait > Millis(0)).then(|| call.api.subscribers.admit(&call.api, &call.caller)).transpose()?;
+        let _slot =
+            (wait > Millis(0)).then(|| call.api.subscribers.admit(&call.api.service, &call.caller)).transpose()?;
         let query = CloudEventQuery {
             namespace: call.namespace.clone(),
             kind: optional(message.r#type),

@@ -7,7 +7,7 @@ use campanile_proto::v1 as pb;
 
 use crate::definition::json_errors::invalid_json;
 use crate::service::{ServiceError, ServiceResult, check_count};
-use crate::transport::http::extract;
+use crate::transport::common::extract;
 
 pub fn optional(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())

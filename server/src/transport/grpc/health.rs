@@ -9,9 +9,9 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_server::Health};
 
 use super::Answer;
-use crate::transport::http::Api;
-use crate::transport::http::events::KEEP_ALIVE;
-use crate::transport::http::health::check_ready;
+use crate::transport::common::Api;
+use crate::transport::common::readiness::check_ready;
+use crate::transport::common::subscribers::KEEP_ALIVE;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const SERVICES: [&str; 6] = ["Tasks", "Runs", "Events", "Workers", "Workflows", "Progress"];

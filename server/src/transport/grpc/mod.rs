@@ -33,7 +33,7 @@ use tonic::server::NamedService;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::Builder;
 
-use super::http::{Api, measure};
+use super::common::{Api, measure};
 use crate::service::operations::{self as op, Operation};
 
 /// The size limit of a message of a stream, a health check or reflection.

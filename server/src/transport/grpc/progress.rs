@@ -19,8 +19,8 @@ use super::{Answer, Handlers, runs};
 use crate::service::operations as op;
 use crate::service::watch::{Subject, Update, Watch};
 use crate::service::{ServiceError, ServiceResult};
-use crate::transport::http::events::{KEEP_ALIVE, SubscriberSlot};
-use crate::transport::http::runs::parse_run;
+use crate::transport::common::requests::parse_run;
+use crate::transport::common::subscribers::{KEEP_ALIVE, SubscriberSlot};
 
 /// How often an idle stream checks whether the node is stopping.
 const TICK: Duration = Duration::from_secs(1);
@@ -148,7 +148,7 @@ impl Subscription {
         let after = optional(request.after).map(|after| after.parse::<EventId>()).transpose();
         let after = after.map_err(|error| ServiceError::field(Code::InvalidField, "after", error.to_string()))?;
         let (api, namespace) = (&call.api, call.namespace.clone());
-        let slot = api.subscribers.admit(api, &call.caller)?;
+        let slot = api.subscribers.admit(&api.service, &call.caller)?;
         let (watch, current) = api.service.start_watch(&call.caller, namespace, subject, after).await?;
         let (keep_alive_at, position) = (api.service.clock.instant(), watch.position);
         let mut subscription = Self { call, id, watch, slot, ready: VecDeque::new(), keep_alive_at, is_over: false };

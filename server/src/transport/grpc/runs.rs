@@ -14,7 +14,7 @@ use super::fields::{
 };
 use super::{Answer, Handlers};
 use crate::service::{Consistency, ServiceResult};
-use crate::transport::http::runs::parse_run;
+use crate::transport::common::requests::parse_run;
 
 pub const STATES: [(RunState, pb::RunState); 8] = [
     (RunState::Pending, pb::RunState::Pending),

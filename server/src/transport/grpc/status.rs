@@ -10,7 +10,7 @@ use http::StatusCode;
 use tonic::Status;
 
 use crate::service::ServiceError;
-use crate::transport::http::problem;
+use crate::transport::common::problem;
 
 /// A status message travels in a header, with three bytes for each byte that is not ASCII. Clients limit headers to 8 KiB.
 const MESSAGE_BYTES: usize = 1024;

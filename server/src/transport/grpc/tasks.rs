@@ -13,7 +13,7 @@ use super::fields::{
 use super::{Answer, Handlers};
 use crate::definition;
 use crate::service::{Consistency, PutRequest, ServiceError, check_count};
-use crate::transport::http::tasks::read_definition;
+use crate::transport::common::requests::read_definition;
 
 #[tonic::async_trait]
 impl Tasks for Handlers {

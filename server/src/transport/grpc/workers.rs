@@ -16,7 +16,7 @@ use super::runs::STATES;
 use super::status::{any_forbidden, item_error, partial_response};
 use super::{Answer, Handlers};
 use crate::service::{ServiceError, ServiceResult, check_count};
-use crate::transport::http::batch_items::{InvalidItem, WorkerReport};
+use crate::transport::common::batch_items::{InvalidItem, WorkerReport};
 
 /// How deep a checkpoint or an output sits in a body of the HTTP API.
 const LEVELS_AROUND: usize = 3;

@@ -9,7 +9,7 @@ use super::call::Call;
 use super::fields::{Paging, json_text, optional, read_json, rename_field, same_variant, started_run, text, timestamp};
 use super::{Answer, Handlers};
 use crate::service::{Consistency, StepQuery};
-use crate::transport::http::runs::parse_run;
+use crate::transport::common::requests::parse_run;
 
 #[tonic::async_trait]
 impl Workflows for Handlers {

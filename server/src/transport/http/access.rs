@@ -11,10 +11,12 @@ use campanile_store::AuditQuery;
 use http::StatusCode;
 use serde::Deserialize;
 
-use super::extract::{Empty, NoBody, Params, ReadParams, Segments, json, page_position, page_size, page_token};
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal};
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, ReadParams, Segments, json, page_position, page_size, page_token,
+};
 
 /// Returns the caller's identity and permissions.
 #[utoipa::path(get, path = op::WHOAMI.route, operation_id = op::WHOAMI.name, tag = "access", responses((status = 200, body = Whoami)))]

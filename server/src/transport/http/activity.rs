@@ -7,11 +7,11 @@ use campanile_model::api::{Forecast, Outage, Page, RunCounts, RunView};
 use campanile_store::RunFilter;
 use serde::Deserialize;
 
-use super::extract::{Params, ReadParams, Segments, page_position, page_size, page_token};
 use super::filters::{Labelled, PastTime, States};
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal};
+use crate::transport::common::extract::{Params, ReadParams, Segments, page_position, page_size, page_token};
 
 /// How far a forecast looks, unless the request says so.
 const FORECAST_WITHIN: Millis = Millis::from_hours(6);

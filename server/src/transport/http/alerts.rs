@@ -7,10 +7,10 @@ use campanile_model::AlertSpec;
 use campanile_model::api::{ALERT_READ_ONLY_FIELDS, AlertRuleView, Page, Problem, Silence, Written};
 use http::StatusCode;
 
-use super::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, json, written};
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
+use crate::transport::common::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, json, written};
 
 /// Lists all alert rules by name, each with its first alerts.
 #[utoipa::path(get, path = op::LIST_ALERTS.route, operation_id = op::LIST_ALERTS.name, tag = "alerts",

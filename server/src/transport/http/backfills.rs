@@ -8,12 +8,12 @@ use campanile_model::{TaskName, limits};
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
-use super::extract::{
-    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, json, read_json, reject_conditions,
-};
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, json, read_json, reject_conditions,
+};
 
 /// Lists a task's latest backfills, newest first.
 #[utoipa::path(get, path = op::LIST_BACKFILLS.route, operation_id = op::LIST_BACKFILLS.name, tag = "backfills",

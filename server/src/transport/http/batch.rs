@@ -10,15 +10,15 @@ use campanile_model::{Code, Idempotency, Rejection, Timestamp, limits};
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue};
 
-use super::admission;
-use super::extract::{Params, Segments, body, fingerprint, idempotency_key, reject_conditions};
-use super::problem;
-use super::tasks::trace;
 use super::{Api, ServiceResult};
 use crate::definition::Definition;
 use crate::definition::{self};
 use crate::service::operations as op;
 use crate::service::{BatchItem, Principal, ServiceError, batch_too_long};
+use crate::transport::common::admission;
+use crate::transport::common::extract::{Params, Segments, body, fingerprint, idempotency_key, reject_conditions};
+use crate::transport::common::problem;
+use crate::transport::common::requests::trace;
 
 /// The approximate size of one line of the response.
 const RESULT_LINE_BYTES: usize = 256;

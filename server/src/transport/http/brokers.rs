@@ -7,10 +7,10 @@ use campanile_model::api::{BrokerView, Page, Problem, SOURCE_READ_ONLY_FIELDS, S
 use campanile_model::{BrokerSpec, SourceSpec};
 use http::StatusCode;
 
-use super::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, json, written};
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
+use crate::transport::common::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, json, written};
 
 /// Lists all brokers by name.
 #[utoipa::path(get, path = op::LIST_BROKERS.route, operation_id = op::LIST_BROKERS.name, tag = "brokers",

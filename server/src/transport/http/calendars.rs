@@ -8,13 +8,13 @@ use campanile_model::api::{CALENDAR_READ_ONLY_FIELDS, CalendarView, CalendarWrit
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
-use super::extract::{
-    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json, page_position, page_size, page_token,
-    reject_conditions,
-};
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal};
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json, page_position, page_size, page_token,
+    reject_conditions,
+};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

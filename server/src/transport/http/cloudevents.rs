@@ -14,12 +14,13 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
-use super::events::{KEEP_ALIVE, event_stream};
-use super::extract::{self, Empty, Params, Segments, page_position, page_size, page_token};
+use super::events::event_stream;
 use super::{Api, ServiceResult};
 use crate::events::cloudevents::{self, ReadEvent, STRUCTURED, with_trace};
 use crate::service::operations as op;
 use crate::service::{CloudEventQuery, EventRange, Principal, ServiceError};
+use crate::transport::common::extract::{self, Empty, Params, Segments, page_position, page_size, page_token};
+use crate::transport::common::subscribers::KEEP_ALIVE;
 
 const BATCH: &str = "application/cloudevents-batch+json";
 /// The pause of a stream between two pages, so that busy namespaces send their events together.
@@ -113,7 +114,7 @@ pub async fn list(
     let range = from.map_or(EventRange::Before(before.map_or(u64::MAX, u64::from_be_bytes)), EventRange::From);
     let query = CloudEventQuery { namespace, kind, source, range, max: page_size(limit) };
     let wants_stream = headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream"));
-    let slot = (wants_stream || wait > Millis(0)).then(|| api.subscribers.admit(&api, &caller)).transpose()?;
+    let slot = (wants_stream || wait > Millis(0)).then(|| api.subscribers.admit(&api.service, &caller)).transpose()?;
     if !wants_stream {
         let (mut page, older) = api.service.list_events(&caller, &query, wait).await?;
         page.next_page_token = older.map(|before| page_token(&list, &before.to_be_bytes()));

@@ -6,10 +6,10 @@ use axum::extract::State;
 use campanile_model::api::{AddNode, ClusterView, DigestView, NodeLoad, Page, ShardMap, TransferLeader};
 use campanile_model::{Code, NodeId};
 
-use super::extract::{Empty, NoBody, Params, Segments, json};
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Principal, ServiceError};
+use crate::transport::common::extract::{Empty, NoBody, Params, Segments, json};
 
 /// Returns this node's view of the cluster. Works without a leader.
 #[utoipa::path(get, path = op::GET_CLUSTER.route, operation_id = op::GET_CLUSTER.name, tag = "cluster", responses((status = 200, body = ClusterView)))]

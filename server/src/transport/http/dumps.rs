@@ -8,10 +8,10 @@ use campanile_model::Code;
 use campanile_model::api::{Dump, Problem};
 use http::StatusCode;
 
-use super::extract::{Empty, NoBody, Params, Segments};
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Principal, ServiceError};
+use crate::transport::common::extract::{Empty, NoBody, Params, Segments};
 
 /// Opens a dump: the whole state at one log index, which only the responding node can serve.
 #[utoipa::path(post, path = op::OPEN_DUMP.route, operation_id = op::OPEN_DUMP.name, tag = "cluster",

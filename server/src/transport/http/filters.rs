@@ -6,8 +6,8 @@ use http::request::Parts;
 use serde::de::{DeserializeOwned, IntoDeserializer};
 use serde::{Deserialize, Deserializer};
 
-use super::extract::Params;
 use crate::service::ServiceError;
+use crate::transport::common::extract::Params;
 
 /// Like [`Params`], for a query that may also have several `label` parameters.
 pub struct Labelled<T>(pub T, pub Vec<(String, String)>);

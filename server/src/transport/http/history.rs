@@ -8,11 +8,11 @@ use campanile_model::api::{Page, PauseView, Problem, RollbackRequest, TaskWritte
 use http::HeaderMap;
 use serde::Deserialize;
 
-use super::extract::{Empty, Params, ReadParams, ResourcePath, Segments, json, reject_conditions};
 use super::tasks::if_version;
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
+use crate::transport::common::extract::{Empty, Params, ReadParams, ResourcePath, Segments, json, reject_conditions};
 
 /// Lists the versions that a task's history keeps, newest first.
 #[utoipa::path(get, path = op::LIST_VERSIONS.route, operation_id = op::LIST_VERSIONS.name, tag = "tasks",

@@ -7,11 +7,13 @@ use campanile_model::api::{EventResults, HookView, Page, Problem, Written};
 use campanile_model::{HookSpec, limits};
 use http::{HeaderMap, StatusCode};
 
-use super::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, body, json, written};
 use super::{Api, ServiceResult};
 use crate::secrets::signature::SignedRequest;
 use crate::service::Principal;
 use crate::service::operations as op;
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, ResourcePath, Segments, Unconditional, body, json, written,
+};
 
 /// Lists all hooks by name.
 #[utoipa::path(get, path = op::LIST_HOOKS.route, operation_id = op::LIST_HOOKS.name, tag = "events",

@@ -13,12 +13,13 @@ use http::HeaderMap;
 use http::header::ACCEPT;
 use serde::Deserialize;
 
-use super::events::{SubscriberSlot, event_stream};
-use super::extract::{Params, Segments};
+use super::events::event_stream;
 use super::runs::RunPath;
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
+use crate::transport::common::extract::{Params, Segments};
+use crate::transport::common::subscribers::SubscriberSlot;
 
 /// How long a stream waits for new output before it sends a keep-alive.
 const KEEP_ALIVE: Millis = Millis::from_secs(15);
@@ -56,7 +57,7 @@ pub async fn read(
     if let Some((_, last)) = resume_position(&headers).filter(|(attempt, _)| *attempt == log.attempt) {
         log.items.retain(|line| line.number > last);
     }
-    let slot = api.subscribers.admit(&api, &caller)?;
+    let slot = api.subscribers.admit(&api.service, &caller)?;
     let (namespace, attempt) = (path.ns, log.attempt.max(1));
     let subscription =
         LogSubscription { api, caller, namespace, run, attempt, first_page: Some(log), next: 0, _slot: slot };

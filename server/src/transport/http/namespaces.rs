@@ -9,10 +9,10 @@ use campanile_model::limits;
 use http::StatusCode;
 use serde::Deserialize;
 
-use super::extract::{Empty, NoBody, Params, ReadParams, Segments, body, read_json};
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
+use crate::transport::common::extract::{Empty, NoBody, Params, ReadParams, Segments, body, read_json};
 
 /// Lists the namespaces that the caller may read, by name.
 #[utoipa::path(get, path = op::LIST_NAMESPACES.route, operation_id = op::LIST_NAMESPACES.name, tag = "namespaces",

@@ -7,10 +7,12 @@ use campanile_model::PluginSpec;
 use campanile_model::api::{Page, PluginView, Problem, Written};
 use http::StatusCode;
 
-use super::extract::{Empty, NoBody, Params, ResourcePath, Segments, Unconditional, body, read_json, written};
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, ResourcePath, Segments, Unconditional, body, read_json, written,
+};
 
 /// Lists all plug-ins by name.
 #[utoipa::path(get, path = op::LIST_PLUGINS.route, operation_id = op::LIST_PLUGINS.name, tag = "plugins",

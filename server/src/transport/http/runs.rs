@@ -8,12 +8,13 @@ use campanile_model::{Code, Millis, RunId, RunState, Timestamp};
 use campanile_store::{LedgerQuery, RunQuery};
 use serde::Deserialize;
 
-use super::extract::{
-    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json, page_position, page_size, page_token,
-};
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal, ServiceError};
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json, page_position, page_size, page_token,
+};
+use crate::transport::common::requests::parse_run;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -59,10 +60,6 @@ impl RunPath {
     pub fn run(&self) -> ServiceResult<RunId> {
         parse_run(&self.id)
     }
-}
-
-pub fn parse_run(id: &str) -> ServiceResult<RunId> {
-    id.parse().map_err(|_| ServiceError::new(Code::RunNotFound, format!("{id:?} is not a run id")))
 }
 
 /// Reads a run.

@@ -6,10 +6,10 @@ use axum::extract::State;
 use campanile_model::api::{Page, Problem, SecretBody, SecretView};
 use http::StatusCode;
 
-use super::extract::{Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json};
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
+use crate::transport::common::extract::{Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json};
 
 /// Lists the names of all secrets.
 #[utoipa::path(get, path = op::LIST_SECRETS.route, operation_id = op::LIST_SECRETS.name, tag = "secrets",

@@ -11,11 +11,11 @@ use http::header::{ORIGIN, SET_COOKIE};
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
-use super::credentials::{SESSION_COOKIE, bearer};
-use super::extract::{Empty, NoBody, Params};
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Principal, ServiceError};
+use crate::transport::common::credentials::{SESSION_COOKIE, bearer};
+use crate::transport::common::extract::{Empty, NoBody, Params};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

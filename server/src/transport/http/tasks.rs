@@ -5,21 +5,22 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use campanile_model::api::{Change, Page, Preview, TaskView, TaskWritten, TriggerRequest, Triggered};
-use campanile_model::{Code, DeleteTask, PauseTask, PutMode, ResumeTask, TaskName, TaskStatus, Timestamp, limits};
+use campanile_model::{DeleteTask, PauseTask, PutMode, ResumeTask, TaskName, TaskStatus, Timestamp, limits};
 use campanile_store::TaskQuery;
 use http::header::{ETAG, LOCATION};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Deserialize;
 
-use super::extract::{
-    self, Empty, NoBody, Params, ResourcePath, Segments, body, idempotency, if_match, page_position, page_size,
-    page_token, put_mode, read_json, reject_conditions,
-};
 use super::filters::Labelled;
 use super::{Api, ServiceResult};
-use crate::definition::{self};
+use crate::definition;
 use crate::service::operations as op;
-use crate::service::{Consistency, Principal, PutRequest, ServiceError, TaskExtra};
+use crate::service::{Consistency, Principal, PutRequest, TaskExtra};
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, ResourcePath, Segments, body, idempotency, if_match, page_position, page_size, page_token,
+    put_mode, read_json, reject_conditions,
+};
+use crate::transport::common::requests::{read_definition, trace};
 
 /// Creates a task, or updates it to this definition.
 #[utoipa::path(put, path = op::PUT_TASK.route, operation_id = op::PUT_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
@@ -72,17 +73,6 @@ pub async fn post(
     write_task(&api, &caller, PutRequest { task, definition, mode, idempotency, trace, rollback_of: None }).await
 }
 
-/// Parses a definition. A large one, such as a workflow of many steps, is parsed off the threads that serve requests.
-pub async fn read_definition(api: &Api, bytes: bytes::Bytes) -> ServiceResult<definition::Definition> {
-    const LARGE_BYTES: usize = 64 << 10;
-    let now = api.service.clock.now();
-    if bytes.len() < LARGE_BYTES {
-        return Ok(definition::read(&bytes, now)?);
-    }
-    let parsed = campanile_seam::run_blocking(move || definition::read(&bytes, now)).await;
-    Ok(parsed.map_err(|error| ServiceError::new(Code::Internal, error.to_string()))??)
-}
-
 /// Returns the version that a write is conditional on. If `If-Match` lists several, picks the task's current version
 /// when it is among them, and otherwise the first.
 pub(super) async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> ServiceResult<Option<u32>> {
@@ -95,11 +85,6 @@ pub(super) async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) 
         }
     }
     Ok(allowed.first().copied())
-}
-
-/// Returns the request's trace context.
-pub fn trace(api: &Api, headers: &HeaderMap) -> Option<String> {
-    extract::trace(headers, api.service.replica.levels().current())
 }
 
 /// Writes a task, and responds with its version and, if it is new, its location.

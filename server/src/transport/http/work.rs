@@ -14,15 +14,15 @@ use campanile_store::WorkerQuery;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
-use super::batch_items::read_report;
-use super::extract::{
-    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, json, page_position, page_size,
-    page_token, read_json,
-};
 use super::runs::RunPath;
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, DeadLetterFilter, Principal};
+use crate::transport::common::batch_items::read_report;
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, json, page_position, page_size,
+    page_token, read_json,
+};
 
 /// A response whose items succeed or fail separately. If one lacks a permission, the extension makes the auth layer
 /// audit a denial.

@@ -7,11 +7,14 @@ use campanile_model::api::{Page, Problem, RunView, SignalRequest, StepView};
 use campanile_model::limits;
 use serde::Deserialize;
 
-use super::extract::{Empty, NoBody, Params, Segments, body, page_position, page_size, page_token, read_json};
-use super::runs::{RunPath, parse_run};
+use super::runs::RunPath;
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal, StepQuery};
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, Segments, body, page_position, page_size, page_token, read_json,
+};
+use crate::transport::common::requests::parse_run;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

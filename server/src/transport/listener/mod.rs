@@ -22,7 +22,7 @@ use hyper_util::server::conn::auto;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower::ServiceExt;
 
-use super::http::auth_layer::PeerIp;
+use super::common::auth_layer::PeerIp;
 use crate::drain::Drain;
 use crate::telemetry::metrics::Metrics;
 use connections::{Activity, Connections, Timeouts};

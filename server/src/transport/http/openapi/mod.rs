@@ -22,10 +22,10 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 
-use super::extract::Segments;
 use super::routes::Paths;
 use super::{Api, ServiceResult};
 use crate::service::ServiceError;
+use crate::transport::common::extract::Segments;
 
 #[derive(OpenApi)]
 #[openapi(
