@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::Result;
+use crate::id::index_in;
 use crate::storage::{MAX_FILE_BYTES, Storage};
 
 pub struct Directory(pub PathBuf);
@@ -28,7 +29,7 @@ impl Storage for Directory {
         let mut paths = Vec::new();
         for name in top {
             let path = self.0.join(&name);
-            if crate::location::index_in(&name).is_some() && path.is_dir() {
+            if index_in(&name).is_some() && path.is_dir() {
                 let files = names(&path).map_err(cannot("list", &path))?;
                 paths.extend(files.into_iter().map(|file| format!("{name}/{file}")));
             } else {

@@ -5,6 +5,7 @@
 
 mod directory;
 mod http;
+mod id;
 mod location;
 mod manifest;
 mod parts;

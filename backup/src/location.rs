@@ -8,6 +8,7 @@ use campanile_store::DumpPage;
 
 use crate::Result;
 use crate::directory::Directory;
+use crate::id::{id_of, index_in};
 use crate::manifest::{self, Manifest};
 use crate::parts::{self, Writer};
 use crate::s3::S3;
@@ -36,18 +37,6 @@ impl Backup {
     fn folder(&self) -> String {
         if self.id.is_empty() { String::new() } else { format!("{}/", self.id) }
     }
-}
-
-/// Returns the id of a backup, such as `20260131T020000.000Z-81923`: its time and its log index.
-fn id_of(at: Timestamp, index: u64) -> String {
-    let at = jiff::Timestamp::from_millisecond(at.as_millis()).unwrap_or_default();
-    format!("{}-{index}", at.strftime("%Y%m%dT%H%M%S%.3fZ"))
-}
-
-/// Returns the log index in the id of a backup, or `None` for any other name.
-pub fn index_in(id: &str) -> Option<u64> {
-    let (time, index) = id.split_once("Z-")?;
-    (time.len() == 19 && time.chars().all(|c| c.is_ascii_digit() || "T.".contains(c))).then(|| index.parse().ok())?
 }
 
 impl Location {

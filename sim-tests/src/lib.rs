@@ -6,6 +6,7 @@
 
 pub mod checks;
 pub mod cli;
+mod exit;
 pub mod expectations;
 pub mod history;
 pub mod job;

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::Args;
 
+use super::case::Case;
 use super::output::{Output, write_file};
 use super::run::{check_history, junit_cases};
-use super::{Case, ExitOutcome};
+use crate::exit::ExitOutcome;
 use crate::history::{self, History, Source};
 use crate::report::{self, RunDetails, Summary};
 use crate::scenario;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit, set_parent_process_death_signal};
 
-use super::EXIT_LIVELOCK;
 use super::simulator::{self, CatalogEntry};
+use crate::exit::EXIT_LIVELOCK;
 use crate::report::Summary;
 
 /// A child that runs longer than this in real time is killed and counts as hung.

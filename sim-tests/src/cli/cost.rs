@@ -12,10 +12,10 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde::Serialize;
 
-use super::ExitOutcome;
 use super::child::{Simulator, Trial, TrialResult};
 use super::output::{Output, write_file};
 use super::speed::STEADY_SCENARIO;
+use crate::exit::ExitOutcome;
 
 /// The checked-in baseline.
 const BASELINE: &str = include_str!("../../cost.toml");

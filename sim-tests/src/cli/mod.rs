@@ -2,6 +2,7 @@
 //!
 //! madsim allows only one seed per process, so commands that need several start this program as child processes.
 
+mod case;
 mod check;
 mod child;
 mod corpus;
@@ -21,23 +22,15 @@ mod simulator;
 mod speed;
 mod sweep;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
-use crate::scenario::{self, Scenario};
+use crate::exit::{EXIT_STATUS_HELP, ExitOutcome};
 use child::Simulator;
 use output::Output;
-
-pub const EXIT_STATUS_HELP: &str = "Exit status:\n  0  all checks and expectations passed\n  1  a check failed, a seed was not deterministic, \
-     or a bug, mutant or required mark was missed\n  2  invalid command line, scenario, plan or history, or this \
-     build has no simulator\n  3  simulated time stopped advancing: a node is retrying in a loop without \
-     sleeping";
-
-/// The exit status for a livelock: simulated time stopped advancing.
-pub const EXIT_LIVELOCK: u8 = 3;
 
 /// Simulates a whole Campanile cluster under faults, in simulated time, reproducibly from a seed
 #[derive(Parser)]
@@ -91,71 +84,6 @@ enum Command {
     Planted,
     /// List the coverage marks: rare situations that a sweep should reach
     Marks,
-}
-
-/// What to simulate: a scenario and, optionally, a planted bug.
-#[derive(Clone, Debug, Args)]
-struct Case {
-    /// Scenario file (TOML) [default: one to seven nodes, a minute of random clients, random faults]
-    scenario: Option<PathBuf>,
-    /// Enable this planted bug, to see whether a checker catches it
-    #[arg(long, value_name = "NAME")]
-    planted: Option<String>,
-}
-
-impl Case {
-    fn read(&self) -> Result<Scenario> {
-        read_scenario(self.scenario.as_deref())
-    }
-
-    /// Returns the command that replays `seed` of this case.
-    fn replay_command(&self, seed: u64) -> String {
-        let mut line = format!("campanile-sim replay --seed {seed}");
-        if let Some(commit) = commit() {
-            line += &format!(" --build {commit}");
-        }
-        if let Some(planted) = &self.planted {
-            line += &format!(" --planted {planted}");
-        }
-        if let Some(file) = &self.scenario {
-            line += &format!(" {}", shell_quote(&file.display().to_string()));
-        }
-        line
-    }
-}
-
-/// Reads a scenario file, or returns the default scenario if there is none.
-fn read_scenario(file: Option<&Path>) -> Result<Scenario> {
-    Ok(match file {
-        Some(file) => scenario::read(file)?,
-        None => scenario::read_str(scenario::DEFAULT, Path::new("default.toml"))?,
-    })
-}
-
-/// Quotes a word for the shell, if it needs quoting.
-fn shell_quote(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+=:@%".contains(c);
-    if !word.is_empty() && word.chars().all(plain) { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
-/// Returns the commit that this program was built from. A seed gives a different run in another commit. `make` writes
-/// the commit to a file next to the executable, so that a commit that changes no code causes no rebuild.
-fn commit() -> Option<String> {
-    let text = std::fs::read_to_string(std::env::current_exe().ok()?.with_extension("commit")).ok()?;
-    Some(text.trim().to_owned()).filter(|commit| !commit.is_empty())
-}
-
-/// The result of a command that ran to its end: exit status 0 or 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ExitOutcome {
-    Passed,
-    Failed,
-}
-
-impl ExitOutcome {
-    fn from_passed(passed: bool) -> Self {
-        if passed { Self::Passed } else { Self::Failed }
-    }
 }
 
 pub fn main() -> ExitCode {

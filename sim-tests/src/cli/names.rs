@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
-use super::ExitOutcome;
 use super::child::Simulator;
 use super::output::Output;
 use super::simulator::{self, CatalogEntry};
+use crate::exit::ExitOutcome;
 use crate::scenario::nearest;
 
 pub fn planted(executable: Option<PathBuf>, out: Output) -> Result<ExitOutcome> {

@@ -14,9 +14,10 @@ use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
+use super::case::{Case, read_scenario};
 use super::child::{Simulator, Trial, TrialResult};
 use super::output::Output;
-use super::{Case, ExitOutcome, read_scenario};
+use crate::exit::ExitOutcome;
 use crate::report;
 
 #[derive(Args)]

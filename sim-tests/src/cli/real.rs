@@ -6,9 +6,10 @@ use anyhow::Result;
 use campanile_model::Millis;
 use clap::Args;
 
+use super::case::{read_scenario, shell_quote};
 use super::output::Output;
 use super::run::{OutputFiles, check_history};
-use super::{ExitOutcome, read_scenario, shell_quote};
+use crate::exit::ExitOutcome;
 use crate::job::RealJob;
 use crate::report::{self, RunDetails, Summary};
 

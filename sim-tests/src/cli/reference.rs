@@ -3,7 +3,8 @@
 use campanile_seam::sim::Bound;
 use clap::Command;
 
-use super::{EXIT_STATUS_HELP, command};
+use super::command;
+use crate::exit::EXIT_STATUS_HELP;
 use crate::scenario::faults::{COMPONENTS, KINDS};
 
 const PAGE: &str = "../docs/reference/simulator.md";

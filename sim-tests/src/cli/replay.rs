@@ -4,9 +4,10 @@ use anyhow::{Result, bail};
 use clap::Args;
 use serde::Serialize;
 
+use super::case::{Case, commit};
 use super::child::{Simulator, Trial, TrialResult};
 use super::output::Output;
-use super::{Case, ExitOutcome, commit};
+use crate::exit::ExitOutcome;
 use crate::report::{self, Summary};
 
 #[derive(Args)]

@@ -7,8 +7,10 @@ use anyhow::Result;
 use clap::Args;
 use rustix::time::{ClockId, clock_gettime};
 
+use super::case::Case;
 use super::output::{Output, write_file, write_with};
-use super::{Case, ExitOutcome, names, simulator};
+use super::{names, simulator};
+use crate::exit::ExitOutcome;
 use crate::history::{self, History};
 use crate::job::SimJob;
 use crate::report::{self, Judgement, RunDetails, Summary};

@@ -8,9 +8,9 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde::Serialize;
 
-use super::ExitOutcome;
 use super::child::{Simulator, Trial, TrialResult};
 use super::output::{Output, write_file};
+use crate::exit::ExitOutcome;
 
 pub const STEADY_SCENARIO: &str = include_str!("../../scenarios/standing-workload.toml");
 const NODES: [u32; 2] = [3, 5];

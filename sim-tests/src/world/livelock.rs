@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::cli::EXIT_LIVELOCK;
+use crate::exit::EXIT_LIVELOCK;
 
 /// The CPU time that one simulated second may take. It normally takes 10 ms, or a few hundred in a large cluster.
 const MAX_CPU_PER_SECOND: Duration = Duration::from_secs(20);

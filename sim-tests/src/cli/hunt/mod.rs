@@ -17,11 +17,13 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use serde::Serialize;
 
+use super::case::Case;
 use super::child::{Simulator, Trial, TrialResult};
 use super::corpus::Corpus;
+use super::names;
 use super::output::{Output, write_file};
 use super::simulator::CatalogEntry;
-use super::{Case, ExitOutcome, names};
+use crate::exit::ExitOutcome;
 use crate::regressions::{self, Regression};
 
 #[derive(Args)]

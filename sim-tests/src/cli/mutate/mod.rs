@@ -27,9 +27,9 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::ExitOutcome;
 use super::child::Simulator;
 use super::output::{Output, write_file};
+use crate::exit::ExitOutcome;
 use build::{BuildConfig, BuildOutput};
 use generate::{Key, Mutant};
 use instrument::Source;

@@ -26,9 +26,10 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
+use super::case::{Case, shell_quote};
 use super::child::{Simulator, Trial, TrialResult};
 use super::output::{Output, write_file};
-use super::{Case, ExitOutcome, shell_quote};
+use crate::exit::ExitOutcome;
 use crate::plan::{PlannedFault, PlannedOperation};
 use crate::scenario::{self, Scenario, TimeScale};
 use crate::workload::generate;

@@ -12,10 +12,12 @@ use anyhow::{Context, Result};
 use clap::Args;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::case::{Case, commit};
 use super::child::Simulator;
 use super::corpus::Corpus;
+use super::names;
 use super::output::{Output, write_file};
-use super::{Case, ExitOutcome, commit, names};
+use crate::exit::ExitOutcome;
 use crate::report;
 use pool::{Pool, SeedResult};
 use state::{Failure, Identity, State};

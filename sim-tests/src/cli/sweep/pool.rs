@@ -7,7 +7,7 @@ use std::thread;
 
 use anyhow::Result;
 
-use crate::cli::Case;
+use crate::cli::case::Case;
 use crate::cli::child::{Simulator, Trial, TrialResult};
 use crate::cli::output::write_file;
 use crate::scenario::Scenario;
