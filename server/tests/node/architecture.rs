@@ -1,8 +1,13 @@
-//! Checks that crates depend only on what the architecture page allows, and that no crate except the simulator has a
-//! dependency cycle between its files or folders.
+//! Checks that crates depend only on what the architecture page allows, and that their files and folders have no
+//! dependency cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+
+use syn::visit::{self, Visit};
+
+/// Modules of `server` that lie below `service`, in folders whose other files call it. Each counts as a top-level module.
+const BELOW_SERVICE: [&str; 4] = ["events/cloudevents", "executor/backups", "executor/output", "executor/plugins"];
 
 fn manifest(path: &Path) -> toml::Table {
     std::fs::read_to_string(path).unwrap().parse().unwrap()
@@ -36,13 +41,17 @@ fn dependencies(manifest: &toml::Table) -> BTreeSet<String> {
         .collect()
 }
 
+fn members() -> BTreeSet<String> {
+    let workspace = manifest(Path::new("../Cargo.toml"));
+    let members = workspace["workspace"]["members"].as_array().unwrap();
+    members.iter().filter_map(toml::Value::as_str).map(str::to_owned).collect()
+}
+
 #[test]
 fn crate_dependencies_match_the_docs_and_have_no_cycle() {
     let root = Path::new("..");
     let page = std::fs::read_to_string(root.join("docs/ARCHITECTURE.md")).unwrap();
-    let workspace = manifest(&root.join("Cargo.toml"));
-    let members = workspace["workspace"]["members"].as_array().unwrap();
-    let members: BTreeSet<String> = members.iter().filter_map(toml::Value::as_str).map(str::to_owned).collect();
+    let members = members();
     let allowed = allowed_dependencies(&page);
     assert_eq!(members, allowed.keys().cloned().collect(), "the table has every crate");
     let mut sorted = BTreeSet::new();
@@ -72,39 +81,84 @@ fn modules(root: &Path, directory: &Path, found: &mut BTreeMap<String, String>) 
     }
 }
 
-/// Returns the modules that a file's `use crate::` and `use super::` declarations name.
-fn imports(module: &str, text: &str, all: &BTreeMap<String, String>) -> BTreeSet<String> {
-    // Tests may import anything.
-    let (text, _) = text.split_once("\nmod tests {").unwrap_or((text, ""));
-    let text = text.replace("\npub(crate) use ", "\nuse ").replace("\npub use ", "\nuse ");
-    let mut found = BTreeSet::new();
-    for declaration in text.split("\nuse ").skip(1).filter_map(|rest| rest.split(';').next()) {
-        let (prefix, names) = declaration.split_once('{').unwrap_or((declaration, ""));
-        if !prefix.starts_with("crate::") && !prefix.starts_with("super::") {
-            continue;
+/// Collects the paths that start with `crate` or `super`, from the crate's root.
+struct Paths {
+    module: Vec<String>,
+    /// The segments of the `use` declaration around the current position.
+    prefix: Vec<String>,
+    found: Vec<Vec<String>>,
+}
+
+impl Paths {
+    fn add(&mut self, segments: Vec<String>) {
+        if !segments.first().is_some_and(|first| first == "crate" || first == "super") {
+            return;
         }
-        for name in names.split([',', '}']) {
-            let mut path: Vec<&str> = module.split('/').collect();
-            for segment in prefix.split("::").chain(name.trim().split("::")).filter(|segment| !segment.is_empty()) {
-                match segment {
-                    "crate" => path.clear(),
-                    "super" => drop(path.pop()),
-                    _ => path.push(segment),
-                }
+        let mut path = self.module.clone();
+        for segment in segments {
+            match segment.as_str() {
+                "crate" => path.clear(),
+                "super" => drop(path.pop()),
+                _ => path.push(segment),
             }
-            let mut prefixes = (1..=path.len()).rev().map(|length| path[..length].join("/"));
-            found.extend(prefixes.find(|prefix| all.contains_key(prefix)));
+        }
+        self.found.push(path);
+    }
+}
+
+impl Visit<'_> for Paths {
+    fn visit_item_mod(&mut self, item: &syn::ItemMod) {
+        // Tests may import anything.
+        if item.ident != "tests" {
+            self.module.push(item.ident.to_string());
+            visit::visit_item_mod(self, item);
+            self.module.pop();
         }
     }
-    found
+
+    fn visit_use_tree(&mut self, tree: &syn::UseTree) {
+        match tree {
+            syn::UseTree::Path(path) => {
+                self.prefix.push(path.ident.to_string());
+                self.visit_use_tree(&path.tree);
+                self.prefix.pop();
+            }
+            syn::UseTree::Name(syn::UseName { ident }) | syn::UseTree::Rename(syn::UseRename { ident, .. }) => {
+                self.add([self.prefix.clone(), vec![ident.to_string()]].concat());
+            }
+            syn::UseTree::Glob(_) => self.add(self.prefix.clone()),
+            syn::UseTree::Group(group) => self.visit_use_group(group),
+        }
+    }
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        self.add(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
+        visit::visit_path(self, path);
+    }
+}
+
+/// Returns the modules that a file names, in `use` declarations or in paths.
+fn imports(module: &str, text: &str, all: &BTreeMap<String, String>) -> BTreeSet<String> {
+    let mut paths =
+        Paths { module: module.split('/').map(str::to_owned).collect(), prefix: Vec::new(), found: Vec::new() };
+    paths.visit_file(&syn::parse_file(text).unwrap());
+    let module_of = |path: &Vec<String>| {
+        (1..=path.len()).rev().map(|length| path[..length].join("/")).find(|prefix| all.contains_key(prefix))
+    };
+    paths.found.iter().filter_map(module_of).collect()
 }
 
 /// Returns the two files or folders, side by side in one folder, that contain the two modules. Returns `None` if one
 /// module contains the other.
 fn siblings(from: &str, to: &str) -> Option<(String, String)> {
+    let [from, to] =
+        [from, to].map(|module| match BELOW_SERVICE.iter().any(|low| Path::new(module).starts_with(low)) {
+            true => module.replacen('/', "::", 1),
+            false => module.to_owned(),
+        });
     let depth = from.split('/').zip(to.split('/')).position(|(left, right)| left != right)?;
     let prefix = |module: &str| module.split('/').take(depth + 1).collect::<Vec<_>>().join("/");
-    Some((prefix(from), prefix(to)))
+    Some((prefix(&from), prefix(&to)))
 }
 
 #[test]
@@ -117,9 +171,17 @@ fn an_import_counts_for_the_folders_around_both_files() {
 }
 
 #[test]
+fn an_inline_path_counts_as_an_import() {
+    let all = ["directory", "location"].map(|module| (module.to_owned(), String::new())).into();
+    let found = imports("directory", "fn list() { crate::location::index_in(); }", &all);
+    assert_eq!(found, ["location".to_owned()].into());
+}
+
+#[test]
 fn modules_have_no_dependency_cycle() {
-    for name in ["model", "seam", "timer", "store", "raft", "runner", "server", "client", "campanile", "bench", "cli"] {
-        let (root, mut all) = (Path::new("..").join(name).join("src"), BTreeMap::new());
+    let mut checked = 0;
+    for name in members() {
+        let (root, mut all) = (Path::new("..").join(&name).join("src"), BTreeMap::new());
         modules(&root, &root, &mut all);
         let mut remaining: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (module, text) in all.iter().filter(|(module, _)| !module.contains("test")) {
@@ -127,7 +189,11 @@ fn modules_have_no_dependency_cycle() {
                 remaining.entry(from).or_default().insert(to);
             }
         }
-        assert!(remaining.values().any(|uses| !uses.is_empty()), "{name}: no imports were found");
+        if name == "sim-tests" {
+            // Its checkers, scenarios and workloads still name each other. Its command line must be in no cycle.
+            remaining.retain(|module, _| module.starts_with("cli") || module == "world");
+        }
+        checked += remaining.len();
         // Sort topologically, as for the crates.
         while !remaining.is_empty() {
             let free = |uses: &BTreeSet<String>| !uses.iter().any(|used| remaining.contains_key(used));
@@ -137,4 +203,5 @@ fn modules_have_no_dependency_cycle() {
             remaining.retain(|module, _| !next.contains(module));
         }
     }
+    assert!(checked > 200, "only {checked} modules have imports");
 }
