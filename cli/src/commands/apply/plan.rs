@@ -8,7 +8,7 @@ use std::time::Duration;
 use campanile_client::{BatchMode, Client, NamedTask};
 use campanile_model::api::{Change, TaskView};
 use campanile_model::{
-    CalendarRules, Code, Json, Labels, Millis, OnFinish, QueueSettings, Schedule, TaskName, TaskSpec, TaskStatus,
+    CalendarRules, Code, FINISHED_KEPT, Json, Labels, QueueSettings, Schedule, TaskName, TaskSpec, TaskStatus,
     Timestamp, limits,
 };
 use campanile_timer::{Anchors, Calendars};
@@ -25,9 +25,6 @@ use super::writes;
 
 /// How long to wait for the faults that only the cluster knows, when the files have others.
 const FURTHER_FAULTS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long the cluster keeps a one-time task that has finished.
-const FINISHED_TASK_KEPT: Millis = Millis::from_days(1);
 
 #[derive(Debug, Args)]
 pub struct SetOptions {
@@ -406,7 +403,28 @@ fn is_same(old: &TaskSpec, new: &TaskSpec) -> bool {
 
 /// Returns whether a task with only `at` schedules would be gone by now, had it been applied in time.
 fn may_have_been_removed(spec: &TaskSpec, now: Timestamp) -> bool {
-    let kept = if spec.on_finish == OnFinish::Delete { Millis(0) } else { FINISHED_TASK_KEPT };
-    let has_passed = |schedule: &Schedule| matches!(schedule, Schedule::At(at) if at.saturating_add(kept) < now);
+    let has_passed =
+        |schedule: &Schedule| matches!(schedule, Schedule::At(at) if at.saturating_add(FINISHED_KEPT) < now);
     spec.can_finish() && spec.schedules.iter().all(has_passed)
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::{Millis, OnFinish, QueueTarget, Target};
+
+    use super::*;
+
+    #[test]
+    fn a_past_task_is_left_out_only_after_the_cluster_would_have_removed_it() {
+        let now = Timestamp::from_millis(1_800_000_000_000);
+        for on_finish in [OnFinish::Keep, OnFinish::Delete] {
+            let is_left_out = |ago: Millis| {
+                let schedules = vec![Schedule::At(now.saturating_sub(ago))];
+                let spec = TaskSpec { on_finish, ..TaskSpec::new(schedules, Target::Queue(QueueTarget::new("mail"))) };
+                may_have_been_removed(&spec, now)
+            };
+            let ages = [Millis::from_secs(1), Millis::from_hours(23), Millis::from_hours(25)];
+            assert_eq!(ages.map(is_left_out), [false, false, true], "{on_finish:?}");
+        }
+    }
 }
