@@ -19,7 +19,8 @@ const ROLE: &str = "tries";
 /// The timeout of one command, in seconds. `run follow` and `event tail` never end by themselves.
 const TIMEOUT_SECS: &str = "5";
 
-/// Every command that calls a cluster, with sample arguments. The resources that they name need not exist.
+/// Every command that calls a cluster, with sample arguments. Those that read a resource before they write
+/// it find it: see [`RESOURCES`].
 const COMMANDS: &[(&str, &str)] = &[
     ("task create", "a --url http://127.0.0.1:9/"),
     ("task get", "a"),
@@ -49,8 +50,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("alert put", "a --when missed"),
     ("alert get", "a"),
     ("alert list", ""),
-    ("alert silence", "a"),
-    ("alert unsilence", "a"),
+    ("alert silence", "existing"),
+    ("alert unsilence", "existing"),
     ("alert delete", "a"),
     ("plugin install", "tests/plugin.yaml"),
     ("plugin get", "a"),
@@ -61,8 +62,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("source put", "a --broker a --topic a"),
     ("source get", "a"),
     ("source list", ""),
-    ("source pause", "a"),
-    ("source resume", "a"),
+    ("source pause", "existing"),
+    ("source resume", "existing"),
     ("source delete", "a"),
     ("broker put", "a --url nats://127.0.0.1:9"),
     ("broker get", "a"),
@@ -97,8 +98,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("queue list", ""),
     ("queue show", "a"),
     ("queue set", "a --concurrency 1"),
-    ("queue pause", "a"),
-    ("queue resume", "a"),
+    ("queue pause", "existing"),
+    ("queue resume", "existing"),
     ("queue runs", "a"),
     ("queue dead", "a"),
     ("queue replay", "a"),
@@ -133,6 +134,14 @@ const COMMANDS: &[(&str, &str)] = &[
     ("audit", ""),
     ("whoami", ""),
     ("import crontab", "- --source a"),
+];
+
+/// Creates what a command reads first. Without it, the command would fail before it needs its other permissions.
+const RESOURCES: [(&str, &str); 4] = [
+    ("broker put", "a --url nats://127.0.0.1:9"),
+    ("source put", "existing --broker a --topic a"),
+    ("alert put", "existing --when missed"),
+    ("queue set", "existing --concurrency 1"),
 ];
 
 /// The commands that call no cluster.
@@ -241,7 +250,13 @@ async fn reference_lists_the_permissions_of_each_command() {
     let create = CreateToken { name: "tries".into(), grants, expires_in: None };
     let token = admin.create_token(&create).await.unwrap().secret;
     let ca = cluster.keys_dir().unwrap().join("ca.pem");
-    let required = discover_permissions(&admin, &url, ca.to_str().unwrap(), &token).await;
+    let ca = ca.to_str().unwrap();
+    let admin_token = std::fs::read_to_string(cluster.keys_dir().unwrap().join("admin.token")).unwrap();
+    for (command, args) in RESOURCES {
+        let output = run_as(&url, ca, admin_token.trim(), command, args);
+        assert!(!output.contains("error"), "{command}: {output}");
+    }
+    let required = discover_permissions(&admin, &url, ca, &token).await;
     cluster.shutdown(Duration::from_secs(30)).await.unwrap();
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");
