@@ -172,14 +172,18 @@ impl Mutate {
 
     /// Selects the mutants to build, in a stable shuffled order. Fewer mutants make both the build and the runs faster.
     fn select(&self, sources: &[Source]) -> Result<Vec<Candidate>> {
+        for pattern in &self.file {
+            let has_mutants =
+                |source: &Source| scope::matches(pattern, &source.file) && source.mutants().next().is_some();
+            if !sources.iter().any(has_mutants) {
+                bail!("no mutant matches --file {pattern}; the mutated folders are {}", scope::SCOPE.join(", "));
+            }
+        }
         let is_selected =
             |file: &str| self.file.is_empty() || self.file.iter().any(|pattern| scope::matches(pattern, file));
         let mutants = sources.iter().filter(|source| is_selected(&source.file)).flat_map(Source::mutants);
         let mut selected: Vec<Candidate> =
             mutants.map(|(id, mutant)| Candidate { id, mutant: mutant.clone() }).collect();
-        if selected.is_empty() {
-            bail!("no mutant matches --file {}", self.file.join(" --file "));
-        }
         // Sort by a hash of the key. Editing one file then does not change which mutants are sampled from the others,
         // and an interrupted wave has tried some of every file.
         selected.sort_by_cached_key(|candidate| xxh3_64_with_seed(candidate.key().to_string().as_bytes(), self.draw));

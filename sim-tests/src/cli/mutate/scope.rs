@@ -9,7 +9,7 @@ use super::generate::generate;
 use super::instrument::Source;
 
 /// The code that makes decisions: Raft, the scheduler, the dispatcher, the policies and the state machine.
-const SCOPE: &[&str] =
+pub const SCOPE: &[&str] =
     &["raft/src", "server/src/leader/scheduler", "server/src/delivery", "server/src/policy", "store/src/apply"];
 
 /// The code within [`SCOPE`] that only sends what the dispatcher has decided to send.
