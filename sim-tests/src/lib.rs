@@ -1,6 +1,6 @@
 //! The simulator: runs a whole cluster in one process under faults, records a history, and checks it.
 //!
-//! The checkers and their inputs (`history`, `plan`, `invariants`, `postconditions`, `expectations`) are plain code
+//! The checkers and their inputs (`history`, `plan`, `checks`, `postconditions`, `expectations`) are plain code
 //! over data and compile in every build, so they check simulated and real runs alike. The simulation (`world`) compiles
 //! only with `--cfg madsim`, and the driver of real processes (`real`) only without it. Both use the same workloads.
 

@@ -88,7 +88,7 @@ named! {
         WorkerRemoved, "worker_went", "a long-silent worker was removed";
         RunQueuedOnKey, "run_in_line", "a run was queued because its concurrency key was at its limit";
         RunRateLimited, "run_paced", "an attempt waited for a slot of its key's rate limit";
-        RateSlotWithoutPermit, "time_without_place", "a run got its rate slot while its concurrency key was at its limit";
+        RateSlotWithoutPermit, "rate_slot_without_permit", "a run got its rate slot while its concurrency key was at its limit";
         Deduplicated, "deduplicated", "an occurrence did not fire because its dedup key was taken";
         RunReplaced, "run_replaced", "a run that had not started was replaced by another with the same dedup key";
         RunMissed, "run_missed", "a run missed its start deadline and never started";
@@ -117,7 +117,7 @@ named! {
         TaskResealed, "task_sealed_anew", "a secret in a definition was re-encrypted with another key";
         QuotaReached, "quota_reached", "a namespace reached a quota";
         ReplacedAtQuota, "replaced_in_full", "a run replaced another with the same dedup key in a namespace without quota for both";
-        OldNamespaceEventsHidden, "predecessor_untold", "a subscriber was not sent the events of an earlier namespace with the same name";
+        OldNamespaceEventsHidden, "old_namespace_events_hidden", "a subscriber was not sent the events of an earlier namespace with the same name";
         BroadcastBegun, "broadcast_begun", "a run was broadcast to every worker";
         NodeNotSelected, "node_not_meant", "a run was broadcast to the nodes with a label, and a node without it got none";
         ChildRunsCancelled, "parts_taken_back", "a run was cancelled together with its child runs";

@@ -28,7 +28,6 @@ mod concurrency_order;
 mod connections;
 mod coverage;
 mod decided_once;
-mod dedup;
 mod delivery_availability;
 mod delivery_complete;
 mod delivery_content;
@@ -44,6 +43,7 @@ mod finality;
 mod followed_once;
 mod host_fairness;
 mod housekeeping;
+mod idempotency;
 mod idle_log;
 mod index;
 mod integrity;
@@ -207,7 +207,7 @@ pub const ALL: &[(&str, Check)] = &[
 pub const ORACLES: &[(&str, Oracle)] = &[
     (no_lost_fire::NAME, no_lost_fire::check),
     (linearizable::NAME, linearizable::check),
-    (dedup::NAME, dedup::check),
+    (idempotency::NAME, idempotency::check),
     (ledger_balance::NAME, ledger_balance::check),
     (chronos::NAME, chronos::check),
 ];

@@ -75,7 +75,7 @@ enum Command {
     /// Run a worker process for `real` until it is stopped
     #[cfg(not(madsim))]
     #[command(hide = true)]
-    Smith(crate::real::WorkerProcess),
+    Worker(crate::real::WorkerProcess),
     /// Run this build's checkers on a stored history
     Check(check::Check),
     /// Render a stored history as an HTML timeline
@@ -119,7 +119,7 @@ fn dispatch(cli: Cli) -> Result<ExitOutcome> {
         Command::Cost(cost) => cost.execute(&simulator()?, out),
         Command::Real(real) => real.execute(out),
         #[cfg(not(madsim))]
-        Command::Smith(smith) => smith.run().map(|()| ExitOutcome::Passed),
+        Command::Worker(worker) => worker.run().map(|()| ExitOutcome::Passed),
         Command::Check(check) => check.execute(out),
         Command::Report(report) => report.execute(out),
         Command::Planted => names::planted(cli.simulator, out),

@@ -335,6 +335,7 @@ pub enum Event {
     },
     /// How often a coverage mark was hit.
     Sometimes {
+        #[serde(deserialize_with = "crate::scenario::aliases::mark")]
         mark: String,
         count: u64,
     },

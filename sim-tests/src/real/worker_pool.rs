@@ -47,7 +47,7 @@ pub async fn run(
     let program = std::env::current_exe().context("locating the current executable")?;
     let workers: Vec<_> = (1..=WORKERS)
         .map(|number| {
-            let name = format!("smith-{number}");
+            let name = format!("worker-{number}");
             let worker = ManagedWorker {
                 log: folder.join(&name).with_extension(LOG_EXTENSION),
                 name,
@@ -121,7 +121,7 @@ impl ManagedWorker {
             .open(&stderr_path)
             .with_context(|| stderr_path.display().to_string())?;
         let mut command = Command::new(&self.program);
-        command.args(["smith", "--name", &self.name, "--nodes", &self.nodes]).arg("--log").arg(&self.log);
+        command.args(["worker", "--name", &self.name, "--nodes", &self.nodes]).arg("--log").arg(&self.log);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
         let process = self.launcher.spawn(command).with_context(|| format!("starting {}", self.program.display()))?;
         self.process = Some(process);
@@ -229,8 +229,8 @@ mod tests {
             let step = LogLine::Step { run, token: Token(token), at: now + after };
             text += &(serde_json::to_string(&step).unwrap() + "\n");
         }
-        fs::write(folder.path().join("smith-1.jsonl"), text + r#"{"line":"step","ru"#).unwrap();
-        fs::write(folder.path().join("smith-1.log"), "no node answers").unwrap();
+        fs::write(folder.path().join("worker-1.jsonl"), text + r#"{"line":"step","ru"#).unwrap();
+        fs::write(folder.path().join("worker-1.log"), "no node answers").unwrap();
         record_logs(folder.path(), &recorder).unwrap();
         let events = recorder.take();
         let summarize = |event: &Event| match event {
@@ -240,6 +240,6 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let durations: Vec<_> = events.iter().map(|timed| summarize(&timed.event)).collect();
-        assert_eq!(durations, [("smith-1".to_owned(), 1, 100), ("smith-1".to_owned(), 2, 0)]);
+        assert_eq!(durations, [("worker-1".to_owned(), 1, 100), ("worker-1".to_owned(), 2, 0)]);
     }
 }

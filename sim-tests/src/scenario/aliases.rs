@@ -14,6 +14,9 @@ const ALIASES: &[(&str, &str)] = &[
     ("workshop", "workers"),
     ("porter", "auth"),
     ("receiver_moody", "receiver_flaky"),
+    // Coverage marks.
+    ("time_without_place", "rate_slot_without_permit"),
+    ("predecessor_untold", "old_namespace_events_hidden"),
     // Bounds.
     ("ledger_lines", "ledger_entries"),
     ("answer_bytes", "response_bytes"),
@@ -90,6 +93,16 @@ pub fn component<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<St
     Ok(Option::<String>::deserialize(deserializer)?.map(|name| current(&name).to_owned()))
 }
 
+/// Deserializes a coverage mark as its current name.
+pub fn mark<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(current(&String::deserialize(deserializer)?).to_owned())
+}
+
+/// Deserializes coverage marks as their current names.
+pub fn marks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    Ok(Vec::<String>::deserialize(deserializer)?.iter().map(|name| current(name).to_owned()).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -119,12 +132,13 @@ mod tests {
                     text += &format!("[[faults]]\nat = '1s'\nfault = 'panic'\nnode = 1\npart = {name:?}\n");
                 }
             }
-            text + &bounds
+            let marks = ["rate_slot_without_permit", "old_namespace_events_hidden"].map(name);
+            text + &bounds + &format!("[expect]\nmarks = {marks:?}\n")
         };
         let read = |text: String| read_str(&text, Path::new("s.toml")).unwrap();
         let scenario = read(text(|old, _| old));
         assert_eq!(scenario, read(text(|_, new| new)));
-        // Every alias is a bound, a fault or one of the four keys.
-        assert_eq!(scenario.bounds.len() + scenario.faults.len() + 4, ALIASES.len());
+        // Every alias is a bound, a fault, a mark or one of the four keys.
+        assert_eq!(scenario.bounds.len() + scenario.faults.len() + scenario.expect.marks.len() + 4, ALIASES.len());
     }
 }

@@ -148,7 +148,7 @@ pub struct Expect {
     /// Every run succeeds.
     pub all_succeed: bool,
     /// Coverage marks that must be hit. The names are those of [`campanile_seam::sim::Mark`].
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "aliases::marks")]
     pub marks: Vec<String>,
 }
 
