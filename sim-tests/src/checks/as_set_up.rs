@@ -4,7 +4,7 @@
 //! before the requested delay. An expired token is rejected. The workloads record each result, and this checker
 //! compares it with the configuration. A command that is set up to fail must not succeed, even under faults.
 
-use campanile_model::RunState;
+use campanile_model::{RunId, RunState};
 
 use super::index::Facts;
 use super::report::Report;
@@ -13,11 +13,14 @@ use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
 use crate::workload::workers::{MAX_ATTEMPTS, SINGLE_TASK};
 
+/// A request is committed within this many microseconds, unless there is a fault.
+const CALM_LATENCY: u64 = 1_000_000;
+
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("as_set_up");
     let work_log = WorkerRuns::new(facts);
     let retried_now = facts.history.events.iter().filter_map(|timed| match timed.event {
-        Event::Work(WorkEvent::RetryNowRequested { run }) => Some(run),
+        Event::Work(WorkEvent::RetryNowRequested { run }) => Some((run, timed.t)),
         _ => None,
     });
     let retried_now: Vec<_> = retried_now.collect();
@@ -38,7 +41,7 @@ pub fn check(facts: &Facts) -> Finding {
                 let is_repeated = attempts
                     .get(&token)
                     .is_some_and(|tenure| tenure.completions.iter().any(|ending| ending.sent_at < asked));
-                if is_repeated || retried_now.contains(&run) {
+                if is_repeated {
                     continue;
                 }
                 let mut attempts = attempts.range(token..).map(|(_, tenure)| tenure.first());
@@ -49,7 +52,12 @@ pub fn check(facts: &Facts) -> Finding {
                 }
                 // The allowed clock error may shorten the wait.
                 let is_early = next.is_some_and(|next| next.t + facts.clock_error() < asked + wait_ms * 1000);
-                report.check(!is_early, timed.t, || {
+                // `retry-now` ends only the wait during which it is committed.
+                let ends_this_wait = |&(hurried, sent): &(RunId, u64)| {
+                    let may_be_pending = sent + CALM_LATENCY >= asked || !facts.is_calm(sent, asked);
+                    hurried == run && may_be_pending && next.is_some_and(|next| sent <= next.t)
+                };
+                report.check(!is_early || retried_now.iter().any(ends_this_wait), timed.t, || {
                     format!("run {run} was retried before the {wait_ms} ms that its worker asked for")
                 });
                 // The `SINGLE_TASK` task has at-most-once delivery, so it is never retried.
@@ -117,6 +125,18 @@ mod tests {
         };
         accepts(NAME, retried_at(7100));
         refuses(NAME, retried_at(2300));
+    }
+
+    #[test]
+    fn retry_now_excuses_only_the_wait_that_it_can_end() {
+        let token = Token(log_position(4));
+        let deferred = || WorkEvent::RetryDeferred { run: run(3), token, sent_at: 4_000_000, wait_ms: 5000 };
+        let hurry = |script: Script, ms| script.at(ms).work(WorkEvent::RetryNowRequested { run: run(3) });
+        let fail = |script: Script| script.at(3000).claimed("w", 3, 4, 1, 2990).at(4010).work(deferred());
+        let retry = |script: Script| script.at(4300).claimed("w", 3, 6, 2, 4100);
+        accepts(NAME, retry(hurry(fail(Script::new()), 4200)));
+        refuses(NAME, retry(fail(hurry(Script::new(), 1000))));
+        refuses(NAME, hurry(retry(fail(Script::new())), 5000));
     }
 
     #[test]

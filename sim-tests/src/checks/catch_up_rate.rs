@@ -1,5 +1,6 @@
 //! Checks that the leader decides the occurrences that an outage has left overdue at no more than `catch_up_rate`, so
-//! that a backlog never delays punctual ones. An outage ends with a new term, or with the first entry after a gap.
+//! that a backlog never delays punctual ones. An outage ends with a new term, or with the first entry after the log
+//! has paused for half the time that makes an occurrence overdue.
 //!
 //! The checker replays the late decisions of each term through a token bucket. A task counts once per entry, however
 //! many of its occurrences the entry decides. The bucket holds two batches, because both appear at once if the first
@@ -26,9 +27,8 @@ pub fn check(facts: &Facts) -> Finding {
         return Finding::NotApplicable { needs: "nodes with a known catch-up rate" };
     }
     let late_after = header.time(Bound::LateAfter, LATE_AFTER).0;
-    let outage_ends = outage_ends(facts, late_after + COMMIT_DELAY.0);
-    // The first entry after an outage may take half of that time to commit.
-    let late = late_after * 3 / 2 + COMMIT_DELAY.0;
+    let outage_ends = outage_ends(facts, Millis(late_after / 2));
+    let late = late_after + COMMIT_DELAY.0;
     let mut report = Report::new("catch_up_rate");
     // By log index: the tasks for which the entry decided a long-overdue occurrence.
     let mut decided: BTreeMap<u64, BTreeSet<TaskId>> = BTreeMap::new();
@@ -72,14 +72,17 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("long-overdue occurrences")
 }
 
-/// Returns the index and the time of each entry that begins a term or follows a gap of more than `gap` milliseconds.
-fn outage_ends(facts: &Facts, gap: u64) -> BTreeMap<u64, Timestamp> {
-    let (mut ends, mut previous) = (BTreeMap::new(), None);
-    for entry in &facts.entries {
-        if previous.is_none_or(|(term, time)| entry.term != term || entry.time.since(time).0 > gap) {
+/// Returns the index of each entry that begins a term or follows a pause, and the earliest time at which the leader can
+/// have made its decisions. That is the entry's time, unless they had to wait for the previous entry to commit.
+fn outage_ends(facts: &Facts, max_pause: Millis) -> BTreeMap<u64, Timestamp> {
+    let mut ends = BTreeMap::from_iter(facts.entries.first().map(|first| (first.index, first.time)));
+    for (previous, entry) in facts.entries.iter().zip(facts.entries.iter().skip(1)) {
+        if entry.term != previous.term {
             ends.insert(entry.index, entry.time);
+        } else if entry.time.since(previous.time).0 > max_pause.0 + COMMIT_DELAY.0 {
+            let has_waited = facts.since_start(entry.time) < previous.t + COMMIT_DELAY.0 * 1000 + facts.clock_error();
+            ends.insert(entry.index, if has_waited { entry.time.saturating_sub(max_pause) } else { entry.time });
         }
-        previous = Some((entry.term, entry.time));
     }
     ends
 }
@@ -120,8 +123,20 @@ mod tests {
         let log = |seconds: &[u64]| {
             (3..).zip(seconds).fold(Script::new(), |script, (index, second)| script.at(second * 1000).entry(index))
         };
-        permits(NAME, late_after(log(&[1, 10, 20]), 8, 0));
-        refuses(NAME, late_after(log(&[1, 10]), 8, 0));
+        permits(NAME, late_after(log(&[1, 7, 13, 19, 25]), 8, 0));
+        refuses(NAME, late_after(log(&[1, 7, 13, 19, 22]), 8, 0));
+    }
+
+    #[test]
+    fn the_rate_applies_from_the_documented_lateness() {
+        // The tasks were due at second 1, and the outage ends at this second.
+        let ending_at = |end: u64| {
+            let busy = (end..30).step_by(4);
+            let log = (3..).zip(std::iter::once(0).chain(busy));
+            late_after(log.fold(Script::new(), |script, (index, second)| script.at(second * 1000).entry(index)), 8, 0)
+        };
+        permits(NAME, ending_at(12));
+        refuses(NAME, ending_at(14));
     }
 
     #[test]
