@@ -10,7 +10,7 @@ use campanile_store::Store;
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::{ChangeMembers, ServerState};
+use openraft::{ChangeMembers, EntryPayload, Precondition, ServerState};
 use tokio::sync::{Mutex, watch};
 
 use crate::error::{MembershipError, ProposeError};
@@ -22,7 +22,7 @@ use crate::network::client::{Peers, Traffic};
 use crate::network::wire::{self, HelloResponse, MembersRequest, MembersResponse};
 use crate::proposer::{Lane, Proposer};
 use crate::state_machine::Raft;
-use crate::types::{PeerNode, StoredMembership, TypeConfig};
+use crate::types::{Membership, PeerNode, StoredMembership, TypeConfig, members};
 
 /// The timeout of a hello call.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
@@ -219,10 +219,20 @@ impl Inner {
     /// Makes both steps of a change of voters.
     async fn change_voters(&self, change: ChangeMembers<u64, PeerNode>, retain: bool) -> Result<(), MembershipError> {
         let _guard = self.change_lock.lock().await;
-        let before = *self.membership().log_id();
-        let result = change_result(seam::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain)).await);
+        let before = self.membership();
+        let steps = async {
+            // openraft would skip the joint step. Every release makes it, so all leaders follow the same rules.
+            if let Some(joint) = joint_membership(before.membership(), &change) {
+                let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
+                self.raft.append_membership(joint, EntryPayload::Blank, [unchanged]).await?;
+            }
+            self.raft.change_membership(change, retain).await
+        };
+        let result = change_result(seam::timeout(CHANGE_TIMEOUT, steps).await);
         // Once the first step is in the log, the change may still complete despite the error.
-        result.map_err(|error| if *self.membership().log_id() == before { error } else { MembershipError::TimedOut })
+        result.map_err(
+            |error| if self.membership().log_id() == before.log_id() { error } else { MembershipError::TimedOut },
+        )
     }
 
     /// Makes the second step of an interrupted change. Returns true if nothing is left for this node to finish.
@@ -392,6 +402,18 @@ impl Inner {
 }
 
 /// Converts openraft's result of a membership change. `None` is a timeout.
+/// Returns the membership with the voters both before and after a change. Returns `None` if the change keeps the voters,
+/// or if another change is half made.
+fn joint_membership(current: &Membership, change: &ChangeMembers<u64, PeerNode>) -> Option<Membership> {
+    let [before] = current.get_joint_config().as_slice() else { return None };
+    let after = match change {
+        ChangeMembers::AddVoterIds(added) => before | added,
+        ChangeMembers::RemoveVoters(removed) => before - removed,
+        _ => return None,
+    };
+    (after != *before).then(|| Membership::new(vec![before.clone(), after], members(current)).ok())?
+}
+
 fn change_result<T>(
     result: Option<Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
 ) -> Result<(), MembershipError> {

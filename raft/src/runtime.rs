@@ -4,11 +4,10 @@
 //! Deterministic under the simulator: time comes from [`campanile_seam::clock`], randomness from the operating system's generator
 //! (which madsim answers), selection is biased, and no thread is started.
 
-use std::cell::Cell;
 use std::fmt;
 use std::future::Future;
 use std::io;
-use std::ops::{Add, AddAssign, Sub, SubAssign};
+use std::ops::{Add, AddAssign, RangeInclusive, Sub, SubAssign};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -65,6 +64,14 @@ impl openraft_rt::Instant for Instant {
     fn now() -> Self {
         Self(clock::instant())
     }
+
+    fn checked_add(&self, span: Duration) -> Option<Self> {
+        self.0.checked_add(span).map(Self)
+    }
+
+    fn checked_sub(&self, span: Duration) -> Option<Self> {
+        self.0.checked_sub(span).map(Self)
+    }
 }
 
 /// The runtime openraft runs on.
@@ -81,38 +88,6 @@ impl fmt::Display for Elapsed {
     }
 }
 
-thread_local! {
-    /// The deadline requested by the future that was just polled on this thread, if any.
-    static DEADLINE_OVERRIDE: Cell<Option<std::time::Instant>> = const { Cell::new(None) };
-}
-
-pin_project! {
-    /// See [`with_deadline`].
-    pub(crate) struct Until<F> {
-        #[pin]
-        future: F,
-        until: std::time::Instant,
-    }
-}
-
-/// Overrides the timeout that openraft puts around this future with the deadline `until`.
-pub(crate) fn with_deadline<F: Future>(until: std::time::Instant, future: F) -> Until<F> {
-    Until { future, until }
-}
-
-impl<F: Future> Future for Until<F> {
-    type Output = F::Output;
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let this = self.project();
-        let polled = this.future.poll(cx);
-        if polled.is_pending() {
-            DEADLINE_OVERRIDE.set(Some(*this.until));
-        }
-        polled
-    }
-}
-
 pin_project! {
     /// A future with a deadline.
     pub struct Timeout<F> {
@@ -120,8 +95,6 @@ pin_project! {
         future: F,
         #[pin]
         sleep: tokio::time::Sleep,
-        // The deadline that the future itself has requested: see [`with_deadline`].
-        until: Option<std::time::Instant>,
     }
 }
 
@@ -129,15 +102,9 @@ impl<F: Future> Future for Timeout<F> {
     type Output = Result<F::Output, Elapsed>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut this = self.project();
-        DEADLINE_OVERRIDE.set(None);
+        let this = self.project();
         if let Poll::Ready(output) = this.future.poll(cx) {
             return Poll::Ready(Ok(output));
-        }
-        let until = DEADLINE_OVERRIDE.take();
-        if let Some(deadline) = until.filter(|_| until != *this.until) {
-            *this.until = until;
-            this.sleep.set(clock::timer_until(deadline));
         }
         this.sleep.poll(cx).map(|()| Err(Elapsed))
     }
@@ -174,11 +141,11 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(span: Duration, future: F) -> Timeout<F> {
-        Timeout { future, sleep: clock::timer(span), until: None }
+        Timeout { future, sleep: clock::timer(span) }
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(deadline: Instant, future: F) -> Timeout<F> {
-        Timeout { future, sleep: clock::timer_until(deadline.0), until: None }
+        Timeout { future, sleep: clock::timer_until(deadline.0) }
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {
@@ -236,6 +203,10 @@ impl mpsc::Mpsc for Mpsc {
     fn channel<T: Send>(buffer: usize) -> (MpscSender<T>, MpscReceiver<T>) {
         let (sender, receiver) = sync::mpsc::channel(buffer);
         (MpscSender(sender), MpscReceiver(receiver))
+    }
+
+    fn buffer_size_range() -> RangeInclusive<usize> {
+        1..=sync::Semaphore::MAX_PERMITS
     }
 }
 
@@ -365,23 +336,5 @@ impl<T: Send + 'static> mutex::Mutex<T> for Mutex<T> {
 
     async fn lock(&self) -> Self::Guard<'_> {
         self.0.lock().await
-    }
-}
-
-#[cfg(all(test, not(madsim)))]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_future_can_override_openrafts_timeout() {
-        let (brief, long) = (Duration::from_millis(5), Duration::from_secs(60));
-        let work = || clock::sleep(Duration::from_millis(60));
-        assert!(Runtime::timeout(brief, work()).await.is_err());
-        assert!(Runtime::timeout(brief, with_deadline(clock::instant() + long, work())).await.is_ok());
-        assert!(
-            Runtime::timeout(long, with_deadline(clock::instant() + brief, std::future::pending::<()>()))
-                .await
-                .is_err()
-        );
     }
 }

@@ -25,7 +25,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     /// One leader per term, as in the Raft paper.
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Content, u64, PeerNode>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, PeerNode>;
+    type Payload = openraft::EntryPayload<Content, Membership>;
     type Entry = openraft::Entry<leader_id_std::CommittedLeaderId<u64>, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>

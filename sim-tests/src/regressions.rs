@@ -34,7 +34,6 @@ pub const ALL: &[Regression] = regressions! {
     "found_state_not_synced": 10,
     "gap_not_told": 10,
     "jump_ends_leases": 10,
-    "leader_restored": 10,
     "lease_before_fence": 10,
     "logs_not_compared": 40,
     "lost_node_given_shards": 10,

@@ -18,8 +18,7 @@ use futures::{Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkV2};
 use tokio::sync::oneshot;
@@ -34,7 +33,6 @@ use crate::election_timeout::ElectionTimeout;
 use crate::encoding::StoredVote;
 use crate::identity::Identity;
 use crate::metrics::Metrics;
-use crate::runtime;
 use crate::state_machine::{Snapshot, SnapshotData};
 use crate::types::{PeerNode, TypeConfig, Vote};
 
@@ -172,7 +170,7 @@ impl Peer {
         let message = PeerVoteRequest {
             vote: StoredVote::from(&request.vote),
             last: request.last_log_id.map(Into::into),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         };
         let response: PeerVoteResponse = self.control.call(call, &message, timeout).await.map_err(rpc_error)?;
         Ok(VoteResponse::new(Vote::from(response.vote), response.last.map(Into::into), response.granted))
@@ -183,31 +181,27 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = SnapshotData;
 
     /// Sends one request over its own stream. Unused by openraft, which always streams.
-    async fn append_entries(
-        &mut self,
-        request: AppendRequest,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Rpc> {
+    async fn append_entries(&mut self, request: AppendRequest, option: RPCOption) -> Result<AppendResult, Rpc> {
         let mut responses = self.stream_append(stream::iter([request]), option).await?;
-        match responses.next().await {
-            Some(result) => result.map(AppendEntriesResponse::from),
-            None => Err(network_error(io::ErrorKind::UnexpectedEof.into())),
-        }
+        responses.next().await.unwrap_or_else(|| Err(network_error(io::ErrorKind::UnexpectedEof.into())))
     }
 
     /// Opens one full-duplex call: requests go out as openraft makes them, and responses come back in order.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, Rpc>>, Rpc>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
         if let Some(heartbeats) = &mut self.heartbeats {
-            let responses = stream::unfold((heartbeats, input), |(heartbeats, mut input)| async move {
+            // openraft sends no further heartbeat to this node until this one has ended.
+            let timeout = option.hard_ttl();
+            let responses = stream::unfold((heartbeats, input), move |(heartbeats, mut input)| async move {
                 let request = input.next().await?;
-                let response = heartbeats.send(&request).await.map_err(rpc_error);
+                let response = seam::timeout(timeout, heartbeats.send(&request)).await;
+                let response = response.unwrap_or(Err(CallError::TimedOut(timeout))).map_err(rpc_error);
                 Some((response, (heartbeats, input)))
             });
             return Box::pin(async move { Ok(responses.boxed()) });
@@ -231,11 +225,6 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 counter.fetch_add(1, Ordering::AcqRel);
                 #[cfg(madsim)]
                 campanile_seam::links::record_call(&address, wire::APPEND.path);
-                if frames::has_gap(&request) {
-                    // Fail the call, so that openraft reconsiders and sends a snapshot.
-                    tracing::info!("entries that a follower needs have been purged");
-                    return Err(io::Error::new(io::ErrorKind::NotFound, "entries have been purged"));
-                }
                 Ok(frames::encode_append(&request, level))
             });
             let opening = seam::timeout(APPEND_TIMEOUT, channel.send(wire::APPEND, frames::body(requests))).await;
@@ -268,9 +257,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        let now = clock::instant();
-        let timeout = self.election_timeout.time_left(self.base_timeout, now).max(option.hard_ttl());
-        runtime::with_deadline(now + timeout, self.request_vote(wire::VOTE, request, timeout)).await
+        let timeout = self.election_timeout.time_left(self.base_timeout, clock::instant()).max(option.hard_ttl());
+        self.request_vote(wire::VOTE, request, timeout).await
     }
 
     async fn pre_vote(
@@ -398,36 +386,6 @@ mod tests {
 
     fn option() -> RPCOption {
         RPCOption::new(TIMEOUT)
-    }
-
-    #[tokio::test]
-    async fn entries_after_a_gap_are_not_sent() {
-        let (address, mut calls) = mock_follower::start().await;
-        let mut peer = sender(address).await;
-        let (purged, is_purged) = oneshot::channel::<()>();
-        let later = stream::once(async {
-            let _ = is_purged.await;
-            request(4, 7)
-        });
-        let requests = stream::iter([request(3, 4)]).chain(later).boxed();
-        let leader = async {
-            let mut responses = peer.stream_append(requests, option()).await.unwrap();
-            assert!(responses.next().await.unwrap().is_ok());
-            drop(purged);
-            responses.next().await
-        };
-        let follower = async {
-            let mut call = calls.recv().await.unwrap();
-            assert!(call.next().await.is_some());
-            call.respond(4);
-            call.next().await
-        };
-        let (response, received) = tokio::join!(leader, follower);
-        assert!(received.is_none());
-        assert!(
-            response.is_some_and(|response| response.is_err()),
-            "the call must fail, so that openraft reconsiders what the follower needs"
-        );
     }
 
     #[tokio::test]

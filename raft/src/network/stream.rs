@@ -10,7 +10,7 @@ use campanile_model::{Level, codec};
 use futures::Stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 
 use super::channel::Body;
 use super::wire::{AppendHead, AppendResponse};
@@ -23,7 +23,7 @@ use campanile_seam::{self as seam};
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
 
 pub type AppendRequest = AppendEntriesRequest<TypeConfig>;
-pub type AppendResult = Result<Option<LogId>, StreamAppendError<TypeConfig>>;
+pub type AppendResult = Result<Option<LogId>, AppendError<TypeConfig>>;
 
 fn invalid(message: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
@@ -96,15 +96,6 @@ pub fn frame(fill: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     out.into()
 }
 
-/// Whether entries are missing between the request's previous entry and its first one.
-///
-/// openraft may resume a replication request that a snapshot has superseded. Its entries have then been purged, and it
-/// sends those that remain. The follower's openraft does not check for this, and its log would panic.
-pub fn has_gap(request: &AppendRequest) -> bool {
-    let next = request.prev_log_id.map_or(0, |prev| prev.index + 1);
-    request.entries.first().is_some_and(|first| first.log_id.index != next)
-}
-
 /// Frames an append request: the head, then the length-prefixed records in their log encoding.
 pub fn encode_append(request: &AppendRequest, level: Level) -> Bytes {
     let head = AppendHead {
@@ -158,8 +149,9 @@ pub fn decode_append(mut bytes: Bytes) -> io::Result<AppendRequest> {
 pub fn encode_response(result: &AppendResult, level: Level) -> Bytes {
     let response = match result {
         Ok(matched) => AppendResponse::Matched(matched.map(Into::into)),
-        Err(StreamAppendError::Conflict(at)) => AppendResponse::Conflict((*at).into()),
-        Err(StreamAppendError::HigherVote(vote)) => AppendResponse::HigherVote(StoredVote::from(vote)),
+        // The hint only saves probes, and the message has no room for it.
+        Err(AppendError::Conflict { log_id, hint: _ }) => AppendResponse::Conflict((*log_id).into()),
+        Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(StoredVote::from(vote)),
     };
     frame(|out| codec::encode_into(&response, level, out))
 }
@@ -167,8 +159,8 @@ pub fn encode_response(result: &AppendResult, level: Level) -> Bytes {
 pub fn decode_response(bytes: &[u8]) -> io::Result<AppendResult> {
     Ok(match codec::decode(bytes).map_err(invalid)? {
         AppendResponse::Matched(matched) => Ok(matched.map(Into::into)),
-        AppendResponse::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
-        AppendResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+        AppendResponse::Conflict(at) => Err(AppendError::Conflict { log_id: at.into(), hint: None }),
+        AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
     })
 }
 
@@ -200,21 +192,6 @@ mod tests {
         let mut damaged = framed.to_vec();
         *damaged.last_mut().unwrap() ^= 1;
         assert!(decode_append(Bytes::from(damaged).slice(4..)).is_err());
-    }
-
-    #[test]
-    fn a_gap_before_the_first_entry_is_detected() {
-        let request = |prev_log_id, from| AppendRequest {
-            vote: StoredVote { term: 4, node: 2, committed: true }.into(),
-            prev_log_id,
-            leader_commit: None,
-            entries: (from..13).map(|index| Entry { log_id: log_id(4, index), payload: EntryPayload::Blank }).collect(),
-        };
-        assert!(has_gap(&request(Some(log_id(3, 9)), 11)));
-        assert!(has_gap(&request(None, 1)));
-        assert!(!has_gap(&request(Some(log_id(3, 9)), 10)));
-        assert!(!has_gap(&request(None, 0)));
-        assert!(!has_gap(&request(Some(log_id(3, 9)), 13)), "nothing is sent");
     }
 
     #[test]

@@ -39,7 +39,9 @@ use crate::network::wire::{
     Call, HEADER_AUTH_ENABLED, HEADER_CLUSTER, HEADER_FROM, HEADER_LEVELS, HEADER_PARTITION, HEADER_TO,
 };
 use crate::running::Components;
+use crate::types::Vote;
 use connections::{Connection, Connections};
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest, VoteRequest};
 
 /// The maximum number of concurrent calls on one connection.
@@ -358,8 +360,11 @@ impl Server {
             message.last = Some(StoredLogId { term: u64::MAX, index: u64::MAX });
         }
         let mut request = VoteRequest::new(message.vote.into(), message.last.map(Into::into));
-        request.leadership_transfer = message.leadership_transfer;
         let raft = &self.node.raft;
+        if message.leadership_transfer {
+            let own_vote = raft.metrics().borrow_watched().vote;
+            request.leadership_transfer_from = transferring_leader(own_vote, message.vote.term);
+        }
         if pre_vote {
             self.check_reachable(NodeId(message.vote.node)).await?;
         }
@@ -409,6 +414,13 @@ impl Server {
     }
 }
 
+/// Returns the vote of the leader that asked a candidate to stand in `term`, if this node follows that leader. The request
+/// does not name it, but the target of a transfer stands in the next term, and a term has one leader.
+fn transferring_leader(own_vote: Vote, term: u64) -> Option<Vote> {
+    let stored = StoredVote::from(&own_vote);
+    (stored.committed && stored.term.checked_add(1) == Some(term)).then_some(own_vote)
+}
+
 fn stopped(error: &dyn std::fmt::Display) -> PeerError {
     PeerError::new(StatusCode::SERVICE_UNAVAILABLE, format!("raft has stopped: {error}"))
 }
@@ -435,6 +447,14 @@ fn encoded<M: Versioned>(message: &M, level: Level) -> Body {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_leader_of_the_previous_term_authorizes_a_transfer() {
+        let vote = |term, committed| Vote::from(StoredVote { term, node: 1, committed });
+        assert_eq!(transferring_leader(vote(4, true), 5), Some(vote(4, true)));
+        assert_eq!(transferring_leader(vote(5, true), 5), None, "a delayed transfer must not unseat a newer leader");
+        assert_eq!(transferring_leader(vote(4, false), 5), None);
+    }
 
     #[test]
     fn rejections_of_one_host_do_not_hide_those_of_others() {

@@ -75,9 +75,8 @@ pub(super) fn raft_config(config: &ReplicaConfig) -> Result<Config, StartError> 
         removed_leader_step_down: StepDownPolicy::After(millis(timing.heartbeat) * 3),
         // Followers get an entry while the leader's own disk still syncs it.
         broadcast_submitted_on_append: Some(true),
-        // So a leader that lost power may have sent entries that it no longer has. If it resumed the same term, it
-        // would write different entries with the same index and term.
-        enable_leader_restore: Some(planted!(LeaderRestored)),
+        // A restarted leader waits for its election timeout like any other node.
+        enable_leader_restore: Some(false),
         // `self_check` stops a follower whose log has lost acknowledged entries. Until then, the leader must neither
         // fail nor resend the same entry forever.
         allow_log_reversion: Some(true),

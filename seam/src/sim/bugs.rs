@@ -14,7 +14,6 @@ named! {
         ShardOwnerWithoutEpoch, "shard_owner_without_epoch", "a lost node is not fenced when its shards move";
         IdempotencyForgotten, "idempotency_forgotten", "idempotency keys are not remembered";
         AckBeforeFsync, "ack_before_fsync", "the log acknowledges a write before syncing it";
-        LeaderRestored, "leader_restored", "a restarted leader resumes leading in its old term";
         VoteAlwaysGranted, "vote_always_granted", "every vote request is granted";
         EntrySkipped, "entry_skipped", "followers occasionally skip a log entry";
         ReadWithoutQuorum, "read_without_quorum", "a leader serves reads without confirming its leadership";

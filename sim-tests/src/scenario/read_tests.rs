@@ -181,6 +181,6 @@ fn every_example_scenario_is_valid() {
             names.push(scenario.name);
         }
     }
-    assert_eq!(names.len(), 17, "expected fifteen examples, the default and the speed benchmark: {names:?}");
+    assert_eq!(names.len(), 18, "expected sixteen examples, the default and the speed benchmark: {names:?}");
     assert_eq!(read_text(super::super::DEFAULT).unwrap().name, "default");
 }

@@ -13,7 +13,6 @@ const EXPECTED: &[(&str, &[&str])] = &[
     ("shard_owner_without_epoch", &["fence_monotonic"]),
     ("idempotency_forgotten", &["dedup"]),
     ("ack_before_fsync", &["durability", "log_matching"]),
-    ("leader_restored", &["log_matching", "replica_determinism"]),
     (
         "vote_always_granted",
         &["election_safety", "leader_completeness", "log_matching", "monotonic", "replica_determinism"],

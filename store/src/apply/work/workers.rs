@@ -30,7 +30,7 @@ impl Apply<'_> {
         self.touch_worker_row(worker, stored)
     }
 
-    /// Like [`Self::hear`], for a row that was already read.
+    /// Like [`Self::touch_worker`], for a row that was already read.
     fn touch_worker_row(&mut self, worker: &WorkerName, stored: Option<WorkerState>) -> ApplyResult<WorkerState> {
         if let Some(stored) = stored {
             return Ok(WorkerState { heard_at: self.time, ..stored });
