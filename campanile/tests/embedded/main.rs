@@ -1,6 +1,5 @@
 //! Nodes embedded in a service.
 
 mod node;
-mod released;
 mod schedules;
 mod workflows;

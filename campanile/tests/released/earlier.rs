@@ -1,4 +1,4 @@
-//! Programs written against a release still compile.
+//! Programs of the first two releases.
 #![allow(dead_code, reason = "the examples are compiled, not run")]
 
 #[path = "../../../tests/compat/a1c7896/examples/outbox.rs"]
