@@ -36,7 +36,9 @@ pub fn watch(watcher: impl FnMut(&str, &'static str, bool) + 'static) {
 /// Reports a peer call to the watcher.
 pub fn record_call(address: &str, kind: &'static str) {
     let cut = endpoints(address).is_some_and(|(local, remote)| is_cut(local, remote));
-    WATCHER.with_borrow_mut(|watcher| watcher.as_mut().map(|watcher| watcher(address, kind, cut)));
+    WATCHER.with_borrow_mut(|watcher| {
+        watcher.as_mut().map(|watcher| crate::sim::uncounted(|| watcher(address, kind, cut)))
+    });
 }
 
 /// Returns the IP addresses of this machine and of `address`.

@@ -52,6 +52,21 @@ pub struct WorkCounts {
 }
 
 impl WorkCounts {
+    /// Returns the work that was done after `earlier`.
+    pub fn since(self, earlier: Self) -> Self {
+        Self {
+            entries: self.entries - earlier.entries,
+            calls: self.calls - earlier.calls,
+            packets: self.packets - earlier.packets,
+            syncs: self.syncs - earlier.syncs,
+            batches: self.batches - earlier.batches,
+            rows_written: self.rows_written - earlier.rows_written,
+            bytes_written: self.bytes_written - earlier.bytes_written,
+            rows_read: self.rows_read - earlier.rows_read,
+            allocations: self.allocations - earlier.allocations,
+        }
+    }
+
     /// Returns each count with its name.
     pub fn counts(&self) -> [(&'static str, u64); 9] {
         [
@@ -66,6 +81,26 @@ impl WorkCounts {
             ("allocations", self.allocations),
         ]
     }
+}
+
+/// The work that a number of fires, submits or jobs took.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Measurement {
+    pub units: u64,
+    pub work: WorkCounts,
+}
+
+/// A fixed workload on three nodes without faults, whose work the cost guard counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum CostWorkload {
+    /// Fires and webhooks, one at a time.
+    Standing,
+    /// Fires and webhooks, 500 at once.
+    Burst,
+    /// One-time tasks, each created by a request of its own.
+    Submit,
+    /// Queue jobs from trigger to completion, done by the SDK's worker.
+    Job,
 }
 
 /// A request for one run with real processes.

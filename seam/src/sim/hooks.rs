@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use campanile_model::{Entry, Millis, NodeId, Reply, RunId, Token};
 
-use super::{Bound, Bug, Mark, Row};
+use super::{Bound, Bug, Mark, Row, uncounted};
 
 /// A lease that the current leader grants to a node, or to itself.
 #[derive(Clone, Copy, Debug)]
@@ -151,7 +151,7 @@ pub fn record_execution(execution: Execution) {
 }
 
 pub fn record_grant(grant: Grant) {
-    GRANT_OBSERVER.with_borrow_mut(|observer| observer.as_mut().map(|observer| observer(grant)));
+    GRANT_OBSERVER.with_borrow_mut(|observer| observer.as_mut().map(|observer| uncounted(|| observer(grant))));
 }
 
 pub fn record_fill(name: &'static str, size: usize, limit: usize) {
@@ -181,7 +181,7 @@ pub fn end_entry(index: u64, term: u64, entry: &Entry, replies: &[Reply]) {
     }
     OBSERVER.with_borrow_mut(|observer| {
         if let Some(observer) = observer {
-            observer(Applied { index, term, entry, replies, rows });
+            uncounted(|| observer(Applied { index, term, entry, replies, rows }));
         }
     });
 }

@@ -6,13 +6,14 @@
 mod bounds;
 #[cfg(madsim)]
 mod bugs;
+mod counting;
 #[cfg(madsim)]
 mod hooks;
 mod marks;
 mod named_enum;
 mod rows;
 
-pub use {bounds::Bound, marks::Mark, rows::*};
+pub use {bounds::Bound, counting::*, marks::Mark, rows::*};
 #[cfg(madsim)]
 pub use {bugs::Bug, hooks::*};
 
@@ -70,11 +71,11 @@ macro_rules! probe_row {
 macro_rules! probe_row {
     (Detail, $value:expr) => {
         if $crate::sim::wants_details() {
-            $crate::sim::record_row($crate::sim::Row::Detail($value))
+            $crate::sim::uncounted(|| $crate::sim::record_row($crate::sim::Row::Detail($value)))
         }
     };
     ($row:ident, $value:expr) => {
-        $crate::sim::record_row($crate::sim::Row::$row($value))
+        $crate::sim::uncounted(|| $crate::sim::record_row($crate::sim::Row::$row($value)))
     };
 }
 
@@ -90,7 +91,7 @@ macro_rules! probe_fill {
 #[macro_export]
 macro_rules! probe_fill {
     ($name:expr, $size:expr, $limit:expr) => {
-        $crate::sim::record_fill($name, $size, $limit)
+        $crate::sim::uncounted(|| $crate::sim::record_fill($name, $size, $limit))
     };
 }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit, set_parent_process_death_signal};
+use serde::de::DeserializeOwned;
 
 use super::simulator::{self, CatalogEntry};
 use crate::exit::EXIT_LIVELOCK;
@@ -100,7 +101,14 @@ impl Simulator {
 
     /// Returns the output of `verb`, which is `planted` or `marks`.
     pub fn names(&self, verb: &str) -> Result<Vec<CatalogEntry>> {
-        let process = self.start(&[verb.into(), "--json".into()], &Trial::default())?;
+        self.query(&[verb])
+    }
+
+    /// Runs a command in a child process, and parses its JSON output.
+    pub fn query<T: DeserializeOwned>(&self, words: &[&str]) -> Result<T> {
+        let verb = words.join(" ");
+        let arguments: Vec<OsString> = words.iter().chain(&["--json"]).map(OsString::from).collect();
+        let process = self.start(&arguments, &Trial::default())?;
         let (status, stdout, stderr) = process.wait()?;
         if !status.is_some_and(|status| status.success()) {
             bail!("{} {verb}: {}", self.program.display(), tail(&stderr));

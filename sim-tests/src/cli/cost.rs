@@ -1,4 +1,4 @@
-//! The `cost` command, which counts the work done per fire and compares it with a recorded baseline.
+//! The `cost` command, which counts the work of a fire, a submit and a queue job, and compares it with a recorded baseline.
 //!
 //! A simulation does the same number of messages, syncs, row operations and allocations on every machine, so the counts
 //! have no timing noise. The baseline, `cost.toml`, is checked in. A change that raises a count by more than 10% fails
@@ -6,39 +6,41 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
-use clap::Args;
+use anyhow::{Context, Result};
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use super::child::{Simulator, Trial, TrialResult};
+use super::child::Simulator;
 use super::output::{Output, write_file};
-use super::speed::STEADY_SCENARIO;
+use super::simulator;
 use crate::exit::ExitOutcome;
+use crate::job::{CostWorkload, Measurement};
 
 /// The checked-in baseline.
 const BASELINE: &str = include_str!("../../cost.toml");
 /// The largest allowed ratio of a count to its baseline.
 const TOLERANCE: f64 = 1.1;
-const SEED: u64 = 1;
-/// Tasks in the burst workload.
-const BURST_TASKS: usize = 500;
 
 #[derive(Args)]
 pub struct Cost {
     /// Write the counts to this file, as a new baseline for sim-tests/cost.toml
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
+    /// Measure this workload in this process, and print its totals
+    #[arg(long, hide = true)]
+    workload: Option<CostWorkload>,
 }
 
-/// Counts per fire, by workload and then by counter name.
+/// Counts for each fire, submit or job, by workload and then by counter name.
 type Counts = BTreeMap<String, BTreeMap<String, f64>>;
 
 #[derive(Serialize)]
 struct Row {
     workload: String,
     count: String,
+    /// For each fire, submit or job.
     per_fire: f64,
     recorded: Option<f64>,
     /// Whether the count exceeds its baseline by more than the tolerance, or has no baseline.
@@ -47,12 +49,15 @@ struct Row {
 
 impl Cost {
     pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
+        if let Some(workload) = self.workload {
+            out.print(&simulator::measure(workload)?, |measured| format!("{measured:#?}\n"))?;
+            return Ok(ExitOutcome::Passed);
+        }
         let recorded: Counts = toml::from_str(BASELINE).context("sim-tests/cost.toml")?;
-        let folder = tempfile::tempdir().context("cannot create a temporary directory")?;
-        let counted = count(simulator, folder.path(), out)?;
+        let counted = count(simulator, out)?;
         if let Some(file) = &self.record {
-            let header = "# Counts per fire, recorded by `campanile-sim cost --record`. CI fails if a count grows by \
-                 more than 10%.\n\n";
+            let header = "# Counts for each fire, submit or job, recorded by `campanile-sim cost --record`.\n\
+                 # CI fails if a count grows by more than 10%.\n\n";
             write_file(file, &format!("{header}{}", toml::to_string(&counted)?))?;
         }
         let rows = compare(&counted, &recorded);
@@ -61,38 +66,19 @@ impl Cost {
     }
 }
 
-fn count(simulator: &Simulator, folder: &Path, out: Output) -> Result<Counts> {
-    let mut counts = Counts::new();
-    for (workload, scenario) in [("standing", STEADY_SCENARIO.to_owned()), ("burst", burst_scenario())] {
-        out.progress(&format!("counting {workload}"));
-        let file = folder.join(format!("{workload}.toml"));
-        write_file(&file, &scenario)?;
-        let result = simulator.run(&Trial { scenario: Some(&file), seed: SEED, ..Trial::default() })?;
-        let TrialResult::Completed(summary) = &result else { bail!("{workload}: {}", result.describe()) };
-        if !summary.held {
-            bail!("workload {workload} failed: {}", result.describe());
-        }
-        let work = summary.facts.work.context("the verdict has no work counts")?;
-        let per_fire = |count: u64| (count as f64 / summary.fired.max(1) as f64 * 100.0).round() / 100.0;
-        let per_fire_counts = work.counts().map(|(name, count)| (name.to_owned(), per_fire(count)));
-        counts.insert(workload.to_owned(), per_fire_counts.into());
-    }
-    Ok(counts)
+fn workload_names() -> impl Iterator<Item = String> {
+    CostWorkload::value_variants().iter().filter_map(ValueEnum::to_possible_value).map(|value| value.get_name().into())
 }
 
-/// Returns a scenario whose tasks are all due at the same instants.
-fn burst_scenario() -> String {
-    let mut text = String::from("name = \"burst\"\nspan = \"60s\"\n");
-    for n in 0..BURST_TASKS {
-        // Writing to a string does not fail.
-        let _ = write!(
-            text,
-            "\n[workload.tasks.together-{n}]\nschedules = [{{ cron = \"*/10 * * * * *\" }}]\n\
-             target.http.url = \"http://worker-{}.internal/beat\"\n",
-            n % 10
-        );
+fn count(simulator: &Simulator, out: Output) -> Result<Counts> {
+    let mut counts = Counts::new();
+    for workload in workload_names() {
+        out.progress(&format!("counting {workload}"));
+        let Measurement { units, work } = simulator.query(&["cost", "--workload", &workload])?;
+        let for_each = |count: u64| (count as f64 / units as f64 * 1000.0).round() / 1000.0;
+        counts.insert(workload, work.counts().map(|(name, count)| (name.to_owned(), for_each(count))).into());
     }
-    text
+    Ok(counts)
 }
 
 fn compare(counted: &Counts, recorded: &Counts) -> Vec<Row> {
@@ -114,7 +100,7 @@ fn compare(counted: &Counts, recorded: &Counts) -> Vec<Row> {
 }
 
 fn markdown(rows: &[Row]) -> String {
-    let mut text = String::from("| Workload | Count | For each fire | Recorded | |\n|---|---|---:|---:|---|\n");
+    let mut text = String::from("| Workload | Count | For each | Recorded | |\n|---|---|---:|---:|---|\n");
     for row in rows {
         let recorded = row.recorded.map_or(String::from("-"), |recorded| recorded.to_string());
         let mark = match row.recorded {
@@ -144,12 +130,12 @@ mod tests {
     }
 
     #[test]
-    fn baseline_has_every_count_of_both_workloads() {
+    fn baseline_has_every_count_of_every_workload() {
         let recorded: Counts = toml::from_str(BASELINE).unwrap();
         let names: Vec<_> =
             crate::job::WorkCounts::default().counts().iter().map(|(name, _)| (*name).to_owned()).collect();
-        for workload in ["standing", "burst"] {
-            assert!(names.iter().all(|name| recorded[workload].contains_key(name)), "{workload}");
+        for workload in workload_names() {
+            assert!(names.iter().all(|name| recorded[&workload].contains_key(name)), "{workload}");
         }
     }
 }

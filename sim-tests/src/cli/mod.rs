@@ -64,7 +64,7 @@ enum Command {
     Mutate(mutate::Mutate),
     /// Measure how much faster than real time simulations run
     Speed(speed::Speed),
-    /// Count the work done per fire and compare it with the recorded baseline
+    /// Count the work of a fire, a submit and a queue job, and compare it with the recorded baseline
     Cost(cost::Cost),
     /// Run real processes under faults, in real time, with the same checkers
     ///

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use crate::job::{SimJob, SimResult};
+use crate::job::{CostWorkload, Measurement, SimJob, SimResult};
 
 /// The name and description of a planted bug or a coverage mark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,10 @@ mod bound {
 
     pub fn simulate(order: &SimJob) -> Result<SimResult> {
         Ok(crate::world::simulate(order))
+    }
+
+    pub fn measure(workload: CostWorkload) -> Result<Measurement> {
+        crate::world::cost::measure(workload)
     }
 
     pub fn planted() -> Result<Vec<CatalogEntry>> {
@@ -39,6 +43,10 @@ mod bound {
          with --simulator";
 
     pub fn simulate(_order: &SimJob) -> Result<SimResult> {
+        anyhow::bail!(NO_SIMULATOR)
+    }
+
+    pub fn measure(_workload: CostWorkload) -> Result<Measurement> {
         anyhow::bail!(NO_SIMULATOR)
     }
 

@@ -12,7 +12,7 @@ use super::child::{Simulator, Trial, TrialResult};
 use super::output::{Output, write_file};
 use crate::exit::ExitOutcome;
 
-pub const STEADY_SCENARIO: &str = include_str!("../../scenarios/standing-workload.toml");
+const STEADY_SCENARIO: &str = include_str!("../../scenarios/standing-workload.toml");
 const NODES: [u32; 2] = [3, 5];
 
 #[derive(Args)]

@@ -37,6 +37,11 @@ impl Recorder {
         self.messages.lock().unwrap_or_else(PoisonError::into_inner).push(message);
     }
 
+    /// Counts the events so far that satisfy a condition.
+    pub fn count(&self, condition: impl Fn(&Event) -> bool) -> u64 {
+        self.events().iter().filter(|timed| condition(&timed.event)).count() as u64
+    }
+
     pub fn take_messages(&self) -> Vec<Message> {
         std::mem::take(&mut *self.messages.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -4,13 +4,14 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 
+use campanile_seam::sim::is_counted;
 use mimalloc::MiMalloc;
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Returns the number of allocations that this thread has made.
+/// Returns the number of allocations that this thread has made, without those of the simulator's probes.
 pub fn allocations() -> u64 {
     ALLOCATIONS.get()
 }
@@ -19,7 +20,7 @@ pub struct CountingAllocator;
 
 fn count() {
     // An exiting thread may allocate after its counter has been destroyed.
-    let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
+    let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + u64::from(is_counted())));
 }
 
 // SAFETY: every call is forwarded to mimalloc, and the counter neither allocates nor panics.

@@ -7,6 +7,7 @@ pub mod allocator;
 mod calendar_log;
 mod cluster;
 mod converge;
+pub mod cost;
 mod event_log;
 mod keyring;
 mod livelock;
@@ -92,17 +93,12 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
     let allocated = allocator::allocations();
     let Outcome { events, messages, network_messages, elapsed, disks, omitted } =
         runtime.block_on(World::run(scenario.clone(), plan, webhook_secret.clone(), namespace, job.seed));
-    let disk = |field: fn(&DiskStats) -> u64| disks.iter().map(field).sum();
     let work = WorkCounts {
         entries: events.iter().filter(|timed| matches!(timed.event, Event::Entry { .. })).count() as u64,
         calls: messages.len() as u64,
         packets: network_messages,
-        syncs: disk(|work| work.syncs),
-        batches: disk(|work| work.batches),
-        rows_written: disk(|work| work.rows_written),
-        bytes_written: disk(|work| work.bytes_written),
-        rows_read: disk(|work| work.rows_read),
         allocations: allocator::allocations() - allocated,
+        ..cost::disk_work(&disks)
     };
     let header = Header {
         format: FORMAT,

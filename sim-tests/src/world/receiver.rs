@@ -31,7 +31,8 @@ pub async fn serve(address: &'static str, receiver: Receiver) {
             });
             let builder = auto::Builder::new(seam::Executor);
             // The sender has to handle a broken connection. Earlier requests and responses are already recorded.
-            let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+            let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
+            let _ = std::future::poll_fn(|context| seam::sim::uncounted(|| serving.as_mut().poll(context))).await;
         });
     }
 }

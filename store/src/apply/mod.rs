@@ -175,14 +175,14 @@ impl Applier {
         let apply_command = |command| {
             let reply = apply.command(command);
             #[cfg(madsim)]
-            report_command_applied(&apply);
+            campanile_seam::sim::uncounted(|| report_command_applied(&apply));
             reply
         };
         let replies = entry.commands.iter().map(apply_command).collect::<StoreResult<Vec<_>>>()?;
         if !apply.notices.is_empty() {
             apply.advance_workflows()?;
             #[cfg(madsim)]
-            report_command_applied(&apply);
+            campanile_seam::sim::uncounted(|| report_command_applied(&apply));
         }
         check_level(apply.level())?;
         Ok(replies)

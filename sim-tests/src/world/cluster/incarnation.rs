@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use campanile_model::{Level, NodeId};
 use campanile_raft::{Replica, Role, Status};
-use campanile_seam::knob;
+use campanile_seam::{knob, sim};
 use campanile_server::Node;
 use campanile_store::{RowCounts, StoreResult, View};
 
@@ -116,7 +116,7 @@ async fn poll(
     let (mut last_state, mut last_members) = (None, None);
     let mut last_led_term = 0;
     let (mut digested, mut digest_at) = (0, MIN_POLLS_PER_DIGEST);
-    for round in 1_u32.. {
+    let mut observe = |round: u32| {
         livelock::report_time(recorder.now());
         let status = replica.status();
         let leadership = *replica.leadership().borrow();
@@ -171,6 +171,9 @@ async fn poll(
                 Err(error) => observation_failed(node, "its digest", &error),
             });
         }
+    };
+    for round in 1_u32.. {
+        sim::uncounted(|| observe(round));
         // Vary the interval. Polling in step with a periodic event would see a short-lived state either always or
         // never.
         tokio::time::sleep(interval + Duration::from_millis(u64::from(round % 7))).await;

@@ -13,7 +13,8 @@ pub struct DiskStats {
     pub rows_written: u64,
     /// Bytes of keys and values.
     pub bytes_written: u64,
-    /// Point lookups, whether or not they found a row, plus rows returned by scans.
+    /// Point lookups, whether or not they found a row, plus rows returned by scans. The simulator's own reads are
+    /// left out.
     pub rows_read: u64,
 }
 
@@ -28,7 +29,7 @@ pub(super) struct Counters {
 
 impl Counters {
     pub fn record_read(&self) {
-        self.rows_read.fetch_add(1, Ordering::Relaxed);
+        self.rows_read.fetch_add(u64::from(campanile_seam::sim::is_counted()), Ordering::Relaxed);
     }
 
     pub fn record_write(&self, batch: &Batch) {

@@ -196,7 +196,7 @@ impl Database {
             return Err(io::Error::other("an earlier sync of this database failed"));
         }
         self.current.check(&batch)?;
-        self.current.apply(&batch);
+        campanile_seam::sim::uncounted(|| self.current.apply(&batch));
         self.current.counters.record_write(&batch);
         self.unsynced.push_back(batch);
         Ok(())
