@@ -18,4 +18,5 @@ pub mod receiver;
 pub mod report;
 pub mod scenarios;
 pub mod settle;
+pub mod skip;
 pub mod workflow;

@@ -107,12 +107,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn processes_every_job_if_beanstalkd_is_installed() {
+    async fn processes_every_job() {
+        if crate::skip::lacks("beanstalkd") {
+            return;
+        }
         let scratch = tempfile::tempdir().unwrap();
         // `measure` fails if a job is lost or processed twice.
-        match measure(scratch.path(), 20, 3, "two\r\nlines").await.unwrap() {
-            Some(row) => assert!(row.value > 0.0),
-            None => eprintln!("SKIPPED: beanstalkd is not installed"),
-        }
+        assert!(measure(scratch.path(), 20, 3, "two\r\nlines").await.unwrap().unwrap().value > 0.0);
     }
 }

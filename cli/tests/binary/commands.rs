@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use campanile_bench::cluster::{ClusterOptions, ProcessCluster};
+use campanile_bench::skip;
 use campanile_client::{Client, Condition};
 use campanile_model::api::RunView;
 use campanile_model::{
@@ -211,7 +212,9 @@ async fn slow_start_does_not_block_other_programs() {
     let mut perl = Command::new("perl");
     perl.args(["-e", script, &name]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if !perl.status().is_ok_and(|status| status.success()) {
-        eprintln!("SKIPPED: perl or file leases are not available");
+        if !skip::lacks("perl") {
+            skip::unsupported("file leases are not available");
+        }
         return;
     }
     let rules = Rules { programs: vec![name.clone()], shell: true, ..Rules::default() };
@@ -284,7 +287,7 @@ async fn a_program_has_a_cgroup_of_its_own() {
     let (commands, reports) = commands_with_isolation();
     let isolation = reports.recv_timeout(Duration::from_secs(20)).expect("the runner reports its isolation method");
     let Some(cgroup) = isolation.cgroup.clone() else {
-        eprintln!("SKIPPED: cgroups are not available: commands are limited {isolation}");
+        skip::unsupported(format_args!("cgroups are not available: commands are limited {isolation}"));
         return;
     };
     let line = "(env -i setsid sleep 60.7 &); cat /proc/self/cgroup; sleep 60";
@@ -314,7 +317,7 @@ async fn a_program_has_a_cgroup_of_its_own() {
         assert!(matches!(many.ended().await, End::Exited(1..)));
         assert!(printed.lock().unwrap().1.contains("fork"));
     } else {
-        eprintln!("SKIPPED: cgroups do not limit programs here: commands are limited {isolation}");
+        skip::unsupported(format_args!("cgroups do not limit programs here: commands are limited {isolation}"));
     }
     drop((running, other, commands));
     let began = Instant::now();

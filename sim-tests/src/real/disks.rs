@@ -120,7 +120,7 @@ mod tests {
         let data_dir = directory.path().join("node-1");
         let disks = match Disks::mount(std::slice::from_ref(&data_dir)) {
             Ok(disks) => disks,
-            Err(why) => return println!("skipped: {why}"),
+            Err(why) => return campanile_bench::skip::unsupported(why),
         };
         let write = || fs::write(data_dir.join("some"), [1; 5000]);
         write().unwrap();

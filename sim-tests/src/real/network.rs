@@ -166,6 +166,8 @@ fn ip(arguments: &str) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use campanile_bench::skip;
+
     use super::*;
 
     /// Returns the ARP table of a namespace.
@@ -176,9 +178,12 @@ mod tests {
 
     #[test]
     fn links_are_cut_one_way_and_drop_removes_the_network() {
+        if rustix::process::geteuid().is_root() && skip::lacks("ip") {
+            return;
+        }
         let network = match Network::build(3) {
             Ok(network) => network,
-            Err(why) => return println!("skipped: {why}"),
+            Err(why) => return skip::unsupported(why),
         };
         let (one, two) = (network.namespace(NodeId(1)), network.namespace(NodeId(2)));
         assert!(!neighbours(&one).contains(UNUSED_MAC));
@@ -196,8 +201,11 @@ mod tests {
 
     #[test]
     fn concurrent_networks_use_different_addresses() {
+        if rustix::process::geteuid().is_root() && skip::lacks("ip") {
+            return;
+        }
         let (Ok(one), Ok(other)) = (Network::build(3), Network::build(3)) else {
-            return println!("skipped: no network namespaces here");
+            return skip::unsupported("no network namespaces here");
         };
         assert_ne!(one.host(), other.host());
     }

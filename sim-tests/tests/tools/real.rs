@@ -75,10 +75,7 @@ fn failed_checks(verdict: &Value) -> Vec<&str> {
 
 #[test]
 fn real_processes_pass_and_tampered_histories_fail() {
-    let Some(binary) = campanile_binary() else {
-        println!("skipped: campanile is not built next to campanile-sim, and CAMPANILE_BINARY is not set");
-        return;
-    };
+    let binary = campanile_binary().expect("`campanile` is built: run `cargo build`, or set CAMPANILE_BINARY");
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let (scenario, history) = (path("scenario.toml"), path("history.jsonl"));
