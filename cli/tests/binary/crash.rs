@@ -186,21 +186,21 @@ async fn all_three_killed_at_once() {
 async fn full_outage_follows_each_catch_up_policy() {
     let _machine = MACHINE.lock().await;
     let mut fixture = Fixture::start().await;
-    let period = Millis::from_secs(5);
+    let period = Millis::from_secs(2);
     let window = Millis::from_hours(1);
     let policies = [
         ("all", CatchUpPolicy::FireAll, window),
         ("once", CatchUpPolicy::FireOnce, window),
         ("skip", CatchUpPolicy::Skip, window),
-        ("short", CatchUpPolicy::FireAll, Millis::from_secs(30)),
+        ("short", CatchUpPolicy::FireAll, Millis::from_secs(12)),
     ];
-    let start_at = Timestamp::from_millis((now().as_millis() / 5000 + 1) * 5000);
+    let start_at = Timestamp::from_millis((now().as_millis() / 2000 + 2) * 2000);
     // There are eighteen occurrences, and the outage covers most of them.
-    let end_at = start_at.saturating_add(Millis::from_secs(90));
+    let end_at = start_at.saturating_add(Millis(period.0 * 18));
     let mut ids = BTreeMap::new();
     for (name, policy, window) in policies {
         let mut spec = webhook_task(&fixture.receiver, Schedule::Every(period));
-        spec.catch_up = CatchUp { grace: Millis::from_secs(10), window, policy };
+        spec.catch_up = CatchUp { grace: Millis::from_secs(4), window, policy };
         spec.start_at = Some(start_at);
         spec.end_at = Some(end_at);
         let id = fixture.client.put_task(name, &spec, Condition::None).await.unwrap().id;
@@ -210,11 +210,13 @@ async fn full_outage_follows_each_catch_up_policy() {
             fixture.expect(id, start_at.saturating_add(Millis(period.0 * n)), duty);
         }
     }
-    sleep_until(start_at.saturating_add(Millis::from_secs(7))).await;
+    let outage_begins = start_at.saturating_add(Millis(2800));
+    let outage_ends = start_at.saturating_add(Millis(26_800));
+    sleep_until(outage_begins).await;
     for id in fixture.cluster.ids() {
         fixture.cluster.kill9(id).unwrap();
     }
-    sleep(Duration::from_secs(60)).await;
+    sleep_until(outage_ends).await;
     for id in fixture.cluster.ids() {
         fixture.cluster.spawn(id).unwrap();
     }

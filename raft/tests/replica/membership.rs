@@ -297,10 +297,26 @@ async fn a_sole_leader_resumes_heartbeats_when_a_voter_is_added() {
     leader.peer_statuses();
     leader.grant_leases([(NodeId(1), leader.incarnation())].into(), 0);
     // Without writes or reads, only Raft heartbeats can make the new voter confirm the leader.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    let heartbeats = || leader.metrics().heartbeats.snapshot().1;
+    let before = heartbeats();
+    wait_until("the leader sends heartbeats", || heartbeats() >= before + 20).await;
     wait_until("a quorum confirms the leader", || leader.may_deliver(0)).await;
     newcomer.kill().await;
     cluster.stop().await;
+}
+
+/// Listens in place of a node that is down, and closes connections until the other nodes have tried several times.
+async fn refuse_hello_calls(absent: &Host) {
+    let listener = loop {
+        // A node that was just killed may still hold its port.
+        match tokio::net::TcpListener::bind(&absent.config.peer_listen).await {
+            Ok(listener) => break listener,
+            Err(_) => tokio::task::yield_now().await,
+        }
+    };
+    for _ in 0..8 {
+        tokio::time::timeout(TIMEOUT, listener.accept()).await.expect("another hello call").unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -309,7 +325,7 @@ async fn bootstrap_waits_for_all_listed_nodes() {
     cluster.host(1).start().await;
     cluster.host(2).start().await;
     // Two of three nodes are up. Several rounds of hello calls later there is still no cluster.
-    tokio::time::sleep(Duration::from_millis(1500)).await;
+    refuse_hello_calls(cluster.host(3)).await;
     assert!(cluster.running().all(|(_, replica)| replica.cluster_id().is_none()));
     cluster.host(3).start().await;
     cluster.leader().await;
@@ -328,9 +344,10 @@ async fn two_wiped_nodes_never_form_a_second_cluster() {
         cluster.host(id).start().await;
     }
     // Node 3 has the data. With it up, and then with it down, the empty ones only wait.
-    tokio::time::sleep(Duration::from_millis(1000)).await;
+    let refused = |id| cluster.replica(id).metrics().peer_calls_refused.get();
+    wait_until("node 3 has asked both for votes several times", || refused(1).min(refused(2)) >= 3).await;
     cluster.host(3).kill().await;
-    tokio::time::sleep(Duration::from_millis(1000)).await;
+    refuse_hello_calls(cluster.host(3)).await;
     for id in [1, 2] {
         let replica = cluster.replica(id);
         assert_eq!((replica.cluster_id(), replica.status().term), (None, 0), "node {id} takes part in nothing");
