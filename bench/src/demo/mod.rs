@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use campanile_model::{Millis, NodeId};
+use futures::future::LocalBoxFuture;
 use tokio::sync::watch as tokio_watch;
 use tokio::time::{Instant, interval, sleep_until};
 
@@ -63,7 +64,12 @@ pub struct DemoOptions {
 
 /// Runs the demo, and returns whether every check passed. Ctrl-C ends a demo without a duration normally, with its
 /// verdict; it aborts a demo with a duration.
-pub async fn run(options: DemoOptions) -> Result<bool> {
+pub fn run(options: DemoOptions) -> LocalBoxFuture<'static, Result<bool>> {
+    // The crate that awaits an unboxed future compiles its whole body.
+    Box::pin(run_demo(options))
+}
+
+async fn run_demo(options: DemoOptions) -> Result<bool> {
     if let Some(duration) = options.duration {
         ensure!(duration >= MIN_DURATION, "the demo must run for at least {} s", MIN_DURATION.as_secs());
     }

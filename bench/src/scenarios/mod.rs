@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures::future::LocalBoxFuture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 pub use soak::SHORTEST as SHORTEST_SOAK;
@@ -360,13 +361,21 @@ pub fn row_name(pattern: &str) -> Result<String, String> {
 }
 
 /// Runs the selected benchmarks, and calls `report_progress` before each step.
-pub async fn run(options: &BenchOptions, mut report_progress: impl FnMut(&str)) -> Result<Report> {
+pub fn run<'a>(
+    options: &'a BenchOptions,
+    report_progress: &'a mut dyn FnMut(&str),
+) -> LocalBoxFuture<'a, Result<Report>> {
+    // The crate that awaits an unboxed or generic future compiles its whole body.
+    Box::pin(run_selected(options, report_progress))
+}
+
+async fn run_selected(options: &BenchOptions, report_progress: &mut dyn FnMut(&str)) -> Result<Report> {
     let needs_graph = options.only.iter().any(|name| name == workflows::FILE);
     ensure!(!needs_graph || options.graph.is_some(), "{} needs a graph; give one with --graph", workflows::FILE);
     std::fs::create_dir_all(&options.scratch).with_context(|| format!("creating {}", options.scratch.display()))?;
     let load = load_average();
     let within = options.size(Duration::from_secs(3), Duration::from_secs(1));
-    let mut results = baselines::measure(&options.scratch, within, &mut report_progress).await?;
+    let mut results = baselines::measure(&options.scratch, within, &mut *report_progress).await?;
     let baselines = results.clone();
     for scenario in SCENARIOS.into_iter().filter(|scenario| scenario.is_selected(&options.only, options.full)) {
         if scenario == Scenario::WorkflowFile && options.graph.is_none() {

@@ -65,7 +65,8 @@ impl Bench {
             scratch: self.scratch,
             graph: self.graph.as_deref().map(read_graph).transpose()?,
         };
-        let report = block_on(async { scenarios::run(&options, |note| output.note(note)).await.map_err(to_failure) })?;
+        let report =
+            block_on(async { scenarios::run(&options, &mut |note| output.note(note)).await.map_err(to_failure) })?;
         if let Some(path) = &self.out {
             let text = serde_json::to_string_pretty(&report).map_err(|error| Failure::failed(error.to_string()))?;
             std::fs::write(path, text).map_err(|error| Failure::unreadable(&path.display().to_string(), &error))?;
