@@ -2,8 +2,10 @@
 # Provides one compiled RocksDB for every profile and checkout, in ${CAMPANILE_CACHE:-~/.cache/campanile}.
 #
 #   rocksdb.sh static     compiles the bundled RocksDB if that has not been done, and prints the library's directory
-#   rocksdb.sh configure  writes .cargo/local.toml for development: it links conda-forge's build of the same version if
-#                         micromamba can install that, and the static library otherwise
+#   rocksdb.sh prebuilt   prints the directory of conda-forge's build of the same version, if micromamba can install it
+#                         and the bundled RocksDB has not been compiled
+#   rocksdb.sh configure  writes .cargo/local.toml for development: it links conda-forge's build if micromamba can
+#                         install that, and the static library otherwise
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -16,12 +18,12 @@ mkdir -p "$cache"
 
 compile() {
     [ ! -e "$static/librocksdb.a" ] || return 0
-    echo "setup: compiling RocksDB $version, once; this takes several minutes" >&2
+    echo "setup: compiling RocksDB $version, once; this takes $(scripts/estimate.sh 10)" >&2
     local build=$static/build
     mkdir -p "$build"
     install -C scripts/c++-precompiled "$build/"
     ROCKSDB_COMPILE=1 CXX=${CXX:-$build/c++-precompiled} \
-        cargo build --release --locked -p campanile-store --target-dir "$build" >&2
+        cargo build --release --locked -p librocksdb-sys --target-dir "$build" >&2
     mv "$build"/release/build/librocksdb-sys-*/out/librocksdb.a "$static/"
     rm -rf "$build"
 }
@@ -29,13 +31,16 @@ compile() {
 install_prebuilt() {
     [ ! -e "$prebuilt/lib/librocksdb.so" ] || return 0
     [ "$(uname)" = Linux ] && command -v micromamba >/dev/null &&
-        micromamba create --quiet --yes --prefix "$prebuilt" --channel conda-forge "rocksdb=$version" >&2
+        micromamba create --quiet --yes --prefix "$prebuilt" --override-channels --channel conda-forge "rocksdb=$version" >&2
 }
 
 case ${1:-} in
     static)
         compile
         echo "$static"
+        ;;
+    prebuilt)
+        if [ ! -e "$static/librocksdb.a" ] && install_prebuilt; then echo "$prebuilt/lib"; fi
         ;;
     configure)
         if install_prebuilt; then
@@ -51,7 +56,7 @@ env.ROCKSDB_STATIC = \"1\""
         echo "$settings" >.cargo/local.toml
         ;;
     *)
-        echo "usage: $0 static|configure" >&2
+        echo "usage: $0 static|prebuilt|configure" >&2
         exit 2
         ;;
 esac

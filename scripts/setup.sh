@@ -1,12 +1,20 @@
 #!/usr/bin/env bash
-# Checks for what RocksDB and the Kafka client need besides a Rust toolchain: a C++ compiler, libclang and OpenSSL. As
-# root, installs missing ones with apt. Otherwise prints the command to run and fails. Prints nothing if all are present.
+# Checks what a build needs: Linux, Rust, and for RocksDB and the Kafka client a C++ compiler, libclang and OpenSSL. As
+# root, installs missing packages with apt. Otherwise prints the command to run and fails. Prints nothing if all is there.
 set -euo pipefail
 
-if ! command -v cargo >/dev/null; then
-    echo "setup: cargo is missing; install a Rust toolchain first (https://rustup.rs)" >&2
+refuse() {
+    echo "setup: $1" >&2
     exit 1
-fi
+}
+
+rust=1.95
+[ "$(uname)" = Linux ] || refuse "Campanile builds only on Linux; use a container or a virtual machine"
+[ "$(uname -m)" != x86_64 ] || grep -qw sse4_2 /proc/cpuinfo || refuse "this processor lacks SSE 4.2, which RocksDB needs"
+command -v cargo >/dev/null || refuse "cargo is missing; install Rust $rust or later (https://rustup.rs)"
+found=$(rustc --version | cut -d' ' -f2)
+printf '%s\n' "$rust" "$found" | sort --version-sort --check=quiet ||
+    refuse "Rust $found is older than $rust; run: rustup update"
 
 has_libclang() {
     # The paths that bindgen searches.
@@ -28,7 +36,12 @@ command -v make >/dev/null || packages+=(make)
 pkg-config --exists openssl 2>/dev/null || packages+=(libssl-dev pkg-config)
 has_libclang || packages+=(libclang-dev)
 has_clang_headers || packages+=(clang)
-[ ${#packages[@]} -eq 0 ] && exit 0
+if [ ${#packages[@]} -eq 0 ]; then
+    ${CXX:-c++} -std=c++20 -x c++ -fsyntax-only - <<<'#include <bit>
+        static_assert(std::popcount(3u) == 2);' 2>/dev/null ||
+        refuse "${CXX:-c++} cannot compile C++20, which RocksDB needs; install GCC 11 or later"
+    exit 0
+fi
 
 install="apt-get update && apt-get install --yes --no-install-recommends ${packages[*]}"
 if [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; then
