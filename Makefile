@@ -1,34 +1,4 @@
-# These targets need only a Rust toolchain. scripts/setup.sh installs other missing tools (as root, with apt) or lists
-# them.
-#
-#   make demo           runs three nodes and kills the leader halfway; Ctrl-C stops it
-#   make demo FOR=30    the same for 30 s; the exit status says whether all checks passed
-#   make demo SECURE=1  the same with tokens and TLS
-#   make build          builds target/release/campanile
-#   make install        the same, and installs it as `cargo install` does
-#   make package        builds a stripped tarball, a .deb, the Python wheel and the npm tarball in target/package
-#
-#   make check          the fast loop: format, clippy and unit tests
-#   make check-sim      the fast loop of the simulator: the stories and 8 seeds
-#   make test           what CI runs: lints on both builds, all tests, the stories, the scenarios and 60 seeds
-#   make test-long      before a release: mixed clusters, regression scenarios, planted bugs and 300 seeds
-#   make console        builds the web console into server/dist; needs Node.js
-#   make console-test   lints the console, and tests it in Chromium against three nodes
-#   make sdks           lints and tests the Python and TypeScript SDKs, and runs the conformance suite of all workers
-#   make generate       generates the gRPC code and the SDKs' types again
-#   make fix            formats, and applies the fixes that clippy suggests
-#
-#   make sim            simulates whole clusters under faults and checks them: 60 seeds, or SEEDS=100000, which resumes
-#                       where it stopped
-#   make sim-build      builds the simulator and prints its path
-#   make sim-unit       runs the unit tests of a node on the simulator's clock and network; needs a separate build
-#   make stories        runs the stories: short scenarios that each reach one rare case
-#   make scenarios      simulates each scenario file and checks its expectations
-#
-#   make bench          runs the benchmarks and writes target/bench/report.md and report.json; QUICK=1 for a short run
-#   make bench-full     the same with ten million tasks, a growth test and a one-hour soak test
-#   make bench-micro    criterion benchmarks of the timing wheel, the codec, apply and keys
-#   make bench-embedded embedded nodes: resource use of an idle node, and handler throughput of three nodes
+# docs/building.md describes the targets, and what they need.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -39,51 +9,71 @@ TARGET := $(if $(CARGO_TARGET_DIR),$(CARGO_TARGET_DIR),target)
 SIM_CRATES := campanile-model campanile-seam campanile-timer campanile-client campanile-store campanile-raft campanile-runner campanile-server \
 	campanile-sim-tests
 SIM_PACKAGES := $(addprefix -p ,$(SIM_CRATES))
-sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROFILE_RELEASE_DEBUG=false \
+sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROFILE_RELEASE_CODEGEN_UNITS=256 \
 	CARGO_PROFILE_RELEASE_INCREMENTAL=true cargo
-# With the tests, the dependencies have the same features as in `unit`, and are not built a second time.
-build-debug = cargo build --workspace --locked --bins --tests
 run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run,test) --workspace --locked --no-fail-fast
+# A newer Rust has new warnings, which must not fail a user's run.
+DENY = $(if $(or $(filter true,$(CI)),$(filter 1.95.%,$(shell rustc --version))),-D warnings)
+
+export CAMPANILE_BINARY := $(abspath $(TARGET))/debug/campanile
+VENV = $$(scripts/venv.sh)/bin
 
 # Release builds link RocksDB and OpenSSL statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
 # pkg-config never links a system library statically, so OpenSSL's directory is named.
 STATIC_SSL := $(dir $(firstword $(wildcard /usr/lib/$(shell uname -m)-*/libssl.a)))
-release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 \
-	$(if $(STATIC_SSL),OPENSSL_STATIC=1 OPENSSL_LIB_DIR=$(STATIC_SSL) OPENSSL_INCLUDE_DIR=/usr/include) RUSTFLAGS="$${RUSTFLAGS:-}" cargo
+release-env = $(if $(STATIC_SSL),OPENSSL_STATIC=1 OPENSSL_LIB_DIR=$(STATIC_SSL) OPENSSL_INCLUDE_DIR=/usr/include) \
+	RUSTFLAGS="$${RUSTFLAGS:-}"
+release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 $(release-env) cargo
+PROFILE := release
+# Says how long a first build takes. The argument is its processor minutes without RocksDB.
+announce = [ -e "$(TARGET)/$(PROFILE)/campanile" ] || echo "setup: compiling Campanile takes $$(scripts/estimate.sh $1)" >&2
+# Puts the binary where the docs say, if cargo's target directory is another.
+keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campanile" target/$(PROFILE)/campanile
 
-.PHONY: build install demo check check-sim test test-long lint unit usage brokers operations package openapi console console-test \
-	sdks grpc plugins generate compat sim sim-build sim-unit stories scenarios \
-	regressions hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
+.PHONY: build install package demo check check-sim test test-long lint lint-sim test-build unit pytest usage brokers \
+	operations openapi sdks grpc plugins console console-test generate compat sim sim-build sim-unit stories scenarios \
+	regressions sweep cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
-	$(release-cargo) build --release --locked -p campanile-cli
-	@if [ "$(TARGET)" != target ]; then \
-		mkdir -p target/release && cp -f "$(TARGET)/release/campanile" target/release/campanile; \
-	fi
+	@$(call announce,16)
+	$(release-cargo) build --profile $(PROFILE) --locked -p campanile-cli
+	@$(keep-binary)
 
 install: tools
+	@$(call announce,16)
 	$(release-cargo) install --locked --path cli --target-dir "$(TARGET)"
 
 package: build
 	scripts/package.sh target/release/campanile target/package
-	sdk/python/run package target/package
-	sdk/typescript/run package target/package
+	venv=$(VENV) && cd sdk/python && $$venv/hatchling build --target wheel --directory ../../target/package
+	sdk/typescript/scripts/package.sh target/package
 
-demo: build
+# Links a prebuilt RocksDB if that saves compiling it. Such a binary needs the cache, so `build` never does.
+demo: tools
+	@prebuilt=$$(scripts/rocksdb.sh prebuilt); \
+	if [ -z "$$prebuilt" ]; then $(MAKE) --no-print-directory build; else \
+		$(call announce,16); \
+		ROCKSDB_LIB_DIR=$$prebuilt $(release-env) cargo rustc --release --locked -p campanile-cli --bin campanile \
+			-- "-Clink-arg=-Wl,-rpath,$$prebuilt"; \
+		$(keep-binary); \
+	fi
 	target/release/campanile demo $(if $(FOR),--for $(FOR)s) $(if $(SECURE),--secure)
 
 check: setup
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets --locked -- -D warnings
+	cargo clippy --workspace --all-targets --locked -- $(DENY)
 	$(run-tests) --lib --bins
 
 check-sim: stories
 	"$(SIMULATOR)" sweep --seeds 8
 
-test: lint unit usage brokers operations openapi sdks grpc plugins console-test sim licences
+# Each stage is a target. The simulator's stages run beside the others, at a lower priority.
+test: tools
+	@$(VENV)/python scripts/stages.py lint test-build unit pytest \
+		--beside lint-sim sim-build stories scenarios regressions sweep cost
 
-test-long: compat regressions hunt
-	$(MAKE) sim SEEDS=300
+test-long: tools
+	@SEEDS=300 $(VENV)/python scripts/stages.py compat --beside sim-build hunt sweep
 
 # The only files with unsafe code.
 UNSAFE := bench/src/cluster/launcher.rs cli/src/allocator.rs cli/src/commands/serve.rs raft/tests/memory.rs \
@@ -92,69 +82,53 @@ UNSAFE := bench/src/cluster/launcher.rs cli/src/allocator.rs cli/src/commands/se
 lint: setup
 	cargo fmt --all --check
 	@! git grep -nw unsafe -- '*.rs' $(foreach file,$(UNSAFE),':!$(file)') || { echo 'unsafe code outside the files that may have it'; exit 1; }
-	cargo clippy --workspace --all-targets --locked -- -D warnings
-	$(sim-cargo) clippy --locked $(SIM_PACKAGES) -- -D warnings
+	cargo clippy --workspace --all-targets --locked -- $(DENY)
+	RUSTDOCFLAGS="$(DENY)" cargo doc --workspace --lib --no-deps --locked
 
-# Points the real-process test at the binary that the test build produces, so that the test is not skipped.
-unit: export CAMPANILE_BINARY = $(abspath $(TARGET))/debug/campanile
-unit: setup
-	$(run-tests) --lib --bins --tests
+lint-sim: tools
+	$(sim-cargo) clippy --locked $(SIM_PACKAGES) -- $(DENY)
+
+# Builds the tests with the binary, so that all of them share one build of each dependency.
+test-build: setup
+	cargo build --workspace --locked --bins --tests --example conformance
+
+unit: test-build
+	PATH=$$PATH:$$(PYTHONPATH=tests/compat $(VENV)/python tests/common/programs.py beanstalkd) $(run-tests) --lib --bins --tests
 	cargo test --workspace --doc --locked
 
-# Uses the binary as operators and applications do, and opens the data of earlier releases with it.
-usage: unit
-	tests/usage/run "$(TARGET)/debug/campanile"
+# The tests with real nodes, and the linters of everything but Rust. The targets below run parts of them.
+pytest: test-build
+	$(VENV)/pytest $(ARGS)
 
-# Reads from and publishes to real message brokers, which it installs.
-brokers: unit
-	tests/brokers/run "$(TARGET)/debug/campanile"
+usage brokers operations openapi grpc plugins: test-build
+	$(VENV)/pytest tests/$@
 
-# Backs up to MinIO, and checks metrics, traces, alerts and packages with real programs, which it installs.
-operations: unit
-	tests/operations/run "$(TARGET)/debug/campanile"
+sdks: test-build
+	$(VENV)/pytest sdk/python/tests tests/typescript tests/conformance
 
-# Generates a Python client from the served OpenAPI document, and calls a node with it.
-openapi: unit
-	tests/openapi/run "$(TARGET)/debug/campanile"
+console-test: test-build
+	$(VENV)/pytest tests/console
 
-sdks: unit
-	sdk/python/run check
-	sdk/python/run test "$(TARGET)/debug/campanile"
-	sdk/typescript/run check
-	sdk/typescript/run test "$(TARGET)/debug/campanile"
-	cargo build --workspace --locked --example conformance
-	tests/conformance/run "$(TARGET)/debug/campanile"
-
-# Lints the .proto files, and calls nodes with grpcurl and grpcio, which it installs.
-grpc: unit
-	tests/grpc/run "$(TARGET)/debug/campanile"
-
-# Builds the example plug-in and faulty modules from source, and runs them.
-plugins: unit
-	tests/plugins/run "$(TARGET)/debug/campanile"
+licences:
+	$(VENV)/pytest tests/lint -k licences
 
 generate: setup
 	UPDATE_GOLDEN=1 cargo test --workspace --locked --test generated
-	$(build-debug)
-	sdk/python/run generate "$(TARGET)/debug/campanile"
-	sdk/typescript/run generate "$(TARGET)/debug/campanile"
+	$(MAKE) test-build
+	GENERATE
 
+# Cargo notices a changed file of the console, but not a new one.
 console:
-	console/run build
+	scripts/npm.sh console run build
+	touch server/src/transport/console.rs
 
-console-test: setup
-	console/run check
-	$(build-debug)
-	console/run test "$(TARGET)/debug/campanile"
-
-# A cluster of the last release and this build, upgraded and rolled back.
-RELEASE := a1c7896
-
-compat: setup
-	$(build-debug)
-	old=$$(scripts/build-release.sh $(RELEASE)) && \
-		python3 tests/compat/mixed.py "$$old" "$(TARGET)/debug/campanile" && \
-		python3 tests/compat/levels.py "$$old" "$(TARGET)/debug/campanile"
+# Clusters of earlier releases and this build, upgraded and rolled back.
+compat: test-build
+	for release in 330acc1 a1c7896; do \
+		old=$$(scripts/build-release.sh $$release); \
+		python3 tests/compat/mixed.py "$$old" "$(CAMPANILE_BINARY)"; \
+		python3 tests/compat/levels.py "$$old" "$(CAMPANILE_BINARY)"; \
+	done
 
 # The simulator is built with optimisations. It reads its commit id from a file next to the binary.
 SIMULATOR = $(abspath $(TARGET))/sim/release/campanile-sim
@@ -170,13 +144,16 @@ sim-build: tools
 sim-unit: tools
 	$(sim-cargo) test --release --locked --lib -p campanile-server
 
+sim: stories scenarios regressions sweep cost
+
 # Runs the corpus seeds and their variants first, then the other seeds. 60 seeds reach all but two or three coverage
-# marks. A longer sweep must reach all of them, and saves its progress so that it can resume. Finally, `cost` checks
-# that the work per fire has not grown.
-sim: sim-build stories scenarios
+# marks. A longer sweep must reach all of them, and saves its progress so that it can resume.
+sweep: sim-build
 	@mkdir -p target/sim/failures
 	"$(SIMULATOR)" sweep --seeds $(SEEDS) --corpus sim-tests/corpus.toml --keep target/sim/failures \
 		$(if $(filter 60 300,$(SEEDS)),,--require-marks --resume target/sim/sweep-$(SEEDS).json)
+
+cost: sim-build
 	"$(SIMULATOR)" cost
 
 # Each story names the coverage marks that it must reach. The simulator tries a few seeds until one reaches them.
@@ -202,14 +179,7 @@ regressions: sim-build
 hunt: sim-build
 	"$(SIMULATOR)" hunt --max-seeds 30 --corpus sim-tests/corpus.toml
 
-# Works offline. Checking advisories needs the network, so it is a separate target.
-licences:
-	@if cargo deny --version >/dev/null 2>&1; then \
-		cargo deny --locked check bans licenses sources; \
-	else \
-		echo "licences: skipped, cargo-deny is not installed (cargo install --locked cargo-deny)"; \
-	fi
-
+# Unlike `licences`, this needs the network.
 advisories:
 	@if ! cargo deny --version >/dev/null 2>&1; then \
 		echo "advisories: could not run, cargo-deny is not installed (cargo install --locked cargo-deny)"; \

@@ -12,8 +12,9 @@ if [ ! -x "$binary" ]; then
     trap 'rm -rf "$tree"' EXIT
     git archive "$commit" | tar -x -C "$tree"
     cp -r .cargo "$tree/"
-    (cd "$tree" && CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-        cargo build --locked --bin campanile --target-dir target >&2)
+    # It is built once and runs for minutes, so not even its dependencies are optimised.
+    (cd "$tree" && CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo build --locked --bin campanile \
+        --target-dir target --config 'profile.dev.package."*".opt-level=0' >&2)
     mv "$tree/target/debug/campanile" "$binary"
 fi
 echo "$binary"

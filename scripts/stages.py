@@ -1,0 +1,127 @@
+"""Runs make targets as the stages of a test run, and ends with each stage's time and the number of tests.
+
+A stage that fails does not stop the others, unless they need what it builds.
+"""
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+SUMMARY = re.compile(r"^ *Summary \[|^test result: |^=+ \d+ \w+.* in [\d.]+s")
+"""The closing line of nextest, `cargo test` or pytest."""
+COUNT = re.compile(r"(\d+) (passed|failed|timed out|errors?|skipped|ignored)\b")
+KINDS = {"passed": "passed", "skipped": "skipped", "ignored": "skipped"}
+"""Any other count is of failures."""
+SIMULATED = re.compile(r"^(\d+) played, (\d+) failed")
+OUTPUT = threading.Lock()
+
+
+@dataclass(frozen=True)
+class Result:
+    stage: str
+    seconds: float
+    succeeded: bool
+    counts: Counter[str]
+
+
+def count_tests(lines: list[str]) -> Counter[str]:
+    counts: Counter[str] = Counter()
+    for line in lines:
+        if SUMMARY.search(line):
+            for number, kind in COUNT.findall(line):
+                counts[KINDS.get(kind, "failed")] += int(number)
+        elif played := SIMULATED.match(line):
+            counts.update(passed=int(played[1]) - int(played[2]), failed=int(played[2]))
+    return counts
+
+
+def run_stage(stage: str, built: list[str], beside: bool) -> Result:
+    """Runs one target. The output of a stage beside the others is printed when it ends, so that lines do not mix."""
+    command = ["make", "--no-print-directory", *(f"--assume-old={target}" for target in built), stage]
+    started = time.monotonic()
+    lines = [f"\n==> {stage}\n"]
+    if not beside:
+        print(lines[0], end="", flush=True)
+    with tempfile.TemporaryDirectory() as scratch:
+        # Rust's test harness cannot skip. A test that cannot run adds a line to this file, and passes.
+        skips = Path(scratch, "skips")
+        skips.touch()
+        with subprocess.Popen(
+            ["nice", *command] if beside else command,
+            env={**os.environ, "CAMPANILE_TEST_SKIPS": str(skips)},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            errors="replace",
+        ) as process:
+            for line in process.stdout or ():
+                lines.append(line)
+                if not beside:
+                    with OUTPUT:
+                        print(line, end="", flush=True)
+        skipped = skips.read_text().splitlines()
+    with OUTPUT:
+        print(*(lines if beside else ()), *(f"SKIPPED {line}\n" for line in skipped), sep="", end="", flush=True)
+    succeeded = process.returncode == 0
+    counts = count_tests(lines)
+    counts.update(passed=-len(skipped), skipped=len(skipped))
+    if not succeeded:
+        counts["failed"] = max(counts["failed"], 1)
+    return Result(stage, time.monotonic() - started, succeeded, counts)
+
+
+def run_stages(stages: list[str], beside: bool) -> list[Result]:
+    results: list[Result] = []
+    for stage in stages:
+        built = [result.stage for result in results if result.stage.endswith("-build")]
+        results.append(run_stage(stage, built, beside))
+        if stage.endswith("-build") and not results[-1].succeeded:
+            break
+    return results
+
+
+def describe(counts: Counter[str]) -> str:
+    return f"{counts['passed']} passed, {counts['failed']} failed, {counts['skipped']} skipped"
+
+
+def clock(seconds: float) -> str:
+    return f"{int(seconds) // 60:3}:{int(seconds) % 60:02}"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("stages", nargs="+")
+    parser.add_argument("--beside", nargs="*", default=[], help="stages to run meanwhile, at a lower priority")
+    arguments = parser.parse_args()
+    started = time.monotonic()
+    with ThreadPoolExecutor() as pool:
+        beside = pool.submit(run_stages, arguments.beside, True)
+        results = run_stages(arguments.stages, False) + beside.result()
+
+    print("\nMinutes  Stage")
+    by_stage = {result.stage: result for result in results}
+    for stage in arguments.stages + arguments.beside:
+        if result := by_stage.get(stage):
+            counts = f"({describe(result.counts)})" if any(result.counts.values()) else ""
+            print(f"{clock(result.seconds)}   {stage:12} {'ok' if result.succeeded else 'FAILED':7}{counts}".rstrip())
+        else:
+            print(f"{'':6}   {stage:12} not run")
+    print(f"{clock(time.monotonic() - started)}   in all\n")
+    total: Counter[str] = Counter()
+    for result in results:
+        total.update(result.counts)
+    print(describe(total))
+    return 0 if all(result.succeeded for result in results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
