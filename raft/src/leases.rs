@@ -1,18 +1,19 @@
 //! Delivery leases: which nodes may deliver the runs of a Raft group, and until when.
 //!
 //! A lease is valid only after its holder has applied the log index at which it was granted. So a fenced node learns of
-//! its fence before it delivers again.
+//! its fence before it delivers again. That holds for each of the node's components, which follow the log at their own
+//! pace: one that has reached the index must not make the lease valid for another.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use campanile_model::NodeId;
-use campanile_seam::probe_fill;
+use campanile_seam::{planted, probe_fill};
 
 /// No delivery starts this close to the end of a lease, so that the request is sent before the lease ends.
 const LEASE_MARGIN: Duration = Duration::from_millis(100);
-/// The maximum number of grants that wait for this node to catch up.
-const PENDING_GRANTS: usize = 16;
+/// The maximum number of grants with different indexes that a node keeps.
+const MAX_GRANTS: usize = 16;
 
 /// The leases that this node grants as the leader, or holds as a follower.
 #[derive(Default)]
@@ -21,10 +22,8 @@ pub struct Leases {
     holders: BTreeMap<NodeId, u64>,
     /// The log index of the state that `holders` was read from.
     granted_at: u64,
-    /// Until when this node may deliver as a follower.
-    until: Option<Instant>,
-    /// Grants that are not valid yet, oldest first: the index that this node must reach, and the end of the lease.
-    pending: VecDeque<(u64, Instant)>,
+    /// Follower: its grants, oldest first, each with the index that a component must reach, and the end of the lease.
+    held: VecDeque<(u64, Instant)>,
     /// The term in which this node transferred leadership.
     resigned: Option<u64>,
 }
@@ -60,20 +59,26 @@ impl Leases {
 
     /// Accepts a lease that becomes valid when this node reaches the index `granted_at`.
     pub fn accept(&mut self, granted_at: u64, until: Instant) {
-        if self.pending.len() == PENDING_GRANTS {
-            // This node is far behind. Only the newest grants can still be valid when it catches up.
-            self.pending.pop_front();
+        if let Some((_, end)) = self.held.back_mut().filter(|(index, _)| *index == granted_at) {
+            *end = until.max(*end);
+            return;
         }
-        self.pending.push_back((granted_at, until));
-        probe_fill!("pending grants", self.pending.len(), PENDING_GRANTS);
+        if self.held.len() == MAX_GRANTS {
+            // The oldest grant ends first.
+            self.held.pop_front();
+        }
+        self.held.push_back((granted_at, until));
+        probe_fill!("held grants", self.held.len(), MAX_GRANTS);
     }
 
-    /// Whether this follower, having reached the index `applied`, may start a delivery.
+    /// Whether a component of this follower, having reached the index `applied`, may start a delivery.
     pub fn may_deliver(&mut self, applied: u64, now: Instant) -> bool {
-        while let Some((_, until)) = self.pending.pop_front_if(|(index, _)| *index <= applied) {
-            self.until = self.until.max(Some(until));
+        let grant = self.held.iter_mut().rev().find(|(index, until)| *index <= applied && may_start(now, *until));
+        let Some((index, _)) = grant else { return false };
+        if planted!(LeaseSharedByComponents) {
+            *index = 0;
         }
-        self.until.is_some_and(|until| may_start(now, until))
+        true
     }
 }
 
@@ -85,6 +90,25 @@ pub fn may_start(now: Instant, until: Instant) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_component_that_is_ahead_does_not_make_the_lease_valid_for_others() {
+        let (mut leases, now) = (Leases::default(), campanile_seam::clock::instant());
+        leases.accept(7, now + Duration::from_secs(1));
+        assert!(leases.may_deliver(9, now));
+        assert!(!leases.may_deliver(6, now), "this component has not seen the node's fence");
+    }
+
+    #[test]
+    fn an_earlier_grant_serves_a_component_that_has_not_reached_a_later_one() {
+        let (mut leases, now) = (Leases::default(), campanile_seam::clock::instant());
+        let second = Duration::from_secs(1);
+        leases.accept(7, now + second);
+        (0..100).for_each(|_| leases.accept(9, now + 2 * second));
+        assert!(leases.may_deliver(8, now));
+        assert!(!leases.may_deliver(8, now + second));
+        assert!(leases.may_deliver(9, now + second));
+    }
 
     #[test]
     fn a_lease_is_valid_from_its_index_until_the_margin() {

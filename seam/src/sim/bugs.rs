@@ -44,6 +44,7 @@ named! {
         DecisionOutlivesTerm, "decision_outlives_reign", "a deposed leader tries for five seconds to forward its decision to a new leader";
         LostNodeGivenShards, "lost_node_given_shards", "a membership change leaves shards with a node that has been fenced";
         LeaseBeforeFence, "lease_before_fence", "a node whose loss is being committed gets a lease for the state before its fence";
+        LeaseSharedByComponents, "lease_shared_by_components", "a source that has caught up makes a new lease valid for the dispatcher, which has not";
         SentAfterEnd, "sent_after_end", "an abandoned attempt is sent again shortly afterwards";
         ListIsStale, "list_is_stale", "a task list is served from the node's local, possibly stale state";
         ChangeLeftHalfMade, "change_left_half_made", "a membership change whose second step failed is never completed";

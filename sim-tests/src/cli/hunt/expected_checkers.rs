@@ -27,6 +27,7 @@ const EXPECTED: &[(&str, &[&str])] = &[
     ("effect_dropped", &["bounded_lateness", "no_lost_fire"]),
     ("sent_twice", &["unique_fire"]),
     ("dst_twice", &["ledger_balance", "chronos"]),
+    ("lease_shared_by_components", &["no_stale_send"]),
     ("sent_after_end", &["nothing_after_the_end"]),
     ("trims_what_comes", &["delivery_complete"]),
     ("list_is_stale", &["reads"]),
