@@ -1,12 +1,12 @@
 //! Test support that checks that this build can read what earlier builds wrote. `tests/formats/` has one fixture file
 //! for each crate that encodes data.
 //!
-//! Each line holds a type's name, a feature level and the bytes written at that level. `UPDATE_GOLDEN=1` adds what this
-//! build writes. Never delete a line, except for peer calls that no build makes any more, and for values that only the
-//! unreleased level has.
+//! Each line holds a type's name, a feature level and the bytes written at that level. The files in `released/` have
+//! what releases wrote, and never change. The files beside that folder have what else this build writes, and
+//! `UPDATE_GOLDEN=1` writes them again. At a release, their lines move to `released/`.
 //!
-//! `state-unreleased.txt` has the values that only levels 2 to 14 wrote. A state that was raised from such a level may
-//! still hold them.
+//! `released/state-levels-2-to-14.txt` has the values that only those levels wrote. A state that was raised from such a
+//! level may still hold them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -22,7 +22,9 @@ type Recode = fn(&[u8], Level) -> Result<Vec<u8>, CodecError>;
 /// The fixtures of one crate. Nothing is verified until [`Fixtures::check`] is called.
 #[must_use]
 pub struct Fixtures {
+    /// The file of unreleased lines.
     path: PathBuf,
+    released: PathBuf,
     types: BTreeMap<&'static str, Recode>,
     written: BTreeSet<String>,
 }
@@ -30,21 +32,16 @@ pub struct Fixtures {
 impl Fixtures {
     /// `root` is the path of the workspace, as seen from the crate.
     pub fn new(root: &str, file: &str) -> Self {
-        let path = PathBuf::from(root).join("tests/formats").join(file);
-        Self { path, types: BTreeMap::new(), written: BTreeSet::new() }
+        let directory = PathBuf::from(root).join("tests/formats");
+        let released = directory.join("released").join(file);
+        Self { path: directory.join(file), released, types: BTreeMap::new(), written: BTreeSet::new() }
     }
 
     /// Adds an example value, encoded at every supported feature level.
     pub fn add<T: Versioned>(&mut self, value: &T) {
         self.types.insert(T::NAME, |bytes, level| Ok(codec::encode(&codec::decode::<T>(bytes)?, level)));
         for level in (Level::FIRST.0..=Level::NEWEST.0).map(Level).filter(|level| !level.is_unreleased()) {
-            let bytes = codec::encode(value, level);
-            let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
-                // Writing to a string cannot fail.
-                let _ = write!(hex, "{byte:02x}");
-                hex
-            });
-            self.written.insert(format!("{} | {level} | {hex}", T::NAME));
+            self.written.insert(format!("{} | {level} | {}", T::NAME, to_hex(&codec::encode(value, level))));
         }
     }
 
@@ -57,29 +54,24 @@ impl Fixtures {
     pub fn check(self, types: &BTreeSet<String>) {
         let added: BTreeSet<String> = self.types.keys().map(|name| (*name).to_owned()).collect();
         assert_eq!(&added, types, "every encoded type needs an example");
-        let text = std::fs::read_to_string(&self.path).unwrap_or_default();
-        let mut stored: BTreeSet<String> = text.lines().map(str::to_owned).collect();
+        let released = std::fs::read_to_string(&self.released).expect("the released fixtures can be read");
+        let released: BTreeSet<&str> = released.lines().collect();
+        let new: Vec<&str> = self.written.iter().map(String::as_str).filter(|line| !released.contains(line)).collect();
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            stored.extend(self.written.iter().cloned());
-            let text = stored.iter().fold(String::new(), |text, line| text + line + "\n");
-            std::fs::create_dir_all(self.path.parent().expect("the fixture file has a parent directory"))
-                .expect("the folder can be made");
+            let text = new.iter().fold(String::new(), |text, line| text + line + "\n");
             std::fs::write(&self.path, text).expect("the file can be written");
         }
-        for line in &self.written {
-            assert!(
-                stored.contains(line),
-                "{}: missing fixture; run with UPDATE_GOLDEN=1 to add it: {line}",
-                self.path.display()
-            );
+        let unreleased = std::fs::read_to_string(&self.path).unwrap_or_default();
+        let unreleased: BTreeSet<&str> = unreleased.lines().collect();
+        for line in new {
+            let path = self.path.display();
+            assert!(unreleased.contains(line), "{path}: missing fixture; run with UPDATE_GOLDEN=1 to add it: {line}");
         }
-        let unreleased = self.path.to_string_lossy().replace(".txt", "-unreleased.txt");
-        let unreleased = std::fs::read_to_string(unreleased).unwrap_or_default();
-        for line in stored.iter().map(String::as_str).chain(unreleased.lines()) {
+        let intermediate = self.released.to_string_lossy().replace(".txt", "-levels-2-to-14.txt");
+        let intermediate = std::fs::read_to_string(intermediate).unwrap_or_default();
+        for line in released.into_iter().chain(unreleased).chain(intermediate.lines()) {
             let [name, level, hex] = line.split(" | ").collect::<Vec<_>>()[..] else { panic!("not a fixture: {line}") };
-            let bytes: Vec<u8> = (0..hex.len() / 2)
-                .map(|index| u8::from_str_radix(&hex[2 * index..2 * index + 2], 16).expect("two digits"))
-                .collect();
+            let bytes = from_hex(hex);
             let level = Level(level.parse().expect("a level"));
             let recode = self.types.get(name).unwrap_or_else(|| panic!("{name} is no longer known"));
             match recode(&bytes, if level.is_unreleased() { Level::BASELINE } else { level }) {
@@ -88,6 +80,21 @@ impl Fixtures {
             }
         }
     }
+}
+
+pub fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut hex, byte| {
+        // Writing to a string cannot fail.
+        let _ = write!(hex, "{byte:02x}");
+        hex
+    })
+}
+
+/// # Panics
+///
+/// If the text is not pairs of hexadecimal digits.
+pub fn from_hex(hex: &str) -> Vec<u8> {
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("two digits")).collect()
 }
 
 /// Returns the names of all [`Versioned`] types in the sources under these directories.

@@ -492,26 +492,28 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
     [run(1), run(2)]
 }
 
+/// Runs the transcript and the other scripts, which together use every command.
+pub(super) fn all_scripts() -> [Machine; 6] {
+    [
+        record_transcript().m,
+        super::workflow_formats::script_workflows(),
+        super::history_formats::script_history(),
+        super::event_formats::script_events(),
+        super::alerts::script_operations(),
+        super::plugins::script_plugins(),
+    ]
+}
+
 /// Checks this build's rows and commands against every format ever stored: see [`campanile_model::fixtures`].
 #[test]
 fn every_stored_format_still_decodes() {
     let mut all = Fixtures::new("..", "state.txt");
-    let machine = record_transcript().m;
+    let scripts = all_scripts();
+    let (machine, others) = scripts.split_first().unwrap();
     let mut commands = BTreeSet::new();
-    let workflows = super::workflow_formats::script_workflows();
-    add_rows(&mut all, &workflows);
-    let history = super::history_formats::script_history();
-    add_rows(&mut all, &history);
-    let events = super::event_formats::script_events();
-    add_rows(&mut all, &events);
-    let operations = super::alerts::script_operations();
-    add_rows(&mut all, &operations);
-    let plugins = super::plugins::script_plugins();
-    add_rows(&mut all, &plugins);
+    others.iter().for_each(|script| add_rows(&mut all, script));
     all.add(&crate::DumpPage { family: "tasks".into(), rows: vec![(vec![1], vec![2, 3])], next: Some(vec![2, 1]) });
-    for (_, entry) in
-        [&machine, &workflows, &history, &events, &operations, &plugins].into_iter().flat_map(|machine| &machine.log)
-    {
+    for (_, entry) in scripts.iter().flat_map(|machine| &machine.log) {
         all.add(entry);
         commands.extend(entry.commands.iter().map(<&str>::from));
     }

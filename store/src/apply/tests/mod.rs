@@ -14,5 +14,6 @@ mod level_1;
 mod plugins;
 mod properties;
 mod queue_model;
+mod released_logs;
 mod run_index;
 mod workflow_formats;
