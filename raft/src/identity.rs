@@ -22,15 +22,16 @@ const FILE: &str = "node.json";
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClusterId(pub u128);
 
-/// The low bits of the id of a cluster whose `webhook-id`s have a tag. The id holds this choice, because it is made
-/// once, at bootstrap, and every node has it before its first delivery.
-const TAGGED: u32 = 0x7a66_ed16;
+/// The low bits of the id of a cluster that was formed at level 16. Each further level adds one. The id holds the level,
+/// because it is made once, at bootstrap, and every node has it before its first entry and its first delivery.
+const FORMED_AT_16: u32 = 0x7a66_ed16;
 
 impl ClusterId {
     /// Generates an id. `level` is the highest feature level that all initial nodes support: older builds send no tag.
     pub fn generate(level: Level) -> Self {
         let random: u128 = seam::rng().random();
-        Self(if level >= Level::V16 { random >> 32 << 32 | u128::from(TAGGED) } else { random })
+        let above_16 = level.0.checked_sub(Level::V16.0);
+        Self(above_16.map_or(random, |above| random >> 32 << 32 | u128::from(FORMED_AT_16 + u32::from(above))))
     }
 
     /// Returns the id of a cluster that is restored from this one. It keeps the digits that `webhook-id`s depend on. The
@@ -42,13 +43,18 @@ impl ClusterId {
 
     /// Returns the feature level at which the cluster starts: the highest that all its founders allowed.
     pub fn initial_level(self) -> Level {
-        if self.0 as u32 == TAGGED { Level::V16 } else { Level::BASELINE }
+        let mut levels = (Level::V16.0..=Level::NEWEST.0).zip(FORMED_AT_16..);
+        levels.find(|(_, bits)| *bits == self.0 as u32).map_or(Level::BASELINE, |(level, _)| Level(level))
     }
 
     /// Returns the `webhook-id` of an occurrence. It ends with the first digits of this id, so that a receiver can tell
     /// clusters apart, unless the cluster was formed below level 16: its receivers may have stored ids without a tag.
     pub fn webhook_id(self, occurrence: OccurrenceId) -> String {
-        if self.0 as u32 == TAGGED { format!("{occurrence}_{:08x}", self.0 >> 96) } else { occurrence.to_string() }
+        if self.initial_level() >= Level::V16 {
+            format!("{occurrence}_{:08x}", self.0 >> 96)
+        } else {
+            occurrence.to_string()
+        }
     }
 }
 
@@ -230,6 +236,15 @@ mod tests {
     use campanile_store::engine::MemDisk;
 
     use super::*;
+
+    #[test]
+    fn an_id_holds_the_level_at_which_its_cluster_was_formed() {
+        for level in (Level::BASELINE.0..=Level::NEWEST.0).map(Level) {
+            let id = ClusterId::generate(level);
+            assert_eq!([id.initial_level(), id.successor(b"seed").initial_level()], [level; 2]);
+        }
+        assert_eq!(ClusterId(0x7a66_ed16).initial_level(), Level::V16, "as release 0.3 wrote it");
+    }
 
     #[test]
     fn a_truncated_log_is_rejected() {

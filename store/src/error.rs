@@ -18,7 +18,7 @@ pub enum StoreError {
     Corrupt(String),
     /// The state is at a level between 1 and 15, whose rules this build does not have.
     #[error(
-        "the log or state is at feature level {0}, which this build cannot use; start the previous release without \
+        "the log or state is at feature level {0}, which this build cannot use; start release 0.2 without \
          --max-level on all nodes, wait until the cluster is at level 15, stop this node cleanly, and then upgrade it"
     )]
     UnreleasedLevel(Level),

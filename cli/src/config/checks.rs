@@ -11,7 +11,7 @@ impl ServeConfig {
         ensure(self.node.0 > 0, "node", "must be positive")?;
         let levels = Level::BASELINE..=Level::NEWEST;
         let supported = format!(
-            "must be between {} and {}; raise a cluster that is held at a lower level with the previous release first, by \
+            "must be between {} and {}; raise a cluster that is held at a lower level with release 0.2 first, by \
      restarting its nodes without --max-level",
             Level::BASELINE,
             Level::NEWEST

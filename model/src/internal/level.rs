@@ -21,10 +21,12 @@ impl Level {
     pub const FIRST: Self = Self(1);
     /// The oldest level that this build serves requests at. Levels 2 to 14 were never released.
     pub const BASELINE: Self = Self(15);
-    /// Everything that changed since the release of level 15. The changelog lists it.
+    /// The level of release 0.3. What it writes must not change.
     pub const V16: Self = Self(16);
+    /// Everything that changed since release 0.3. The changelog lists it.
+    pub const V17: Self = Self(17);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::V16;
+    pub const NEWEST: Self = Self::V17;
 
     /// Returns whether this is one of the unreleased levels, at which only `--max-level` of the release of level 15
     /// can hold a cluster.
