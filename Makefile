@@ -11,7 +11,8 @@ SIM_CRATES := campanile-model campanile-seam campanile-timer campanile-client ca
 SIM_PACKAGES := $(addprefix -p ,$(SIM_CRATES))
 sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROFILE_RELEASE_CODEGEN_UNITS=256 \
 	CARGO_PROFILE_RELEASE_INCREMENTAL=true cargo
-run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run,test) --workspace --locked --no-fail-fast
+# Many tests wait for nodes, so more of them run at once than there are cores.
+run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run --test-threads $$(($$(nproc) + 2)),test) --workspace --locked --no-fail-fast
 # A newer Rust has new warnings, which must not fail a user's run.
 DENY = $(if $(or $(filter true,$(CI)),$(filter 1.95.%,$(shell rustc --version))),-D warnings)
 
@@ -115,7 +116,9 @@ licences:
 generate: setup
 	UPDATE_GOLDEN=1 cargo test --workspace --locked --test generated
 	$(MAKE) test-build
-	GENERATE
+	venv=$(VENV) && PYTHONPATH=tests/compat $$venv/python sdk/python/tests/nodes.py | \
+		$$venv/python sdk/python/generate.py sdk/python/src/campanile
+	scripts/npm.sh sdk/typescript run generate -- "$(CAMPANILE_BINARY)"
 
 # Cargo notices a changed file of the console, but not a new one.
 console:
@@ -192,6 +195,8 @@ advisories:
 fix: setup
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
+	$(VENV)/ruff check --fix
+	$(VENV)/ruff format
 
 bench-full: FULL = 1
 bench bench-full: build

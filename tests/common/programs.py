@@ -10,6 +10,7 @@ import os
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 import warnings
 from collections.abc import Callable
@@ -129,7 +130,9 @@ def wasi_clang() -> Path:
 
 
 SOURCES: dict[str, Callable[[], Path]] = {
+    "beanstalkd": lambda: debian("beanstalkd"),
     "buf": lambda: conda_forge("buf=1.66"),
+    "cargo-deny": lambda: conda_forge("cargo-deny=0.19"),
     "chromium": lambda: install("chromium", unpack_chromium),
     "grpcurl": lambda: conda_forge("grpcurl=1.9"),
     "helm": lambda: conda_forge("kubernetes-helm"),
@@ -182,3 +185,12 @@ def npm_project(path: str) -> Path:
     except InstallError as error:
         missing(str(error))
     return ROOT / path
+
+
+if __name__ == "__main__":
+    # Prints the directory of a program that Rust tests need. They report it themselves if it is missing.
+    program = find(sys.argv[1])
+    if isinstance(program, Path):
+        print(program.parent)
+    else:
+        print(program, file=sys.stderr)

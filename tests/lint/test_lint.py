@@ -1,4 +1,4 @@
-"""The linters of everything but Rust."""
+"""The linters of everything but Rust, and the licences of the Rust dependencies."""
 
 import subprocess
 from pathlib import Path
@@ -25,6 +25,12 @@ def test_ruff(command: str) -> None:
 
 def test_mypy() -> None:
     check(ROOT / "sdk/python", "mypy", "--cache-dir", CACHE / "mypy")
+    check(ROOT, "mypy", "--strict", "--cache-dir", CACHE / "mypy-scripts", "scripts")
+
+
+@pytest.mark.requires("cargo-deny")
+def test_licences() -> None:
+    check(ROOT, "cargo-deny", "--locked", "check", "bans", "licenses", "sources")
 
 
 @pytest.mark.requires("buf")

@@ -1,7 +1,7 @@
 //! Adapts the OpenAPI document to client generators.
 //!
 //! A document can be valid and still give a broken client. Each step here says which generator needs it. No step adds,
-//! renames or removes a component, because components are the type names in users' code. `tests/openapi/run` generates
+//! renames or removes a component, because components are the type names in users' code. `tests/openapi` generates
 //! a Python client from the result and calls a node with it.
 
 use serde_json::{Map, Value, json};
