@@ -84,7 +84,7 @@ lint: setup
 	cargo fmt --all --check
 	@! git grep -nw unsafe -- '*.rs' $(foreach file,$(UNSAFE),':!$(file)') || { echo 'unsafe code outside the files that may have it'; exit 1; }
 	cargo clippy --workspace --all-targets --locked -- $(DENY)
-	RUSTDOCFLAGS="$(DENY)" cargo doc --workspace --lib --no-deps --locked
+	RUSTDOCFLAGS="$(DENY)" cargo doc --workspace --lib --no-deps --locked --keep-going
 
 lint-sim: tools
 	$(sim-cargo) clippy --locked $(SIM_PACKAGES) -- $(DENY)

@@ -1,4 +1,4 @@
-//! Parses values and histograms from a node's `/metrics` (OpenMetrics text, https://prometheus.io/docs/specs/om/).
+//! Parses values and histograms from a node's `/metrics` (OpenMetrics text, <https://prometheus.io/docs/specs/om/>).
 
 use anyhow::{Context, Result, ensure};
 

@@ -19,7 +19,7 @@ pub struct Actor {
     /// The request id that the caller gave, if any.
     pub request: Option<String>,
     /// For a token from an issuer: the caller's groups that affect permissions. For a cluster token: a value that
-    /// distinguishes it from later tokens of the same name and, in audit rows, its [creator](AccessToken::maker).
+    /// distinguishes it from later tokens of the same name and, in audit rows, its creator.
     pub groups: Vec<String>,
 }
 

@@ -18,7 +18,7 @@ pub struct AccessToken {
     pub hash: SecretHash,
     pub grants: Vec<Grant>,
     pub created_at: Timestamp,
-    /// The creator's [`Actor::name`]. For a chain of tokens that created each other, this is the first caller in the
+    /// The creator's name. For a chain of tokens that created each other, this is the first caller in the
     /// chain that is not configured in the nodes' files.
     pub created_by: String,
     pub expires_at: Option<Timestamp>,

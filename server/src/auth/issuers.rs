@@ -48,7 +48,7 @@ pub struct IssuerConfig {
     /// The claim that names the caller.
     #[serde(default = "default_name")]
     pub name: String,
-    /// The claim that lists the caller's groups. See [`claims::find`].
+    /// The claim that lists the caller's groups. It may be a path, such as `realm_access.roles`.
     #[serde(default = "default_groups")]
     pub groups: String,
     /// The grants of each group. The group `*` matches every caller.

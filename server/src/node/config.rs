@@ -14,7 +14,7 @@ use crate::secrets::vault::Vault;
 #[derive(Clone)]
 pub struct NodeConfig {
     /// The address that the HTTP API listens on. If `None`, the API is only available in this process: see
-    /// [`Node::router`].
+    /// [`Node::router`](crate::Node::router).
     pub listen: Option<String>,
     pub replica: ReplicaConfig,
     /// Overdue timers handled per second once a leader takes over.
