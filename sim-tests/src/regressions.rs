@@ -35,7 +35,7 @@ pub const ALL: &[Regression] = regressions! {
     "gap_not_told": 10,
     "jump_ends_leases": 10,
     "lease_before_fence": 10,
-    "lease_shared_by_components": 10,
+    "lease_shared_by_components": 30,
     "logs_not_compared": 40,
     "lost_node_given_shards": 10,
     "principal_unchecked": 20,

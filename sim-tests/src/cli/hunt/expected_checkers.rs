@@ -21,7 +21,7 @@ const EXPECTED: &[(&str, &[&str])] = &[
     ("read_without_quorum", &["linearizable"]),
     ("delivers_without_lease", &["no_stale_send"]),
     ("clock_not_compared", &["never_early"]),
-    ("gap_not_told", &["delivery_complete"]),
+    ("gap_not_told", &["delivery_complete", "no_stale_send"]),
     ("proposal_taken_twice", &["dedup", "linearizable"]),
     ("unknown_is_retried", &["linearizable", "dedup", "no_lost_fire", "ledger_balance"]),
     ("effect_dropped", &["bounded_lateness", "no_lost_fire"]),
