@@ -157,7 +157,7 @@ async fn poll(
             last_led_term = leadership.term;
             recorder.record(Event::Node { node, what: NodeEvent::Leads { term: last_led_term } });
         }
-        if round % POLLS_PER_ROW_COUNT == 0 && leadership.ready {
+        if round.is_multiple_of(POLLS_PER_ROW_COUNT) && leadership.ready {
             recorder.record(match count_rows(node, &view) {
                 Ok(rows) => Event::Rows(rows),
                 Err(error) => observation_failed(node, "its rows", &error),
