@@ -16,7 +16,10 @@ pub struct Levels {
 
 /// The cluster's level is higher than this build supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the cluster is at feature level {cluster}, but this build supports levels up to {newest}: run a newer build")]
+#[error(
+    "the cluster is at feature level {cluster}, but this build supports levels up to {newest}: run a newer build, \
+     or raise --max-level"
+)]
 pub struct TooNew {
     pub cluster: Level,
     pub newest: Level,

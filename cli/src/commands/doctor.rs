@@ -118,7 +118,7 @@ fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
         findings.push(problem(None, format!("the clocks were set back: nothing fires until {until}")));
     }
     if cluster.level < Level::NEWEST {
-        let message = "a node runs an older build, or has not reported its level yet";
+        let message = "a node runs an older build or with --max-level, or is down";
         findings.push(warning(None, format!("the feature level is {} of {}: {message}", cluster.level, Level::NEWEST)));
     }
     for node in &cluster.nodes {

@@ -11,8 +11,8 @@ impl ServeConfig {
         ensure(self.node.0 > 0, "node", "must be positive")?;
         let levels = Level::BASELINE..=Level::NEWEST;
         let supported = format!(
-            "must be between {} and {}; raise a cluster that is held at a lower level with release 0.2 first, by \
-     restarting its nodes without --max-level",
+            "must be between {} and {}; if a cluster is held below that, first restart its nodes of release 0.2 \
+             without --max-level",
             Level::BASELINE,
             Level::NEWEST
         );

@@ -102,7 +102,7 @@ impl Placement {
             self.mark_lost(node);
         }
         let initial = replica.cluster_id().map_or(Level::BASELINE, |cluster| cluster.initial_level());
-        let commands = change.map_or_else(|| raise_level(level, initial, &peers), |change| vec![change]);
+        let commands = change.map_or_else(|| raise_level(level, initial, &peers, now), |change| vec![change]);
         if !commands.is_empty() {
             self.in_flight = true;
             proposals.push(Proposal {
@@ -275,10 +275,13 @@ impl Placement {
 /// Returns the commands that raise the feature level to the highest that every member, including learners, supports.
 /// A new cluster goes to `initial`, which all its founders allowed, without waiting to hear from them again. All steps
 /// go in one entry, because the levels below the baseline cannot be used.
-fn raise_level(current: Level, initial: Level, peers: &BTreeMap<NodeId, PeerStatus>) -> Vec<Command> {
+///
+/// A silent member supports nothing: it may have been stopped to go back to the previous release.
+fn raise_level(current: Level, initial: Level, peers: &BTreeMap<NodeId, PeerStatus>, now: Instant) -> Vec<Command> {
+    let is_live =
+        |peer: &PeerStatus| peer.incarnation != 0 && now.saturating_duration_since(peer.last_seen) < SUSPECT_AFTER;
     let all_support = |to: &Level| {
-        let supports =
-            |peers: &PeerStatus| peers.incarnation != 0 && peers.max_level >= *to || planted!(LevelRaisedAlone);
+        let supports = |peer: &PeerStatus| is_live(peer) && peer.max_level >= *to || planted!(LevelRaisedAlone);
         (current == Level::FIRST && *to <= initial) || peers.values().filter(|peers| peers.is_member).all(supports)
     };
     let steps: Vec<Level> = (current.next().0..=Level::NEWEST.0).map(Level).take_while(all_support).collect();
@@ -585,6 +588,17 @@ mod tests {
             let steps: Vec<_> = (from_level.0 + 1..=to.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect();
             assert_eq!(raise_level(from_level, initial, &heard), steps, "from {from_level}: {peer:?}");
         }
+    }
+
+    #[test]
+    fn the_level_waits_for_a_member_that_has_fallen_silent() {
+        let stopped_at = campanile_seam::Clock::system().instant();
+        let raise = |now| {
+            let peers = [(NodeId(1), seen_at(now, 1)), (NodeId(2), seen_at(stopped_at, 2))].into();
+            raise_level(Level::V16, Level::V16, &peers, now)
+        };
+        assert_eq!(raise(stopped_at).first(), Some(&Command::RaiseLevel { to: Level::V17 }));
+        assert_eq!(raise(stopped_at + Duration::from_secs(1)), []);
     }
 
     #[test]
