@@ -31,7 +31,7 @@ announce = [ -e "$(TARGET)/$(PROFILE)/campanile" ] || echo "setup: compiling Cam
 # Puts the binary where the docs say, if cargo's target directory is another.
 keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campanile" target/$(PROFILE)/campanile
 
-.PHONY: build install package demo check check-sim test test-long lint lint-sim test-build unit pytest usage brokers \
+.PHONY: build install package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage brokers \
 	operations openapi sdks grpc plugins console console-test generate compat sim sim-build sim-unit stories scenarios \
 	regressions sweep cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
@@ -58,7 +58,7 @@ demo: tools
 			-- "-Clink-arg=-Wl,-rpath,$$prebuilt"; \
 		$(keep-binary); \
 	fi
-	target/release/campanile demo $(if $(FOR),--for $(FOR)s) $(if $(SECURE),--secure)
+	target/release/campanile demo $(if $(FOR),--for $(FOR:s=)s) $(if $(filter-out 0,$(SECURE)),--secure)
 
 check: setup
 	cargo fmt --all --check
@@ -70,7 +70,7 @@ check-sim: stories
 
 # Each stage is a target. The simulator's stages run beside the others, at a lower priority.
 test: tools
-	@$(VENV)/python scripts/stages.py lint test-build unit pytest \
+	@$(VENV)/python scripts/stages.py lint test-build unit doc-tests pytest \
 		--beside lint-sim sim-build stories scenarios regressions sweep cost
 
 test-long: tools
@@ -82,6 +82,7 @@ UNSAFE := bench/src/cluster/launcher.rs cli/src/allocator.rs cli/src/commands/se
 
 lint: setup
 	cargo fmt --all --check
+	@git rev-parse --git-dir >/dev/null
 	@! git grep -nw unsafe -- '*.rs' $(foreach file,$(UNSAFE),':!$(file)') || { echo 'unsafe code outside the files that may have it'; exit 1; }
 	cargo clippy --workspace --all-targets --locked -- $(DENY)
 	RUSTDOCFLAGS="$(DENY)" cargo doc --workspace --lib --no-deps --locked --keep-going
@@ -95,9 +96,12 @@ test-build: setup
 
 unit: test-build
 	PATH=$$PATH:$$(PYTHONPATH=tests/compat $(VENV)/python tests/common/programs.py beanstalkd) $(run-tests) --lib --bins --tests
+
+doc-tests: test-build
 	cargo test --workspace --doc --locked
 
 # The tests with real nodes, and the linters of everything but Rust. The targets below run parts of them.
+ARGS :=
 pytest: test-build
 	$(VENV)/pytest $(ARGS)
 

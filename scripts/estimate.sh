@@ -4,4 +4,4 @@
 set -euo pipefail
 cores=$(($(nproc) < 6 ? $(nproc) : 6))
 minutes=$(((${1:?usage: $0 PROCESSOR_MINUTES} + cores - 1) / cores))
-echo "about $minutes to $((2 * minutes)) minutes on $(nproc) cores"
+echo "about $minutes to $((2 * minutes)) minutes on this machine"

@@ -9,12 +9,14 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-cache=${CAMPANILE_CACHE:-$HOME/.cache/campanile}
+cache=$(realpath -m "${CAMPANILE_CACHE:-$HOME/.cache/campanile}")
 # The crate's version is 0.19.0+11.8.1 or the like: the second part is RocksDB's.
 version=$(sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p}' Cargo.lock)
 prebuilt=$cache/rocksdb-$version
 static=$cache/rocksdb-$version-static
 mkdir -p "$cache"
+exec 9>"$prebuilt.lock"
+flock 9
 
 compile() {
     [ ! -e "$static/librocksdb.a" ] || return 0
@@ -28,10 +30,12 @@ compile() {
     rm -rf "$build"
 }
 
+# The marker is written last: an interrupted installation starts again.
 install_prebuilt() {
-    [ ! -e "$prebuilt/lib/librocksdb.so" ] || return 0
-    [ "$(uname)" = Linux ] && command -v micromamba >/dev/null &&
-        micromamba create --quiet --yes --prefix "$prebuilt" --override-channels --channel conda-forge "rocksdb=$version" >&2
+    [ ! -e "$prebuilt/installed" ] || return 0
+    command -v micromamba >/dev/null && rm -rf "$prebuilt" &&
+        micromamba create --quiet --yes --prefix "$prebuilt" --override-channels --channel conda-forge \
+            "rocksdb=$version" >&2 && touch "$prebuilt/installed"
 }
 
 case ${1:-} in

@@ -18,7 +18,11 @@ printf '%s\n' "$rust" "$found" | sort --version-sort --check=quiet ||
 
 has_libclang() {
     # The paths that bindgen searches.
-    [ -n "${LIBCLANG_PATH:-}" ] && return 0
+    if [ -n "${LIBCLANG_PATH:-}" ]; then
+        [ -f "$LIBCLANG_PATH" ] || compgen -G "$LIBCLANG_PATH/libclang*.so*" >/dev/null ||
+            refuse "LIBCLANG_PATH is $LIBCLANG_PATH, which has no libclang; correct it or unset it"
+        return
+    fi
     compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null ||
         compgen -G '/usr/lib*/libclang*.so*' >/dev/null ||
         compgen -G '/usr/lib/*/libclang*.so*' >/dev/null

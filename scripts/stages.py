@@ -6,6 +6,7 @@ A stage that fails does not stop the others, unless they need what it builds.
 import argparse
 import os
 import re
+import signal
 import subprocess
 import sys
 import tempfile
@@ -16,13 +17,15 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-SUMMARY = re.compile(r"^ *Summary \[|^test result: |^=+ \d+ \w+.* in [\d.]+s")
+SUMMARY = re.compile(r"^ *Summary \[|^test result: |^(=+ )?\d+ \w+(, \d+ [\w ]+)* in [\d.]+s")
 """The closing line of nextest, `cargo test` or pytest."""
 COUNT = re.compile(r"(\d+) (passed|failed|timed out|errors?|skipped|ignored)\b")
 KINDS = {"passed": "passed", "skipped": "skipped", "ignored": "skipped"}
 """Any other count is of failures."""
 SIMULATED = re.compile(r"^(\d+) played, (\d+) failed")
+COLOUR = re.compile(r"\x1b\[[\d;]*m")
 OUTPUT = threading.Lock()
+INTERRUPTED = threading.Event()
 
 
 @dataclass(frozen=True)
@@ -35,7 +38,7 @@ class Result:
 
 def count_tests(lines: list[str]) -> Counter[str]:
     counts: Counter[str] = Counter()
-    for line in lines:
+    for line in (COLOUR.sub("", line) for line in lines):
         if SUMMARY.search(line):
             for number, kind in COUNT.findall(line):
                 counts[KINDS.get(kind, "failed")] += int(number)
@@ -57,7 +60,8 @@ def run_stage(stage: str, built: list[str], beside: bool) -> Result:
         skips.touch()
         with subprocess.Popen(
             ["nice", *command] if beside else command,
-            env={**os.environ, "CAMPANILE_TEST_SKIPS": str(skips)},
+            # Flags such as `--ignore-errors` would hide a failure.
+            env={**os.environ, "CAMPANILE_TEST_SKIPS": str(skips), "MAKEFLAGS": ""},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -84,7 +88,7 @@ def run_stages(stages: list[str], beside: bool) -> list[Result]:
     for stage in stages:
         built = [result.stage for result in results if result.stage.endswith("-build")]
         results.append(run_stage(stage, built, beside))
-        if stage.endswith("-build") and not results[-1].succeeded:
+        if INTERRUPTED.is_set() or (stage.endswith("-build") and not results[-1].succeeded):
             break
     return results
 
@@ -103,6 +107,8 @@ def main() -> int:
     parser.add_argument("--beside", nargs="*", default=[], help="stages to run meanwhile, at a lower priority")
     arguments = parser.parse_args()
     started = time.monotonic()
+    # Ctrl-C reaches the running stages too, and ends them.
+    signal.signal(signal.SIGINT, lambda *_: INTERRUPTED.set())
     with ThreadPoolExecutor() as pool:
         beside = pool.submit(run_stages, arguments.beside, True)
         results = run_stages(arguments.stages, False) + beside.result()
@@ -120,7 +126,7 @@ def main() -> int:
     for result in results:
         total.update(result.counts)
     print(describe(total))
-    return 0 if all(result.succeeded for result in results) else 1
+    return 0 if all(result.succeeded for result in results) and not INTERRUPTED.is_set() else 1
 
 
 if __name__ == "__main__":
