@@ -31,8 +31,8 @@ announce = [ -e "$(TARGET)/$(PROFILE)/campanile" ] || echo "setup: compiling Cam
 # Puts the binary where the docs say, if cargo's target directory is another.
 keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campanile" target/$(PROFILE)/campanile
 
-.PHONY: build install package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage brokers \
-	operations openapi sdks grpc plugins console console-test generate compat sim sim-build sim-unit stories scenarios \
+.PHONY: build install package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage \
+	brokers operations openapi sdks grpc plugins console console-test generate compat sim sim-build sim-unit stories scenarios \
 	regressions sweep cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools

@@ -586,7 +586,7 @@ mod tests {
         for (from_level, initial, peer, to) in cases {
             let heard = BTreeMap::from([(NodeId(1), supporting(newest.next())), (NodeId(2), peer)]);
             let steps: Vec<_> = (from_level.0 + 1..=to.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect();
-            assert_eq!(raise_level(from_level, initial, &heard), steps, "from {from_level}: {peer:?}");
+            assert_eq!(raise_level(from_level, initial, &heard, now), steps, "from {from_level}: {peer:?}");
         }
     }
 
