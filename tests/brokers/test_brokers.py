@@ -237,7 +237,10 @@ class EveryBroker:
         self.put_publisher(topic=out)
         self.publish_run("before")
         self.put_source()
-        self.publish(range(300))
+        # A source that is still connecting would fail with another message.
+        self.publish([0])
+        self.source(lambda source: source["accepted"] == 1)
+        self.publish(range(1, 300))
         self.server.stop()
         try:
             self.expect_failing("connect|ended|closed|refused|answer")
