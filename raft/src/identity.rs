@@ -22,8 +22,8 @@ const FILE: &str = "node.json";
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClusterId(pub u128);
 
-/// The low bits of the id of a cluster that was formed at level 16. Each further level adds one. The id holds the level,
-/// because it is made once, at bootstrap, and every node has it before its first entry and its first delivery.
+/// The low bits of the id of a cluster that was formed at level 16. Each further level adds one. The id holds the
+/// level, because it is made once, at bootstrap, and every node has it before its first entry and its first delivery.
 const FORMED_AT_16: u32 = 0x7a66_ed16;
 
 impl ClusterId {

@@ -402,8 +402,8 @@ impl Inner {
 }
 
 /// Converts openraft's result of a membership change. `None` is a timeout.
-/// Returns the membership with the voters both before and after a change. Returns `None` if the change keeps the voters,
-/// or if another change is half made.
+/// Returns the membership with the voters both before and after a change. Returns `None` if the change keeps the
+/// voters, or if another change is half made.
 fn joint_membership(current: &Membership, change: &ChangeMembers<u64, PeerNode>) -> Option<Membership> {
     let [before] = current.get_joint_config().as_slice() else { return None };
     let after = match change {

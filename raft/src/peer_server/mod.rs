@@ -414,8 +414,8 @@ impl Server {
     }
 }
 
-/// Returns the vote of the leader that asked a candidate to stand in `term`, if this node follows that leader. The request
-/// does not name it, but the target of a transfer stands in the next term, and a term has one leader.
+/// Returns the vote of the leader that asked a candidate to stand in `term`, if this node follows that leader. The
+/// request does not name it, but the target of a transfer stands in the next term, and a term has one leader.
 fn transferring_leader(own_vote: Vote, term: u64) -> Option<Vote> {
     let stored = StoredVote::from(&own_vote);
     (stored.committed && stored.term.checked_add(1) == Some(term)).then_some(own_vote)

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use syn::visit::{self, Visit};
 
-/// Modules of `server` that lie below `service`, in folders whose other files call it. Each counts as a top-level module.
+/// Modules of `server` that lie below `service`, in folders whose other files call it. Each counts as a top-level
+/// module.
 const BELOW_SERVICE: [&str; 4] = ["events/cloudevents", "executor/backups", "executor/output", "executor/plugins"];
 
 fn manifest(path: &Path) -> toml::Table {

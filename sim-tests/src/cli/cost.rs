@@ -1,4 +1,5 @@
-//! The `cost` command, which counts the work of a fire, a submit and a queue job, and compares it with a recorded baseline.
+//! The `cost` command, which counts the work of a fire, a submit and a queue job, and compares it with a recorded
+//! baseline.
 //!
 //! A simulation does the same number of messages, syncs, row operations and allocations on every machine, so the counts
 //! have no timing noise. The baseline, `cost.toml`, is checked in. A change that raises a count by more than 10% fails

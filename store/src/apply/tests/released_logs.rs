@@ -1,8 +1,8 @@
-//! Replays logs that releases applied, and compares the state after every entry. Replicas of different builds must write
-//! the same bytes, so a failure means that a change to `apply` is not gated on the unreleased level.
+//! Replays logs that releases applied, and compares the state after every entry. Replicas of different builds must
+//! write the same bytes, so a failure means that a change to `apply` is not gated on the unreleased level.
 //!
-//! Each line of `tests/formats/released/log-LEVEL.txt` has a script's number, an entry's index, its bytes and the digest
-//! after it. At a release, `RECORD_RELEASE=1` writes the file of the newest level.
+//! Each line of `tests/formats/released/log-LEVEL.txt` has a script's number, an entry's index, its bytes and the
+//! digest after it. At a release, `RECORD_RELEASE=1` writes the file of the newest level.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
