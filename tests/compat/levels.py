@@ -46,7 +46,7 @@ def expect_refusal(node: Node, binary: Path) -> None:
     node.start(binary)
     assert node.process is not None
     expect(node.process.wait(60) != 0, "the new build accepted an unreleased level")
-    expect("start the previous release without --max-level" in node.log.read_text(), "the error names no way out")
+    expect("start release 0.2 without --max-level" in node.log.read_text(), "the error names no way out")
 
 
 def upgrade_and_join(old: Path, new: Path, level: int) -> None:
