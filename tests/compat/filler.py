@@ -16,7 +16,7 @@ SIGNING_SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 ELSEWHERE = "http://receiver.invalid/"
 """The URL of what is sent later. Unlike one on loopback, it goes through a proxy that a test sets up."""
 DELAY = "2m"
-"""Longer than the rest of a recording takes. Whoever opens the data later finds this work overdue."""
+"""Longer than the rest of a recording takes. This work is overdue when the data is opened."""
 
 
 class Filler:
