@@ -17,12 +17,15 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-SUMMARY = re.compile(r"^ *Summary \[|^test result: |^(=+ )?\d+ \w+(, \d+ [\w ]+)* in [\d.]+s")
-"""The closing line of nextest, `cargo test` or pytest."""
+SUMMARY = re.compile(r"^ *Summary \[|^test result: |^(=+ )?\d+ \w+(, \d+ [\w ]+)* in [\d.]+s|^\d+ passed, \d+ failed$")
+"""The closing line of nextest, `cargo test`, pytest or a script of `make compat`."""
 COUNT = re.compile(r"(\d+) (passed|failed|timed out|errors?|skipped|ignored)\b")
 KINDS = {"passed": "passed", "skipped": "skipped", "ignored": "skipped"}
 """Any other count is of failures."""
-SIMULATED = re.compile(r"^(\d+) played, (\d+) failed")
+SIMULATED = re.compile(r"(\d+) (played, |seeds in )")
+"""The number of scenarios or seeds that the simulator ran."""
+SIMULATED_FAILURES = re.compile(r"(?:\d+ played, )?(\d+) failed$")
+HUNTED = re.compile(r"(\d+) of (\d+) caught")
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 OUTPUT = threading.Lock()
 INTERRUPTED = threading.Event()
@@ -42,8 +45,12 @@ def count_tests(lines: list[str]) -> Counter[str]:
         if SUMMARY.search(line):
             for number, kind in COUNT.findall(line):
                 counts[KINDS.get(kind, "failed")] += int(number)
-        elif played := SIMULATED.match(line):
-            counts.update(passed=int(played[1]) - int(played[2]), failed=int(played[2]))
+        if simulated := SIMULATED.match(line):
+            counts.update(passed=int(simulated[1]))
+        if failures := SIMULATED_FAILURES.match(line):
+            counts.update(passed=-int(failures[1]), failed=int(failures[1]))
+        if hunted := HUNTED.match(line):
+            counts.update(passed=int(hunted[1]), failed=int(hunted[2]) - int(hunted[1]))
     return counts
 
 
