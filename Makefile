@@ -36,12 +36,12 @@ keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campa
 	regressions sweep cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
-	@$(call announce,16)
+	@$(call announce,24)
 	$(release-cargo) build --profile $(PROFILE) --locked -p campanile-cli
 	@$(keep-binary)
 
 install: tools
-	@$(call announce,16)
+	@$(call announce,24)
 	$(release-cargo) install --locked --path cli --target-dir "$(TARGET)"
 
 package: build
@@ -53,7 +53,7 @@ package: build
 demo: tools
 	@prebuilt=$$(scripts/rocksdb.sh prebuilt); \
 	if [ -z "$$prebuilt" ]; then $(MAKE) --no-print-directory build; else \
-		$(call announce,16); \
+		$(call announce,24); \
 		ROCKSDB_LIB_DIR=$$prebuilt $(release-env) cargo rustc --release --locked -p campanile-cli --bin campanile \
 			-- "-Clink-arg=-Wl,-rpath,$$prebuilt"; \
 		$(keep-binary); \
