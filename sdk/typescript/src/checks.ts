@@ -1,10 +1,19 @@
 // Checks of arguments, for callers that no compiler has checked.
+import { kindOf } from './values.js';
 
 /** Throws unless `value` is a number from `min` to `max`. */
 export function checkRange(name: string, value: unknown, min: number, max: number): void {
   if (typeof value !== 'number' || !(value >= min && value <= max)) {
     const given = typeof value === 'string' ? `"${value}"` : String(value);
     throw new RangeError(`${name} must be a number from ${min} to ${max}, got ${given}`);
+  }
+}
+
+/** Throws unless calling `handler` runs its body. */
+export function checkHandler(subject: string, handler: unknown): void {
+  if (typeof handler !== 'function') throw new TypeError(`the handler for ${subject} is not a function`);
+  if (kindOf(handler).endsWith('GeneratorFunction')) {
+    throw new TypeError(`the handler for ${subject} is a generator function, whose body would never run`);
   }
 }
 

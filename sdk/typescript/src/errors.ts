@@ -1,46 +1,109 @@
-// The errors of API calls.
+// The errors of API calls, and the text of any thrown value.
+import { shareClass } from './copies.js';
 import type { Problem } from './generated/types.js';
+import { errorsIn, isError } from './values.js';
 
 /** A failed API call. */
 export class CampanileError extends Error {
+  static {
+    shareClass(this, 'CampanileError');
+  }
   override name = 'CampanileError';
-  /** The API's error code, or `unreachable`, `invalid_response` or `token_unavailable` from the client. */
+  /** The API's error code, or one of the client's, such as `unreachable`. */
   readonly code: string;
   readonly detail: string;
   /** The HTTP status, if there was a response. */
   readonly status: number | undefined;
   /** The response's body, if a node rejected the request. */
   readonly problem: Problem | undefined;
+  /** The key of a call that may have taken effect. Repeating the call with this key is safe. */
+  readonly idempotencyKey?: string;
 
-  constructor(code: string, detail: string, options: { status?: number; problem?: Problem; cause?: unknown } = {}) {
+  constructor(
+    code: string,
+    detail: string,
+    options: { status?: number; problem?: Problem; cause?: unknown; idempotencyKey?: string } = {},
+  ) {
     super(`${code}: ${detail}`, 'cause' in options ? { cause: options.cause } : {});
     this.code = code;
     this.detail = detail;
     this.status = options.status;
     this.problem = options.problem;
+    this.idempotencyKey = options.idempotencyKey;
   }
 
   /** Whether the same call may succeed later. */
   get retryable(): boolean {
-    return this.problem?.retryable ?? ['unreachable', 'outcome_unknown'].includes(this.code);
+    return (
+      this.problem?.retryable ??
+      (['unreachable', 'outcome_unknown', 'wait_timeout'].includes(this.code) || this.status === 429)
+    );
   }
 }
 
-const MAX_CAUSES = 8;
+/** A batch of which some items were not accepted. The others were. `code` is that of the first such item. */
+export class BatchError<Result = unknown> extends CampanileError {
+  static {
+    shareClass(this, 'BatchError');
+  }
+  override name = 'BatchError';
+  /** The result of each item, in order. */
+  readonly results: Result[];
+
+  constructor(results: Result[], failed: number, first: CampanileError, idempotencyKey?: string) {
+    const detail = `${failed} of ${results.length} items failed, the first with: ${first.detail}`;
+    super(first.code, detail, { status: first.status, problem: first.problem, cause: first, idempotencyKey });
+    this.results = results;
+  }
+}
+
+export function errorOf(problem: Problem): CampanileError {
+  return new CampanileError(problem.code, problem.detail, { status: problem.status, problem });
+}
+
+/** Prints a warning about a call that succeeded, but probably did not do what the caller meant. */
+export function warn(message: string): void {
+  if (typeof globalThis.process?.emitWarning === 'function') process.emitWarning(message, 'CampanileWarning');
+  else console.warn(`campanile: ${message}`);
+}
+
+const MAX_CHAIN = 9;
+
+/** Returns a thrown value, followed by the errors inside it and by its causes. */
+function chainOf(thrown: unknown, hasCause: (error: Error) => boolean): unknown[] {
+  const chain: unknown[] = [];
+  const add = (error: unknown): void => {
+    if (chain.length === MAX_CHAIN || chain.includes(error)) return;
+    chain.push(error);
+    errorsIn(error).forEach(add);
+    if (isError(error) && error.cause !== undefined && hasCause(error)) add(error.cause);
+  };
+  add(thrown);
+  return chain;
+}
+
+function messageOf(error: unknown): string {
+  if (isError(error)) return String(error.message || (errorsIn(error).length > 0 ? '' : error.name));
+  return typeof error === 'object' ? JSON.stringify(error) : String(error);
+}
 
 /** Returns the message of a thrown value, followed by those of its causes. */
 export function describe(thrown: unknown): string {
-  const messages: string[] = [];
   try {
-    let error = thrown;
-    do {
-      if (error instanceof AggregateError && !error.message) error = error.errors[0];
-      if (error instanceof Error) messages.push(String(error.message || error.name));
-      else messages.push(typeof error === 'object' ? JSON.stringify(error) : String(error));
-      error = error instanceof Error && !(error instanceof CampanileError) ? error.cause : undefined;
-    } while (error !== undefined && messages.length <= MAX_CAUSES);
+    // The message of a `CampanileError` already quotes its cause.
+    const chain = chainOf(thrown, (error) => !(error instanceof CampanileError));
+    return chain.map(messageOf).filter(Boolean).join(': ');
   } catch {
-    messages.push('a value that cannot be printed');
+    return 'a value that cannot be printed';
   }
-  return messages.join(': ');
+}
+
+/** Returns the stack traces of a thrown value and of its causes. Other fields are left out: they may hold secrets. */
+export function stackOf(thrown: unknown): string {
+  try {
+    const stacks = chainOf(thrown, () => true).map((error) => isError(error) && error.stack);
+    return stacks.filter(Boolean).join('\nCaused by: ');
+  } catch {
+    return '';
+  }
 }

@@ -1,5 +1,6 @@
 // Helpers for a program that receives webhooks: signature verification and fencing.
 import { checkRange } from './checks.js';
+import { shareClass } from './copies.js';
 
 /** A request's headers, as `fetch` or `node:http` gives them. */
 export type WebhookHeaders = Headers | Record<string, string | string[] | undefined>;
@@ -19,6 +20,9 @@ export interface Webhook {
 
 /** The request is not a recent webhook with a valid signature. */
 export class SignatureError extends Error {
+  static {
+    shareClass(this, 'SignatureError');
+  }
   override name = 'SignatureError';
   /** The status to respond with. */
   readonly status = 401;
@@ -26,6 +30,9 @@ export class SignatureError extends Error {
 
 /** A later attempt of the run has already arrived. */
 export class StaleTokenError extends Error {
+  static {
+    shareClass(this, 'StaleTokenError');
+  }
   override name = 'StaleTokenError';
   /** The status to respond with. */
   readonly status = 409;
@@ -46,7 +53,7 @@ export async function verifyWebhook(
   checkRange('tolerance', tolerance, 0, Infinity);
   const keys = [secrets].flat().map(decodeSecret);
   if (keys.length === 0) throw new TypeError('no signing secret was given');
-  const bytes = body instanceof Uint8Array ? body : encodeBody(body);
+  const bytes = ArrayBuffer.isView(body) ? body : encodeBody(body);
   const required = (name: string): string => {
     const value = readHeader(headers, name);
     if (!value) throw new SignatureError(`the request has no ${name} header`);

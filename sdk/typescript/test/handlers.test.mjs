@@ -1,5 +1,6 @@
 // What a handler receives, and what its end means.
 import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { after, test } from 'node:test';
 
 import { PermanentError, Release, RetryLater, Worker } from 'campanile';
@@ -9,6 +10,10 @@ import { startNode, waitFor } from './support/node.mjs';
 
 const node = await startNode();
 after(node.stop);
+
+function decline() {
+  throw new PermanentError('declined');
+}
 
 const nested = (levels) => JSON.parse('['.repeat(levels) + ']'.repeat(levels));
 
@@ -48,7 +53,7 @@ test("a handler's calls carry the trace context of its own run", async (t) => {
   assert.deepEqual(seen, new Map(traces.entries()));
 });
 
-test('handlers are found by step, undo and task, and a run without one fails', async (t) => {
+test('handlers are found by step, undo and task', async (t) => {
   const queue = await createQueue(t, node.endpoint);
   const target = { queue: { name: queue.name } };
   const steps = { book: { target, undo: { target } }, pay: { target, needs: ['book'], ...ONCE } };
@@ -57,13 +62,66 @@ test('handlers are found by step, undo and task, and a run without one fails', a
   const register = (worker) => {
     worker.task('book', (job) => void calls.push(`do ${job.step}`));
     worker.undo('book', (job) => void calls.push(`undo ${job.step}`));
+    worker.task('trip', decline);
     worker.task(queue.name, () => 'by task');
   };
   queue.work(undefined, { register });
   await queue.reach((await queue.client.trigger('trip')).run, 'failed');
   assert.deepEqual(calls, ['do book', 'undo book']);
-  assert.match(queue.errors[0], /has no handler for step "pay"/);
   assert.equal((await queue.reach(await queue.trigger(), 'succeeded')).output, 'by task');
+});
+
+test("an undo reaches neither its step's handler nor its workflow's, and waits for its own", async (t) => {
+  for (const [workflow, handled] of [
+    ['charge', 'charge'],
+    ['order', 'order'],
+    ['sale', 'charge'],
+  ]) {
+    const queue = await createQueue(t, node.endpoint);
+    const target = { queue: { name: queue.name } };
+    const steps = { charge: { target, undo: { target } }, ship: { target, needs: ['charge'] } };
+    await queue.client.putTask(workflow, { target: { workflow: { steps } } });
+    const calls = [];
+    const register = (worker) => worker.task(handled, () => void calls.push('charge')).task('ship', decline);
+    const { worker } = queue.work(undefined, { register });
+    const { run } = await queue.client.trigger(workflow);
+    const expected = `no handler for the undo of step "charge" of workflow "${workflow}"`;
+    await waitFor('the report', () => queue.errors.some((message) => message.includes(expected)));
+    assert.deepEqual([calls, (await queue.client.getRun(run)).state], [['charge'], 'running']);
+    worker.drain();
+  }
+});
+
+test('a handler that names its workflow wins, and one for a task alone gets no step', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const target = { queue: { name: queue.name } };
+  const steps = { notify: { target, undo: { target } }, audit: { target, needs: ['notify'] } };
+  for (const name of ['signup', 'refund']) await queue.client.putTask(name, { target: { workflow: { steps } } });
+  for (const name of ['notify', 'audit']) await queue.client.putTask(name, { target });
+  const calls = [];
+  const record = (name) => () => void calls.push(name);
+  const register = (worker) => {
+    worker.task('notify', record('task or step')).step('signup', 'notify', record('signup'));
+    worker.undo('notify', record('any undo')).undo('notify', record('signup undo'), { workflow: 'signup' });
+    worker.task('audit', record('task alone'), { steps: false });
+  };
+  queue.work(decline, { register });
+  for (const name of ['signup', 'refund']) await queue.reach((await queue.client.trigger(name)).run, 'failed');
+  for (const name of ['notify', 'audit']) await queue.reach((await queue.client.trigger(name)).run, 'succeeded');
+  assert.deepEqual(calls, ['signup', 'signup undo', 'task or step', 'any undo', 'task or step', 'task alone']);
+});
+
+test('a job does not see the context that an earlier one entered', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const tenant = new AsyncLocalStorage();
+  const ids = [await queue.trigger('a'), await queue.trigger('b'), await queue.trigger('c')];
+  const handler = ({ payload }) => {
+    const inherited = tenant.getStore() ?? 'none';
+    tenant.enterWith(payload);
+    return inherited;
+  };
+  queue.work(handler, { concurrency: 2 });
+  for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).output, 'none');
 });
 
 test("a task step goes to its task's handler, and a target step to its own", async (t) => {
@@ -104,6 +162,42 @@ test('the kind of error decides about the retry', async (t) => {
   assert.equal(queue.errors.length, 3, 'only errors that were not thrown on purpose are reported');
 });
 
+test("the SDK's errors also count from another copy of the package, and inside an AggregateError", async (t) => {
+  const queue = await createQueue(t, node.endpoint, { retry: { initial: '10ms', max_attempts: 2 } });
+  const copy = await import('../dist/worker/job.js?copy');
+  assert.notEqual(copy.PermanentError, PermanentError);
+  class NoCustomer extends copy.PermanentError {
+    name = 'NoCustomer';
+  }
+  assert.ok(!(new PermanentError('a') instanceof NoCustomer));
+  const unrelated = Object.assign(new Error('d'), { name: 'PermanentError' });
+  const cases = [
+    [new copy.PermanentError('a'), ['a']],
+    [new NoCustomer('b'), ['b']],
+    [new AggregateError([new AggregateError([new PermanentError('c')])], 'all'), ['all: c']],
+    [new AggregateError([new PermanentError('c'), unrelated]), ['c: d', 'c: d']],
+    [unrelated, ['d', 'd']],
+  ];
+  const errors = [...cases.map(([error]) => error), new copy.RetryLater('e', 3600)];
+  queue.work(({ payload }) => Promise.reject(errors[payload]));
+  for (const [index, [, expected]] of cases.entries()) {
+    const { attempts } = await queue.reach(await queue.trigger(index), 'failed');
+    assert.deepEqual(
+      attempts.map(({ error }) => error),
+      expected,
+    );
+  }
+  const { retry_at, fired_at } = await queue.reach(await queue.trigger(cases.length), 'retrying');
+  assert.ok(Date.parse(retry_at) - Date.parse(fired_at) >= 3_600_000);
+});
+
+test('an output with an opaque object succeeds with a warning', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  queue.work(() => new Response('done'));
+  assert.deepEqual((await queue.reach(await queue.trigger(), 'succeeded')).output, {});
+  assert.match(queue.errors[0], /is incomplete: an instance of \w*Response is not JSON/);
+});
+
 test('an invalid output fails only its own run, without a retry', async (t) => {
   const queue = await createQueue(t, node.endpoint);
   const cycle = {};
@@ -114,6 +208,8 @@ test('an invalid output fails only its own run, without a retry', async (t) => {
     [{ n: NaN }, /NaN is not JSON/],
     [[new Map()], /a Map is not JSON/],
     [{ forgotten: Promise.resolve() }, /a Promise is not JSON/],
+    [(async function* () {})(), /an AsyncGenerator is not JSON/],
+    [(function* () {})(), /a Generator is not JSON/],
     [1n, /BigInt/],
     [cycle, /circular/],
     ['\ud800', /unpaired surrogate/],
@@ -176,6 +272,9 @@ test('bad options and registrations are rejected', async () => {
     assert.throws(() => create(options), message);
   }
   assert.throws(() => create().task('a'), /is not a function/);
+  for (const generator of [function* () {}, async function* () {}]) {
+    assert.throws(() => create().task('a', generator), /is a generator function/);
+  }
   assert.throws(() => create().task('a', String).task('a', String), /already a handler/);
   await assert.rejects(create().run(), /has no handler/);
 });

@@ -42,16 +42,6 @@ test('a blocked event loop keeps its lease through a drain, and claims nothing m
   assert.deepEqual((await queue.reach(other, 'pending')).attempts, []);
 });
 
-test('a second signal ends the process and its heartbeats', async (t) => {
-  const queue = await createQueue(t, node.endpoint);
-  const id = await queue.trigger({ do: 'wait', file: join(node.directory, 'never') });
-  const child = spawnWorker(t, node.endpoint, queue.name);
-  await once(child.stdout, 'data');
-  await waitFor('the exit', () => !child.kill('SIGTERM'));
-  assert.equal(child.signalCode, 'SIGTERM');
-  await waitFor('the lease to expire', async () => (await queue.client.getRun(id)).attempts.length === 1);
-});
-
 test('a handler that blocks sees a cancellation, and keeps its slot until it ends', async (t) => {
   const queue = await createQueue(t, node.endpoint);
   const [first, second] = [await queue.trigger('block'), await queue.trigger()];

@@ -1,7 +1,7 @@
 // Builds the request of an operation, and decides whether it may be sent twice. This module does no I/O.
 import { checkRange } from '../checks.js';
 import { MAX_TIMEOUT, type Settings } from './settings.js';
-import { currentTrace } from './trace.js';
+import { traces } from './trace.js';
 
 /** The options that every call takes. */
 export interface CallOptions {
@@ -73,7 +73,7 @@ export function buildCall(
   if (timeout !== undefined) checkRange('timeout', timeout, 0.001, MAX_TIMEOUT);
   const headers = new Headers();
   setHeaders(headers, { 'campanile-reason': reason, ...extraHeaders });
-  if (!headers.has('traceparent')) setHeaders(headers, { ...currentTrace.get() });
+  if (!headers.has('traceparent')) setHeaders(headers, { ...traces.storage?.getStore() });
   const query: string[] = [];
   for (const [name, value] of Object.entries<unknown>(parameters)) {
     const header = operation.headers?.[name];

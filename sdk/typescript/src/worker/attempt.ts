@@ -1,25 +1,26 @@
 // The main thread's side of one attempt: it runs the handler, and turns the handler's end into a result.
-import { AsyncLocalStorage } from 'node:async_hooks';
+import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 
 import { checkRange } from '../checks.js';
 import { describe } from '../errors.js';
 import type { ClaimedRun } from '../generated/types.js';
-import { currentTrace, type TraceContext } from '../http/trace.js';
-import { formatSeconds } from '../time.js';
-import { PermanentError, Release, RetryLater, type Handler, type Job } from './job.js';
-import { toJson } from './json.js';
+import { traces, type TraceContext } from '../http/trace.js';
+import { toStoredJson } from '../json.js';
+import type { Handler, Job } from './job.js';
 import { now, type Result, type ToThread } from './messages.js';
+import { encodeOutput, failure, requestedResult } from './results.js';
 
-/** The cluster keeps 4 KiB of an error. */
-const MAX_ERROR_LENGTH = 4096;
+const traceStorage = (traces.storage ??= new AsyncLocalStorage<TraceContext | undefined>());
 
-const traces = new AsyncLocalStorage<TraceContext | undefined>();
-currentTrace.get = () => traces.getStore();
-
-export function failure(message: string, retry: string): Result {
-  const half = MAX_ERROR_LENGTH / 2;
-  const error = message.length > MAX_ERROR_LENGTH ? `${message.slice(0, half)} … ${message.slice(-half)}` : message;
-  return { result: 'fail', error: error.toWellFormed(), retry };
+/** Returns a checkpoint as JSON text, and throws if the cluster could not store it. */
+export function encodeCheckpoint(checkpoint: unknown): string {
+  try {
+    const json = toStoredJson(checkpoint);
+    if (json === 'null') throw new TypeError('null means that there is none');
+    return json;
+  } catch (cause) {
+    throw new TypeError('invalid checkpoint', { cause });
+  }
 }
 
 export class Attempt {
@@ -29,6 +30,8 @@ export class Attempt {
   readonly #post: (message: ToThread) => void;
   /** Created on first use: most handlers never look at the signal. */
   #controller: AbortController | undefined;
+  /** Whether the worker has stopped waiting for the handler. */
+  isAbandoned = false;
   #isStopped = false;
   #isReleasing = false;
   #hasEnded = false;
@@ -72,23 +75,29 @@ export class Attempt {
   async run(handler: Handler, report: (error: Error) => void): Promise<Result> {
     const job = this.#job();
     const { traceparent, tracestate } = job;
+    const trace = traceparent ? { traceparent, tracestate } : undefined;
+    const { run } = this.claimed;
     let output: unknown;
     try {
-      output = await traces.run(traceparent ? { traceparent, tracestate } : undefined, handler, job);
+      // In a scope of its own, what the handler sets with `AsyncLocalStorage.enterWith` cannot reach a later job.
+      output = await new AsyncResource('CampanileJob').runInAsyncScope(() =>
+        traceStorage.run(trace, () => handler(job)),
+      );
     } catch (error) {
-      if (error instanceof PermanentError) return failure(describe(error), 'never');
-      if (error instanceof RetryLater) return failure(describe(error), formatSeconds(error.delay));
-      if (error instanceof Release) return { result: 'release', delay: formatSeconds(error.delay) };
+      const requested = requestedResult(error);
+      if (requested) return requested;
       if (this.#isReleasing) return { result: 'release' };
-      if (!this.#isStopped) report(new Error(`run ${this.claimed.run} failed: ${describe(error)}`, { cause: error }));
-      return failure(describe(error), 'auto');
+      if (!this.#isStopped) report(new Error(`run ${run} failed: ${describe(error)}`, { cause: error }));
+      return failure(error, 'auto');
     } finally {
       this.#hasEnded = true;
     }
     try {
-      return { result: 'succeed', output: output === undefined || output === null ? undefined : toJson(output) };
+      const warn = (problem: string): void =>
+        report(new Error(`an output of task "${job.task}" is incomplete: ${problem}`));
+      return { result: 'succeed', output: encodeOutput(output, warn) };
     } catch (error) {
-      report(new Error(`run ${this.claimed.run} failed: invalid output: ${describe(error)}`));
+      report(new Error(`run ${run} failed: invalid output: ${describe(error)}`));
       // The work is done, and a retry would repeat it.
       return failure(`invalid output: ${describe(error)}`, 'never');
     }
@@ -105,15 +114,10 @@ export class Attempt {
   }
 
   #saveCheckpoint(checkpoint: unknown): Promise<void> {
-    let json: string;
-    try {
-      json = toJson(checkpoint);
-      if (json === 'null') throw new TypeError('null means that there is none');
-    } catch (cause) {
-      throw new TypeError('invalid checkpoint', { cause });
-    }
+    const json = encodeCheckpoint(checkpoint);
     const saved = new Promise<void>((resolve, reject) => {
       if (this.#hasEnded) return reject(new Error('the checkpoint was not saved: the handler has ended'));
+      if (this.isAbandoned) return reject(new Error('the checkpoint was not saved: the attempt has ended'));
       this.#saving.set(++this.#checkpoints, { resolve, reject });
       this.#post({ type: 'checkpoint', key: this.#key, number: this.#checkpoints, json });
     });

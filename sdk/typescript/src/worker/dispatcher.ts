@@ -1,19 +1,22 @@
 // The worker's main thread: it claims runs, hands them to the lease thread, and starts their handlers.
 //
 // Claims are sent from here so that a blocked event loop claims nothing. A handler must never start before the first
-// heartbeat has confirmed its run, and its slot is never freed while it runs.
+// heartbeat has confirmed its run, or while an earlier attempt of that run still executes here.
 import { randomUUID } from 'node:crypto';
 import { setImmediate } from 'node:timers/promises';
 import { Worker as Thread } from 'node:worker_threads';
 
 import { Client } from '../client.js';
-import { describe } from '../errors.js';
+import { describe, type CampanileError } from '../errors.js';
 import type { Claimed, ClaimedRun } from '../generated/types.js';
 import { formatSeconds, parseDuration, pause } from '../time.js';
-import { Attempt, failure } from './attempt.js';
+import { Attempt } from './attempt.js';
+import { subjectOf, type Handlers } from './handlers.js';
 import type { Handler } from './job.js';
-import { now, type FromThread, type Result, type ThreadData, type ToThread } from './messages.js';
+import { now, RELEASE_UNHANDLED, type FromThread, type Result, type ThreadData, type ToThread } from './messages.js';
 import type { WorkerSettings } from './options.js';
+import { FieldSupport } from './support.js';
+import { THREAD_SOURCE } from './thread-source.js';
 
 const CLAIM_WAIT = '20s';
 /** The wait of the first claim, and of claims while a queue is missing: only a new claim notices that it exists. */
@@ -22,12 +25,18 @@ const SHORT_CLAIM_WAIT = '1s';
 const RETRY_DELAY_MS = 1000;
 /** The same error is reported again only after this time. */
 const REPEAT_ERROR_MS = 60_000;
+const MAX_RECENT_ERRORS = 1000;
+/** How long a run stays away if its earlier attempt is still stopping, or has been abandoned. */
+const STOPPING_DELAY = '1s';
+const ABANDONED_DELAY = '5s';
 
 export class Dispatcher {
   readonly #settings: WorkerSettings;
-  readonly #findHandler: (run: ClaimedRun) => Handler | undefined;
+  readonly #handlers: Handlers;
   /** The attempts that occupy a slot, from the claim until the lease thread frees them. */
   readonly #attempts = new Map<number, Attempt>();
+  /** The attempts whose handlers have started and not ended, by run. Abandoned ones occupy no slot. */
+  readonly #executing = new Map<string, Attempt>();
   /** The keys of confirmed attempts whose handlers have not started. */
   readonly #confirmed: number[] = [];
   readonly #draining = new AbortController();
@@ -35,13 +44,14 @@ export class Dispatcher {
   #isReady = false;
   #crash: Error | undefined;
   #nextKey = 0;
-  #lastError = { message: '', at: 0 };
+  /** When each message was last reported, the oldest first. */
+  readonly #recentErrors = new Map<string, number>();
   /** Wakes `run` after a change of state. */
   #wake = (): void => undefined;
 
-  constructor(settings: WorkerSettings, findHandler: (run: ClaimedRun) => Handler | undefined) {
+  constructor(settings: WorkerSettings, handlers: Handlers) {
     this.#settings = settings;
-    this.#findHandler = findHandler;
+    this.#handlers = handlers;
   }
 
   async run(): Promise<void> {
@@ -51,8 +61,10 @@ export class Dispatcher {
       await this.#until(() => this.#isReady);
       await this.#claimUntilDrain();
       this.#post({ type: 'drain' });
-      const release = (): void => this.#attempts.forEach((attempt) => attempt.release());
-      timer = setTimeout(release, this.#settings.drainTimeout * 1000);
+      timer = setTimeout(() => {
+        this.#attempts.forEach((attempt) => attempt.release());
+        timer = setTimeout(() => this.#reportSlowDrain(), this.#settings.hungAfter * 1000);
+      }, this.#settings.drainTimeout * 1000);
       await this.#until(() => this.#attempts.size === 0);
     } finally {
       clearTimeout(timer);
@@ -71,12 +83,18 @@ export class Dispatcher {
   }
 
   #startThread(): Thread {
-    const { client, name, lease } = this.#settings;
+    const { client, name, lease, hungAfter } = this.#settings;
     const hasTokenFunction = typeof client.token === 'function';
     const settings = hasTokenFunction ? { ...client, token: undefined } : client;
-    const workerData: ThreadData = { settings, hasTokenFunction, worker: name, leaseMs: lease * 1000 };
+    const workerData: ThreadData = {
+      settings,
+      hasTokenFunction,
+      worker: name,
+      leaseMs: lease * 1000,
+      hungAfterMs: hungAfter * 1000,
+    };
     // The process's own flags, such as --import or --input-type, are meant for the application.
-    const thread = new Thread(new URL('./thread.js', import.meta.url), { workerData, execArgv: [] });
+    const thread = new Thread(THREAD_SOURCE, { eval: true, workerData, execArgv: [] });
     thread.on('message', (message: FromThread) => this.#onMessage(message));
     thread.on('error', (cause) => {
       const { message } = (this.#crash = new Error("the worker's lease thread failed", { cause }));
@@ -100,34 +118,40 @@ export class Dispatcher {
     // The id changes only after a response, so that a repeated claim gets the same runs.
     let claimId = randomUUID();
     let wait = SHORT_CLAIM_WAIT;
+    const handlersField = new FieldSupport();
     for (;;) {
       await this.#until(() => signal.aborted || this.#attempts.size < concurrency);
       if (signal.aborted) return;
       const sentAt = now();
+      const handlers = handlersField.isLikely ? this.#handlers.id : undefined;
       let claimed: Claimed;
       try {
         // If a drain abandons the claim, the cluster takes its runs back because no heartbeat confirms them.
         const max = concurrency - this.#attempts.size;
-        claimed = await client.claim({ ...fixed, claim_id: claimId, max, wait }, { signal });
+        claimed = await client.claim({ ...fixed, claim_id: claimId, max, wait, ...{ handlers } }, { signal });
       } catch (error) {
+        if (handlers && handlersField.isRejectedBy((error as CampanileError).code)) continue;
         if (!signal.aborted) this.#report(error as Error);
         await pause(RETRY_DELAY_MS, signal);
         continue;
       }
       claimId = randomUUID();
       wait = claimed.refused?.length ? SHORT_CLAIM_WAIT : CLAIM_WAIT;
-      this.#onClaimed(claimed);
+      this.#onClaimed(claimed, handlers);
       if (claimed.runs.length === 0) await pause(sentAt + RETRY_DELAY_MS - now(), signal);
     }
   }
 
-  #onClaimed({ runs, beat_within, cancelled = [], refused = [], order }: Claimed): void {
+  #onClaimed(
+    { runs, beat_within, cancelled = [], refused = [], order }: Claimed,
+    handlersId: string | undefined,
+  ): void {
     if (runs.length > 0) {
       const stopAt = new BigInt64Array(new SharedArrayBuffer(runs.length * BigInt64Array.BYTES_PER_ELEMENT));
       const held = runs.map((claimed, index) => {
         const key = this.#nextKey++;
         this.#attempts.set(key, new Attempt(key, claimed, () => Atomics.load(stopAt, index), this.#post));
-        return { key, run: claimed.run, token: claimed.token };
+        return { key, run: claimed.run, token: claimed.token, result: this.#refusal(claimed, handlersId) };
       });
       this.#post({ type: 'hold', runs: held, stopAt, beatWithinMs: parseDuration(beat_within) });
     }
@@ -139,6 +163,24 @@ export class Dispatcher {
     if (order === 'drain') this.drain();
   }
 
+  /** Returns the result for a run that must not start here. `handlersId` is the one that its claim had. */
+  #refusal(claimed: ClaimedRun, handlersId: string | undefined): Result | undefined {
+    const earlier = this.#executing.get(claimed.run);
+    if (earlier) {
+      this.#report(
+        new Error(`run ${claimed.run} returns to its queue: attempt ${earlier.claimed.attempt} still executes here`),
+      );
+      return { result: 'release', delay: earlier.isAbandoned ? ABANDONED_DELAY : STOPPING_DELAY };
+    }
+    if (this.#handlers.find(claimed)) return undefined;
+    this.#report(
+      new Error(
+        `worker "${this.#settings.name}" has no handler for ${subjectOf(claimed)}, and leaves its runs to other workers`,
+      ),
+    );
+    return handlersId ? { result: 'decline', unhandled: true } : RELEASE_UNHANDLED;
+  }
+
   #onMessage(message: FromThread): void {
     switch (message.type) {
       case 'ready':
@@ -148,11 +190,9 @@ export class Dispatcher {
         if (this.#confirmed.push(...message.keys) === message.keys.length) void this.#startHandlers();
         return;
       case 'free':
-        for (const key of message.keys) {
-          this.#attempts.get(key)?.settleCheckpoints(Infinity, 'the attempt has ended');
-          this.#attempts.delete(key);
-        }
-        return this.#wake();
+        return message.keys.forEach((key) => this.#free(key));
+      case 'abandon':
+        return this.#abandon(message.key);
       case 'stop':
         return this.#attempts.get(message.key)?.stop(message.reason);
       case 'saved':
@@ -164,26 +204,49 @@ export class Dispatcher {
     }
   }
 
+  #free(key: number): void {
+    this.#attempts.get(key)?.settleCheckpoints(Infinity, 'the attempt has ended');
+    this.#attempts.delete(key);
+    this.#wake();
+  }
+
+  #abandon(key: number): void {
+    this.#post({ type: 'abandoned' });
+    const attempt = this.#attempts.get(key) as Attempt;
+    this.#free(key);
+    const { run, task } = attempt.claimed;
+    if (this.#executing.get(run) !== attempt) return;
+    attempt.isAbandoned = true;
+    const late = `has not ended ${this.#settings.hungAfter} s after its lease`;
+    this.#report(new Error(`the handler of run ${run} (task "${task}") ${late}: the worker continues without it`));
+  }
+
+  #reportSlowDrain(): void {
+    for (const [run, { isAbandoned }] of this.#executing) {
+      if (!isAbandoned) this.#report(new Error(`the drain waits for run ${run}, whose handler ignores its signal`));
+    }
+  }
+
   /** Starts one handler in each turn of the event loop, so that results and signals pass between blocking handlers. */
   async #startHandlers(): Promise<void> {
     while (this.#confirmed.length > 0) {
       await setImmediate();
       const key = this.#confirmed.shift() as number;
-      void this.#runHandler(this.#attempts.get(key) as Attempt).then((result) => {
-        this.#post({ type: 'finish', key, result });
-      });
+      // An attempt can be abandoned before its start, if the event loop was blocked.
+      const attempt = this.#attempts.get(key);
+      if (attempt) void this.#runHandler(attempt).then((result) => this.#post({ type: 'finish', key, result }));
     }
   }
 
   async #runHandler(attempt: Attempt): Promise<Result> {
     if (this.#draining.signal.aborted || attempt.cancelled) return { result: 'decline' };
-    const handler = this.#findHandler(attempt.claimed);
-    if (handler) return attempt.run(handler, this.#report);
-    const { task, workflow } = attempt.claimed;
-    const subject = workflow ? `${workflow.undo ? 'the undo of ' : ''}step "${workflow.step}"` : `task "${task}"`;
-    const message = `worker "${this.#settings.name}" has no handler for ${subject}`;
-    this.#report(new Error(message));
-    return failure(message, 'auto');
+    const { claimed } = attempt;
+    this.#executing.set(claimed.run, attempt);
+    try {
+      return await attempt.run(this.#handlers.find(claimed) as Handler, this.#report);
+    } finally {
+      this.#executing.delete(claimed.run);
+    }
   }
 
   async #supplyToken(): Promise<void> {
@@ -196,8 +259,13 @@ export class Dispatcher {
   }
 
   readonly #report = (error: Error): void => {
-    if (error.message === this.#lastError.message && now() < this.#lastError.at + REPEAT_ERROR_MS) return;
-    this.#lastError = { message: error.message, at: now() };
+    const recent = this.#recentErrors;
+    for (const [message, at] of recent) {
+      if (now() < at + REPEAT_ERROR_MS && recent.size < MAX_RECENT_ERRORS) break;
+      recent.delete(message);
+    }
+    if (recent.has(error.message)) return;
+    recent.set(error.message, now());
     try {
       this.#settings.onError(error);
     } catch (thrown) {

@@ -1,5 +1,6 @@
 // What a handler receives, and the errors with which it controls retries.
 import { checkRange } from '../checks.js';
+import { shareClass } from '../copies.js';
 import type { CloudEvent, Part, StepContext } from '../generated/types.js';
 
 /** One attempt of a run. The types of the payload and the checkpoint are not checked at run time. */
@@ -41,6 +42,9 @@ export type Handler<Payload = unknown, Checkpoint = unknown> = (job: Job<Payload
 
 /** Fails the run without a retry. */
 export class PermanentError extends Error {
+  static {
+    shareClass(this, 'PermanentError');
+  }
   override name = 'PermanentError';
 }
 
@@ -48,6 +52,9 @@ export const WEEK_SECONDS = 7 * 86_400;
 
 /** Fails the attempt. If the task allows another, it starts after `delay` seconds. */
 export class RetryLater extends Error {
+  static {
+    shareClass(this, 'RetryLater');
+  }
   override name = 'RetryLater';
   readonly delay: number;
 
@@ -60,6 +67,9 @@ export class RetryLater extends Error {
 
 /** Returns the run to its queue for `delay` seconds, without counting an attempt. */
 export class Release extends Error {
+  static {
+    shareClass(this, 'Release');
+  }
   override name = 'Release';
   readonly delay: number;
 

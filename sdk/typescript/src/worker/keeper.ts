@@ -1,13 +1,23 @@
 // The lease thread's work: it confirms claimed runs, renews their leases and reports their results, in batches.
 //
 // A heartbeat must never wait for a completion. Heartbeats continue until a run's result is reported or the cluster
-// says that the lease is lost, even for a handler that was told to stop.
+// says that the lease is lost, even for a handler that was told to stop. A handler is abandoned only after its lease.
 import type { Client } from '../client.js';
 import { CampanileError, describe } from '../errors.js';
 import type { BeatenRun, BeatRun, CompleteRun } from '../generated/types.js';
 import { parseDuration, pause } from '../time.js';
 import { Lease } from './lease.js';
-import { now, type FromThread, type Hold, type Result, type ToThread } from './messages.js';
+import {
+  now,
+  RELEASE_UNHANDLED,
+  type FromThread,
+  type Hold,
+  type Result,
+  type ThreadData,
+  type ToThread,
+} from './messages.js';
+import { FieldSupport } from './support.js';
+import { Watchdog } from './watchdog.js';
 
 const RETRY_DELAY_MS = 250;
 const MIN_BEAT_TIMEOUT_MS = 500;
@@ -28,8 +38,11 @@ export class LeaseKeeper {
   readonly #client: Client;
   readonly #worker: string;
   readonly #leaseMs: number;
+  readonly #hungAfterMs: number;
   readonly #post: (message: FromThread) => void;
-  /** The confirmed attempts, by key. */
+  readonly #watchdog: Watchdog;
+  readonly #newFields = new FieldSupport();
+  /** The attempts that are confirmed or being returned, by key. */
   readonly #leases = new Map<number, Lease>();
   #isDraining = false;
   #isBeating = false;
@@ -40,16 +53,23 @@ export class LeaseKeeper {
   #timer: NodeJS.Timeout | undefined;
   #isScheduled = false;
 
-  constructor(client: Client, worker: string, leaseMs: number, post: (message: FromThread) => void) {
+  constructor(
+    client: Client,
+    { worker, leaseMs, hungAfterMs }: Omit<ThreadData, 'settings' | 'hasTokenFunction'>,
+    post: (message: FromThread) => void,
+  ) {
     this.#client = client;
     this.#worker = worker;
     this.#leaseMs = leaseMs;
+    this.#hungAfterMs = hungAfterMs;
     this.#post = post;
+    this.#watchdog = new Watchdog(hungAfterMs, () => this.#leases.size > 0);
   }
 
   receive(message: Exclude<ToThread, { type: 'token' }>): void {
     const lease = 'key' in message ? this.#leases.get(message.key) : undefined;
-    if (message.type === 'hold') void this.#confirm(message);
+    if (message.type === 'hold') this.#hold(message);
+    else if (message.type === 'abandoned') this.#watchdog.stop();
     else if (message.type === 'beat') this.#isBeatRequested = true;
     else if (message.type === 'drain') this.#isDraining = true;
     else if (message.type === 'progress' && lease) lease.progress = message.progress;
@@ -75,6 +95,13 @@ export class LeaseKeeper {
     let beatAt = Infinity;
     let wakeAt = Infinity;
     for (const lease of this.#leases.values()) {
+      if (lease.isReturned) continue;
+      const abandonAt = this.#abandonAt(lease);
+      if (time >= abandonAt) {
+        this.#abandon(lease);
+        continue;
+      }
+      wakeAt = Math.min(wakeAt, abandonAt);
       if (lease.isLost) {
         this.#settleCheckpoint(lease, lease.checkpoint, 'the worker no longer holds the run');
         if (lease.result) ended.push(lease);
@@ -93,6 +120,17 @@ export class LeaseKeeper {
     if (wakeAt < Infinity) this.#timer = setTimeout(() => this.#schedule(), wakeAt - time);
   }
 
+  /** A lease that has only expired on this side may still be renewed, but a drain does not wait for that. */
+  #abandonAt({ result, lostAt, expiresAt }: Lease): number {
+    return result ? Infinity : (lostAt ?? (this.#isDraining ? expiresAt : Infinity)) + this.#hungAfterMs;
+  }
+
+  #abandon({ key, held }: Lease): void {
+    this.#leases.delete(key);
+    this.#post({ type: 'abandon', key });
+    this.#watchdog.start(held.run);
+  }
+
   #free(leases: Lease[]): void {
     const keys = leases.map(({ key }) => key).filter((key) => this.#leases.delete(key));
     if (keys.length > 0) this.#post({ type: 'free', keys });
@@ -108,13 +146,22 @@ export class LeaseKeeper {
     this.#post({ type: 'error', message });
   }
 
-  /** Sends the first heartbeat of claimed runs. Only the runs that it confirms may start. */
-  async #confirm(hold: Hold): Promise<void> {
+  #hold(hold: Hold): void {
     const leases = hold.runs.map((_, index) => new Lease(hold, index));
+    for (const lease of leases.filter(({ isReturned }) => isReturned)) {
+      lease.renew(now(), hold.beatWithinMs);
+      this.#leases.set(lease.key, lease);
+    }
+    const starting = leases.filter(({ isReturned }) => !isReturned);
+    if (starting.length > 0) void this.#confirm(starting, hold.beatWithinMs);
+  }
+
+  /** Sends the first heartbeat of claimed runs. Only the runs that it confirms may start. */
+  async #confirm(leases: Lease[], beatWithinMs: number): Promise<void> {
     const request = { worker: this.#worker, runs: leases.map(({ held }) => held) };
-    const giveUpAt = now() + Math.max(this.#leaseMs, hold.beatWithinMs);
+    const giveUpAt = now() + Math.max(this.#leaseMs, beatWithinMs);
     // Leaves time for three unresponsive nodes before the cluster takes the runs back.
-    const timeout = Math.max(hold.beatWithinMs / 3, MIN_BEAT_TIMEOUT_MS) / 1000;
+    const timeout = Math.max(beatWithinMs / 3, MIN_BEAT_TIMEOUT_MS) / 1000;
     let items: BeatenRun[] | undefined;
     let sentAt = now();
     for (; sentAt < giveUpAt; sentAt = now()) {
@@ -145,7 +192,7 @@ export class LeaseKeeper {
   async #beat(): Promise<void> {
     this.#isBeating = true;
     this.#isBeatRequested = false;
-    const leases = [...this.#leases.values()].filter(({ isLost }) => !isLost);
+    const leases = [...this.#leases.values()].filter(({ isLost, isReturned }) => !isLost && !isReturned);
     let budget = MAX_ATTACHED_BYTES;
     const checkpoints = leases.map(({ checkpoint }) =>
       checkpoint && (budget -= Buffer.byteLength(checkpoint.json)) >= 0 ? checkpoint : undefined,
@@ -176,7 +223,7 @@ export class LeaseKeeper {
   #onBeat(lease: Lease, item: BeatenRun | undefined, sentAt: number, checkpoint: Lease['checkpoint']): void {
     const reason = item?.reason ?? 'no reason was given';
     if (item?.state === 'lost' || (item?.state === 'cancel' && !item.expires_in)) {
-      lease.isLost = true;
+      lease.lostAt ??= now();
     } else if (item?.state !== 'refused' && item?.expires_in) {
       lease.renew(sentAt, parseDuration(item.expires_in));
       this.#settleCheckpoint(lease, checkpoint, item.code ? reason : undefined);
@@ -208,6 +255,7 @@ export class LeaseKeeper {
     const runs: CompleteRun[] = [];
     let budget = MAX_ATTACHED_BYTES;
     for (const lease of this.#leases.values()) {
+      if (!this.#newFields.isLikely) lease.result &&= withoutNewFields(lease.result);
       const { result } = lease;
       // A pending checkpoint goes first, because the cluster rejects it after the completion.
       if (!result || (lease.checkpoint && result.result !== 'succeed')) continue;
@@ -240,17 +288,19 @@ export class LeaseKeeper {
       this.#completionBatch = MAX_COMPLETIONS;
       const unreported: Lease[] = [];
       const ended = leases.filter((lease, index) => {
-        const { status = 0, detail } = response.runs[index] ?? {};
+        const { status = 0, code, detail } = response.runs[index] ?? {};
+        if (hasNewFields(lease) && this.#newFields.isRejectedBy(code)) return false;
         // A rejected release is no error: the worker no longer holds the run either way.
         const isRelease = ['release', 'decline'].includes(lease.result?.result ?? '');
         if (detail && !isRelease) this.#report(`the result of run ${lease.held.run} was rejected: ${detail}`);
         // A permission may take effect in a moment.
         if (status === 403) unreported.push(lease);
-        return status !== 403 && !(INVALID.includes(status) && failInstead(lease, detail ?? `status ${status}`));
+        return status !== 403 && !(INVALID.includes(status) && replaceRejected(lease, detail ?? `status ${status}`));
       });
       this.#free(ended);
       return unreported;
     } catch (error) {
+      if (leases.some(hasNewFields) && this.#newFields.isRejectedBy((error as CampanileError).code)) return [];
       this.#report(`a completion failed: ${describe(error)}`);
       if (!isRejectedBody(error)) return leases;
       this.#isolateRejected(leases, describe(error));
@@ -258,25 +308,39 @@ export class LeaseKeeper {
     }
   }
 
-  /** Halves a rejected batch until the cause is alone, and then fails that run. If that is rejected too, forgets it. */
+  /** Halves a rejected batch until the cause is alone, and then replaces that result or forgets it. */
   #isolateRejected(leases: Lease[], reason: string): void {
     this.#completionBatch = Math.floor(leases.length / 2) || MAX_COMPLETIONS;
     const [lease] = leases;
-    if (lease && leases.length === 1 && !failInstead(lease, reason)) this.#free(leases);
+    if (lease && leases.length === 1 && !replaceRejected(lease, reason)) this.#free(leases);
   }
 }
 
+/** Returns a result as a cluster below feature level 17 accepts it. It is the same object if that needs no change. */
+function withoutNewFields(result: Result): Result {
+  if (result.result === 'fail' && result.stack) return { ...result, stack: undefined };
+  return result.result === 'decline' && result.unhandled ? RELEASE_UNHANDLED : result;
+}
+
+function hasNewFields({ result }: Lease): boolean {
+  return result !== undefined && withoutNewFields(result) !== result;
+}
+
 /**
- * Replaces a success whose output was rejected with a failure, without a retry because that would repeat the work.
- * Returns false for any other result.
+ * Replaces a result whose contents were rejected, and returns false if nothing can replace it. A failure loses its
+ * stack trace. A success becomes a failure, without a retry because that would repeat the work.
  */
-function failInstead(lease: Lease, reason: string): boolean {
-  if (lease.result?.result !== 'succeed') return false;
-  lease.result = { result: 'fail', error: `the cluster rejected the output: ${reason}`, retry: 'never' };
-  return true;
+function replaceRejected(lease: Lease, reason: string): boolean {
+  const { result } = lease;
+  if (result?.result === 'succeed') {
+    lease.result = { result: 'fail', error: `the cluster rejected the output: ${reason}`, retry: 'never' };
+  } else {
+    lease.result &&= withoutNewFields(lease.result);
+  }
+  return lease.result !== result;
 }
 
 function attachedBytes(result: Result): number {
-  if (result.result === 'fail') return Buffer.byteLength(JSON.stringify(result.error));
+  if (result.result === 'fail') return Buffer.byteLength(JSON.stringify([result.error, result.stack]));
   return result.result === 'succeed' ? Buffer.byteLength(result.output ?? '') : 0;
 }

@@ -16,8 +16,10 @@ export class Lease {
   durationMs = 0;
   /** Whether the handler has been told to stop. */
   isStopped = false;
-  /** Whether the cluster has reported that the worker no longer holds the run. */
-  isLost = false;
+  /** Whether the run is returned without having started. It gets no heartbeats. */
+  readonly isReturned: boolean;
+  /** When the cluster reported that the worker no longer holds the run. */
+  lostAt: number | undefined;
   progress: number | undefined;
   /** The latest checkpoint, until the cluster has acknowledged it. */
   checkpoint: { number: number; json: string } | undefined;
@@ -25,11 +27,17 @@ export class Lease {
   result: Result | undefined;
 
   constructor(hold: Hold, index: number) {
-    const { key, ...held } = hold.runs[index] as Hold['runs'][number];
+    const { key, result, ...held } = hold.runs[index] as Hold['runs'][number];
     this.key = key;
     this.held = held;
+    this.result = result;
+    this.isReturned = result !== undefined;
     this.#stopAt = hold.stopAt;
     this.#index = index;
+  }
+
+  get isLost(): boolean {
+    return this.lostAt !== undefined;
   }
 
   /** A third of the lease, so that two heartbeats may fail before it expires. */

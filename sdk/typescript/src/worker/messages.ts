@@ -7,18 +7,24 @@ export interface ThreadData {
   hasTokenFunction: boolean;
   worker: string;
   leaseMs: number;
+  hungAfterMs: number;
 }
 
 /** How an attempt ended. `output` is JSON text. */
 export type Result =
   | { result: 'succeed'; output?: string }
-  | { result: 'fail'; error: string; retry: string }
-  | { result: 'release' | 'decline'; delay?: string };
+  | { result: 'fail'; error: string; retry: string; stack?: string }
+  | { result: 'release'; delay?: string }
+  | { result: 'decline'; unhandled?: true };
+
+/** Returns a run without a handler to a cluster that does not know `unhandled`. */
+export const RELEASE_UNHANDLED: Result = { result: 'release', delay: '5s' };
 
 /** Takes over claimed runs. The lease thread writes each one's `stopAt`: when its work must stop, on `now`'s clock. */
 export interface Hold {
   type: 'hold';
-  runs: { key: number; run: string; token: number }[];
+  /** A run that has a `result` already is returned without a heartbeat, so that it does not count as started. */
+  runs: { key: number; run: string; token: number; result?: Result }[];
   stopAt: BigInt64Array;
   beatWithinMs: number;
 }
@@ -28,7 +34,8 @@ export type ToThread =
   | { type: 'finish'; key: number; result: Result }
   | { type: 'progress'; key: number; progress: number }
   | { type: 'checkpoint'; key: number; number: number; json: string }
-  | { type: 'beat' | 'drain' }
+  /** `abandoned` answers `abandon`, and shows that the main thread is not blocked. */
+  | { type: 'beat' | 'drain' | 'abandoned' }
   | { type: 'token'; token?: string; error?: string };
 
 export type FromThread =
@@ -36,6 +43,8 @@ export type FromThread =
   /** `start`: the first heartbeat has confirmed the runs. `free`: the worker no longer holds them. */
   | { type: 'start' | 'free'; keys: number[] }
   | { type: 'stop'; key: number; reason: string }
+  /** The worker no longer holds the run, and its handler has had its time to stop. */
+  | { type: 'abandon'; key: number }
   /** Settles the checkpoints up to `number`. */
   | { type: 'saved'; key: number; number: number; error?: string }
   | { type: 'error'; message: string };

@@ -3,6 +3,7 @@ import { randomBytes } from 'node:crypto';
 import { hostname } from 'node:os';
 
 import { checkRange } from '../checks.js';
+import { stackOf } from '../errors.js';
 import { resolveSettings, type ClientOptions, type Endpoints, type Settings } from '../http/settings.js';
 import { WEEK_SECONDS } from './job.js';
 
@@ -19,6 +20,8 @@ export interface WorkerOptions extends ClientOptions {
   labels?: Record<string, string>;
   /** Seconds after the start of a drain at which handlers are told to stop. Default: no limit. */
   drainTimeout?: number;
+  /** Seconds that a handler has to end once its run is cancelled, timed out or lost. Default: 10. */
+  hungAfter?: number;
   /** The signals that start a drain. Default: `SIGTERM` and `SIGINT`. */
   signals?: readonly string[];
   /** Gets the errors of handlers and of calls to the cluster. The worker continues. Default: prints them. */
@@ -31,8 +34,8 @@ const MAX_QUEUES = 16;
 const QUEUE_NAME = /^[A-Za-z0-9][\w.:/-]{0,99}$/;
 
 function printError(error: Error): void {
-  const stack = error.cause instanceof Error && error.name === 'Error' ? `\n${error.cause.stack}` : '';
-  console.error(`campanile worker: ${error.message}${stack}`);
+  const stack = error.name === 'Error' ? stackOf(error.cause) : '';
+  console.error(`campanile worker: ${error.message}${stack && `\n${stack}`}`);
 }
 
 export function resolveWorkerSettings(endpoints: Endpoints | undefined, options: WorkerOptions): WorkerSettings {
@@ -43,6 +46,7 @@ export function resolveWorkerSettings(endpoints: Endpoints | undefined, options:
     name = `${hostname().slice(0, 64)}-${process.pid}-${randomBytes(4).toString('hex')}`,
     labels = {},
     drainTimeout = WEEK_SECONDS,
+    hungAfter = 10,
     signals = ['SIGTERM', 'SIGINT'],
     onError = printError,
     ...client
@@ -58,7 +62,8 @@ export function resolveWorkerSettings(endpoints: Endpoints | undefined, options:
   checkRange('concurrency', concurrency, 1, 1000);
   if (!Number.isInteger(concurrency)) throw new RangeError(`concurrency must be an integer, got ${concurrency}`);
   checkRange('drainTimeout', drainTimeout, 0, WEEK_SECONDS);
+  checkRange('hungAfter', hungAfter, 0.1, WEEK_SECONDS);
   checkRange("the length of a worker's name", Buffer.byteLength(name), 1, 100);
-  const rest = { lease, concurrency, name, labels, drainTimeout, signals, onError };
+  const rest = { lease, concurrency, name, labels, drainTimeout, hungAfter, signals, onError };
   return { queues: [...new Set(queues)], ...rest, client: resolveSettings(endpoints, client) };
 }

@@ -7,7 +7,7 @@ import { LeaseKeeper } from './keeper.js';
 import type { FromThread, ThreadData, ToThread } from './messages.js';
 
 const port = parentPort as MessagePort;
-const { settings, hasTokenFunction, worker, leaseMs } = workerData as ThreadData;
+const { settings, hasTokenFunction, ...keeperSettings } = workerData as ThreadData;
 const post = (message: FromThread): void => port.postMessage(message);
 
 /** Settles the latest request for a token. The sender has given up on any earlier one. */
@@ -22,7 +22,7 @@ function askForToken(): Promise<string> {
 
 const { endpoints, ...options } = settings;
 const client = new Client(endpoints, hasTokenFunction ? { ...options, token: askForToken } : options);
-const keeper = new LeaseKeeper(client, worker, leaseMs, post);
+const keeper = new LeaseKeeper(client, keeperSettings, post);
 port.on('message', (message: ToThread) => (message.type === 'token' ? onToken?.(message) : keeper.receive(message)));
 // Node loads `fetch` on first use, which must not delay the first heartbeat.
 new Headers();

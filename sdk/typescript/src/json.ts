@@ -1,0 +1,60 @@
+// Serializes values as JSON. It must never lose their contents silently, as `JSON.stringify` does.
+import { isError, kindOf } from './values.js';
+
+const MAX_STORED_BYTES = 65_536;
+const MAX_DEPTH = 124;
+/** Data in another form, or work that has not been done. */
+const NEVER_JSON = new Set(['Map', 'Set', 'Promise', 'Generator', 'AsyncGenerator']);
+
+function refuse(problem: string): never {
+  throw new TypeError(problem);
+}
+
+/** Returns the name of an object's class, if its own fields are not its contents. */
+function opaqueClass(item: object): string | undefined {
+  const prototype = Object.getPrototypeOf(item) as object | null;
+  if (Array.isArray(item) || prototype === null || Object.getPrototypeOf(prototype) === null) return undefined;
+  const isOpaque = isError(item) || Symbol.iterator in item || Object.keys(item).length === 0;
+  return isOpaque ? item.constructor?.name || kindOf(item) : undefined;
+}
+
+/**
+ * Throws for a value that is not JSON. `onOpaque` gets a message for each object that would lose its contents, such as
+ * an `Error`, a `RegExp` or an invalid `Date`. By default, those throw too.
+ */
+export function toJson(value: unknown, onOpaque: (problem: string) => void = refuse): string {
+  const json = JSON.stringify(value, function (this: Record<string, unknown>, key, item: unknown) {
+    const problem = (what: string): string => `${what} is not JSON${key && ` (at "${key}")`}`;
+    if (typeof item === 'number' && !Number.isFinite(item)) refuse(problem(String(item)));
+    if (typeof item === 'function' || typeof item === 'symbol') refuse(problem(`a ${typeof item}`));
+    if (item === null && kindOf(this[key]) === 'Date') onOpaque(problem('an invalid Date'));
+    if (typeof item !== 'object' || item === null) return item;
+    if (NEVER_JSON.has(kindOf(item))) refuse(problem(`${kindOf(item).startsWith('A') ? 'an' : 'a'} ${kindOf(item)}`));
+    const name = opaqueClass(item);
+    if (name) onOpaque(problem(`an instance of ${name}`));
+    return item;
+  }) as string | undefined;
+  return json ?? refuse('undefined is not JSON');
+}
+
+/** Like `toJson`, for an output or a checkpoint. It also throws for one that the cluster would reject. */
+export function toStoredJson(value: unknown, onOpaque?: (problem: string) => void): string {
+  const json = toJson(value, onOpaque);
+  const bytes = byteLength(json);
+  if (bytes > MAX_STORED_BYTES) {
+    throw new RangeError(`too large: ${bytes} bytes as JSON, the limit is ${MAX_STORED_BYTES}`);
+  }
+  checkStored(JSON.parse(json), 1);
+  return json;
+}
+
+function checkStored(item: unknown, depth: number): void {
+  if (typeof item === 'string' && !item.isWellFormed()) refuse('a string has an unpaired surrogate');
+  if (typeof item !== 'object' || item === null) return;
+  if (depth > MAX_DEPTH) throw new RangeError(`nested deeper than ${MAX_DEPTH} levels`);
+  for (const part of [...Object.keys(item), ...Object.values(item)]) checkStored(part, depth + 1);
+}
+
+export function byteLength(text: string): number {
+  return new TextEncoder().encode(text).length;
+}

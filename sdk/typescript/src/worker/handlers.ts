@@ -1,0 +1,71 @@
+// A worker's handlers, and the choice of one for a run.
+import { createHash } from 'node:crypto';
+
+import { checkHandler } from '../checks.js';
+import type { ClaimedRun } from '../generated/types.js';
+import type { Handler } from './job.js';
+
+/** The runs that a handler takes. A step or an undo without `workflow` matches in any workflow. */
+export type Selector =
+  | { task: string }
+  | { workflow: string }
+  | { step: string; workflow?: string }
+  | { undo: string; workflow?: string }
+  | 'default';
+
+function keyOf(selector: Selector): string {
+  if (selector === 'default') return 'all other runs';
+  const parts = Object.entries(selector).filter(([, name]) => name !== undefined);
+  return parts.map(([kind, name]) => `${kind === 'undo' ? 'the undo of step' : kind} "${name}"`).join(' of ');
+}
+
+/** Returns the selectors that match a run, the best one first. */
+function selectorsOf({ task, workflow: context }: ClaimedRun): [Selector, ...Selector[]] {
+  if (!context) return [{ task }];
+  const { task: workflow, step, undo } = context;
+  const anywhere = undo ? { undo: step } : { step };
+  if (task !== workflow) return [{ ...anywhere, workflow }, { task }, anywhere];
+  // The workflow's handler may be the one that did the step, and would do it again.
+  return [{ ...anywhere, workflow }, anywhere, ...(undo ? [] : [{ workflow }])];
+}
+
+/** Names what a run needs a handler for. */
+export function subjectOf(run: ClaimedRun): string {
+  return keyOf(selectorsOf(run)[0]);
+}
+
+export class Handlers {
+  readonly #handlers = new Map<string, Handler>();
+  #id: string | undefined;
+
+  get isEmpty(): boolean {
+    return this.#handlers.size === 0;
+  }
+
+  /** The same in all workers that handle the same runs. A worker that handles every run has none. */
+  get id(): string | undefined {
+    if (this.#handlers.has(keyOf('default'))) return undefined;
+    const hash = (): string =>
+      createHash('sha256')
+        .update([...this.#handlers.keys()].sort().join('\n'))
+        .digest('hex');
+    return (this.#id ??= hash().slice(0, 16));
+  }
+
+  add(selectors: [Selector, ...Selector[]], handler: Handler): void {
+    checkHandler(keyOf(selectors[0]), handler);
+    const keys = selectors.map(keyOf);
+    const taken = keys.find((key) => this.#handlers.has(key));
+    if (taken) throw new Error(`there is already a handler for ${taken}`);
+    for (const key of keys) this.#handlers.set(key, handler);
+    this.#id = undefined;
+  }
+
+  find(run: ClaimedRun): Handler | undefined {
+    for (const selector of [...selectorsOf(run), 'default' as const]) {
+      const handler = this.#handlers.get(keyOf(selector));
+      if (handler) return handler;
+    }
+    return undefined;
+  }
+}
