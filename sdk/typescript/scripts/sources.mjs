@@ -3,43 +3,42 @@ import { fileURLToPath } from 'node:url';
 
 import { format, resolveConfig } from 'prettier';
 
+import { field, requiredFields, TimeShapes, typeName, typeOf, union } from './schemas.mjs';
+
 const HEADER = '// Generated from the OpenAPI document by `make generate`. Do not edit.\n';
 const JSON_TYPE = 'application/json';
 const NDJSON_TYPE = 'application/x-ndjson';
-/** The type of a line of each NDJSON request, which the document does not give. */
-const REQUEST_LINES = { create_batch: 'T.TaskSpecSentBack' };
+/** The schema of a line of each NDJSON request for which the document gives none. */
+const REQUEST_LINES = { create_batch: { $ref: 'TaskSpecSentBack' } };
+/** The query parameters that may be repeated, which their schemas do not say. */
+const REPEATED = ['label', 'run_label'];
+const TIME_IMPORT = "import type { Duration, Instant } from '../time.js';";
 
 const isJson = (mediaType) => /[/+]json$/.test(mediaType);
 const camelCase = (name) => name.toLowerCase().replace(/[-_](.)/g, (_, letter) => letter.toUpperCase());
-const typeName = (name) => name.replace(/[^A-Za-z0-9]/g, '');
-const union = (types) => (types.includes('unknown') ? 'unknown' : [...new Set(types)].join(' | '));
-const field = (name, isRequired, type) => `${JSON.stringify(name)}${isRequired ? '' : '?'}: ${type};`;
-
-/** Returns the type of a JSON Schema. `prefix` qualifies the names of other schemas, and is empty in types.ts. */
-function typeOf(schema, prefix = '') {
-  const nested = (part) => typeOf(part, prefix);
-  if (schema.$ref) return prefix + typeName(schema.$ref.split('/').at(-1));
-  if (schema.enum) {
-    // A later release may add values. `string & {}` admits them, and keeps completion working.
-    const laterValues = prefix === '' ? ['(string & {})'] : [];
-    return union([...schema.enum.map((value) => JSON.stringify(value)), ...laterValues]);
-  }
-  if (schema.allOf) return schema.allOf.map((part) => `(${nested(part)})`).join(' & ');
-  const variants = schema.oneOf ?? schema.anyOf;
-  if (variants && !schema.properties) return union(variants.map(nested));
-  if (Array.isArray(schema.type)) return union(schema.type.map((type) => nested({ ...schema, type })));
-  if (schema.type === 'array') return `(${nested(schema.items ?? {})})[]`;
-  if (schema.type === 'integer') return 'number';
-  if (schema.type !== 'object') return schema.type ?? 'unknown';
-  const { properties = {}, required = [], additionalProperties: others } = schema;
-  const fields = Object.entries(properties).map(([name, part]) => field(name, required.includes(name), nested(part)));
-  if (fields.length === 0) return `Record<string, ${others === false ? 'never' : nested(others ?? {})}>`;
-  return `{ ${fields.join(' ')} ${others ? '[field: string]: unknown;' : ''} }`;
-}
 
 function typesSource(schemas) {
-  const types = Object.entries(schemas).map(([name, schema]) => `export type ${typeName(name)} = ${typeOf(schema)};`);
-  return types.join('\n');
+  const type = (schema) => typeOf(schema, { reference: typeName });
+  return Object.entries(schemas)
+    .map(([name, schema]) => `export type ${typeName(name)} = ${type(schema)};`)
+    .join('\n');
+}
+
+/** Returns the types of requests that have times, and the table of where those are. */
+function inputsSource(schemas, times) {
+  const reference = (name) => `${times.named.has(name) ? '' : 'T.'}${typeName(name)}`;
+  const names = [...times.named.keys()].sort();
+  const types = names.map(
+    (name) => `export type ${typeName(name)} = ${typeOf(schemas[name], { reference, times: true })};`,
+  );
+  const shapes = names.map((name) => [name, times.named.get(name)]).filter(([, shape]) => typeof shape === 'object');
+  return `import type { TimeShape } from '../http/times.js';
+    ${TIME_IMPORT}
+    import type * as T from './types.js';
+
+    ${types.join('\n')}
+
+    export const TIME_FIELDS: Record<string, TimeShape> = ${JSON.stringify(Object.fromEntries(shapes))};`;
 }
 
 /** Returns the media type to use for a body, and the schema of the body or of its lines. JSON is preferred. */
@@ -49,19 +48,21 @@ function pickContent(content = {}) {
   return { mediaType, schema: media['x-itemSchema'] ?? media.schema ?? {} };
 }
 
-function responseOf(responses) {
+function responseOf(responses, schemas) {
   const successes = Object.entries(responses).filter(([status]) => status.startsWith('2'));
+  const statuses = successes.map(([status]) => Number(status));
   const bodies = successes.map(([, { content }]) => pickContent(content)).filter(({ mediaType }) => mediaType);
   const { mediaType } = bodies[0] ?? {};
-  if (!mediaType) return { type: 'void' };
-  if (mediaType === NDJSON_TYPE) return { mediaType, type: `${typeOf(bodies[0].schema, 'T.')}[]` };
-  if (!isJson(mediaType)) return { mediaType, type: 'Uint8Array' };
-  const types = bodies.map(({ schema }) => typeOf(schema, 'T.'));
-  return { mediaType, type: union(bodies.length < successes.length ? [...types, 'undefined'] : types) };
+  if (!mediaType) return { statuses, type: 'void' };
+  if (mediaType !== NDJSON_TYPE && !isJson(mediaType)) return { statuses, mediaType, type: 'Uint8Array' };
+  const types = bodies.map(({ schema }) => typeOf(schema, { reference: (name) => `T.${typeName(name)}`, exact: true }));
+  const fields = requiredFields({ oneOf: bodies.map(({ schema }) => schema) }, schemas);
+  const type = union(bodies.length < successes.length ? [...types, 'undefined'] : types);
+  return { statuses, mediaType, fields, type: mediaType === NDJSON_TYPE ? `${type}[]` : type };
 }
 
 /** Returns a method that takes the names in the path, then the body, then the options. */
-function methodSource(path, method, { operationId: id, parameters = [], requestBody, responses }) {
+function methodSource(path, method, { operationId: id, parameters = [], requestBody, responses }, schemas, times) {
   const located = (location) => parameters.filter((parameter) => parameter.in === location);
   const [query, headers] = [located('query'), located('header')];
   // Below a namespace, the client supplies the namespace's name.
@@ -72,21 +73,25 @@ function methodSource(path, method, { operationId: id, parameters = [], requestB
   });
   const needsOptions = [...query, ...headers].some(({ required }) => required);
   const body = pickContent(requestBody?.content);
+  body.schema = REQUEST_LINES[id] ?? body.schema;
+  const optionName = (parameter) => (parameter.in === 'header' ? camelCase(parameter.name) : parameter.name);
+  const shapes = [...query, ...headers].map((parameter) => [optionName(parameter), times.of(parameter.schema)]);
+  const timeFields = [...shapes, ['body', times.of(body.schema)]].filter(([, shape]) => shape);
+  const reference = (name) => `${times.named.has(name) ? 'I' : 'T'}.${typeName(name)}`;
+  const inputType = (schema) => typeOf(schema, { reference, times: true, exact: true });
   if (requestBody) {
-    if (!isJson(body.mediaType) && !REQUEST_LINES[id]) throw new Error(`${id}: cannot send ${body.mediaType}`);
-    const type = isJson(body.mediaType) ? typeOf(body.schema, 'T.') : `readonly ${REQUEST_LINES[id]}[]`;
+    if (!isJson(body.mediaType) && !body.schema.$ref) throw new Error(`${id}: cannot send ${body.mediaType}`);
+    const type = isJson(body.mediaType) ? inputType(body.schema) : `readonly ${inputType(body.schema)}[]`;
     const optional = needsOptions ? `body: ${type} | undefined` : `body?: ${type}`;
     signature.push(requestBody.required ? `body: ${type}` : optional);
   }
-  // `label` may be repeated, which its schema does not say.
-  const queryType = ({ name, schema }) => (name === 'label' ? 'string | string[]' : typeOf(schema, 'T.'));
-  const options = [
-    ...query.map((parameter) => field(parameter.name, parameter.required, queryType(parameter))),
-    ...headers.map(({ name, required, schema }) => field(camelCase(name), required, typeOf(schema, 'T.'))),
-  ];
+  const options = [...query, ...headers].map((parameter) => {
+    const type = REPEATED.includes(parameter.name) ? 'string | string[]' : inputType(parameter.schema);
+    return field(optionName(parameter), parameter.required, type);
+  });
   const ownOptions = options.length > 0 ? ` & { ${options.join(' ')} }` : '';
   signature.push(`options${needsOptions ? '' : '?'}: CallOptions${ownOptions}`);
-  const response = responseOf(responses);
+  const response = responseOf(responses, schemas);
   const operation = {
     id,
     method,
@@ -95,6 +100,9 @@ function methodSource(path, method, { operationId: id, parameters = [], requestB
     ...(headers.length > 0 && { headers: Object.fromEntries(headers.map(({ name }) => [camelCase(name), name])) }),
     ...(body.mediaType !== JSON_TYPE && { sends: body.mediaType }),
     ...(response.mediaType !== JSON_TYPE && { returns: response.mediaType }),
+    ...(timeFields.length > 0 && { times: Object.fromEntries(timeFields) }),
+    ...(String(response.statuses) !== '200' && { statuses: response.statuses }),
+    ...(response.fields?.length > 0 && { fields: response.fields }),
   };
   return `
     /** \`${method} ${path}\` */
@@ -104,11 +112,15 @@ function methodSource(path, method, { operationId: id, parameters = [], requestB
     }`;
 }
 
-function operationsSource(paths) {
+function operationsSource(paths, schemas, times) {
   const methods = Object.entries(paths).flatMap(([path, operations]) =>
-    Object.entries(operations).map(([method, operation]) => methodSource(path, method.toUpperCase(), operation)),
+    Object.entries(operations).map(([method, operation]) =>
+      methodSource(path, method.toUpperCase(), operation, schemas, times),
+    ),
   );
   return `import type { CallOptions, Send } from '../http/call.js';
+    ${TIME_IMPORT}
+    import type * as I from './inputs.js';
     import type * as T from './types.js';
 
     /** A call for every operation of the HTTP API. */
@@ -123,7 +135,14 @@ function operationsSource(paths) {
 /** Returns the path and the text of each generated file. */
 export async function generateSources(endpoint) {
   const { paths, components } = await (await fetch(`${endpoint}/v1/openapi.json`)).json();
-  const sources = { 'types.ts': typesSource(components.schemas), 'operations.ts': operationsSource(paths) };
+  const { schemas } = components;
+  const times = new TimeShapes(schemas);
+  const sources = {
+    'types.ts': typesSource(schemas),
+    'operations.ts': operationsSource(paths, schemas, times),
+    // The operations have now visited the schemas that requests use.
+    'inputs.ts': inputsSource(schemas, times),
+  };
   return Promise.all(
     Object.entries(sources).map(async ([name, source]) => {
       const filepath = fileURLToPath(new URL(`../src/generated/${name}`, import.meta.url));

@@ -1,27 +1,25 @@
 // The client: the generated call of every operation, and shorter forms of the common ones.
+import { expand, isOneTime, type TaskInput } from './definition.js';
+import { BatchError, errorOf, warn } from './errors.js';
+import type * as I from './generated/inputs.js';
 import { Operations } from './generated/operations.js';
-import type { Schedule, Target, TaskSpecSentBack, TaskWritten, Triggered } from './generated/types.js';
+import type { BatchLine, TaskWritten, Triggered } from './generated/types.js';
 import { buildCall, type CallOptions } from './http/call.js';
 import { Sender } from './http/sender.js';
 import { resolveSettings, type ClientOptions, type Endpoints } from './http/settings.js';
 
-/** A task's definition, with short forms of `target` and `schedules`. */
-export interface TaskOptions extends Omit<TaskSpecSentBack, 'target'> {
-  target?: Target;
-  /** Makes this queue the target. */
-  queue?: string;
-  /** Makes a webhook to this URL the target. */
-  url?: string;
-  /** Adds a cron schedule. */
-  cron?: string;
-  /** The time zone of `cron`. Default: UTC. */
-  timeZone?: string;
-  /** Adds a schedule with this period, such as `5m`. */
-  every?: string;
-  /** Adds one occurrence at this instant. */
-  at?: string | Date;
-  /** Adds one occurrence after this duration, such as `15m`. */
-  delay?: string;
+/** Returns the caller's idempotency key, which may also be among the headers, or else a random one. */
+function keyOf({ idempotencyKey, headers = {} }: CallOptions & { idempotencyKey?: string } = {}): string {
+  const header = Object.entries(headers).find(([name]) => name.toLowerCase() === 'idempotency-key');
+  return idempotencyKey ?? header?.[1] ?? crypto.randomUUID();
+}
+
+function warnIfNoNewJob(task: I.TaskSpecSentBack, { name, change }: TaskWritten): void {
+  if (change === 'created' || !isOneTime(task)) return;
+  warn(
+    `the one-time task "${name}" existed already, so this call ${change === 'unchanged' ? 'added no job' : 'replaced it'}. ` +
+      `For one job a call, define the task without a schedule, and use trigger(name, payload, { delay }) or { at }`,
+  );
 }
 
 /** A client of one namespace. */
@@ -38,24 +36,37 @@ export class Client extends Operations {
   /** Creates a task, or replaces its whole definition. */
   override async putTask(
     name: string,
-    task: TaskOptions,
+    task: TaskInput,
     options?: Parameters<Operations['putTask']>[2],
   ): Promise<TaskWritten> {
-    const { target, queue, url, cron, timeZone, every, at, delay, ...fields } = task;
-    const targets = [target, queue && { queue: { name: queue } }, url && { http: { url } }].filter(Boolean);
-    if (targets.length !== 1) throw new TypeError('a task needs exactly one of queue, url and target');
-    if (timeZone !== undefined && cron === undefined) throw new TypeError('timeZone needs cron');
-    const schedules: Schedule[] = [...(fields.schedules ?? [])];
-    if (cron !== undefined) schedules.push({ cron, time_zone: timeZone });
-    if (every !== undefined) schedules.push({ every });
-    if (at !== undefined) schedules.push({ at: at instanceof Date ? at.toISOString() : at });
-    if (delay !== undefined) schedules.push({ delay });
-    return super.putTask(name, { ...fields, schedules, target: targets[0] as Target }, options);
+    const definition = expand(task);
+    const written = await super.putTask(name, definition, options);
+    warnIfNoNewJob(definition, written);
+    return written;
+  }
+
+  /**
+   * Writes many tasks, and returns the result of each. Unless it is a dry run, it throws a `BatchError` if all were
+   * refused, and warns if some were. A task that exists already counts as written.
+   */
+  override async createBatch(
+    tasks: readonly I.TaskSpecSentBack[],
+    options?: Parameters<Operations['createBatch']>[1],
+  ): Promise<BatchLine[]> {
+    const lines = await super.createBatch(tasks, options);
+    if (options?.mode === 'dry_run') return lines;
+    const problems = lines.flatMap((line) => ('error' in line && line.error.code !== 'task_exists' ? line.error : []));
+    if (problems[0]) {
+      const error = new BatchError(lines, problems.length, errorOf(problems[0]));
+      if (problems.length === lines.length) throw error;
+      warn(`createBatch: ${error.message}`);
+    }
+    return lines;
   }
 
   /** Starts one run, with the task's payload unless one is given. The default idempotency key is random. */
   trigger(name: string, payload?: unknown, options?: CallOptions & { idempotencyKey?: string }): Promise<Triggered> {
-    const idempotencyKey = options?.idempotencyKey ?? crypto.randomUUID();
+    const idempotencyKey = keyOf(options);
     return this.triggerTask(name, { payload }, { ...options, idempotencyKey });
   }
 

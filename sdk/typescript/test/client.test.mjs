@@ -3,9 +3,10 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 
-import { Client } from 'campanile';
+import { BatchError, Client } from 'campanile';
 
 import { generateSources } from '../scripts/sources.mjs';
+import { gate } from './support/jobs.mjs';
 import { startNode } from './support/node.mjs';
 import { problem, startProxy } from './support/proxy.mjs';
 
@@ -15,13 +16,21 @@ const client = new Client(node.endpoint);
 
 const loseResponse = async (_, forward) => void (await forward());
 
+/** Returns the list to which the SDK's warnings go during the test `t`. */
+function collectWarnings(t) {
+  const warnings = [];
+  t.mock.method(process, 'emitWarning', (message) => warnings.push(message));
+  return warnings;
+}
+
 test('the generated sources match the OpenAPI document', async () => {
   for (const [file, text] of await generateSources(node.endpoint)) {
     assert.ok(readFileSync(file, 'utf8') === text, `${file} is out of date: run make generate`);
   }
 });
 
-test('putTask expands its short forms, and accepts the result of getTask', async () => {
+test('putTask expands its short forms, and accepts the result of getTask', async (t) => {
+  collectWarnings(t);
   const at = new Date('2099-01-01T00:00:00Z');
   await client.putTask('forms', {
     queue: 'q',
@@ -40,6 +49,89 @@ test('putTask expands its short forms, and accepts the result of getTask', async
   await client.putTask('forms', { url: `${node.endpoint}/livez`, delay: '9d' });
   const { target, schedules } = await client.getTask('forms');
   assert.deepEqual([target.http.url, schedules], [`${node.endpoint}/livez`, [{ delay: '9d' }]]);
+});
+
+test('putTask warns when a one-time task takes the place of a job', async (t) => {
+  const warnings = collectWarnings(t);
+  await client.putTask('remind', { queue: 'q', delay: '1h', payload: 1 });
+  for (const payload of [1, 2]) await client.putTask('daily', { queue: 'q', every: '1d', payload });
+  assert.deepEqual(warnings, []);
+  await client.putTask('remind', { queue: 'q', delay: '1h', payload: 1 });
+  await client.putTask('remind', { queue: 'q', schedules: [{ at: '2099-01-01T00:00:00Z' }], payload: 2 });
+  assert.equal(warnings.length, 2);
+  assert.match(warnings[0], /"remind" existed already, so this call added no job.*trigger\(name, payload, { delay }\)/);
+  assert.match(warnings[1], /this call replaced it/);
+});
+
+test('instants and durations may be native values, in bodies and in queries', async () => {
+  const payload = { at: '2099-01-01T00:00:00.123456Z', delay: 60 };
+  await client.putTask('native', {
+    target: { workflow: { steps: { timeout: { sleep: { hours: 1, minutes: 30 } } } } },
+    at: '2099-01-01T02:00:00.999600+02:00',
+    every: 60,
+    start_at: new Date('2098-01-01'),
+    end_at: { epochMilliseconds: Date.parse('2100-01-01') },
+    retention: { age: { weeks: 1, months: 0 } },
+    deadline: 0.0014,
+    payload,
+  });
+  const task = await client.getTask('native');
+  assert.deepEqual(task.schedules, [{ every: '1m' }, { at: '2099-01-01T00:00:01.000Z' }]);
+  assert.deepEqual([task.start_at, task.end_at], ['2098-01-01T00:00:00.000Z', '2100-01-01T00:00:00.000Z']);
+  assert.deepEqual([task.target.workflow.steps.timeout.sleep, task.retention.age, task.deadline], ['90m', '7d', '1ms']);
+  assert.deepEqual(task.payload, payload);
+
+  await client.putTask('recent', { queue: 'q' });
+  const { run } = await client.trigger('recent');
+  for (const since of [new Date(0), '2001-01-01T00:00:00.123456+00:00', 3600, { hours: 1 }, '1h']) {
+    assert.ok((await client.findRuns({ since })).items.some(({ id }) => id === run));
+  }
+  for (const every of [-1, NaN, {}, { months: 1, days: 1 }, { hours: 1, minute: 5 }, new Date()]) {
+    await assert.rejects(client.putTask('native', { queue: 'q', every }), /every must be a duration/);
+  }
+  for (const at of [new Date(NaN), Date.now()]) {
+    await assert.rejects(client.putTask('native', { queue: 'q', at }), /at must be a valid Date/);
+  }
+  await assert.rejects(client.putTask('native', { queue: 'q', at: '2099-02-30T00:00:00.123456Z' }), {
+    code: 'invalid_field',
+  });
+});
+
+test('a payload that JSON would change is refused, in every call', async () => {
+  await client.putTask('strict', { queue: 'q' });
+  class Hidden {
+    #amount = 1;
+    get amount() {
+      return this.#amount;
+    }
+  }
+  const values = [new Set([1]), new Map(), Promise.resolve(), NaN, -Infinity, String, Symbol(), /a/, new Error('a')];
+  values.push(new Date(NaN), new Hidden(), new URLSearchParams('a=1'), new Uint8Array(1), [1].values(), new WeakMap());
+  for (const value of values) {
+    await assert.rejects(client.trigger('strict', { list: [{ value }] }), /is not JSON \(at "value"\)/);
+    await assert.rejects(client.putTask('strict', { queue: 'q', payload: value }), /is not JSON/);
+    await assert.rejects(client.createBatch([{ target: { queue: { name: 'q' } }, payload: value }]), /is not JSON/);
+  }
+  assert.deepEqual((await client.listRuns('strict')).items, []);
+  class Order {
+    id = 1;
+  }
+  const { run } = await client.trigger('strict', { order: new Order(), at: new Date(0), none: undefined, empty: {} });
+  assert.deepEqual((await client.getRun(run)).payload, { order: { id: 1 }, at: '1970-01-01T00:00:00.000Z', empty: {} });
+});
+
+test('a batch of tasks throws if all of them are refused, and warns if some are', async (t) => {
+  const warnings = collectWarnings(t);
+  const good = { name: 'good', target: { queue: { name: 'q' } } };
+  const bad = { ...good, name: 'bad', schedules: [{ cron: 'soon' }] };
+  const error = await client.createBatch([bad, bad]).catch((error) => error);
+  assert.ok(error instanceof BatchError);
+  assert.deepEqual([error.code, error.results.map(({ line }) => line)], ['invalid_schedule', [1, 2]]);
+  assert.equal((await client.createBatch([bad], { mode: 'dry_run' }))[0].error.code, 'invalid_schedule');
+  assert.equal((await client.createBatch([good, bad]))[0].status, 201);
+  assert.equal((await client.createBatch([good]))[0].error.code, 'task_exists');
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0], /1 of 2 items failed/);
 });
 
 test('names, queries and headers are encoded, and pages are followed', async () => {
@@ -83,7 +175,7 @@ test('bad arguments are rejected before anything is sent', async () => {
   await assert.rejects(watched.putTask('a', { queue: 'q', url: proxy.endpoint }), /exactly one of/);
   await assert.rejects(watched.putTask('a', { queue: 'q', timeZone: 'UTC' }), /timeZone needs cron/);
   assert.deepEqual(proxy.requests, []);
-  for (const endpoints of ['', [], '7701', 'ftp://node', 'http://node/path', 'http://user:secret@node', 'node:0']) {
+  for (const endpoints of ['', [], '7701', 'ftp://node', 'http://node/?a', 'http://user:secret@node', 'node:0']) {
     assert.throws(() => new Client(endpoints), TypeError, String(endpoints));
   }
   assert.throws(() => new Client(node.endpoint, { tokn: 'x' }), /unknown option "tokn"/);
@@ -134,6 +226,85 @@ test('after a lost response, only a write that is safe to repeat is resent', asy
   assert.equal((await lossy().putTask('lost', { queue: 'q', priority: 1 })).change, 'unchanged');
   await assert.rejects(lossy().putTask('lost', { queue: 'q' }, { ifMatch: '"2"' }), { code: 'outcome_unknown' });
   await assert.rejects(lossy().deleteTask('lost'), { code: 'outcome_unknown' });
+});
+
+test('a write that takes an idempotency key has one by default, and its error names it', async () => {
+  await client.createNamespace('keys');
+  const direct = new Client(node.endpoint, { namespace: 'keys' });
+  const { endpoint } = await startProxy(node.endpoint, loseResponse);
+  const lossy = () => new Client([endpoint, node.endpoint], { namespace: 'keys' });
+  const task = { target: { queue: { name: 'q' } } };
+  const { id } = await lossy().createTask(task);
+  await lossy().createBatch([task, task]);
+  const error = await new Client(endpoint, { namespace: 'keys', timeout: 1 }).createTask(task).catch((error) => error);
+  assert.equal(error.code, 'outcome_unknown');
+  await direct.createTask(task, { idempotencyKey: error.idempotencyKey });
+  assert.equal((await direct.listTasks()).items.length, 4);
+
+  const byHeader = () => direct.trigger(id, 1, { headers: { 'Idempotency-Key': 'mine' } });
+  const { run } = await byHeader();
+  assert.equal((await byHeader()).run, run);
+  await direct.cancelRun(run);
+  await lossy().retryRun(run);
+  assert.equal((await direct.listRuns(id)).items.length, 2);
+});
+
+test("a proxy's own success is not taken for the API's", async () => {
+  let response;
+  const proxy = await startProxy(node.endpoint, () => response);
+  const proxied = new Client(proxy.endpoint, { timeout: 0.1 });
+  const task = { target: { queue: { name: 'q' } } };
+  for (response of [
+    { status: 200, body: '<html>', headers: { 'content-type': 'text/html' } },
+    { status: 200, body: '{"status": "maintenance"}', headers: { 'content-type': 'application/json' } },
+    { status: 202, body: '{}' },
+    { status: 202, body: 'null' },
+    { status: 200, body: '', headers: { 'content-type': 'text/plain' } },
+    { status: 204 },
+  ]) {
+    const writes = [proxied.trigger('a'), proxied.putTask('a', task), proxied.createBatch([task])];
+    if (response.status !== 204) writes.push(proxied.deleteQueue('q'));
+    await Promise.all(writes.map((write) => assert.rejects(write, { code: 'outcome_unknown' })));
+    // A timeout is an `unreachable`.
+    const failed = { code: /invalid_response|unreachable/ };
+    const reads = [proxied.getRun('r1'), proxied.readDump('d', { timeout: 0.1 })];
+    await Promise.all(reads.map((read) => assert.rejects(read, failed)));
+  }
+});
+
+test("an endpoint may have a path, and a proxy's 429 is retried unless Retry-After is too far", async () => {
+  const limits = [{ 'retry-after': '0' }, {}];
+  const proxy = await startProxy(node.endpoint, (request, forward) => {
+    if (limits.length > 0) return { status: 429, headers: limits.shift(), body: 'slow down' };
+    return request.url.startsWith('/jobs/v1/') ? forward(request.url.slice('/jobs'.length)) : { status: 404 };
+  });
+  await client.putTask('limited', { queue: 'q' });
+  const proxied = new Client(`${proxy.endpoint}/jobs/`);
+  const { run } = await proxied.triggerTask('limited');
+  assert.deepEqual([(await client.listRuns('limited')).items.map(({ id }) => id), proxy.requests.length], [[run], 3]);
+  for (const later of ['3600', new Date(Date.now() + 3_600_000).toUTCString()]) {
+    limits.push({ 'retry-after': later });
+    await assert.rejects(proxied.triggerTask('limited'), { status: 429, retryable: true });
+  }
+  assert.equal(proxy.requests.length, 5);
+});
+
+test('calls beyond the limit wait for their turn, or leave the line unsent', async () => {
+  const [full, answer] = [gate(), gate()];
+  const proxy = await startProxy(node.endpoint, async (_, forward) => {
+    if (proxy.requests.length === 256) full.open();
+    await answer;
+    return forward();
+  });
+  await client.putTask('crowd', { queue: 'q' });
+  const crowded = new Client(proxy.endpoint);
+  const calls = Array.from({ length: 300 }, () => crowded.trigger('crowd'));
+  await full;
+  await assert.rejects(crowded.trigger('crowd', 1, { timeout: 0.05 }), { code: 'unreachable', detail: /not sent/ });
+  await assert.rejects(crowded.trigger('crowd', 1, { signal: AbortSignal.timeout(1) }), { name: 'TimeoutError' });
+  assert.equal(proxy.requests.length, 256);
+  answer.open();
+  assert.equal(new Set((await Promise.all(calls)).map(({ run }) => run)).size, 300);
 });
 
 test('a busy cluster is asked again, and a foreign response is not taken for a rejection', async () => {

@@ -1,5 +1,7 @@
 // Generated from the OpenAPI document by `make generate`. Do not edit.
 import type { CallOptions, Send } from '../http/call.js';
+import type { Duration, Instant } from '../time.js';
+import type * as I from './inputs.js';
 import type * as T from './types.js';
 
 /** A call for every operation of the HTTP API. */
@@ -16,8 +18,8 @@ export class Operations {
       by?: string;
       namespace?: string;
       to?: string;
-      after?: string;
-      before?: string;
+      after?: Instant;
+      before?: Instant;
       refused?: boolean;
       limit?: number;
       page_token?: string;
@@ -29,49 +31,68 @@ export class Operations {
       method: 'GET',
       path: '/v1/audit',
       query: ['by', 'namespace', 'to', 'after', 'before', 'refused', 'limit', 'page_token', 'consistency'],
+      times: { after: 'instant', before: 'instant' },
+      fields: ['items'],
     };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/brokers` */
   listBrokers(options?: CallOptions): Promise<T.PageBrokerView> {
-    const operation = { id: 'list_brokers', method: 'GET', path: '/v1/brokers' };
+    const operation = { id: 'list_brokers', method: 'GET', path: '/v1/brokers', fields: ['items'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/brokers/{name}` */
   getBroker(name: string, options?: CallOptions): Promise<T.BrokerView> {
-    const operation = { id: 'get_broker', method: 'GET', path: '/v1/brokers/{name}' };
+    const operation = { id: 'get_broker', method: 'GET', path: '/v1/brokers/{name}', fields: ['kind', 'url', 'name'] };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `PUT /v1/brokers/{name}` */
   putBroker(name: string, body: T.BrokerSpecSentBack, options?: CallOptions): Promise<T.Written> {
-    const operation = { id: 'put_broker', method: 'PUT', path: '/v1/brokers/{name}' };
+    const operation = {
+      id: 'put_broker',
+      method: 'PUT',
+      path: '/v1/brokers/{name}',
+      statuses: [200, 201],
+      fields: ['name', 'change'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/brokers/{name}` */
   deleteBroker(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'delete_broker', method: 'DELETE', path: '/v1/brokers/{name}' };
+    const operation = { id: 'delete_broker', method: 'DELETE', path: '/v1/brokers/{name}', statuses: [204] };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/cluster` */
   getCluster(options?: CallOptions): Promise<T.ClusterView> {
-    const operation = { id: 'get_cluster', method: 'GET', path: '/v1/cluster' };
+    const operation = {
+      id: 'get_cluster',
+      method: 'GET',
+      path: '/v1/cluster',
+      fields: ['cluster_id', 'node', 'term', 'applied', 'tzdb', 'version', 'level', 'nodes', 'tasks', 'live_runs'],
+    };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/cluster/digest` */
   getDigest(options?: CallOptions): Promise<T.DigestView> {
-    const operation = { id: 'get_digest', method: 'GET', path: '/v1/cluster/digest' };
+    const operation = { id: 'get_digest', method: 'GET', path: '/v1/cluster/digest', fields: ['index', 'digest'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `POST /v1/cluster/dumps` */
   openDump(options?: CallOptions): Promise<T.Dump> {
-    const operation = { id: 'open_dump', method: 'POST', path: '/v1/cluster/dumps' };
+    const operation = {
+      id: 'open_dump',
+      method: 'POST',
+      path: '/v1/cluster/dumps',
+      statuses: [201],
+      fields: ['id', 'cluster_id', 'index', 'created_at', 'level', 'tasks', 'estimated_rows'],
+    };
     return this.#send(operation, {}, undefined, options);
   }
 
@@ -89,49 +110,75 @@ export class Operations {
 
   /** `DELETE /v1/cluster/dumps/{id}` */
   closeDump(id: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'close_dump', method: 'DELETE', path: '/v1/cluster/dumps/{id}' };
+    const operation = { id: 'close_dump', method: 'DELETE', path: '/v1/cluster/dumps/{id}', statuses: [204] };
     return this.#send(operation, { id }, undefined, options);
   }
 
   /** `POST /v1/cluster/leader` */
   transferLeader(body: T.TransferLeader, options?: CallOptions): Promise<T.ClusterView> {
-    const operation = { id: 'transfer_leader', method: 'POST', path: '/v1/cluster/leader' };
+    const operation = {
+      id: 'transfer_leader',
+      method: 'POST',
+      path: '/v1/cluster/leader',
+      fields: ['cluster_id', 'node', 'term', 'applied', 'tzdb', 'version', 'level', 'nodes', 'tasks', 'live_runs'],
+    };
     return this.#send(operation, {}, body, options);
   }
 
   /** `GET /v1/cluster/load` */
   getLoad(options?: CallOptions): Promise<T.PageNodeLoad> {
-    const operation = { id: 'get_load', method: 'GET', path: '/v1/cluster/load' };
+    const operation = { id: 'get_load', method: 'GET', path: '/v1/cluster/load', fields: ['items'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `POST /v1/cluster/nodes` */
   addNode(body: T.AddNode, options?: CallOptions): Promise<T.ClusterView> {
-    const operation = { id: 'add_node', method: 'POST', path: '/v1/cluster/nodes' };
+    const operation = {
+      id: 'add_node',
+      method: 'POST',
+      path: '/v1/cluster/nodes',
+      fields: ['cluster_id', 'node', 'term', 'applied', 'tzdb', 'version', 'level', 'nodes', 'tasks', 'live_runs'],
+    };
     return this.#send(operation, {}, body, options);
   }
 
   /** `DELETE /v1/cluster/nodes/{id}` */
   removeNode(id: number, options?: CallOptions): Promise<T.ClusterView> {
-    const operation = { id: 'remove_node', method: 'DELETE', path: '/v1/cluster/nodes/{id}' };
+    const operation = {
+      id: 'remove_node',
+      method: 'DELETE',
+      path: '/v1/cluster/nodes/{id}',
+      fields: ['cluster_id', 'node', 'term', 'applied', 'tzdb', 'version', 'level', 'nodes', 'tasks', 'live_runs'],
+    };
     return this.#send(operation, { id }, undefined, options);
   }
 
   /** `POST /v1/cluster/resume` */
   resumeCluster(options?: CallOptions): Promise<T.ClusterView> {
-    const operation = { id: 'resume_cluster', method: 'POST', path: '/v1/cluster/resume' };
+    const operation = {
+      id: 'resume_cluster',
+      method: 'POST',
+      path: '/v1/cluster/resume',
+      fields: ['cluster_id', 'node', 'term', 'applied', 'tzdb', 'version', 'level', 'nodes', 'tasks', 'live_runs'],
+    };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/cluster/shards` */
   getShards(options?: CallOptions): Promise<T.ShardMap> {
-    const operation = { id: 'get_shards', method: 'GET', path: '/v1/cluster/shards' };
+    const operation = { id: 'get_shards', method: 'GET', path: '/v1/cluster/shards', fields: ['owners'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces` */
   listNamespaces(options?: CallOptions & { consistency?: 'linearizable' | 'stale' }): Promise<T.Namespaces> {
-    const operation = { id: 'list_namespaces', method: 'GET', path: '/v1/namespaces', query: ['consistency'] };
+    const operation = {
+      id: 'list_namespaces',
+      method: 'GET',
+      path: '/v1/namespaces',
+      query: ['consistency'],
+      fields: ['items'],
+    };
     return this.#send(operation, {}, undefined, options);
   }
 
@@ -140,61 +187,108 @@ export class Operations {
     ns: string,
     options?: CallOptions & { consistency?: 'linearizable' | 'stale' },
   ): Promise<T.NamespaceView> {
-    const operation = { id: 'get_namespace', method: 'GET', path: '/v1/namespaces/{ns}', query: ['consistency'] };
+    const operation = {
+      id: 'get_namespace',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}',
+      query: ['consistency'],
+      fields: ['name', 'state', 'tasks', 'live_runs', 'idempotency_keys'],
+    };
     return this.#send(operation, { ns }, undefined, options);
   }
 
   /** `PUT /v1/namespaces/{ns}` */
-  createNamespace(ns: string, body?: T.PutNamespaceSentBack, options?: CallOptions): Promise<T.NamespaceView> {
-    const operation = { id: 'create_namespace', method: 'PUT', path: '/v1/namespaces/{ns}' };
+  createNamespace(ns: string, body?: I.PutNamespaceSentBack, options?: CallOptions): Promise<T.NamespaceView> {
+    const operation = {
+      id: 'create_namespace',
+      method: 'PUT',
+      path: '/v1/namespaces/{ns}',
+      times: { body: 'PutNamespaceSentBack' },
+      statuses: [200, 201],
+      fields: ['name', 'state', 'tasks', 'live_runs', 'idempotency_keys'],
+    };
     return this.#send(operation, { ns }, body, options);
   }
 
   /** `DELETE /v1/namespaces/{ns}` */
   deleteNamespace(ns: string, options?: CallOptions & { force?: boolean }): Promise<void> {
-    const operation = { id: 'delete_namespace', method: 'DELETE', path: '/v1/namespaces/{ns}', query: ['force'] };
+    const operation = {
+      id: 'delete_namespace',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}',
+      query: ['force'],
+      statuses: [204],
+    };
     return this.#send(operation, { ns }, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/alerts` */
   listAlerts(options?: CallOptions): Promise<T.PageAlertRuleView> {
-    const operation = { id: 'list_alerts', method: 'GET', path: '/v1/namespaces/{ns}/alerts' };
+    const operation = { id: 'list_alerts', method: 'GET', path: '/v1/namespaces/{ns}/alerts', fields: ['items'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/alerts/{name}` */
   getAlert(name: string, options?: CallOptions): Promise<T.AlertRuleView> {
-    const operation = { id: 'get_alert', method: 'GET', path: '/v1/namespaces/{ns}/alerts/{name}' };
+    const operation = {
+      id: 'get_alert',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/alerts/{name}',
+      fields: ['when', 'name', 'firing', 'alerts'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `PUT /v1/namespaces/{ns}/alerts/{name}` */
-  putAlert(name: string, body: T.AlertSpecSentBack, options?: CallOptions): Promise<T.Written> {
-    const operation = { id: 'put_alert', method: 'PUT', path: '/v1/namespaces/{ns}/alerts/{name}' };
+  putAlert(name: string, body: I.AlertSpecSentBack, options?: CallOptions): Promise<T.Written> {
+    const operation = {
+      id: 'put_alert',
+      method: 'PUT',
+      path: '/v1/namespaces/{ns}/alerts/{name}',
+      times: { body: 'AlertSpecSentBack' },
+      statuses: [200, 201],
+      fields: ['name', 'change'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/namespaces/{ns}/alerts/{name}` */
   deleteAlert(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'delete_alert', method: 'DELETE', path: '/v1/namespaces/{ns}/alerts/{name}' };
+    const operation = {
+      id: 'delete_alert',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}/alerts/{name}',
+      statuses: [204],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/alerts/{name}/silence` */
-  silenceAlert(name: string, body: T.Silence, options?: CallOptions): Promise<T.AlertRuleView> {
-    const operation = { id: 'silence_alert', method: 'POST', path: '/v1/namespaces/{ns}/alerts/{name}/silence' };
+  silenceAlert(name: string, body: I.Silence, options?: CallOptions): Promise<T.AlertRuleView> {
+    const operation = {
+      id: 'silence_alert',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/alerts/{name}/silence',
+      times: { body: 'Silence' },
+      fields: ['when', 'name', 'firing', 'alerts'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/namespaces/{ns}/alerts/{name}/silence` */
   unsilenceAlert(name: string, options?: CallOptions): Promise<T.AlertRuleView> {
-    const operation = { id: 'unsilence_alert', method: 'DELETE', path: '/v1/namespaces/{ns}/alerts/{name}/silence' };
+    const operation = {
+      id: 'unsilence_alert',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}/alerts/{name}/silence',
+      fields: ['when', 'name', 'firing', 'alerts'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/beats` */
   beat(body: T.BeatRequest, options?: CallOptions): Promise<T.Beaten> {
-    const operation = { id: 'beat', method: 'POST', path: '/v1/namespaces/{ns}/beats' };
+    const operation = { id: 'beat', method: 'POST', path: '/v1/namespaces/{ns}/beats', fields: ['runs'] };
     return this.#send(operation, {}, body, options);
   }
 
@@ -205,31 +299,55 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/calendars',
       query: ['limit', 'page_token'],
+      fields: ['items'],
     };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/calendars/{name}` */
   getCalendar(name: string, options?: CallOptions): Promise<T.CalendarView> {
-    const operation = { id: 'get_calendar', method: 'GET', path: '/v1/namespaces/{ns}/calendars/{name}' };
+    const operation = {
+      id: 'get_calendar',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/calendars/{name}',
+      fields: ['name', 'version', 'updated_at'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `PUT /v1/namespaces/{ns}/calendars/{name}` */
-  putCalendar(name: string, body: T.CalendarSpecSentBack, options?: CallOptions): Promise<T.CalendarWritten> {
-    const operation = { id: 'put_calendar', method: 'PUT', path: '/v1/namespaces/{ns}/calendars/{name}' };
+  putCalendar(name: string, body: I.CalendarSpecSentBack, options?: CallOptions): Promise<T.CalendarWritten> {
+    const operation = {
+      id: 'put_calendar',
+      method: 'PUT',
+      path: '/v1/namespaces/{ns}/calendars/{name}',
+      times: { body: 'CalendarSpecSentBack' },
+      statuses: [200, 201],
+      fields: ['name', 'change'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/namespaces/{ns}/calendars/{name}` */
   deleteCalendar(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'delete_calendar', method: 'DELETE', path: '/v1/namespaces/{ns}/calendars/{name}' };
+    const operation = {
+      id: 'delete_calendar',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}/calendars/{name}',
+      statuses: [204],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/claims` */
-  claim(body: T.ClaimRequest, options?: CallOptions): Promise<T.Claimed> {
-    const operation = { id: 'claim', method: 'POST', path: '/v1/namespaces/{ns}/claims' };
+  claim(body: I.ClaimRequest, options?: CallOptions): Promise<T.Claimed> {
+    const operation = {
+      id: 'claim',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/claims',
+      times: { body: 'ClaimRequest' },
+      fields: ['runs', 'beat_within'],
+    };
     return this.#send(operation, {}, body, options);
   }
 
@@ -239,7 +357,7 @@ export class Operations {
       type?: string;
       source?: string;
       from?: number;
-      wait?: string;
+      wait?: Duration;
       limit?: number;
       page_token?: string;
     },
@@ -249,6 +367,8 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/cloudevents',
       query: ['type', 'source', 'from', 'wait', 'limit', 'page_token'],
+      times: { wait: 'duration' },
+      fields: ['items', 'next', 'inbox'],
     };
     return this.#send(operation, {}, undefined, options);
   }
@@ -260,13 +380,21 @@ export class Operations {
       method: 'POST',
       path: '/v1/namespaces/{ns}/cloudevents',
       sends: 'application/cloudevents-batch+json',
+      statuses: [202],
+      fields: ['results'],
     };
     return this.#send(operation, {}, body, options);
   }
 
   /** `POST /v1/namespaces/{ns}/completions` */
-  complete(body: T.CompleteRequest, options?: CallOptions): Promise<T.Completed> {
-    const operation = { id: 'complete', method: 'POST', path: '/v1/namespaces/{ns}/completions' };
+  complete(body: I.CompleteRequest, options?: CallOptions): Promise<T.Completed> {
+    const operation = {
+      id: 'complete',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/completions',
+      times: { body: 'CompleteRequest' },
+      fields: ['runs'],
+    };
     return this.#send(operation, {}, body, options);
   }
 
@@ -276,7 +404,7 @@ export class Operations {
       after?: string;
       task?: string;
       state?: 'pending' | 'running' | 'retrying' | 'succeeded' | 'failed' | 'cancelled' | 'timed_out' | 'missed';
-      wait?: string;
+      wait?: Duration;
     },
   ): Promise<T.RunEventPage> {
     const operation = {
@@ -284,114 +412,187 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/events',
       query: ['after', 'task', 'state', 'wait'],
+      times: { wait: 'duration' },
+      fields: ['items', 'next'],
     };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/forecast` */
   forecast(
-    options?: CallOptions & { within?: string; label?: string | string[]; limit?: number },
+    options?: CallOptions & { within?: Duration; label?: string | string[]; limit?: number },
   ): Promise<T.Forecast> {
     const operation = {
       id: 'forecast',
       method: 'GET',
       path: '/v1/namespaces/{ns}/forecast',
       query: ['within', 'label', 'limit'],
+      times: { within: 'duration' },
+      fields: ['until', 'total', 'items', 'minutes', 'incomplete'],
     };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/hooks` */
   listHooks(options?: CallOptions): Promise<T.PageHookView> {
-    const operation = { id: 'list_hooks', method: 'GET', path: '/v1/namespaces/{ns}/hooks' };
+    const operation = { id: 'list_hooks', method: 'GET', path: '/v1/namespaces/{ns}/hooks', fields: ['items'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/hooks/{name}` */
   getHook(name: string, options?: CallOptions): Promise<T.HookView> {
-    const operation = { id: 'get_hook', method: 'GET', path: '/v1/namespaces/{ns}/hooks/{name}' };
+    const operation = {
+      id: 'get_hook',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/hooks/{name}',
+      fields: ['type', 'secret', 'name'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `PUT /v1/namespaces/{ns}/hooks/{name}` */
   putHook(name: string, body: T.HookSpecSentBack, options?: CallOptions): Promise<T.Written> {
-    const operation = { id: 'put_hook', method: 'PUT', path: '/v1/namespaces/{ns}/hooks/{name}' };
+    const operation = {
+      id: 'put_hook',
+      method: 'PUT',
+      path: '/v1/namespaces/{ns}/hooks/{name}',
+      statuses: [200, 201],
+      fields: ['name', 'change'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `POST /v1/namespaces/{ns}/hooks/{name}` */
   receiveHook(name: string, body: Record<string, unknown>, options?: CallOptions): Promise<T.EventResults> {
-    const operation = { id: 'receive_hook', method: 'POST', path: '/v1/namespaces/{ns}/hooks/{name}' };
+    const operation = {
+      id: 'receive_hook',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/hooks/{name}',
+      statuses: [202],
+      fields: ['results'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/namespaces/{ns}/hooks/{name}` */
   deleteHook(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'delete_hook', method: 'DELETE', path: '/v1/namespaces/{ns}/hooks/{name}' };
+    const operation = {
+      id: 'delete_hook',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}/hooks/{name}',
+      statuses: [204],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/outages` */
   listOutages(options?: CallOptions): Promise<T.PageOutage> {
-    const operation = { id: 'list_outages', method: 'GET', path: '/v1/namespaces/{ns}/outages' };
+    const operation = { id: 'list_outages', method: 'GET', path: '/v1/namespaces/{ns}/outages', fields: ['items'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/plugins` */
   listPlugins(options?: CallOptions): Promise<T.PagePluginView> {
-    const operation = { id: 'list_plugins', method: 'GET', path: '/v1/namespaces/{ns}/plugins' };
+    const operation = { id: 'list_plugins', method: 'GET', path: '/v1/namespaces/{ns}/plugins', fields: ['items'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/plugins/{name}` */
   getPlugin(name: string, options?: CallOptions): Promise<T.PluginView> {
-    const operation = { id: 'get_plugin', method: 'GET', path: '/v1/namespaces/{ns}/plugins/{name}' };
+    const operation = {
+      id: 'get_plugin',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/plugins/{name}',
+      fields: ['name', 'versions'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `PUT /v1/namespaces/{ns}/plugins/{name}` */
-  putPlugin(name: string, body: T.PluginSpec, options?: CallOptions): Promise<T.Written> {
-    const operation = { id: 'put_plugin', method: 'PUT', path: '/v1/namespaces/{ns}/plugins/{name}' };
+  putPlugin(name: string, body: I.PluginSpec, options?: CallOptions): Promise<T.Written> {
+    const operation = {
+      id: 'put_plugin',
+      method: 'PUT',
+      path: '/v1/namespaces/{ns}/plugins/{name}',
+      times: { body: 'PluginSpec' },
+      statuses: [200, 201],
+      fields: ['name', 'change'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/namespaces/{ns}/plugins/{name}` */
   deletePlugin(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'delete_plugin', method: 'DELETE', path: '/v1/namespaces/{ns}/plugins/{name}' };
+    const operation = {
+      id: 'delete_plugin',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}/plugins/{name}',
+      statuses: [204],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/preview` */
-  preview(body: T.TaskSpecSentBack, options?: CallOptions & { count?: number; after?: string }): Promise<T.Preview> {
-    const operation = { id: 'preview', method: 'POST', path: '/v1/namespaces/{ns}/preview', query: ['count', 'after'] };
+  preview(body: I.TaskSpecSentBack, options?: CallOptions & { count?: number; after?: Instant }): Promise<T.Preview> {
+    const operation = {
+      id: 'preview',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/preview',
+      query: ['count', 'after'],
+      times: { after: 'instant', body: 'TaskSpecSentBack' },
+      fields: ['items'],
+    };
     return this.#send(operation, {}, body, options);
   }
 
   /** `GET /v1/namespaces/{ns}/queues` */
   listQueues(options?: CallOptions & { include?: 'age' }): Promise<T.PageQueueView> {
-    const operation = { id: 'list_queues', method: 'GET', path: '/v1/namespaces/{ns}/queues', query: ['include'] };
+    const operation = {
+      id: 'list_queues',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/queues',
+      query: ['include'],
+      fields: ['items'],
+    };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/queues/{name}` */
   getQueue(name: string, options?: CallOptions): Promise<T.QueueView> {
-    const operation = { id: 'get_queue', method: 'GET', path: '/v1/namespaces/{ns}/queues/{name}' };
+    const operation = {
+      id: 'get_queue',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/queues/{name}',
+      fields: ['name', 'paused', 'created_at', 'waiting', 'leased'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `PUT /v1/namespaces/{ns}/queues/{name}` */
   putQueue(
     name: string,
-    body: T.QueueSettingsSentBack,
+    body: I.QueueSettingsSentBack,
     options?: CallOptions & { set?: string },
   ): Promise<T.QueueView> {
-    const operation = { id: 'put_queue', method: 'PUT', path: '/v1/namespaces/{ns}/queues/{name}', query: ['set'] };
+    const operation = {
+      id: 'put_queue',
+      method: 'PUT',
+      path: '/v1/namespaces/{ns}/queues/{name}',
+      query: ['set'],
+      times: { body: 'QueueSettingsSentBack' },
+      fields: ['name', 'paused', 'created_at', 'waiting', 'leased'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/namespaces/{ns}/queues/{name}` */
   deleteQueue(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'delete_queue', method: 'DELETE', path: '/v1/namespaces/{ns}/queues/{name}' };
+    const operation = {
+      id: 'delete_queue',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}/queues/{name}',
+      statuses: [204],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
@@ -405,13 +606,19 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/queues/{name}/dead',
       query: ['task', 'limit', 'page_token'],
+      fields: ['items'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/queues/{name}/dead/purge` */
   purgeDead(name: string, body?: T.PurgeRequest, options?: CallOptions): Promise<T.DeadAnswer> {
-    const operation = { id: 'purge_dead', method: 'POST', path: '/v1/namespaces/{ns}/queues/{name}/dead/purge' };
+    const operation = {
+      id: 'purge_dead',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/queues/{name}/dead/purge',
+      fields: ['runs', 'more'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
@@ -426,6 +633,7 @@ export class Operations {
       method: 'POST',
       path: '/v1/namespaces/{ns}/queues/{name}/dead/replay',
       headers: { idempotencyKey: 'Idempotency-Key' },
+      fields: ['runs', 'more'],
     };
     return this.#send(operation, { name }, body, options);
   }
@@ -437,13 +645,21 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/queues/{name}/runs',
       query: ['limit', 'page_token'],
+      fields: ['items'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/run-counts` */
-  countRuns(options?: CallOptions & { since?: string }): Promise<T.PageRunCounts> {
-    const operation = { id: 'count_runs', method: 'GET', path: '/v1/namespaces/{ns}/run-counts', query: ['since'] };
+  countRuns(options?: CallOptions & { since?: Instant | Duration }): Promise<T.PageRunCounts> {
+    const operation = {
+      id: 'count_runs',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/run-counts',
+      query: ['since'],
+      times: { since: 'time' },
+      fields: ['items'],
+    };
     return this.#send(operation, {}, undefined, options);
   }
 
@@ -451,8 +667,8 @@ export class Operations {
   findRuns(
     options?: CallOptions & {
       state?: string;
-      since?: string;
-      until?: string;
+      since?: Instant | Duration;
+      until?: Instant | Duration;
       label?: string | string[];
       limit?: number;
       page_token?: string;
@@ -463,34 +679,73 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/runs',
       query: ['state', 'since', 'until', 'label', 'limit', 'page_token'],
+      times: { since: 'time', until: 'time' },
+      fields: ['items'],
     };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/runs/{id}` */
   getRun(id: string, options?: CallOptions): Promise<T.RunView> {
-    const operation = { id: 'get_run', method: 'GET', path: '/v1/namespaces/{ns}/runs/{id}' };
+    const operation = {
+      id: 'get_run',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/runs/{id}',
+      fields: [
+        'id',
+        'occurrence_id',
+        'task_id',
+        'version',
+        'origin',
+        'scheduled_at',
+        'due_at',
+        'fired_at',
+        'state',
+        'attempt',
+        'fencing_token',
+        'node',
+        'attempts',
+      ],
+    };
     return this.#send(operation, { id }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/runs/{id}/cancel` */
-  cancelRun(id: string, options?: CallOptions & { grace?: string; force?: boolean }): Promise<T.RunView> {
+  cancelRun(id: string, options?: CallOptions & { grace?: Duration; force?: boolean }): Promise<T.RunView> {
     const operation = {
       id: 'cancel_run',
       method: 'POST',
       path: '/v1/namespaces/{ns}/runs/{id}/cancel',
       query: ['grace', 'force'],
+      times: { grace: 'duration' },
+      fields: [
+        'id',
+        'occurrence_id',
+        'task_id',
+        'version',
+        'origin',
+        'scheduled_at',
+        'due_at',
+        'fired_at',
+        'state',
+        'attempt',
+        'fencing_token',
+        'node',
+        'attempts',
+      ],
     };
     return this.#send(operation, { id }, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/runs/{id}/logs` */
-  runLogs(id: string, options?: CallOptions & { attempt?: number; from?: number; wait?: string }): Promise<T.RunLog> {
+  runLogs(id: string, options?: CallOptions & { attempt?: number; from?: number; wait?: Duration }): Promise<T.RunLog> {
     const operation = {
       id: 'run_logs',
       method: 'GET',
       path: '/v1/namespaces/{ns}/runs/{id}/logs',
       query: ['attempt', 'from', 'wait'],
+      times: { wait: 'duration' },
+      fields: ['node', 'attempt', 'ended', 'items', 'next'],
     };
     return this.#send(operation, { id }, undefined, options);
   }
@@ -502,25 +757,83 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/runs/{id}/parts',
       query: ['limit', 'page_token'],
+      fields: ['items'],
     };
     return this.#send(operation, { id }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/runs/{id}/pause` */
   pauseRun(id: string, options?: CallOptions): Promise<T.RunView> {
-    const operation = { id: 'pause_run', method: 'POST', path: '/v1/namespaces/{ns}/runs/{id}/pause' };
+    const operation = {
+      id: 'pause_run',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs/{id}/pause',
+      fields: [
+        'id',
+        'occurrence_id',
+        'task_id',
+        'version',
+        'origin',
+        'scheduled_at',
+        'due_at',
+        'fired_at',
+        'state',
+        'attempt',
+        'fencing_token',
+        'node',
+        'attempts',
+      ],
+    };
     return this.#send(operation, { id }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/runs/{id}/priority` */
   prioritizeRun(id: string, body: T.PriorityRequest, options?: CallOptions): Promise<T.RunView> {
-    const operation = { id: 'prioritize_run', method: 'POST', path: '/v1/namespaces/{ns}/runs/{id}/priority' };
+    const operation = {
+      id: 'prioritize_run',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs/{id}/priority',
+      fields: [
+        'id',
+        'occurrence_id',
+        'task_id',
+        'version',
+        'origin',
+        'scheduled_at',
+        'due_at',
+        'fired_at',
+        'state',
+        'attempt',
+        'fencing_token',
+        'node',
+        'attempts',
+      ],
+    };
     return this.#send(operation, { id }, body, options);
   }
 
   /** `POST /v1/namespaces/{ns}/runs/{id}/resume` */
   resumeRun(id: string, options?: CallOptions): Promise<T.RunView> {
-    const operation = { id: 'resume_run', method: 'POST', path: '/v1/namespaces/{ns}/runs/{id}/resume' };
+    const operation = {
+      id: 'resume_run',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs/{id}/resume',
+      fields: [
+        'id',
+        'occurrence_id',
+        'task_id',
+        'version',
+        'origin',
+        'scheduled_at',
+        'due_at',
+        'fired_at',
+        'state',
+        'attempt',
+        'fencing_token',
+        'node',
+        'attempts',
+      ],
+    };
     return this.#send(operation, { id }, undefined, options);
   }
 
@@ -535,13 +848,34 @@ export class Operations {
       method: 'POST',
       path: '/v1/namespaces/{ns}/runs/{id}/retry',
       headers: { idempotencyKey: 'Idempotency-Key' },
+      statuses: [202],
+      fields: ['run', 'occurrence_id'],
     };
     return this.#send(operation, { id }, body, options);
   }
 
   /** `POST /v1/namespaces/{ns}/runs/{id}/retry-now` */
   retryRunNow(id: string, options?: CallOptions): Promise<T.RunView> {
-    const operation = { id: 'retry_run_now', method: 'POST', path: '/v1/namespaces/{ns}/runs/{id}/retry-now' };
+    const operation = {
+      id: 'retry_run_now',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs/{id}/retry-now',
+      fields: [
+        'id',
+        'occurrence_id',
+        'task_id',
+        'version',
+        'origin',
+        'scheduled_at',
+        'due_at',
+        'fired_at',
+        'state',
+        'attempt',
+        'fencing_token',
+        'node',
+        'attempts',
+      ],
+    };
     return this.#send(operation, { id }, undefined, options);
   }
 
@@ -555,19 +889,30 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/runs/{id}/steps',
       query: ['step', 'limit', 'page_token'],
+      fields: ['items'],
     };
     return this.#send(operation, { id }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/runs/{id}/steps/{step}/signal` */
   signalStep(id: string, step: string, body?: T.SignalRequest, options?: CallOptions): Promise<T.StepView> {
-    const operation = { id: 'signal_step', method: 'POST', path: '/v1/namespaces/{ns}/runs/{id}/steps/{step}/signal' };
+    const operation = {
+      id: 'signal_step',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs/{id}/steps/{step}/signal',
+      fields: ['step', 'state'],
+    };
     return this.#send(operation, { id, step }, body, options);
   }
 
   /** `GET /v1/namespaces/{ns}/runs/{id}/why` */
   why(id: string, options?: CallOptions): Promise<T.WhyView> {
-    const operation = { id: 'why', method: 'GET', path: '/v1/namespaces/{ns}/runs/{id}/why' };
+    const operation = {
+      id: 'why',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/runs/{id}/why',
+      fields: ['state', 'why', 'detail'],
+    };
     return this.#send(operation, { id }, undefined, options);
   }
 
@@ -578,43 +923,82 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/secrets',
       query: ['consistency'],
+      fields: ['items'],
     };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `PUT /v1/namespaces/{ns}/secrets/{name}` */
-  putSecret(name: string, body: T.PutSecret, options?: CallOptions): Promise<T.SecretView> {
-    const operation = { id: 'put_secret', method: 'PUT', path: '/v1/namespaces/{ns}/secrets/{name}' };
+  putSecret(name: string, body: I.PutSecret, options?: CallOptions): Promise<T.SecretView> {
+    const operation = {
+      id: 'put_secret',
+      method: 'PUT',
+      path: '/v1/namespaces/{ns}/secrets/{name}',
+      times: { body: 'PutSecret' },
+      fields: ['name', 'changed_at'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/namespaces/{ns}/secrets/{name}` */
   deleteSecret(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'delete_secret', method: 'DELETE', path: '/v1/namespaces/{ns}/secrets/{name}' };
+    const operation = {
+      id: 'delete_secret',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}/secrets/{name}',
+      statuses: [204],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/sources` */
   listSources(options?: CallOptions): Promise<T.PageSourceView> {
-    const operation = { id: 'list_sources', method: 'GET', path: '/v1/namespaces/{ns}/sources' };
+    const operation = { id: 'list_sources', method: 'GET', path: '/v1/namespaces/{ns}/sources', fields: ['items'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/sources/{name}` */
   getSource(name: string, options?: CallOptions): Promise<T.SourceView> {
-    const operation = { id: 'get_source', method: 'GET', path: '/v1/namespaces/{ns}/sources/{name}' };
+    const operation = {
+      id: 'get_source',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/sources/{name}',
+      fields: [
+        'broker',
+        'topic',
+        'name',
+        'state',
+        'node',
+        'partitions',
+        'accepted',
+        'duplicates',
+        'rejected',
+        'rejects',
+      ],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `PUT /v1/namespaces/{ns}/sources/{name}` */
   putSource(name: string, body: T.SourceSpecSentBack, options?: CallOptions): Promise<T.Written> {
-    const operation = { id: 'put_source', method: 'PUT', path: '/v1/namespaces/{ns}/sources/{name}' };
+    const operation = {
+      id: 'put_source',
+      method: 'PUT',
+      path: '/v1/namespaces/{ns}/sources/{name}',
+      statuses: [200, 201],
+      fields: ['name', 'change'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/namespaces/{ns}/sources/{name}` */
   deleteSource(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'delete_source', method: 'DELETE', path: '/v1/namespaces/{ns}/sources/{name}' };
+    const operation = {
+      id: 'delete_source',
+      method: 'DELETE',
+      path: '/v1/namespaces/{ns}/sources/{name}',
+      statuses: [204],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
@@ -623,8 +1007,8 @@ export class Operations {
     options?: CallOptions & {
       prefix?: string;
       state?: 'active' | 'paused' | 'finished';
-      due_after?: string;
-      due_before?: string;
+      due_after?: Instant;
+      due_before?: Instant;
       search?: string;
       failing?: boolean;
       label?: string | string[];
@@ -651,17 +1035,22 @@ export class Operations {
         'include',
         'consistency',
       ],
+      times: { due_after: 'instant', due_before: 'instant' },
+      fields: ['items'],
     };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/tasks` */
-  createTask(body: T.TaskSpecSentBack, options?: CallOptions & { idempotencyKey?: string }): Promise<T.TaskWritten> {
+  createTask(body: I.TaskSpecSentBack, options?: CallOptions & { idempotencyKey?: string }): Promise<T.TaskWritten> {
     const operation = {
       id: 'create_task',
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks',
       headers: { idempotencyKey: 'Idempotency-Key' },
+      times: { body: 'TaskSpecSentBack' },
+      statuses: [201],
+      fields: ['id', 'namespace', 'name', 'version', 'state', 'change'],
     };
     return this.#send(operation, {}, body, options);
   }
@@ -676,6 +1065,7 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/tasks/{name}',
       query: ['include', 'consistency'],
+      fields: ['target', 'id', 'namespace', 'name', 'version', 'state', 'created_at', 'updated_at', 'tally'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
@@ -683,7 +1073,7 @@ export class Operations {
   /** `PUT /v1/namespaces/{ns}/tasks/{name}` */
   putTask(
     name: string,
-    body: T.TaskSpecSentBack,
+    body: I.TaskSpecSentBack,
     options?: CallOptions & { ifMatch?: string; ifNoneMatch?: '*' },
   ): Promise<T.TaskWritten> {
     const operation = {
@@ -691,6 +1081,9 @@ export class Operations {
       method: 'PUT',
       path: '/v1/namespaces/{ns}/tasks/{name}',
       headers: { ifMatch: 'If-Match', ifNoneMatch: 'If-None-Match' },
+      times: { body: 'TaskSpecSentBack' },
+      statuses: [200, 201],
+      fields: ['id', 'namespace', 'name', 'version', 'state', 'change'],
     };
     return this.#send(operation, { name }, body, options);
   }
@@ -706,20 +1099,26 @@ export class Operations {
       path: '/v1/namespaces/{ns}/tasks/{name}',
       query: ['runs'],
       headers: { ifMatch: 'If-Match' },
+      fields: ['id', 'namespace', 'name', 'version', 'state', 'change'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/tasks/{name}/backfills` */
   listBackfills(name: string, options?: CallOptions): Promise<T.PageBackfillView> {
-    const operation = { id: 'list_backfills', method: 'GET', path: '/v1/namespaces/{ns}/tasks/{name}/backfills' };
+    const operation = {
+      id: 'list_backfills',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/tasks/{name}/backfills',
+      fields: ['items'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/tasks/{name}/backfills` */
   startBackfill(
     name: string,
-    body: T.BackfillRequest,
+    body: I.BackfillRequest,
     options?: CallOptions & { idempotencyKey?: string },
   ): Promise<T.BackfillView> {
     const operation = {
@@ -727,16 +1126,21 @@ export class Operations {
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/backfills',
       headers: { idempotencyKey: 'Idempotency-Key' },
+      times: { body: 'BackfillRequest' },
+      statuses: [202],
+      fields: ['id', 'state', 'from', 'to', 'rate', 'total', 'started', 'deduplicated', 'left_out', 'created_at'],
     };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `POST /v1/namespaces/{ns}/tasks/{name}/backfills/preview` */
-  previewBackfill(name: string, body: T.BackfillRequest, options?: CallOptions): Promise<T.BackfillPreview> {
+  previewBackfill(name: string, body: I.BackfillRequest, options?: CallOptions): Promise<T.BackfillPreview> {
     const operation = {
       id: 'preview_backfill',
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/backfills/preview',
+      times: { body: 'BackfillRequest' },
+      fields: ['items', 'already_fired', 'unknown'],
     };
     return this.#send(operation, { name }, body, options);
   }
@@ -747,6 +1151,7 @@ export class Operations {
       id: 'cancel_backfill',
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/backfills/{backfill}/cancel',
+      fields: ['id', 'state', 'from', 'to', 'rate', 'total', 'started', 'deduplicated', 'left_out', 'created_at'],
     };
     return this.#send(operation, { name, backfill }, undefined, options);
   }
@@ -755,8 +1160,8 @@ export class Operations {
   getLedger(
     name: string,
     options?: CallOptions & {
-      after?: string;
-      before?: string;
+      after?: Instant;
+      before?: Instant;
       newest_first?: boolean;
       limit?: number;
       page_token?: string;
@@ -767,6 +1172,8 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/tasks/{name}/ledger',
       query: ['after', 'before', 'newest_first', 'limit', 'page_token'],
+      times: { after: 'instant', before: 'instant' },
+      fields: ['task_id', 'tally', 'folded', 'items'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
@@ -778,23 +1185,31 @@ export class Operations {
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/pause',
       headers: { ifMatch: 'If-Match' },
+      fields: ['id', 'namespace', 'name', 'version', 'state', 'change'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/tasks/{name}/pauses` */
   listPauses(name: string, options?: CallOptions): Promise<T.PagePauseView> {
-    const operation = { id: 'list_pauses', method: 'GET', path: '/v1/namespaces/{ns}/tasks/{name}/pauses' };
+    const operation = {
+      id: 'list_pauses',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/tasks/{name}/pauses',
+      fields: ['items'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/tasks/{name}/preview` */
-  previewTask(name: string, options?: CallOptions & { count?: number; after?: string }): Promise<T.Preview> {
+  previewTask(name: string, options?: CallOptions & { count?: number; after?: Instant }): Promise<T.Preview> {
     const operation = {
       id: 'preview_task',
       method: 'GET',
       path: '/v1/namespaces/{ns}/tasks/{name}/preview',
       query: ['count', 'after'],
+      times: { after: 'instant' },
+      fields: ['items'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
@@ -807,6 +1222,7 @@ export class Operations {
       path: '/v1/namespaces/{ns}/tasks/{name}/resume',
       query: ['skip'],
       headers: { ifMatch: 'If-Match' },
+      fields: ['id', 'namespace', 'name', 'version', 'state', 'change'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
@@ -822,6 +1238,7 @@ export class Operations {
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/rollback',
       headers: { ifMatch: 'If-Match' },
+      fields: ['id', 'namespace', 'name', 'version', 'state', 'change'],
     };
     return this.#send(operation, { name }, body, options);
   }
@@ -840,6 +1257,7 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/tasks/{name}/runs',
       query: ['state', 'limit', 'page_token'],
+      fields: ['items'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
@@ -855,25 +1273,37 @@ export class Operations {
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/trigger',
       headers: { idempotencyKey: 'Idempotency-Key' },
+      statuses: [202],
+      fields: ['run', 'occurrence_id'],
     };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `GET /v1/namespaces/{ns}/tasks/{name}/versions` */
   listVersions(name: string, options?: CallOptions): Promise<T.PageVersionInfo> {
-    const operation = { id: 'list_versions', method: 'GET', path: '/v1/namespaces/{ns}/tasks/{name}/versions' };
+    const operation = {
+      id: 'list_versions',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/tasks/{name}/versions',
+      fields: ['items'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/tasks/{name}/versions/{version}` */
   getVersion(name: string, version: number, options?: CallOptions): Promise<T.VersionView> {
-    const operation = { id: 'get_version', method: 'GET', path: '/v1/namespaces/{ns}/tasks/{name}/versions/{version}' };
+    const operation = {
+      id: 'get_version',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/tasks/{name}/versions/{version}',
+      fields: ['version', 'at', 'target'],
+    };
     return this.#send(operation, { name, version }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/tasks:batch` */
   createBatch(
-    body: readonly T.TaskSpecSentBack[],
+    body: readonly I.TaskSpecSentBack[],
     options?: CallOptions & { mode?: 'create' | 'upsert' | 'dry_run'; idempotencyKey?: string },
   ): Promise<T.BatchLine[]> {
     const operation = {
@@ -884,6 +1314,8 @@ export class Operations {
       headers: { idempotencyKey: 'Idempotency-Key' },
       sends: 'application/x-ndjson',
       returns: 'application/x-ndjson',
+      times: { body: 'TaskSpecSentBack' },
+      fields: ['line', 'status'],
     };
     return this.#send(operation, {}, body, options);
   }
@@ -895,103 +1327,160 @@ export class Operations {
       method: 'GET',
       path: '/v1/namespaces/{ns}/workers',
       query: ['limit', 'page_token'],
+      fields: ['items'],
     };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/workers/{name}/drain` */
   drainWorker(name: string, options?: CallOptions): Promise<T.WorkerView> {
-    const operation = { id: 'drain_worker', method: 'POST', path: '/v1/namespaces/{ns}/workers/{name}/drain' };
+    const operation = {
+      id: 'drain_worker',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/workers/{name}/drain',
+      fields: ['name', 'state', 'since', 'heard_at'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/workers/{name}/pause` */
   pauseWorker(name: string, options?: CallOptions): Promise<T.WorkerView> {
-    const operation = { id: 'pause_worker', method: 'POST', path: '/v1/namespaces/{ns}/workers/{name}/pause' };
+    const operation = {
+      id: 'pause_worker',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/workers/{name}/pause',
+      fields: ['name', 'state', 'since', 'heard_at'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `POST /v1/namespaces/{ns}/workers/{name}/resume` */
   resumeWorker(name: string, options?: CallOptions): Promise<T.WorkerView> {
-    const operation = { id: 'resume_worker', method: 'POST', path: '/v1/namespaces/{ns}/workers/{name}/resume' };
+    const operation = {
+      id: 'resume_worker',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/workers/{name}/resume',
+      fields: ['name', 'state', 'since', 'heard_at'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/roles` */
   listRoles(options?: CallOptions & { consistency?: 'linearizable' | 'stale' }): Promise<T.PageRoleView> {
-    const operation = { id: 'list_roles', method: 'GET', path: '/v1/roles', query: ['consistency'] };
+    const operation = { id: 'list_roles', method: 'GET', path: '/v1/roles', query: ['consistency'], fields: ['items'] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `PUT /v1/roles/{name}` */
   putRole(name: string, body: T.PutRoleSentBack, options?: CallOptions): Promise<T.RoleView> {
-    const operation = { id: 'put_role', method: 'PUT', path: '/v1/roles/{name}' };
+    const operation = {
+      id: 'put_role',
+      method: 'PUT',
+      path: '/v1/roles/{name}',
+      fields: ['name', 'rights', 'built_in'],
+    };
     return this.#send(operation, { name }, body, options);
   }
 
   /** `DELETE /v1/roles/{name}` */
   deleteRole(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'delete_role', method: 'DELETE', path: '/v1/roles/{name}' };
+    const operation = { id: 'delete_role', method: 'DELETE', path: '/v1/roles/{name}', statuses: [204] };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/session` */
   getSession(options?: CallOptions & { namespace?: string }): Promise<T.Session> {
-    const operation = { id: 'get_session', method: 'GET', path: '/v1/session', query: ['namespace'] };
+    const operation = {
+      id: 'get_session',
+      method: 'GET',
+      path: '/v1/session',
+      query: ['namespace'],
+      fields: ['name', 'node', 'authentication', 'permissions'],
+    };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `POST /v1/session` */
   signIn(options?: CallOptions): Promise<void> {
-    const operation = { id: 'sign_in', method: 'POST', path: '/v1/session' };
+    const operation = { id: 'sign_in', method: 'POST', path: '/v1/session', statuses: [204] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `DELETE /v1/session` */
   signOut(options?: CallOptions): Promise<void> {
-    const operation = { id: 'sign_out', method: 'DELETE', path: '/v1/session' };
+    const operation = { id: 'sign_out', method: 'DELETE', path: '/v1/session', statuses: [204] };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/tokens` */
   listTokens(options?: CallOptions & { consistency?: 'linearizable' | 'stale' }): Promise<T.PageTokenView> {
-    const operation = { id: 'list_tokens', method: 'GET', path: '/v1/tokens', query: ['consistency'] };
+    const operation = {
+      id: 'list_tokens',
+      method: 'GET',
+      path: '/v1/tokens',
+      query: ['consistency'],
+      fields: ['items'],
+    };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `POST /v1/tokens` */
-  createToken(body: T.CreateToken, options?: CallOptions): Promise<T.TokenCreated> {
-    const operation = { id: 'create_token', method: 'POST', path: '/v1/tokens' };
+  createToken(body: I.CreateToken, options?: CallOptions): Promise<T.TokenCreated> {
+    const operation = {
+      id: 'create_token',
+      method: 'POST',
+      path: '/v1/tokens',
+      times: { body: 'CreateToken' },
+      statuses: [201],
+      fields: ['name', 'grants', 'created_at', 'created_by', 'secret'],
+    };
     return this.#send(operation, {}, body, options);
   }
 
   /** `DELETE /v1/tokens` */
   revokeTokensMadeBy(options: CallOptions & { made_by: string }): Promise<T.PageTokenView> {
-    const operation = { id: 'revoke_tokens_made_by', method: 'DELETE', path: '/v1/tokens', query: ['made_by'] };
+    const operation = {
+      id: 'revoke_tokens_made_by',
+      method: 'DELETE',
+      path: '/v1/tokens',
+      query: ['made_by'],
+      fields: ['items'],
+    };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/tokens/{name}` */
   getToken(name: string, options?: CallOptions & { consistency?: 'linearizable' | 'stale' }): Promise<T.TokenView> {
-    const operation = { id: 'get_token', method: 'GET', path: '/v1/tokens/{name}', query: ['consistency'] };
+    const operation = {
+      id: 'get_token',
+      method: 'GET',
+      path: '/v1/tokens/{name}',
+      query: ['consistency'],
+      fields: ['name', 'grants', 'created_at', 'created_by'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `DELETE /v1/tokens/{name}` */
   revokeToken(name: string, options?: CallOptions): Promise<void> {
-    const operation = { id: 'revoke_token', method: 'DELETE', path: '/v1/tokens/{name}' };
+    const operation = { id: 'revoke_token', method: 'DELETE', path: '/v1/tokens/{name}', statuses: [204] };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `POST /v1/tokens/{name}/replace` */
   replaceFileToken(name: string, options?: CallOptions): Promise<T.TokenCreated> {
-    const operation = { id: 'replace_file_token', method: 'POST', path: '/v1/tokens/{name}/replace' };
+    const operation = {
+      id: 'replace_file_token',
+      method: 'POST',
+      path: '/v1/tokens/{name}/replace',
+      fields: ['name', 'grants', 'created_at', 'created_by', 'secret'],
+    };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `GET /v1/whoami` */
   whoami(options?: CallOptions): Promise<T.Whoami> {
-    const operation = { id: 'whoami', method: 'GET', path: '/v1/whoami' };
+    const operation = { id: 'whoami', method: 'GET', path: '/v1/whoami', fields: ['name', 'grants'] };
     return this.#send(operation, {}, undefined, options);
   }
 }

@@ -1,6 +1,9 @@
 // Builds the request of an operation, and decides whether it may be sent twice. This module does no I/O.
 import { checkRange } from '../checks.js';
+import { toJson } from '../json.js';
+import { parseDuration } from '../time.js';
 import { MAX_TIMEOUT, type Settings } from './settings.js';
+import { formatTimes, type TimeShape } from './times.js';
 import { traces } from './trace.js';
 
 /** The options that every call takes. */
@@ -25,6 +28,12 @@ export interface Operation {
   /** The media types of the request's and the response's body, where they are not `application/json`. */
   sends?: string;
   returns?: string;
+  /** The times in the options, and in `body`. */
+  times?: Record<string, TimeShape>;
+  /** The statuses of a success, where that is not only 200. */
+  statuses?: number[];
+  /** The fields that a success, or each of its lines, always has. */
+  fields?: string[];
 }
 
 /** Sends an operation, with the names in its path, and returns the response's body. */
@@ -36,12 +45,14 @@ export type Send = <Response>(
 ) => Promise<Response>;
 
 export interface Call {
-  method: string;
+  operation: Operation;
   /** The encoded path and query. */
   target: string;
   headers: Record<string, string>;
   body: string | undefined;
-  returns: string;
+  /** The number of lines in an NDJSON body. */
+  lines: number | undefined;
+  idempotencyKey: string | undefined;
   /** What a second execution does: nothing, because the call reads or is idempotent, or something. */
   effect: 'read' | 'idempotent' | 'once';
   /** How long a healthy node may take beyond the usual time, in milliseconds. */
@@ -54,45 +65,63 @@ export const JSON_TYPE = 'application/json';
 export const NDJSON_TYPE = 'application/x-ndjson';
 const READS = new Set(['preview', 'preview_backfill']);
 const IDEMPOTENT = new Set([
-  ...['beat', 'complete', 'send_events', 'signal_step', 'cancel_backfill', 'prioritize_run', 'pause_run'],
+  ...[
+    'beat',
+    'complete',
+    'send_events',
+    'signal_step',
+    'cancel_backfill',
+    'prioritize_run',
+    'pause_run',
+    'reschedule_run',
+  ],
   ...['pause_task', 'resume_task', 'pause_worker', 'drain_worker', 'resume_worker', 'resume_cluster'],
 ]);
 /** Operations that may take a minute. */
 const SLOW = new Set(['add_node', 'remove_node', 'transfer_leader', 'read_dump', 'delete_namespace']);
 const SLOW_MS = 60_000;
-const MAX_WAIT_MS = 30_000;
+const MAX_WAIT_MS = 60_000;
+/** Operations that get no random key. `Client.trigger` adds one, and a replay takes one only for a list of runs. */
+const NO_DEFAULT_KEY = new Set(['trigger_task', 'replay_dead']);
 
 export function buildCall(
   { namespace, reason }: Settings,
   operation: Operation,
   names: Record<string, string | number>,
-  body: unknown,
+  input: unknown,
   options: CallOptions = {},
 ): Call {
-  const { signal, timeout, headers: extraHeaders, ...parameters } = options;
+  const { signal, timeout, headers: extraHeaders, ...given } = options;
+  const parameters = formatTimes('options', given, operation.times) as Record<string, unknown>;
+  const body = formatTimes('the body', input, operation.times?.body);
   if (timeout !== undefined) checkRange('timeout', timeout, 0.001, MAX_TIMEOUT);
   const headers = new Headers();
   setHeaders(headers, { 'campanile-reason': reason, ...extraHeaders });
   if (!headers.has('traceparent')) setHeaders(headers, { ...traces.storage?.getStore() });
   const query: string[] = [];
-  for (const [name, value] of Object.entries<unknown>(parameters)) {
+  for (const [name, value] of Object.entries(parameters)) {
     const header = operation.headers?.[name];
     if (!header && !operation.query?.includes(name)) throw new TypeError(`unknown option "${name}"`);
     if (value === undefined || value === null) continue;
     if (header) setHeaders(headers, { [header]: String(value) });
     else query.push(...[value].flat().map((item) => `${name}=${encodeURIComponent(String(item))}`));
   }
+  const takesKey = operation.headers?.idempotencyKey !== undefined;
+  if (takesKey && !headers.has('idempotency-key') && !NO_DEFAULT_KEY.has(operation.id)) {
+    headers.set('idempotency-key', crypto.randomUUID());
+  }
   const sends = operation.sends ?? JSON_TYPE;
   if (body !== undefined) headers.set('content-type', sends);
   const segments: typeof names = { ns: namespace, ...names };
   const path = operation.path.replace(/{(\w+)}/g, (_, name: string) => encodeSegment(name, segments[name]));
-  const wait = (parameters as { wait?: unknown }).wait ?? (operation.id === 'claim' && (body as ClaimFields)?.wait);
+  const wait = parameters.wait ?? (operation.id === 'claim' && (body as ClaimFields)?.wait);
   return {
-    method: operation.method,
+    operation,
     target: query.length > 0 ? `${path}?${query.join('&')}` : path,
     headers: Object.fromEntries(headers),
-    body: sends === NDJSON_TYPE ? encodeLines(body) : JSON.stringify(body),
-    returns: operation.returns ?? JSON_TYPE,
+    body: sends === NDJSON_TYPE ? encodeLines(body) : body === undefined ? undefined : toJson(body),
+    lines: sends === NDJSON_TYPE ? (body as unknown[]).length : undefined,
+    idempotencyKey: (takesKey && headers.get('idempotency-key')) || undefined,
     effect: effectOf(operation, headers, body),
     extraMs: SLOW.has(operation.id) ? SLOW_MS : wait ? waitMs(String(wait)) : 0,
     timeout,
@@ -102,7 +131,7 @@ export function buildCall(
 
 function encodeLines(items: unknown): string {
   if (!Array.isArray(items)) throw new TypeError('the body must be a list');
-  return items.map((item) => `${JSON.stringify(item)}\n`).join('');
+  return items.map((item) => `${toJson(item)}\n`).join('');
 }
 
 /** Sets the defined values. A header has one character for each byte, and nodes read the bytes as UTF-8. */
@@ -115,9 +144,9 @@ function setHeaders(headers: Headers, values: Record<string, string | undefined>
 
 type ClaimFields = { wait?: string; claim_id?: string } | undefined;
 
-/** Any form other than whole seconds counts as the longest wait. */
+/** The ISO 8601 form counts as the longest wait. */
 function waitMs(wait: string): number {
-  return /^\d+s$/.test(wait) ? Math.min(parseInt(wait) * 1000, MAX_WAIT_MS) : MAX_WAIT_MS;
+  return /^\d/.test(wait) ? Math.min(parseDuration(wait), MAX_WAIT_MS) : MAX_WAIT_MS;
 }
 
 function encodeSegment(name: string, value: unknown): string {

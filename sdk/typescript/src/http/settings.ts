@@ -1,7 +1,7 @@
 // Turns a client's options and the environment into validated settings.
 import { checkRange, rejectUnknown } from '../checks.js';
 
-/** Addresses of nodes: a list, or one string with commas. A bare port reuses the preceding host. */
+/** Addresses of nodes: a list, or one string with commas. A bare port reuses the preceding host and path. */
 export type Endpoints = string | readonly string[];
 export type TokenFunction = () => string | Promise<string>;
 
@@ -55,26 +55,32 @@ export function resolveSettings(endpoints: Endpoints | undefined, options: Clien
 }
 
 function parseEndpoints(endpoints: Endpoints): string[] {
-  const origins: string[] = [];
+  const urls: URL[] = [];
   for (const entry of [endpoints].flat()) {
     if (typeof entry !== 'string') throw new TypeError('endpoints must be a string or a list of strings');
     for (const item of entry.split(/[\s,]+/).filter(Boolean)) {
       const isPort = /^\d+$/.test(item);
-      const previous = origins.at(-1)?.replace(/:\d+$/, '');
-      if (isPort && previous === undefined) throw new TypeError(`the port ${item} has no host before it`);
-      origins.push(parseOrigin(isPort ? `${previous}:${item}` : item));
+      const last = urls.at(-1);
+      if (isPort && !last) throw new TypeError(`the port ${item} has no host before it`);
+      urls.push(parseUrl(isPort && last ? `${last.protocol}//${last.hostname}:${item}${last.pathname}` : item));
     }
   }
-  if (origins.length === 0) throw new TypeError('no endpoints were given');
-  return origins;
+  if (urls.length === 0) throw new TypeError('no endpoints were given');
+  return urls.map(({ href }) => href.replace(/\/+$/, ''));
 }
 
-function parseOrigin(text: string): string {
+/** A path is the prefix under which a proxy serves the API. */
+function parseUrl(text: string): URL {
   if (text.includes('@')) throw new TypeError('an endpoint cannot contain credentials: use the token option');
   const full = text.includes('://') ? text : `http://${text}`;
   const url = URL.canParse(full) ? new URL(full) : undefined;
-  if (!url || !['http:', 'https:'].includes(url.protocol) || url.href !== `${url.origin}/` || url.port === '0') {
-    throw new TypeError(`the endpoint "${text}" is not http://host:port or https://host:port`);
+  if (
+    !url ||
+    !['http:', 'https:'].includes(url.protocol) ||
+    url.href !== url.origin + url.pathname ||
+    url.port === '0'
+  ) {
+    throw new TypeError(`the endpoint "${text}" is not http://host:port or https://host:port, with an optional path`);
   }
-  return url.origin;
+  return url;
 }

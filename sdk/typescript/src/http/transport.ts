@@ -1,4 +1,5 @@
 // Sends one request to one node. It never retries, and never follows a redirect.
+import { errorsIn, isError } from '../values.js';
 
 export interface HttpRequest {
   method: string;
@@ -9,6 +10,7 @@ export interface HttpRequest {
 
 export interface HttpResponse {
   status: number;
+  contentType: string | undefined;
   retryAfter: string | undefined;
   body: Uint8Array;
 }
@@ -28,7 +30,10 @@ export async function fetchTransport(url: string, request: HttpRequest): Promise
     await reader?.cancel().catch(() => undefined);
     throw error;
   }
-  return { status: response.status, retryAfter: response.headers.get('retry-after') ?? undefined, body: body.bytes() };
+  const [contentType, retryAfter] = ['content-type', 'retry-after'].map(
+    (name) => response.headers.get(name) ?? undefined,
+  );
+  return { status: response.status, contentType, retryAfter, body: body.bytes() };
 }
 
 /** Returns a transport that trusts only the CAs in a file. Node's `fetch` has no option for that. */
@@ -48,7 +53,8 @@ export async function privateCaTransport(caFile: string): Promise<Transport> {
     });
     const body = new BodyBuffer();
     for await (const chunk of response) body.add(chunk as Uint8Array);
-    return { status: response.statusCode ?? 0, retryAfter: response.headers['retry-after'], body: body.bytes() };
+    const { 'content-type': contentType, 'retry-after': retryAfter } = response.headers;
+    return { status: response.statusCode ?? 0, contentType, retryAfter, body: body.bytes() };
   };
 }
 
@@ -77,8 +83,8 @@ const HANDSHAKE_CODES = /CERT|^UNABLE_TO_|^UND_ERR_CONNECT_TIMEOUT$|^ERR_SSL_WRO
 
 /** Returns whether a transport's error proves that the request was not sent. */
 export function failedToConnect(error: unknown): boolean {
-  if (error instanceof AggregateError) return error.errors.every(failedToConnect);
-  if (!(error instanceof Error)) return false;
+  if (errorsIn(error).length > 0) return errorsIn(error).every(failedToConnect);
+  if (!isError(error)) return false;
   const { syscall, code } = error as { syscall?: string; code?: unknown };
   const inHandshake = typeof code === 'string' && HANDSHAKE_CODES.test(code);
   // `fetch` refuses the ports of some other protocols, such as 6000 and 10080.

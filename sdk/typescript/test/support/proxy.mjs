@@ -16,9 +16,9 @@ export async function startProxy(upstream, decide) {
     try {
       const request = { method, url, headers, body: (await buffer(incoming)).toString() };
       requests.push(request);
-      const forward = async () => {
+      const forward = async (target = url) => {
         const body = request.body || undefined;
-        const response = await fetch(upstream + url, { method, headers, body, signal: abandoned.signal });
+        const response = await fetch(upstream + target, { method, headers, body, signal: abandoned.signal });
         return { status: response.status, body: await response.text() };
       };
       const response = await decide(request, forward);

@@ -1,0 +1,305 @@
+// Generated from the OpenAPI document by `make generate`. Do not edit.
+import type { TimeShape } from '../http/times.js';
+import type { Duration, Instant } from '../time.js';
+import type * as T from './types.js';
+
+export type AlertCondition =
+  | { consecutive_failures: number }
+  | { failure_rate: T.FailureRate }
+  | { missed: boolean }
+  | { not_started_within: Millis }
+  | { not_finished_within: Millis }
+  | { no_success_for: Millis }
+  | { queue_age: Millis }
+  | { lateness: Millis }
+  | { node_down: Millis }
+  | { anomaly: T.Anomaly };
+export type AlertSpecSentBack = {
+  labels?: T.BTreeMap;
+  match?: T.AlertSelector;
+  notify?: null | T.AlertReceiver;
+  when: AlertCondition;
+  name?: unknown;
+  firing?: unknown;
+  alerts?: unknown;
+  silenced_until?: unknown;
+  unsent?: unknown;
+  error?: unknown;
+};
+export type BackfillRequest = { again?: boolean; from: Timestamp; rate?: null | T.Rate; to?: null | Timestamp };
+export type CalendarSpecSentBack = {
+  dates?: string[];
+  except_dates?: string[];
+  hours?: string[];
+  labels?: Record<string, string>;
+  time_zone?: string | null;
+  weekdays?: string[];
+  windows?: TimeWindow[];
+  name?: unknown;
+  version?: unknown;
+  updated_at?: unknown;
+};
+export type CatchUp = { grace?: Millis; policy?: T.CatchUpPolicy; window?: Millis };
+export type ClaimRequest = {
+  capacity?: number | null;
+  claim_id?: string | null;
+  labels?: T.BTreeMap;
+  lease?: Millis;
+  max?: number;
+  queues: string[];
+  version?: string | null;
+  wait?: Millis;
+  worker: string;
+  zone?: string | null;
+};
+export type CompleteRequest = { runs: CompleteRun[]; worker: string };
+export type CompleteRun = {
+  error?: string | null;
+  output?: null | T.Json;
+  result: T.WorkResult;
+  retry?: null | RetryAsked;
+  run: T.RunId;
+  token: T.Token;
+  delay?: null | RetryAsked;
+};
+export type CreateToken = { expires_in?: null | Millis; grants: T.Grant[]; name: string };
+export type Debounce = { key?: string | null; wait: Millis };
+export type Dedup = { key: string; mode?: T.DedupMode; ttl: Millis };
+export type ExecLimits = {
+  cpu?: null | Millis;
+  files?: number | null;
+  memory_mib?: number | null;
+  processes?: number | null;
+};
+export type ExecTarget = {
+  argv: string[];
+  capture?: boolean;
+  cwd?: string | null;
+  env?: Record<string, string | { secret: string }>;
+  labels?: T.BTreeMap;
+  limits?: ExecLimits;
+  retry?: number[] | null;
+  shell?: boolean;
+  success?: number[];
+  umask?: string | null;
+  user?: string | null;
+};
+export type Millis = Duration;
+export type PluginLimits = { fuel?: number; memory_mib?: number; timeout?: Millis };
+export type PluginSpec = { hooks?: Trigger[]; limits?: PluginLimits; module: string; version: string };
+export type PutNamespaceSentBack = {
+  networks?: null | T.NetworkRules;
+  quota?: null | Quota;
+  name?: unknown;
+  state?: unknown;
+  created_at?: unknown;
+  tasks?: unknown;
+  live_runs?: unknown;
+  idempotency_keys?: unknown;
+};
+export type PutSecret = { hosts?: string[] | null; keep_old?: null | Millis; value: string };
+export type QueueSettingsSentBack = {
+  concurrency?: number | null;
+  lost_after?: null | Millis;
+  paused?: boolean;
+  rate?: null | T.Rate;
+  retention?: null | Millis;
+  weak_after?: null | Millis;
+  name?: unknown;
+  set?: unknown;
+  created_at?: unknown;
+  waiting?: unknown;
+  leased?: unknown;
+  oldest_waiting?: unknown;
+};
+export type Quota = {
+  event_window?: null | Millis;
+  events?: number | null;
+  live_runs?: number | null;
+  payload_bytes?: number | null;
+  pending_events?: number | null;
+  requests_per_second?: number | null;
+  tasks?: number | null;
+  webhooks_in_flight?: number | null;
+};
+export type Retention = { age?: Millis; runs?: number };
+export type Retry = { factor?: T.Ratio; initial?: Millis; jitter?: T.Ratio; max?: Millis; max_attempts?: number };
+export type RetryAsked = Duration;
+export type Schedule =
+  | { at: Timestamp }
+  | { delay: Millis }
+  | { every: Millis; except_in?: null | string | string[]; only_in?: null | string | string[]; shift?: null | T.Shift }
+  | {
+      cron: string;
+      dst?: null | T.Dst;
+      except_in?: null | string | string[];
+      only_in?: null | string | string[];
+      shift?: null | T.Shift;
+      time_zone?: null | string;
+    }
+  | {
+      except_in?: null | string | string[];
+      only_in?: null | string | string[];
+      repeat: string;
+      shift?: null | T.Shift;
+    };
+export type Silence = { for: Millis };
+export type Step = {
+  concurrency?: null | T.Concurrency;
+  event?: null | T.EventWait;
+  for_each?: null | T.ForEach;
+  if?: string | null;
+  join?: T.Join;
+  needs?: string[];
+  optional?: boolean;
+  priority?: number | null;
+  rate_limit?: null | T.RateLimit;
+  retry?: null | Retry;
+  signal?: null | T.Signal;
+  sleep?: null | Millis;
+  target?: null | Target;
+  task?: string | null;
+  timeout?: null | Millis;
+  undo?: null | Undo;
+  with?: null | T.Json;
+};
+export type StepDefaults = {
+  concurrency?: null | T.Concurrency;
+  priority?: number | null;
+  rate_limit?: null | T.RateLimit;
+  retry?: null | Retry;
+  timeout?: null | Millis;
+};
+export type Target =
+  | { http: T.HttpTarget }
+  | { queue: T.QueueTarget }
+  | { exec: ExecTarget }
+  | { handler: T.HandlerTarget }
+  | { workflow: Workflow }
+  | { publish: T.PublishTarget }
+  | { backup: T.BackupTarget }
+  | { plugin: T.PluginTarget };
+export type TaskSpecSentBack = {
+  broadcast?: null | T.Broadcast;
+  callback?: null | T.HttpTarget;
+  catch_up?: CatchUp;
+  concurrency?: null | T.Concurrency;
+  deadline?: null | Millis;
+  dedup?: null | Dedup;
+  delivery?: T.Delivery;
+  end_at?: null | Timestamp;
+  jitter?: Millis;
+  keep_versions?: number | null;
+  labels?: Record<string, string>;
+  on_end?: string | null;
+  on_failure?: string | null;
+  on_finish?: T.OnFinish;
+  on_success?: string | null;
+  overlap?: T.Overlap;
+  pause_on_failure?: number | null;
+  payload?: null | T.Json;
+  priority?: number;
+  rate_limit?: null | T.RateLimit;
+  remaining?: number | null;
+  retention?: Retention;
+  retry?: Retry;
+  schedules?: Schedule[];
+  shards?: number | null;
+  start_at?: null | Timestamp;
+  start_by?: null | Millis;
+  success_ratio?: null | T.Ratio;
+  target: Target;
+  timeout?: Millis;
+  triggers?: Trigger[];
+  id?: unknown;
+  namespace?: unknown;
+  name?: string;
+  version?: unknown;
+  state?: 'active' | 'paused' | 'finished' | (string & {});
+  created_at?: unknown;
+  updated_at?: unknown;
+  next?: unknown;
+  decided_until?: unknown;
+  remaining_fires?: unknown;
+  tally?: unknown;
+  problem?: unknown;
+  status?: unknown;
+};
+export type TimeWindow = { from: Timestamp; until: Timestamp };
+export type Timestamp = Instant;
+export type Trigger = {
+  debounce?: null | Debounce;
+  delay?: null | Millis;
+  event: T.EventFilter;
+  unless?: null | T.EventWait;
+};
+export type Undo = {
+  retry?: null | Retry;
+  target?: null | Target;
+  task?: string | null;
+  timeout?: null | Millis;
+  with?: null | T.Json;
+};
+export type Workflow = {
+  defaults?: StepDefaults;
+  fail_fast?: boolean;
+  finally?: Record<string, Step>;
+  output?: null | T.Json;
+  parallel?: number | null;
+  steps: Record<string, Step>;
+};
+
+export const TIME_FIELDS: Record<string, TimeShape> = {
+  AlertCondition: {
+    not_started_within: 'duration',
+    not_finished_within: 'duration',
+    no_success_for: 'duration',
+    queue_age: 'duration',
+    lateness: 'duration',
+    node_down: 'duration',
+  },
+  AlertSpecSentBack: { when: 'AlertCondition' },
+  BackfillRequest: { from: 'instant', to: 'instant' },
+  CalendarSpecSentBack: { windows: 'TimeWindow' },
+  CatchUp: { grace: 'duration', window: 'duration' },
+  ClaimRequest: { lease: 'duration', wait: 'duration' },
+  CompleteRequest: { runs: 'CompleteRun' },
+  CompleteRun: { retry: 'duration', delay: 'duration' },
+  CreateToken: { expires_in: 'duration' },
+  Debounce: { wait: 'duration' },
+  Dedup: { ttl: 'duration' },
+  ExecLimits: { cpu: 'duration' },
+  ExecTarget: { limits: 'ExecLimits' },
+  PluginLimits: { timeout: 'duration' },
+  PluginSpec: { hooks: 'Trigger', limits: 'PluginLimits' },
+  PutNamespaceSentBack: { quota: 'Quota' },
+  PutSecret: { keep_old: 'duration' },
+  QueueSettingsSentBack: { lost_after: 'duration', retention: 'duration', weak_after: 'duration' },
+  Quota: { event_window: 'duration' },
+  Retention: { age: 'duration' },
+  Retry: { initial: 'duration', max: 'duration' },
+  Schedule: { at: 'instant', delay: 'duration', every: 'duration' },
+  Silence: { for: 'duration' },
+  Step: { retry: 'Retry', sleep: 'duration', target: 'Target', timeout: 'duration', undo: 'Undo' },
+  StepDefaults: { retry: 'Retry', timeout: 'duration' },
+  Target: { exec: 'ExecTarget', workflow: 'Workflow' },
+  TaskSpecSentBack: {
+    catch_up: 'CatchUp',
+    deadline: 'duration',
+    dedup: 'Dedup',
+    end_at: 'instant',
+    jitter: 'duration',
+    retention: 'Retention',
+    retry: 'Retry',
+    schedules: 'Schedule',
+    start_at: 'instant',
+    start_by: 'duration',
+    target: 'Target',
+    timeout: 'duration',
+    triggers: 'Trigger',
+  },
+  TimeWindow: { from: 'instant', until: 'instant' },
+  Trigger: { debounce: 'Debounce', delay: 'duration' },
+  Undo: { retry: 'Retry', target: 'Target', timeout: 'duration' },
+  Workflow: { defaults: 'StepDefaults', finally: { '*': 'Step' }, steps: { '*': 'Step' } },
+};
