@@ -4,11 +4,15 @@ set -euo pipefail
 outdir=$(realpath -m "${1:?usage: $0 OUTDIR}")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# A directory of its own keeps files of earlier builds out of the tarball.
+# A copy leaves `dist` alone, which other programs may be using.
 staging=$(mktemp -d)
 trap 'rm -r "$staging"' EXIT
-../../scripts/npm.sh . exec -- tsc --outDir "$staging/dist"
-cp package.json README.md ../../LICENSE "$staging"
+cp -r src scripts package.json package-lock.json tsconfig.json README.md LICENSE "$staging"
+if cmp -s package-lock.json node_modules/.installed; then
+    ln -s "$PWD/node_modules" "$staging"
+fi
 mkdir -p "$outdir"
 cd "$staging"
+node scripts/build.mjs >&2
+npm pkg delete scripts devDependencies
 npm pack --loglevel=error --pack-destination "$outdir"
