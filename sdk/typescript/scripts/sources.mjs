@@ -9,7 +9,7 @@ const HEADER = '// Generated from the OpenAPI document by `make generate`. Do no
 const JSON_TYPE = 'application/json';
 const NDJSON_TYPE = 'application/x-ndjson';
 /** The schema of a line of each NDJSON request for which the document gives none. */
-const REQUEST_LINES = { create_batch: { $ref: 'TaskSpecSentBack' } };
+const REQUEST_LINES = { create_batch: { $ref: 'TaskSpecSentBack' }, trigger_batch: { $ref: 'TriggerRequest' } };
 /** The query parameters that may be repeated, which their schemas do not say. */
 const REPEATED = ['label', 'run_label'];
 const TIME_IMPORT = "import type { Duration, Instant } from '../time.js';";

@@ -3,19 +3,36 @@ import { expand, isOneTime, type TaskInput } from './definition.js';
 import { BatchError, errorOf, warn } from './errors.js';
 import type * as I from './generated/inputs.js';
 import { Operations } from './generated/operations.js';
-import type { BatchLine, TaskWritten, Triggered } from './generated/types.js';
+import type { BatchLine, RunView, SelectedRun, TaskWritten, Triggered } from './generated/types.js';
 import { buildCall, type CallOptions } from './http/call.js';
 import { Sender } from './http/sender.js';
 import { resolveSettings, type ClientOptions, type Endpoints } from './http/settings.js';
+import { Batch } from './jobs/batch.js';
+import { changeMatching, type RunFilter } from './jobs/matching.js';
+import { RunWaiter, type WaitOptions } from './jobs/wait.js';
+import type { Duration } from './time.js';
+
+/** When a job is due, and what it carries beside its payload. */
+export type JobOptions = Pick<I.TriggerRequest, 'delay' | 'at' | 'priority' | 'labels'>;
+
+export interface KeyOptions extends CallOptions {
+  /** A repeat with the same key adds no job. Default: a random key. */
+  idempotencyKey?: string;
+  /** How long the cluster remembers the key, up to 30 days. Default: 10 minutes. */
+  idempotencyTtl?: Duration;
+}
 
 /** Returns the caller's idempotency key, which may also be among the headers, or else a random one. */
-function keyOf({ idempotencyKey, headers = {} }: CallOptions & { idempotencyKey?: string } = {}): string {
+function keyOf({ idempotencyKey, headers = {} }: KeyOptions): string {
   const header = Object.entries(headers).find(([name]) => name.toLowerCase() === 'idempotency-key');
   return idempotencyKey ?? header?.[1] ?? crypto.randomUUID();
 }
 
-function warnIfNoNewJob(task: I.TaskSpecSentBack, { name, change }: TaskWritten): void {
-  if (change === 'created' || !isOneTime(task)) return;
+function addedNoJob(task: I.TaskSpecSentBack, { change }: TaskWritten): boolean {
+  return change !== 'created' && isOneTime(task);
+}
+
+function warnOfNoJob({ name, change }: TaskWritten): void {
   warn(
     `the one-time task "${name}" existed already, so this call ${change === 'unchanged' ? 'added no job' : 'replaced it'}. ` +
       `For one job a call, define the task without a schedule, and use trigger(name, payload, { delay }) or { at }`,
@@ -24,6 +41,8 @@ function warnIfNoNewJob(task: I.TaskSpecSentBack, { name, change }: TaskWritten)
 
 /** A client of one namespace. */
 export class Client extends Operations {
+  readonly #waiter = new RunWaiter(this);
+
   /** `endpoints` defaults to `CAMPANILE_ENDPOINT`, or else to the nodes of `campanile dev`. */
   constructor(endpoints?: Endpoints, options: ClientOptions = {}) {
     const settings = resolveSettings(endpoints, options);
@@ -41,7 +60,7 @@ export class Client extends Operations {
   ): Promise<TaskWritten> {
     const definition = expand(task);
     const written = await super.putTask(name, definition, options);
-    warnIfNoNewJob(definition, written);
+    if (addedNoJob(definition, written)) warnOfNoJob(written);
     return written;
   }
 
@@ -53,21 +72,59 @@ export class Client extends Operations {
     tasks: readonly I.TaskSpecSentBack[],
     options?: Parameters<Operations['createBatch']>[1],
   ): Promise<BatchLine[]> {
-    const lines = await super.createBatch(tasks, options);
+    const idempotencyKey = keyOf(options ?? {});
+    const lines = await super.createBatch(tasks, { ...options, idempotencyKey });
     if (options?.mode === 'dry_run') return lines;
+    const lost = lines.find(
+      (line, index) => 'task' in line && addedNoJob(tasks[index] as I.TaskSpecSentBack, line.task),
+    );
+    if (lost && 'task' in lost) warnOfNoJob(lost.task);
     const problems = lines.flatMap((line) => ('error' in line && line.error.code !== 'task_exists' ? line.error : []));
     if (problems[0]) {
-      const error = new BatchError(lines, problems.length, errorOf(problems[0]));
+      const error = new BatchError(lines, problems.length, errorOf(problems[0]), idempotencyKey);
       if (problems.length === lines.length) throw error;
       warn(`createBatch: ${error.message}`);
     }
     return lines;
   }
 
-  /** Starts one run, with the task's payload unless one is given. The default idempotency key is random. */
-  trigger(name: string, payload?: unknown, options?: CallOptions & { idempotencyKey?: string }): Promise<Triggered> {
-    const idempotencyKey = keyOf(options);
-    return this.triggerTask(name, { payload }, { ...options, idempotencyKey });
+  /**
+   * Submits one job, with the task's payload unless one is given. With `wait`, the answer comes when the run has ended
+   * or that time has passed, and has its `state`.
+   */
+  async trigger(
+    name: string,
+    payload?: unknown,
+    options?: JobOptions & KeyOptions & { wait?: Duration },
+  ): Promise<Triggered> {
+    const { delay, at, priority, labels, ...call } = options ?? {};
+    // An older node would ignore the key's life and forget the key early. It does refuse `wait`.
+    if (call.idempotencyTtl !== undefined) call.wait ??= 0;
+    return this.triggerTask(name, { payload, delay, at, priority, labels }, { ...call, idempotencyKey: keyOf(call) });
+  }
+
+  /**
+   * Submits any number of jobs, and returns their runs in order. If some are not accepted, a `BatchError` has the run
+   * or the error of each.
+   */
+  async triggerMany(name: string, jobs: Iterable<I.TriggerRequest>, options: KeyOptions = {}): Promise<Triggered[]> {
+    const send = (chunk: I.TriggerRequest[]) => this.triggerBatch(name, chunk, options);
+    return new Batch(keyOf(options), send, options.signal).submit(jobs);
+  }
+
+  /** Returns the run once it has ended, in whichever state. */
+  waitForRun(id: string, options: WaitOptions = {}): Promise<RunView> {
+    return this.#waiter.wait(id, options);
+  }
+
+  /** Cancels all live runs that match. A run that was left as it is has a `code`. */
+  cancelMatching(filter: RunFilter, options?: CallOptions): Promise<SelectedRun[]> {
+    return changeMatching(filter, (selection) => this.cancelRuns(selection, options));
+  }
+
+  /** Retries all failed runs that match. Each has `retried_as`, or else a `code`. */
+  retryMatching(filter: RunFilter, options?: CallOptions): Promise<SelectedRun[]> {
+    return changeMatching(filter, (selection) => this.retryRuns(selection, options));
   }
 
   /** Yields the items of all pages of a list: `client.paginate((page) => client.listRuns('welcome', page))`. */

@@ -57,6 +57,11 @@ export class BatchError<Result = unknown> extends CampanileError {
   }
 }
 
+/** Returns whether an error code says that the cluster is too old for a field of the request. */
+export function isUnsupported(code: string | null | undefined): boolean {
+  return code === 'unknown_field' || code === 'level_too_low';
+}
+
 export function errorOf(problem: Problem): CampanileError {
   return new CampanileError(problem.code, problem.detail, { status: problem.status, problem });
 }

@@ -42,14 +42,21 @@ export function formatInstant(name: string, value: unknown): string {
 
 /** Returns a duration as the API's text, rounded to a millisecond. The cluster checks text. */
 export function formatDuration(name: string, value: unknown): string {
-  if (typeof value === 'string') return value;
-  const ms = Math.round(typeof value === 'number' ? value * 1000 : sumParts(Object(value)));
+  return typeof value === 'string' ? value : `${toMilliseconds(name, value)}ms`;
+}
+
+/** Returns a duration in whole milliseconds. Text must have the form `1m30s`. */
+export function toMilliseconds(name: string, value: unknown): number {
+  const isText = typeof value === 'string' && /^(\d+(\.\d+)?(ms|[smhdw]))+$/.test(value);
+  const ms = Math.round(
+    isText ? parseDuration(value) : typeof value === 'number' ? value * 1000 : sumParts(Object(value)),
+  );
   if (!(Number.isSafeInteger(ms) && ms >= 0)) {
     const forms =
       'text such as "15m", a number of seconds, or parts from weeks to milliseconds such as { minutes: 15 }';
     throw new TypeError(`${name} must be a duration that is not negative: ${forms}`);
   }
-  return `${ms}ms`;
+  return ms;
 }
 
 /** Returns NaN unless the object has only parts of a fixed length, which months and years are not. */

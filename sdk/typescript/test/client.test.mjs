@@ -6,7 +6,7 @@ import { after, test } from 'node:test';
 import { BatchError, Client } from 'campanile';
 
 import { generateSources } from '../scripts/sources.mjs';
-import { gate } from './support/jobs.mjs';
+import { collectWarnings, gate } from './support/jobs.mjs';
 import { startNode } from './support/node.mjs';
 import { problem, startProxy } from './support/proxy.mjs';
 
@@ -15,13 +15,6 @@ after(node.stop);
 const client = new Client(node.endpoint);
 
 const loseResponse = async (_, forward) => void (await forward());
-
-/** Returns the list to which the SDK's warnings go during the test `t`. */
-function collectWarnings(t) {
-  const warnings = [];
-  t.mock.method(process, 'emitWarning', (message) => warnings.push(message));
-  return warnings;
-}
 
 test('the generated sources match the OpenAPI document', async () => {
   for (const [file, text] of await generateSources(node.endpoint)) {
@@ -58,7 +51,9 @@ test('putTask warns when a one-time task takes the place of a job', async (t) =>
   assert.deepEqual(warnings, []);
   await client.putTask('remind', { queue: 'q', delay: '1h', payload: 1 });
   await client.putTask('remind', { queue: 'q', schedules: [{ at: '2099-01-01T00:00:00Z' }], payload: 2 });
-  assert.equal(warnings.length, 2);
+  const again = { name: 'remind', target: { queue: { name: 'q' } }, schedules: [{ delay: 60 }] };
+  await client.createBatch([again], { mode: 'upsert' });
+  assert.equal(warnings.length, 3);
   assert.match(warnings[0], /"remind" existed already, so this call added no job.*trigger\(name, payload, { delay }\)/);
   assert.match(warnings[1], /this call replaced it/);
 });
@@ -276,7 +271,7 @@ test("an endpoint may have a path, and a proxy's 429 is retried unless Retry-Aft
   const limits = [{ 'retry-after': '0' }, {}];
   const proxy = await startProxy(node.endpoint, (request, forward) => {
     if (limits.length > 0) return { status: 429, headers: limits.shift(), body: 'slow down' };
-    return request.url.startsWith('/jobs/v1/') ? forward(request.url.slice('/jobs'.length)) : { status: 404 };
+    return request.url.startsWith('/jobs/v1/') ? forward({ url: request.url.slice('/jobs'.length) }) : { status: 404 };
   });
   await client.putTask('limited', { queue: 'q' });
   const proxied = new Client(`${proxy.endpoint}/jobs/`);

@@ -43,6 +43,7 @@ export type CatchUp = { grace?: Millis; policy?: T.CatchUpPolicy; window?: Milli
 export type ClaimRequest = {
   capacity?: number | null;
   claim_id?: string | null;
+  handlers?: string | null;
   labels?: T.BTreeMap;
   lease?: Millis;
   max?: number;
@@ -59,7 +60,9 @@ export type CompleteRun = {
   result: T.WorkResult;
   retry?: null | RetryAsked;
   run: T.RunId;
+  stack?: string | null;
   token: T.Token;
+  unhandled?: boolean;
   delay?: null | RetryAsked;
 };
 export type CreateToken = { expires_in?: null | Millis; grants: T.Grant[]; name: string };
@@ -96,6 +99,12 @@ export type PutNamespaceSentBack = {
   tasks?: unknown;
   live_runs?: unknown;
   idempotency_keys?: unknown;
+  delayed_runs?: unknown;
+  long_idempotency_keys?: unknown;
+  dead_letters?: unknown;
+  dead_letter_bytes?: unknown;
+  dead_letters_evicted?: unknown;
+  dead_letters_expired?: unknown;
 };
 export type PutSecret = { hosts?: string[] | null; keep_old?: null | Millis; value: string };
 export type QueueSettingsSentBack = {
@@ -113,18 +122,36 @@ export type QueueSettingsSentBack = {
   oldest_waiting?: unknown;
 };
 export type Quota = {
+  dead_letter_bytes?: number | null;
+  dead_letters?: number | null;
+  delayed_runs?: number | null;
   event_window?: null | Millis;
   events?: number | null;
   live_runs?: number | null;
+  long_idempotency_keys?: number | null;
   payload_bytes?: number | null;
   pending_events?: number | null;
   requests_per_second?: number | null;
   tasks?: number | null;
   webhooks_in_flight?: number | null;
 };
+export type RescheduleRequest = { at?: null | Timestamp; delay?: null | Millis };
 export type Retention = { age?: Millis; runs?: number };
 export type Retry = { factor?: T.Ratio; initial?: Millis; jitter?: T.Ratio; max?: Millis; max_attempts?: number };
 export type RetryAsked = Duration;
+export type RunSelection = {
+  all?: boolean;
+  delayed?: boolean | null;
+  dry_run?: boolean;
+  labels?: T.BTreeMap;
+  max?: number | null;
+  page_token?: string | null;
+  run_labels?: T.BTreeMap;
+  since?: null | Timestamp;
+  states?: T.RunState[];
+  task?: string | null;
+  until?: null | Timestamp;
+};
 export type Schedule =
   | { at: Timestamp }
   | { delay: Millis }
@@ -187,6 +214,7 @@ export type TaskSpecSentBack = {
   deadline?: null | Millis;
   dedup?: null | Dedup;
   delivery?: T.Delivery;
+  description?: string | null;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;
@@ -233,6 +261,14 @@ export type Trigger = {
   event: T.EventFilter;
   unless?: null | T.EventWait;
 };
+export type TriggerRequest = {
+  at?: null | Timestamp;
+  delay?: null | Millis;
+  key?: string | null;
+  labels?: T.BTreeMap;
+  payload?: null | T.Json;
+  priority?: number | null;
+};
 export type Undo = {
   retry?: null | Retry;
   target?: null | Target;
@@ -276,8 +312,10 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   PutSecret: { keep_old: 'duration' },
   QueueSettingsSentBack: { lost_after: 'duration', retention: 'duration', weak_after: 'duration' },
   Quota: { event_window: 'duration' },
+  RescheduleRequest: { at: 'instant', delay: 'duration' },
   Retention: { age: 'duration' },
   Retry: { initial: 'duration', max: 'duration' },
+  RunSelection: { since: 'instant', until: 'instant' },
   Schedule: { at: 'instant', delay: 'duration', every: 'duration' },
   Silence: { for: 'duration' },
   Step: { retry: 'Retry', sleep: 'duration', target: 'Target', timeout: 'duration', undo: 'Undo' },
@@ -300,6 +338,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   },
   TimeWindow: { from: 'instant', until: 'instant' },
   Trigger: { debounce: 'Debounce', delay: 'duration' },
+  TriggerRequest: { at: 'instant', delay: 'duration' },
   Undo: { retry: 'Retry', target: 'Target', timeout: 'duration' },
   Workflow: { defaults: 'StepDefaults', finally: { '*': 'Step' }, steps: { '*': 'Step' } },
 };

@@ -670,6 +670,9 @@ export class Operations {
       since?: Instant | Duration;
       until?: Instant | Duration;
       label?: string | string[];
+      run_label?: string | string[];
+      task?: string;
+      delayed?: boolean;
       limit?: number;
       page_token?: string;
     },
@@ -678,7 +681,7 @@ export class Operations {
       id: 'find_runs',
       method: 'GET',
       path: '/v1/namespaces/{ns}/runs',
-      query: ['state', 'since', 'until', 'label', 'limit', 'page_token'],
+      query: ['state', 'since', 'until', 'label', 'run_label', 'task', 'delayed', 'limit', 'page_token'],
       times: { since: 'time', until: 'time' },
       fields: ['items'],
     };
@@ -686,11 +689,13 @@ export class Operations {
   }
 
   /** `GET /v1/namespaces/{ns}/runs/{id}` */
-  getRun(id: string, options?: CallOptions): Promise<T.RunView> {
+  getRun(id: string, options?: CallOptions & { wait?: Duration }): Promise<T.RunView> {
     const operation = {
       id: 'get_run',
       method: 'GET',
       path: '/v1/namespaces/{ns}/runs/{id}',
+      query: ['wait'],
+      times: { wait: 'duration' },
       fields: [
         'id',
         'occurrence_id',
@@ -812,6 +817,32 @@ export class Operations {
     return this.#send(operation, { id }, body, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/runs/{id}/reschedule` */
+  rescheduleRun(id: string, body: I.RescheduleRequest, options?: CallOptions): Promise<T.RunView> {
+    const operation = {
+      id: 'reschedule_run',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs/{id}/reschedule',
+      times: { body: 'RescheduleRequest' },
+      fields: [
+        'id',
+        'occurrence_id',
+        'task_id',
+        'version',
+        'origin',
+        'scheduled_at',
+        'due_at',
+        'fired_at',
+        'state',
+        'attempt',
+        'fencing_token',
+        'node',
+        'attempts',
+      ],
+    };
+    return this.#send(operation, { id }, body, options);
+  }
+
   /** `POST /v1/namespaces/{ns}/runs/{id}/resume` */
   resumeRun(id: string, options?: CallOptions): Promise<T.RunView> {
     const operation = {
@@ -914,6 +945,30 @@ export class Operations {
       fields: ['state', 'why', 'detail'],
     };
     return this.#send(operation, { id }, undefined, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/runs:cancel` */
+  cancelRuns(body: I.RunSelection, options?: CallOptions): Promise<T.SelectedRuns> {
+    const operation = {
+      id: 'cancel_runs',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs:cancel',
+      times: { body: 'RunSelection' },
+      fields: ['runs'],
+    };
+    return this.#send(operation, {}, body, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/runs:retry` */
+  retryRuns(body: I.RunSelection, options?: CallOptions): Promise<T.SelectedRuns> {
+    const operation = {
+      id: 'retry_runs',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs:retry',
+      times: { body: 'RunSelection' },
+      fields: ['runs'],
+    };
+    return this.#send(operation, {}, body, options);
   }
 
   /** `GET /v1/namespaces/{ns}/secrets` */
@@ -1265,16 +1320,37 @@ export class Operations {
   /** `POST /v1/namespaces/{ns}/tasks/{name}/trigger` */
   triggerTask(
     name: string,
-    body?: T.TriggerRequest,
-    options?: CallOptions & { idempotencyKey?: string },
+    body?: I.TriggerRequest,
+    options?: CallOptions & { wait?: Duration; idempotencyKey?: string; idempotencyTtl?: Duration },
   ): Promise<T.Triggered> {
     const operation = {
       id: 'trigger_task',
       method: 'POST',
       path: '/v1/namespaces/{ns}/tasks/{name}/trigger',
-      headers: { idempotencyKey: 'Idempotency-Key' },
+      query: ['wait'],
+      headers: { idempotencyKey: 'Idempotency-Key', idempotencyTtl: 'Idempotency-TTL' },
+      times: { wait: 'duration', idempotencyTtl: 'duration', body: 'TriggerRequest' },
       statuses: [202],
       fields: ['run', 'occurrence_id'],
+    };
+    return this.#send(operation, { name }, body, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/tasks/{name}/trigger:batch` */
+  triggerBatch(
+    name: string,
+    body: readonly I.TriggerRequest[],
+    options?: CallOptions & { idempotencyKey?: string; idempotencyTtl?: Duration },
+  ): Promise<T.JobLine[]> {
+    const operation = {
+      id: 'trigger_batch',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/tasks/{name}/trigger:batch',
+      headers: { idempotencyKey: 'Idempotency-Key', idempotencyTtl: 'Idempotency-TTL' },
+      sends: 'application/x-ndjson',
+      returns: 'application/x-ndjson',
+      times: { idempotencyTtl: 'duration', body: 'TriggerRequest' },
+      fields: ['line', 'status'],
     };
     return this.#send(operation, { name }, body, options);
   }

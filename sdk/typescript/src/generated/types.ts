@@ -156,6 +156,7 @@ export type Change = 'created' | 'updated' | 'unchanged' | 'paused' | 'resumed' 
 export type ClaimRequest = {
   capacity?: number | null;
   claim_id?: string | null;
+  handlers?: string | null;
   labels?: BTreeMap;
   lease?: Millis;
   max?: number;
@@ -229,7 +230,9 @@ export type CompleteRun = {
   result: WorkResult;
   retry?: null | RetryAsked;
   run: RunId;
+  stack?: string | null;
   token: Token;
+  unhandled?: boolean;
   delay?: null | RetryAsked;
 };
 export type Completed = { runs: CompletedRun[] };
@@ -240,7 +243,7 @@ export type CompletedRun = {
   state?: string | null;
   status: number;
 };
-export type Concurrency = { key: string; limit: number };
+export type Concurrency = { key: string; limit: number; ordered?: boolean };
 export type CreateToken = { expires_in?: null | Millis; grants: Grant[]; name: string };
 export type DeadAnswer = { more: boolean; runs: DeadRun[] };
 export type DeadRequest = {
@@ -340,6 +343,8 @@ export type HttpTarget = {
   url: string;
 };
 export type InboxView = { backlog: number; dropped: number; pending: number; stored: number };
+export type JobLine =
+  { job: Triggered; line: number; status: number } | { error: Problem; line: number; status: number };
 export type Join = 'all' | 'strict' | 'always' | (string & {}) | number;
 export type Json = unknown;
 export type Kind = 'fired' | 'skipped' | 'missed' | 'paused' | 'deduplicated' | (string & {});
@@ -373,8 +378,14 @@ export type Millis = string;
 export type NamespaceState = 'active' | 'deleting' | (string & {});
 export type NamespaceView = {
   created_at?: null | Timestamp;
+  dead_letter_bytes?: number;
+  dead_letters?: number;
+  dead_letters_evicted?: number;
+  dead_letters_expired?: number;
+  delayed_runs?: number;
   idempotency_keys: number;
   live_runs: number;
+  long_idempotency_keys?: number;
   name: string;
   networks?: null | NetworkRules;
   quota?: null | Quota;
@@ -496,9 +507,13 @@ export type QueueView = {
   weak_after?: null | Millis;
 };
 export type Quota = {
+  dead_letter_bytes?: number | null;
+  dead_letters?: number | null;
+  delayed_runs?: number | null;
   event_window?: null | Millis;
   events?: number | null;
   live_runs?: number | null;
+  long_idempotency_keys?: number | null;
   payload_bytes?: number | null;
   pending_events?: number | null;
   requests_per_second?: number | null;
@@ -528,6 +543,7 @@ export type Reason =
 export type RecentRun = { id: RunId; scheduled_at: Timestamp; state: RunState };
 export type RefusedQueue = { code: string; detail: string; queue: string };
 export type RejectedMessage = { at: Timestamp; code: string; detail: string; id: string };
+export type RescheduleRequest = { at?: null | Timestamp; delay?: null | Millis };
 export type ResultsView = {
   consecutive_failures: number;
   last_finished_at?: null | Timestamp;
@@ -589,6 +605,19 @@ export type RunEvent = {
 export type RunEventPage = { items: RunEvent[]; next: EventId };
 export type RunId = string;
 export type RunLog = { attempt: number; ended: boolean; items: LogLine[]; next: number; node: NodeId };
+export type RunSelection = {
+  all?: boolean;
+  delayed?: boolean | null;
+  dry_run?: boolean;
+  labels?: BTreeMap;
+  max?: number | null;
+  page_token?: string | null;
+  run_labels?: BTreeMap;
+  since?: null | Timestamp;
+  states?: RunState[];
+  task?: string | null;
+  until?: null | Timestamp;
+};
 export type RunState =
   'pending' | 'running' | 'retrying' | 'succeeded' | 'failed' | 'cancelled' | 'timed_out' | 'missed' | (string & {});
 export type RunView = {
@@ -598,14 +627,17 @@ export type RunView = {
   callback?: null | TaskId;
   cancelled_by?: null | Timestamp;
   caused_by?: null | RunId;
+  delayed?: boolean;
   due_at: Timestamp;
   ending?: null | RunState;
+  error?: string | null;
   event?: null | CloudEvent;
   fencing_token: Token;
   finished_at?: null | Timestamp;
   fired_at: Timestamp;
   followed_by?: RunId[];
   id: RunId;
+  labels?: BTreeMap;
   node: NodeId;
   occurrence_id: OccurrenceId;
   origin: OriginView;
@@ -622,6 +654,7 @@ export type RunView = {
   retry_of?: null | RunId;
   returns?: number;
   scheduled_at: Timestamp;
+  stack?: string | null;
   state: RunState;
   steps?: null | StepCounts;
   task?: string | null;
@@ -645,6 +678,8 @@ export type Schedule =
     }
   | { except_in?: null | string | string[]; only_in?: null | string | string[]; repeat: string; shift?: null | Shift };
 export type SecretView = { changed_at: Timestamp; hosts?: string[]; name: string; old_until?: null | Timestamp };
+export type SelectedRun = { code?: string | null; detail?: string | null; retried_as?: null | RunId; run: RunId };
+export type SelectedRuns = { next_page_token?: string | null; runs: SelectedRun[] };
 export type Session = { authentication: boolean; name: string; node: NodeId; permissions: Right[] };
 export type ShardMap = { owners: NodeId[] };
 export type Shift = 'next' | 'previous' | (string & {});
@@ -778,6 +813,7 @@ export type TaskSpec = {
   deadline?: null | Millis;
   dedup?: null | Dedup;
   delivery?: Delivery;
+  description?: string | null;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;
@@ -812,6 +848,7 @@ export type TaskView = {
   deadline?: null | Millis;
   dedup?: null | Dedup;
   delivery?: Delivery;
+  description?: string | null;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;
@@ -889,8 +926,24 @@ export type Trigger = {
   event: EventFilter;
   unless?: null | EventWait;
 };
-export type TriggerRequest = { payload?: null | Json };
-export type Triggered = { deduplicated?: boolean; kept?: number | null; occurrence_id: OccurrenceId; run: RunId };
+export type TriggerRequest = {
+  at?: null | Timestamp;
+  delay?: null | Millis;
+  key?: string | null;
+  labels?: BTreeMap;
+  payload?: null | Json;
+  priority?: number | null;
+};
+export type Triggered = {
+  deduplicated?: boolean;
+  due_at?: null | Timestamp;
+  error?: string | null;
+  kept?: number | null;
+  occurrence_id: OccurrenceId;
+  output?: null | Json;
+  run: RunId;
+  state?: null | RunState;
+};
 export type Undo = {
   retry?: null | Retry;
   target?: null | Target;
@@ -920,6 +973,7 @@ export type VersionView = {
   deadline?: null | Millis;
   dedup?: null | Dedup;
   delivery?: Delivery;
+  description?: string | null;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;
@@ -1056,6 +1110,7 @@ export type TaskSpecSentBack = {
   deadline?: null | Millis;
   dedup?: null | Dedup;
   delivery?: Delivery;
+  description?: string | null;
   end_at?: null | Timestamp;
   jitter?: Millis;
   keep_versions?: number | null;
@@ -1117,6 +1172,12 @@ export type PutNamespaceSentBack = {
   tasks?: unknown;
   live_runs?: unknown;
   idempotency_keys?: unknown;
+  delayed_runs?: unknown;
+  long_idempotency_keys?: unknown;
+  dead_letters?: unknown;
+  dead_letter_bytes?: unknown;
+  dead_letters_evicted?: unknown;
+  dead_letters_expired?: unknown;
 };
 export type PutRoleSentBack = {
   more_rights?: Right[];

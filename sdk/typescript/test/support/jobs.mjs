@@ -13,6 +13,13 @@ export function gate() {
   return Object.assign(promise, { open });
 }
 
+/** Returns the list to which the SDK's warnings go during the test `t`. */
+export function collectWarnings(t) {
+  const warnings = [];
+  t.mock.method(process, 'emitWarning', (message) => warnings.push(message));
+  return warnings;
+}
+
 export function aborted(signal) {
   return new Promise((resolve) => (signal.aborted ? resolve() : signal.addEventListener('abort', resolve)));
 }

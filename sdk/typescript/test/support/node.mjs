@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout } from 'node:timers/promises';
 
-const BINARY = process.env.CAMPANILE_BINARY;
+export const BINARY = process.env.CAMPANILE_BINARY;
 // These would configure the nodes and clients of the tests.
 for (const name of Object.keys(process.env))
   if (name.startsWith('CAMPANILE_')) Reflect.deleteProperty(process.env, name);

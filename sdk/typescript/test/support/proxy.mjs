@@ -4,8 +4,9 @@ import { createServer } from 'node:http';
 import { buffer } from 'node:stream/consumers';
 
 /**
- * Starts the server. `decide` gets each request and a function that forwards it to `upstream`. It returns
- * the response as `{status, body, headers}`, or nothing to close the connection instead.
+ * Starts the server. `decide` gets each request and a function that forwards it to `upstream`, with another
+ * `url` or `body` if it is given one. `decide` returns the response as `{status, body, headers}`, or nothing to close
+ * the connection instead.
  */
 export async function startProxy(upstream, decide) {
   const requests = [];
@@ -16,9 +17,15 @@ export async function startProxy(upstream, decide) {
     try {
       const request = { method, url, headers, body: (await buffer(incoming)).toString() };
       requests.push(request);
-      const forward = async (target = url) => {
-        const body = request.body || undefined;
-        const response = await fetch(upstream + target, { method, headers, body, signal: abandoned.signal });
+      const forward = async (changes) => {
+        const { url, body } = { ...request, ...changes };
+        const sent = Object.entries(headers).filter(([name]) => name !== 'content-length');
+        const response = await fetch(upstream + url, {
+          method,
+          headers: sent,
+          body: body || undefined,
+          signal: abandoned.signal,
+        });
         return { status: response.status, body: await response.text() };
       };
       const response = await decide(request, forward);
@@ -33,6 +40,16 @@ export async function startProxy(upstream, decide) {
   // The server outlives its test, because a worker needs it to drain. It must not keep the process alive.
   server.unref().on('connection', (socket) => socket.unref());
   return { endpoint: `http://127.0.0.1:${server.address().port}`, requests, close };
+}
+
+/** Starts a proxy behind which the node knows none of the fields of feature level 17. */
+export function startOlderNode(upstream) {
+  return startProxy(upstream, ({ url, body }, forward) =>
+    forward({
+      url: url.replace('?wait=', '?new_wait='),
+      body: body.replace(/"(handlers|unhandled|stack)":/g, '"new_$1":'),
+    }),
+  );
 }
 
 export function problem(status, code) {
