@@ -7,6 +7,7 @@ import { PermanentError, Release, RetryLater, Worker } from 'campanile';
 
 import { aborted, createQueue, gate, ONCE } from './support/jobs.mjs';
 import { startNode, waitFor } from './support/node.mjs';
+import { startOlderNode } from './support/proxy.mjs';
 
 const node = await startNode();
 after(node.stop);
@@ -111,6 +112,54 @@ test('a handler that names its workflow wins, and one for a task alone gets no s
   assert.deepEqual(calls, ['signup', 'signup undo', 'task or step', 'any undo', 'task or step', 'task alone']);
 });
 
+test('a run without a handler waits for a worker that has one, and loses no attempt', async (t) => {
+  const queue = await createQueue(t, node.endpoint, { delivery: 'at_most_once', retry: undefined });
+  await queue.client.putTask('known', { queue: queue.name });
+  const ids = await Promise.all(Array.from({ length: 20 }, () => queue.trigger()));
+  queue.work(undefined, { concurrency: 4, register: (worker) => worker.task('known', () => 'old') });
+  await queue.reach((await queue.client.trigger('known')).run, 'succeeded');
+  for (const id of ids)
+    await waitFor('the reason', async () => /handler/.test(JSON.stringify(await queue.client.why(id))));
+  assert.deepEqual(
+    queue.errors.map((message) => message.includes(`no handler for task "${queue.name}"`)),
+    [true],
+  );
+  queue.work(undefined, { concurrency: 4, register: (worker) => worker.task(queue.name, (job) => job.attempt) });
+  for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).output, 1);
+});
+
+test('a failure keeps the stack traces of the error and its causes, but not its other fields', async (t) => {
+  const queue = await createQueue(t, node.endpoint, ONCE);
+  const connect = () => Object.assign(new Error('refused'), { password: 'hunter2' });
+  queue.work(function sendMail() {
+    throw new Error('no mail', { cause: connect() });
+  });
+  const { stack, attempts } = await queue.reach(await queue.trigger(), 'failed');
+  assert.equal(attempts[0].error, 'no mail: refused');
+  assert.match(stack, /^Error: no mail\n +at sendMail .*\nCaused by: Error: refused\n +at connect /s);
+  assert.doesNotMatch(stack, /hunter2/);
+});
+
+test('an older node gets the calls that it knows, and loses no result', async (t) => {
+  const queue = await createQueue(t, node.endpoint, { delivery: 'at_most_once', retry: undefined });
+  await queue.client.putTask('failing', { queue: queue.name });
+  const proxy = await startOlderNode(node.endpoint);
+  const unhandled = await queue.trigger();
+  queue.work(undefined, { endpoints: proxy.endpoint, register: (worker) => worker.task('failing', decline) });
+  for (let jobs = 0; jobs < 2; jobs++) {
+    const { attempts } = await queue.reach((await queue.client.trigger('failing')).run, 'failed');
+    assert.deepEqual(
+      attempts.map(({ error }) => error),
+      ['declined'],
+    );
+  }
+  const count = (field) => proxy.requests.filter(({ body }) => body.includes(`"${field}":`)).length;
+  assert.deepEqual(['handlers', 'stack', 'unhandled'].map(count), [1, 1, 0]);
+  assert.equal(queue.errors.length, 1);
+  queue.work((job) => job.attempt);
+  assert.equal((await queue.reach(unhandled, 'succeeded')).output, 1);
+});
+
 test('a job does not see the context that an earlier one entered', async (t) => {
   const queue = await createQueue(t, node.endpoint);
   const tenant = new AsyncLocalStorage();
@@ -178,7 +227,7 @@ test("the SDK's errors also count from another copy of the package, and inside a
     [new AggregateError([new PermanentError('c'), unrelated]), ['c: d', 'c: d']],
     [unrelated, ['d', 'd']],
   ];
-  const errors = [...cases.map(([error]) => error), new copy.RetryLater('e', 3600)];
+  const errors = [...cases.map(([error]) => error), new copy.RetryLater('e', { hours: 1 })];
   queue.work(({ payload }) => Promise.reject(errors[payload]));
   for (const [index, [, expected]] of cases.entries()) {
     const { attempts } = await queue.reach(await queue.trigger(index), 'failed');

@@ -128,7 +128,7 @@ export class Dispatcher {
       try {
         // If a drain abandons the claim, the cluster takes its runs back because no heartbeat confirms them.
         const max = concurrency - this.#attempts.size;
-        claimed = await client.claim({ ...fixed, claim_id: claimId, max, wait, ...{ handlers } }, { signal });
+        claimed = await client.claim({ ...fixed, claim_id: claimId, max, wait, handlers }, { signal });
       } catch (error) {
         if (handlers && handlersField.isRejectedBy((error as CampanileError).code)) continue;
         if (!signal.aborted) this.#report(error as Error);

@@ -2,6 +2,7 @@
 import { checkRange } from '../checks.js';
 import { shareClass } from '../copies.js';
 import type { CloudEvent, Part, StepContext } from '../generated/types.js';
+import { toMilliseconds, type Duration } from '../time.js';
 
 /** One attempt of a run. The types of the payload and the checkpoint are not checked at run time. */
 export interface Job<Payload = unknown, Checkpoint = unknown> {
@@ -50,6 +51,12 @@ export class PermanentError extends Error {
 
 export const WEEK_SECONDS = 7 * 86_400;
 
+function delaySeconds(name: string, delay: Duration): number {
+  const seconds = typeof delay === 'number' ? delay : toMilliseconds(name, delay) / 1000;
+  checkRange(name, seconds, 0, Infinity);
+  return Math.min(seconds, WEEK_SECONDS);
+}
+
 /** Fails the attempt. If the task allows another, it starts after `delay` seconds. */
 export class RetryLater extends Error {
   static {
@@ -58,10 +65,9 @@ export class RetryLater extends Error {
   override name = 'RetryLater';
   readonly delay: number;
 
-  constructor(message: string, delay: number, options?: ErrorOptions) {
+  constructor(message: string, delay: Duration, options?: ErrorOptions) {
     super(message, options);
-    checkRange('the delay of RetryLater', delay, 0, Infinity);
-    this.delay = Math.min(delay, WEEK_SECONDS);
+    this.delay = delaySeconds('the delay of RetryLater', delay);
   }
 }
 
@@ -73,9 +79,8 @@ export class Release extends Error {
   override name = 'Release';
   readonly delay: number;
 
-  constructor(delay = 0) {
+  constructor(delay: Duration = 0) {
     super('the handler released the run');
-    checkRange('the delay of Release', delay, 0, Infinity);
-    this.delay = Math.min(delay, WEEK_SECONDS);
+    this.delay = delaySeconds('the delay of Release', delay);
   }
 }

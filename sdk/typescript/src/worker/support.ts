@@ -1,4 +1,5 @@
 // Remembers that the cluster does not know a new field of the worker protocol, so that calls go without it for a time.
+import { isUnsupported } from '../errors.js';
 import { now } from './messages.js';
 
 /** The cluster may have been upgraded after this time. */
@@ -13,7 +14,7 @@ export class FieldSupport {
 
   /** Takes the error code of a call that had the field. Returns whether to repeat the call without it. */
   isRejectedBy(code: string | null | undefined): boolean {
-    if (code !== 'unknown_field' && code !== 'level_too_low') return false;
+    if (!isUnsupported(code)) return false;
     this.#rejectedUntil = now() + TRY_AGAIN_MS;
     return true;
   }
