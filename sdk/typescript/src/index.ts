@@ -1,5 +1,10 @@
 // The entry point `campanile`.
 export * from './portable.js';
+export { App, type AppOptions, type AppTaskOptions } from './app/app.js';
+export { RunFailedError, type Run } from './app/run.js';
+export type { StandardSchema } from './app/schema.js';
+export type { EnqueueManyOptions, Task } from './app/task.js';
+export { callHandler } from './app/testing.js';
 export { PermanentError, Release, RetryLater, type Handler, type Job } from './worker/job.js';
 export type { WorkerOptions } from './worker/options.js';
 export { Worker } from './worker/worker.js';

@@ -1,0 +1,65 @@
+// Calls a handler in a test, without a cluster.
+import { checkRange } from '../checks.js';
+import { warn } from '../errors.js';
+import { encodeCheckpoint } from '../worker/attempt.js';
+import type { Handler, Job } from '../worker/job.js';
+import { encodeOutput } from '../worker/results.js';
+import { parse, throughJson, type Output } from './schema.js';
+import type { Task } from './task.js';
+
+/** Keeps an argument from widening a type parameter. `NoInfer` would need TypeScript 5.4. */
+type Exactly<Type> = [Type][Type extends unknown ? 0 : never];
+type JobFields = Partial<Omit<Job, 'payload' | 'cancelled'>>;
+
+/**
+ * Calls the handler of a task or of a worker, and returns its result or throws its error. The payload and the result
+ * pass through JSON and the task's schemas, as in a cluster. `fields` replace those of a first attempt's job.
+ */
+export function callHandler<Input, Result>(
+  task: Task<Input, Result>,
+  payload: Exactly<Input>,
+  fields?: JobFields,
+): Promise<Result>;
+export function callHandler<Payload, Returned>(
+  handler: (job: Job<Payload, never>) => Returned,
+  payload: Exactly<Payload>,
+  fields?: JobFields,
+): Promise<Output<Awaited<Returned>>>;
+export async function callHandler(
+  target: Task | ((job: never) => unknown),
+  payload: unknown,
+  fields: JobFields = {},
+): Promise<unknown> {
+  const task: Pick<Task, 'name' | 'handler' | 'values'> =
+    typeof target === 'function' ? { name: 'test', handler: target as Handler, values: {} } : target;
+  const signal = fields.signal ?? new AbortController().signal;
+  const job: Job = {
+    task: task.name,
+    step: undefined,
+    queue: 'test',
+    runId: 'r1',
+    attempt: 1,
+    fencingToken: 1,
+    occurrence: `test-${crypto.randomUUID()}`,
+    scheduledAt: new Date(),
+    workflow: undefined,
+    event: undefined,
+    part: undefined,
+    traceparent: undefined,
+    tracestate: undefined,
+    checkpoint: undefined,
+    setProgress: (fraction) => checkRange('progress', fraction, 0, 1),
+    ...fields,
+    payload: throughJson(payload ?? task.values.payload),
+    signal,
+    get cancelled() {
+      return signal.aborted;
+    },
+    saveCheckpoint(checkpoint) {
+      const stored: unknown = JSON.parse(encodeCheckpoint(checkpoint));
+      return Promise.resolve(fields.saveCheckpoint?.(stored));
+    },
+  };
+  const output = encodeOutput(await task.handler(job), warn);
+  return parse(task.values.resultSchema, JSON.parse(output ?? 'null'), 'the result');
+}

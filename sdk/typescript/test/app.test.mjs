@@ -1,0 +1,214 @@
+// `App`: typed tasks, their sync, their jobs, and the test helper.
+import assert from 'node:assert/strict';
+import { execFileSync, spawnSync } from 'node:child_process';
+import { after, test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+
+import { App, BatchError, callHandler, PermanentError, RunFailedError } from 'campanile';
+import { z } from 'zod';
+
+import { collectWarnings } from './support/jobs.mjs';
+import { BINARY, startNode, waitFor } from './support/node.mjs';
+import { startProxy } from './support/proxy.mjs';
+
+const node = await startNode();
+after(node.stop);
+
+const Order = z.object({ id: z.number(), placed: z.coerce.date() });
+const order = { id: 1, placed: new Date('2026-01-02') };
+let queues = 0;
+const createApp = () => new App(node.endpoint, { queue: `app${++queues}` });
+
+function work(t, app) {
+  const errors = [];
+  const worker = app.worker({ signals: [], onError: ({ message }) => errors.push(message) });
+  const stopped = worker.run();
+  t.after(() => (worker.drain(), stopped));
+  return errors;
+}
+
+test('a wrong field of a payload, a result or an option fails tsc', () => {
+  const flags = ['--noEmit', '--strict', '--module', 'nodenext', '--types', 'node', '--skipLibCheck'];
+  const cwd = fileURLToPath(new URL('..', import.meta.url));
+  const { stdout, status } = spawnSync('node_modules/.bin/tsc', [...flags, 'test/support/types.ts'], { cwd });
+  assert.deepEqual([String(stdout), status], ['', 0]);
+});
+
+test('a job goes from enqueue through its handler to its result, converted by the schemas', async (t) => {
+  const app = createApp();
+  const options = { schema: Order, resultSchema: z.object({ due: z.coerce.date(), attempt: z.number() }) };
+  const bill = app.task('bill', options, ({ placed }, { attempt }) => ({
+    due: new Date(placed.getTime() + 1),
+    attempt,
+  }));
+  const ping = app.task('ping', { queue: 'elsewhere' }, () => undefined);
+  await app.sync();
+  work(t, app);
+  const { id } = await bill.enqueue(order);
+  assert.deepEqual(await bill.run(id).result(), { due: new Date('2026-01-02T00:00:00.001Z'), attempt: 1 });
+  assert.equal(await (await ping.enqueue()).result(), null);
+});
+
+test('an invalid payload is refused by enqueue, and is a dead letter if it arrives another way', async (t) => {
+  const app = createApp();
+  const strict = app.task('strict', { schema: z.object({ at: z.date() }) }, assert.fail);
+  await app.sync();
+  await assert.rejects(strict.enqueue({ at: new Date() }), /payload for task "strict" is invalid: at: .*string/);
+  await assert.rejects(strict.enqueueMany([{ at: new Map() }]), /at index 0 is invalid: a Map is not JSON/);
+  await assert.rejects(strict.enqueueMany('abc'), /must be a list/);
+  assert.deepEqual((await app.client.listRuns('strict')).items, []);
+  work(t, app);
+  const error = await strict
+    .run((await app.client.trigger('strict', {})).run)
+    .result()
+    .catch((error) => error);
+  assert.ok(error instanceof RunFailedError);
+  assert.match(error.message, /ended as failed: the payload is invalid: at: /);
+  assert.equal(error.run.attempts.length, 1);
+});
+
+test("a job without a payload gets its task's, in a cluster and in a test", async (t) => {
+  const app = createApp();
+  const double = app.task('double', { schema: z.number(), payload: 21 }, (n) => n * 2);
+  await app.sync();
+  work(t, app);
+  assert.deepEqual([await (await double.enqueue()).result(), await callHandler(double)], [42, 42]);
+});
+
+test('a run says whether the dedup key of its job was taken', async () => {
+  const app = createApp();
+  const index = app.task('index', { dedup: { key: 'index-{{ payload.id }}', ttl: { minutes: 10 } } }, String);
+  await app.sync();
+  const runs = [await index.enqueue({ id: 1 }), ...(await index.enqueueMany([{ id: 1 }, { id: 2 }]))];
+  assert.deepEqual(
+    runs.map(({ deduplicated }) => deduplicated),
+    [false, true, false],
+  );
+  assert.equal(runs[1].id, runs[0].id);
+});
+
+test('a delayed job can be rescheduled or cancelled', async (t) => {
+  const app = createApp();
+  const echo = app.task('echo', (payload) => payload);
+  await app.sync();
+  work(t, app);
+  const [moved, cancelled] = await echo.enqueueMany([false, 'b'], { delay: { hours: 1 } });
+  await assert.rejects(moved.result({ timeout: 0 }), { code: 'wait_timeout' });
+  await cancelled.cancel();
+  await assert.rejects(cancelled.result(), /ended as cancelled/);
+  await moved.reschedule({ at: new Date() });
+  assert.equal(await moved.result(), false);
+});
+
+test('enqueueMany gives each job its own options, and returns the accepted runs with an error', async () => {
+  const app = createApp();
+  const ship = app.task('ship', (id) => id);
+  await app.sync();
+  const at = new Date(Date.now() + 7_200_000);
+  const each = (id) => ({ idempotencyKey: `ship-${id}`, labels: { order: `${id}` }, ...(id === 2 && { at }) });
+  const options = { delay: '1h', priority: 5, labels: { shop: 'eu' }, each };
+  const runs = await ship.enqueueMany(new Set([1, 2]), options);
+  const [first, second] = await Promise.all(runs.map(({ id }) => app.client.getRun(id)));
+  assert.deepEqual([first.payload, first.delayed, first.priority], [1, true, 5]);
+  assert.deepEqual([second.due_at, second.labels], [at.toISOString(), { order: '2', shop: 'eu' }]);
+
+  const error = await ship
+    .enqueueMany([1, 'x'.repeat(300_000)], { ...options, each: (id) => each(id.length ?? id) })
+    .catch((error) => error);
+  assert.ok(error instanceof BatchError);
+  assert.deepEqual([(await error.results[0].cancel()).id, error.results[1].code], [runs[0].id, 'limit_exceeded']);
+});
+
+test('a repeated or concurrent sync changes nothing, and a paused task stays paused', async () => {
+  const define = (max_attempts) => {
+    const app = new App(node.endpoint, { queue: 'reports' });
+    app.task('report', { cron: '0 6 1 1 *', timeZone: 'Asia/Tokyo', timeout: 90, retry: { max_attempts } }, String);
+    return app;
+  };
+  const { client } = define(3);
+  const results = await Promise.all([1, 2, 3].map(() => define(3).sync()));
+  assert.deepEqual(results.map(({ report }) => report).sort(), ['created', 'unchanged', 'unchanged']);
+  const { version, schedules, timeout } = await client.getTask('report');
+  assert.deepEqual([version, schedules[0].cron, timeout], [1, '0 6 1 1 *', '90s']);
+  await client.pauseTask('report');
+  assert.deepEqual(await define(3).sync(), { report: 'unchanged' });
+  assert.deepEqual(await define(5).sync(), { report: 'updated' });
+  const task = await client.getTask('report');
+  assert.deepEqual([task.retry.max_attempts, task.state], [5, 'paused']);
+});
+
+test('a repeated sync does not restart a period, and survives a lost response', async () => {
+  let hasLost = false;
+  const lossy = await startProxy(node.endpoint, async ({ method }, forward) => {
+    const response = await forward();
+    if (method !== 'PUT' || hasLost) return response;
+    hasLost = true;
+  });
+  const app = new App(lossy.endpoint, { queue: 'polls' });
+  app.task('poll', { every: { hours: 1 } }, String);
+  assert.deepEqual(await app.sync(), { poll: 'unchanged' });
+  const first = await app.client.getTask('poll');
+  assert.deepEqual(await app.sync(), { poll: 'unchanged' });
+  assert.deepEqual((await app.client.getTask('poll')).schedules, first.schedules);
+});
+
+test('sync leaves the tasks of apply alone, and force takes over only those outside a set', async (t) => {
+  const warnings = collectWarnings(t);
+  const app = createApp();
+  const names = ['in-set', 'applied'];
+  for (const name of names) app.task(name, String);
+  await app.sync();
+  for (const [name, ...flags] of [['in-set', '--set=ops'], ['applied']]) {
+    const input = JSON.stringify({ name, priority: 7, target: { queue: { name: 'ops' } } });
+    execFileSync(BINARY, [`--endpoint=${node.endpoint}`, 'apply', '-f', '-', ...flags], { input, stdio: 'pipe' });
+  }
+  const priorities = () => Promise.all(names.map(async (name) => (await app.client.getTask(name)).priority));
+  assert.deepEqual(await app.sync(), { 'in-set': 'skipped', applied: 'skipped' });
+  assert.deepEqual([await priorities(), warnings.length], [[7, 7], 2]);
+  assert.deepEqual(await app.sync({ force: true }), { 'in-set': 'skipped', applied: 'updated' });
+  assert.deepEqual(await priorities(), [7, 0]);
+});
+
+test("an app's task does not take a workflow's step of the same name", async (t) => {
+  const app = createApp();
+  app.task('notify', { queue: 'shared' }, assert.fail);
+  const steps = { notify: { target: { queue: { name: 'shared' } } } };
+  await app.client.putTask('signup', { target: { workflow: { steps } } });
+  await app.client.trigger('signup');
+  const errors = work(t, app);
+  assert.match(await waitFor('the report', () => errors[0]), /no handler for step "notify" of workflow "signup"/);
+});
+
+test('bad definitions are rejected', async () => {
+  assert.throws(() => new App(node.endpoint), /needs a queue/);
+  const app = createApp();
+  app.task('nightly', { schema: Order, cron: '0 0 * * *' }, String);
+  assert.throws(() => app.task('nightly', String), /defined twice/);
+  assert.throws(() => app.task('a', {}), /is not a function/);
+  assert.throws(() => app.task('a', async function* () {}), /is a generator function/);
+  assert.throws(() => app.task('a', { schema: {} }, String), /does not implement Standard Schema/);
+  assert.throws(() => app.task('a', { target: { http: { url: node.endpoint } } }, String), /must be a queue/);
+  assert.throws(() => app.task('a', { delay: '1h' }, String), /options of enqueue/);
+  await assert.rejects(app.sync(), /the payload for the scheduled runs of task "nightly" is invalid/);
+});
+
+test('callHandler calls a handler as a worker would, without a cluster', async () => {
+  const proxy = await startProxy(node.endpoint, () => undefined);
+  const app = new App(proxy.endpoint, { queue: 'unused' });
+  const task = app.task('a', { schema: Order }, async ({ placed }, job) => {
+    await job.saveCheckpoint({ placed });
+    return { placed, task: job.task, attempt: job.attempt, cancelled: job.cancelled };
+  });
+  const saved = [];
+  const fields = { attempt: 3, signal: AbortSignal.abort(), saveCheckpoint: (checkpoint) => saved.push(checkpoint) };
+  const placed = order.placed.toISOString();
+  assert.deepEqual(await callHandler(task, order, fields), { placed, task: 'a', attempt: 3, cancelled: true });
+  assert.deepEqual(saved, [{ placed }]);
+  await assert.rejects(callHandler(task, { id: 'one' }), PermanentError);
+  assert.equal(await callHandler((job) => typeof job.payload, new Date()), 'string');
+  await assert.rejects(
+    callHandler(() => new Set()),
+    /a Set is not JSON/,
+  );
+  assert.deepEqual(proxy.requests, []);
+});

@@ -1,0 +1,70 @@
+// Is only compiled. It must have no errors but those that it expects.
+import { App, callHandler, type Job } from 'campanile';
+import { z } from 'zod';
+
+type Same<A, B> = [A] extends [B] ? ([B] extends [A] ? (0 extends 1 & A ? false : true) : false) : false;
+declare function typeOf<Actual>(value: Actual): { is<Expected>(proof: Same<Actual, Expected>): void };
+
+interface Order {
+  id: number;
+  note?: string;
+  lines: { sku: string; parts: Order[] }[];
+}
+const order: Order = { id: 1, lines: [] };
+const app = new App(undefined, { queue: 'shop' });
+
+const plain = app.task('plain', async (order: Order) => ({ id: order.id, sent: new Date() }));
+typeOf(await (await plain.enqueue(order, { delay: { minutes: 15 } })).result()).is<{ id: number; sent: string }>(true);
+typeOf(await callHandler(plain, order)).is<{ id: number; sent: string }>(true);
+await plain.enqueueMany([order], { at: new Date(), each: ({ id }) => ({ idempotencyKey: `order-${id}` }) });
+// @ts-expect-error: a field of the wrong type
+await plain.enqueue({ id: '1', lines: [] });
+// @ts-expect-error: a misspelt field
+await plain.enqueue({ id: 1, lines: [], notes: '' });
+// @ts-expect-error: a missing field
+await plain.enqueueMany([{ id: 1 }]);
+// @ts-expect-error: a missing payload
+await plain.enqueue();
+// @ts-expect-error: a wrong payload in a test
+await callHandler(plain, { id: 1 });
+// @ts-expect-error: a misspelt part of a duration
+await plain.enqueue(order, { delay: { minute: 15 } });
+
+const withOptions = app.task('options', { retry: { initial: 5 }, payload: order }, (order: Order) => order.note);
+typeOf(await (await withOptions.enqueue(order)).result()).is<string | null>(true);
+// @ts-expect-error: a field of the wrong type
+await withOptions.enqueue({ id: '1', lines: [] });
+
+const dated = app.task('dated', ({ at }: { at: Date }) => at.getTime());
+// @ts-expect-error: without a schema, the handler would get a string
+await dated.enqueue({ at: new Date() });
+
+const recurring = app.task('recurring', { cron: '0 6 * * *' }, () => undefined);
+typeOf(await (await recurring.enqueue()).result()).is<null>(true);
+// @ts-expect-error: the handler takes no payload
+await recurring.enqueue({ delay: '1h' });
+
+const schema = z.object({ to: z.string(), at: z.iso.datetime().transform((text) => new Date(text)) });
+const resultSchema = z.object({ sent: z.coerce.date<Date>(), count: z.number() });
+const checked = app.task('checked', { schema, resultSchema }, async (mail) => {
+  typeOf(mail).is<{ to: string; at: Date }>(true);
+  return { sent: mail.at, count: 1 };
+});
+typeOf(await (await checked.enqueue({ to: 'ann', at: '' })).result()).is<{ sent: Date; count: number }>(true);
+typeOf(
+  await app
+    .task('length', { schema }, ({ to }) => to.length)
+    .run('r1')
+    .result(),
+).is<number>(true);
+// @ts-expect-error: a misspelt field
+await checked.enqueue({ too: 'ann', at: '' });
+// @ts-expect-error: the result does not match its schema
+app.task('result', { schema, resultSchema }, () => ({ sent: new Date(), count: '1' }));
+// @ts-expect-error: the handler does not match its schema
+app.task('handler', { schema }, (order: Order) => order.id);
+// @ts-expect-error: a misspelt option
+app.task('option', { retry: { attempts: 3 } }, () => 1);
+
+typeOf(await callHandler((job: Job<{ n: number }>) => job.payload.n, { n: 1 })).is<number>(true);
+typeOf(await callHandler((job: Job<null, { page: number }>) => job.saveCheckpoint({ page: 1 }), null)).is<null>(true);
