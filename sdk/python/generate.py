@@ -1,4 +1,4 @@
-"""Writes `types.py` and `_operations.py` from an OpenAPI document. Usage: generate.py DIRECTORY <openapi.json"""
+"""Writes the package's generated files from an OpenAPI document. Usage: generate.py DIRECTORY <openapi.json"""
 
 import json
 import keyword
@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 import textwrap
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -14,6 +15,11 @@ Schema: TypeAlias = dict[str, Any]
 NOTICE = "Generated from the OpenAPI document by `make generate`. Do not edit."
 SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
 JSON, NDJSON = "application/json", "application/x-ndjson"
+REFERENCE = re.compile(r'"#/components/schemas/([^"]+)"')
+REPEATED_PARAMETERS = ("label", "run_label")
+"""The document declares each as one string."""
+NATIVE = {"time": ["datetime"], "duration": ["float", "timedelta"]}
+"""What a request takes beside text."""
 
 TYPES_HEAD = f'''"""The API's requests and responses, as dictionaries. A newer node may add fields and enum values.
 
@@ -23,6 +29,7 @@ TYPES_HEAD = f'''"""The API's requests and responses, as dictionaries. A newer n
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import datetime, timedelta
 from typing import Any, Literal, TypeAlias
 
 from typing_extensions import NotRequired, TypedDict
@@ -36,12 +43,22 @@ OPERATIONS_HEAD = f'''"""A call for each operation of the API.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
 from typing import Any, Literal, cast
 
 from . import types
 from ._call import build_call
 from ._sender import AsyncSender, Sender
 '''
+
+TIME_FIELDS_HEAD = f'''"""Where requests have times and durations.
+
+{NOTICE}
+"""
+
+# By schema, or by operation and part of the request. A field is a `time`, a `duration` or another schema, or a list of
+# them. `*` stands for every key of a map.
+TIME_FIELDS: dict[str, dict[str, str]] = '''
 
 
 def pascal_case(name: str) -> str:
@@ -54,6 +71,7 @@ def argument_name(name: str) -> str:
 
 
 def union(parts: list[str]) -> str:
+    parts = [part for text in parts for part in (text.split(" | ") if "[" not in text else [text])]
     return "Any" if "Any" in parts or not parts else " | ".join(sorted(dict.fromkeys(parts), key=lambda p: p == "None"))
 
 
@@ -66,11 +84,86 @@ def docstring(text: str | None, indent: str) -> str:
     return textwrap.fill(f'"""{text}"""', 116, initial_indent=indent, subsequent_indent=indent) + "\n"
 
 
-class Types:
-    """Turns schemas into annotations, and collects the definitions that those name."""
+def variants(schema: Schema, components: dict[str, Schema]) -> Iterator[Schema]:
+    """Yields the schemas that a value, or an item of a list, may have."""
+    if "$ref" in schema:
+        yield from variants(components[schema["$ref"].rpartition("/")[2]], components)
+    elif inner := schema.get("oneOf") or schema.get("anyOf") or ([schema["items"]] if schema.get("items") else []):
+        for variant in inner:
+            yield from variants(variant, components)
+    else:
+        yield schema
+
+
+def time_kind(schema: Schema, components: dict[str, Schema]) -> str | None:
+    """Returns `time` or `duration`. The document has no format for every one, so the pattern decides."""
+    for variant in variants(schema, components):
+        for kind, example in (("time", "2026-12-01T09:00:00Z"), ("duration", "1s")):
+            pattern = variant.get("pattern", "")
+            if re.search(pattern, example) and not re.search(pattern, "s1"):
+                return kind
+    return None
+
+
+def referenced(value: Any, components: dict[str, Schema]) -> set[str]:
+    """Returns the components that a part of the document names, directly or not."""
+    found: set[str] = set()
+    pending = [value]
+    while pending:
+        keys = set(REFERENCE.findall(json.dumps(pending.pop()))) - found
+        found |= keys
+        pending += [components[key] for key in keys]
+    return found
+
+
+class TimeFields:
+    """Collects the fields of requests that are, or contain, times and durations."""
 
     def __init__(self, components: dict[str, Schema]) -> None:
         self.components = components
+        self.table: dict[str, dict[str, str]] = {}
+
+    def add(self, name: str, schema: Schema) -> None:
+        fields = self.table[name] = {}
+        for variant in variants(schema, self.components):
+            members = {**variant.get("properties", {}), "*": variant.get("additionalProperties")}
+            for field, member in members.items():
+                if isinstance(member, dict) and (kind := self.kind(f"{name}.{field}", member)):
+                    fields[field] = kind
+
+    def kind(self, name: str, schema: Schema) -> str | None:
+        if kind := time_kind(schema, self.components):
+            return kind
+        named = set(REFERENCE.findall(json.dumps(schema)))
+        if len(named) == 1 and "additionalProperties" not in schema and "properties" not in json.dumps(schema):
+            name = named.pop()
+        if name not in self.table:
+            self.add(name, schema)
+        return name if self.table[name] else None
+
+    def module(self, operations: list[Schema]) -> str:
+        for operation in operations:
+            name = operation["operationId"]
+            for location in ("query", "header"):
+                given = [one for one in operation.get("parameters", ()) if one["in"] == location]
+                self.add(f"{name}.{location}", {"properties": {one["name"]: one["schema"] for one in given}})
+            content = operation.get("requestBody", {}).get("content", {}).values()
+            self.add(
+                f"{name}.body", {"oneOf": [media.get("x-itemSchema") or media.get("schema", {}) for media in content]}
+            )
+        # The document does not describe the lines of these batches.
+        for verb in ("create", "trigger"):
+            self.table[f"{verb}_batch.body"] = self.table[f"{verb}_task.body"]
+        return TIME_FIELDS_HEAD + repr({name: fields for name, fields in sorted(self.table.items()) if fields})
+
+
+class Types:
+    """Turns schemas into annotations, and collects the definitions that those name."""
+
+    def __init__(self, components: dict[str, Schema], native: set[str]) -> None:
+        self.components = components
+        self.native = native
+        """The classes that also take Python's times. No response has them, so what a program reads stays text."""
         self.classes: dict[str, str] = {}
         self.aliases: dict[str, str] = {}
         """Each alias follows the aliases that it names."""
@@ -91,8 +184,8 @@ class Types:
         """`name` is for a class that the schema defines inline. `module` is the prefix of all defined names."""
         if "$ref" in schema:
             return module + self.component(schema["$ref"].rpartition("/")[2])
-        if variants := schema.get("oneOf") or schema.get("anyOf"):
-            return union([self.annotation(variant, variant.get("title", name), module) for variant in variants])
+        if choices := schema.get("oneOf") or schema.get("anyOf"):
+            return union([self.annotation(choice, choice.get("title", name), module) for choice in choices])
         if values := schema.get("enum"):
             parts = [f"Literal[{', '.join(repr(value) for value in values if value is not None)}]"]
             parts += ["str"] if any(isinstance(value, str) for value in values) else []
@@ -100,6 +193,9 @@ class Types:
         kinds = schema.get("type", [])
         kinds = [kinds] if isinstance(kinds, str) else kinds
         return union([self.of_kind(kind, schema, name, module) for kind in kinds])
+
+    def with_native(self, annotation: str, schema: Schema) -> str:
+        return union([annotation, *NATIVE[kind]]) if (kind := time_kind(schema, self.components)) else annotation
 
     def of_kind(self, kind: str, schema: Schema, name: str, module: str) -> str:
         if kind == "array":
@@ -118,6 +214,8 @@ class Types:
         fields = {}
         for field, described in schema["properties"].items():
             annotation = self.annotation(described, name + pascal_case(field))
+            if name in self.native:
+                annotation = self.with_native(annotation, described)
             fields[field] = annotation if field in schema.get("required", ()) else f"NotRequired[{annotation}]"
         if all(field.isidentifier() and not keyword.iskeyword(field) for field in fields):
             text = f"class {name}(TypedDict):\n{docstring(schema.get('description'), '    ')}"
@@ -145,6 +243,14 @@ def content_type(types: Types, content: dict[str, Schema], name: str, sequence: 
     return media_type, "str" if media_type.startswith("text/") else "bytes"
 
 
+def expected_response(types: Types, content: dict[str, Schema] | None) -> tuple[str, ...] | str | None:
+    """Returns `expects` of a call."""
+    if not content or JSON not in content:
+        return next(iter(content)) if content else None
+    required = (variant.get("required", ()) for variant in variants(content[JSON].get("schema", {}), types.components))
+    return tuple(dict.fromkeys(field for fields in required for field in fields))[:3]
+
+
 def method_source(types: Types, path: str, method: str, operation: Schema) -> str:
     """Returns an async method."""
     name = operation["operationId"]
@@ -152,8 +258,9 @@ def method_source(types: Types, path: str, method: str, operation: Schema) -> st
 
     def annotation(given: Schema) -> str:
         text = types.annotation(given["schema"], pascal_case(f"{name}_{given['name']}"), "types.")
-        # The document declares this parameter as one string, but it may be repeated.
-        return "str | Sequence[str]" if (given["in"], given["name"]) == ("query", "label") else text
+        if given["name"] in REPEATED_PARAMETERS:
+            return "str | Sequence[str]"
+        return types.with_native(text, given["schema"]) + (" | timedelta" if given["name"] == "since" else "")
 
     signature = ["self"]
     arguments = [repr(name), repr(method.upper()), repr(re.sub(r"{\w+}", "{}", path))]
@@ -183,6 +290,7 @@ def method_source(types: Types, path: str, method: str, operation: Schema) -> st
     arguments.append(f"headers={headers}")
 
     successes = [response.get("content") for status, response in operation["responses"].items() if status[0] == "2"]
+    arguments.append(f"expects={expected_response(types, successes[0])!r}")
     response_name = pascal_case(f"{name}_response")
     result = union([content_type(types, found, response_name, "list")[1] if found else "None" for found in successes])
     send = "await self._sender.send(call)"
@@ -224,13 +332,27 @@ def tidy(source: str, name: str) -> str:
 def generate(document: Schema) -> dict[str, str]:
     """Returns the text of each file."""
     schemas = document["components"]["schemas"]
-    # The keyword arguments of `put_task`.
-    task_fields = {**schemas["TaskSpec"], "required": [], "description": "The fields of a task, all optional."}
-    types = Types({**schemas, "TaskFields": task_fields})
+    operations = [operation for path in document["paths"].values() for operation in path.values()]
+    # The keyword arguments of `put_task`. Responses have its policies too, so each gets a copy for Python's durations.
+    fields = dict(schemas["TaskSpec"]["properties"])
+    added = {
+        "TaskFields": {"type": "object", "properties": fields, "description": "The fields of a task, all optional."}
+    }
+    for field in ("catch_up", "dedup", "retention", "retry"):
+        name = pascal_case(field)
+        added[f"{name}Options"] = schemas[name]
+        choices = [fields[field], {"$ref": f"#/components/schemas/{name}Options"}]
+        fields[field] = {"anyOf": choices, "description": fields[field].get("description")}
+    native = referenced([operation.get("requestBody") for operation in operations], schemas)
+    native -= referenced([operation["responses"] for operation in operations], schemas)
+    # A response must stay a valid body for these.
+    native -= {name for key in schemas if key.endswith("SentBack") for name in (key, key.removesuffix("SentBack"))}
+    types = Types({**schemas, **added}, set(map(pascal_case, {*native, *added})))
     for key in sorted(types.components):
         types.component(key)
-    operations = operations_module(types, document["paths"])
-    return {name: tidy(text, name) for name, text in (("_operations.py", operations), ("types.py", types.module()))}
+    files = {"_operations.py": operations_module(types, document["paths"]), "types.py": types.module()}
+    files["_time_fields.py"] = TimeFields(schemas).module(operations)
+    return {name: tidy(text, name) for name, text in files.items()}
 
 
 if __name__ == "__main__":

@@ -22,7 +22,6 @@ from harness import DEADLINE_SECONDS, ENDED, HOST, environment, unique, wait_for
 from nodes import running_node
 
 SDK = Path(__file__).parents[1]
-GUIDE_EXAMPLES = re.findall(r"```python\n(.*?)```", (SDK / "../../docs/guide/python.md").read_text(), re.DOTALL)
 GUIDE_ENDPOINT = "http://127.0.0.1:7701"
 DROP = object()
 """A proxy's rule returns this to close the connection without a response."""
@@ -38,12 +37,23 @@ def shared_node():
     return stack.enter_context(running_node())
 
 
+def guide_example(text):
+    """Returns the one example in the guides that contains this text."""
+    pages = "".join(page.read_text() for page in (SDK / "../../docs/guide").glob("python*.md"))
+    [example] = [code for code in re.findall(r"```python\n(.*?)```", pages, re.DOTALL) if text in code]
+    return example
+
+
 def wait(event):
     assert event.wait(DEADLINE_SECONDS), "timed out waiting for an event"
 
 
 def problem(status, code, retryable=True):
     return status, {"status": status, "code": code, "detail": f"injected {code}", "retryable": retryable}
+
+
+class ProxyServer(ThreadingHTTPServer):
+    request_queue_size = 256
 
 
 class Case(unittest.TestCase):
@@ -114,7 +124,8 @@ class Case(unittest.TestCase):
     def proxy(self, rule=lambda path, body, forward: forward()):
         """Returns the URL of a proxy to the node, and the list of the (path, body) that it has passed to `rule`.
 
-        `rule` returns a status and a JSON body, as `forward()` does, or `DROP`.
+        `rule` returns a status and a JSON body, as `forward()` does, or `DROP`. A body of bytes is sent as it is, and
+        headers may follow it. NDJSON is a list of lines to `rule`.
         """
         port, requests = self.node.port, []
 
@@ -122,31 +133,41 @@ class Case(unittest.TestCase):
             def respond(self):
                 content = self.rfile.read(int(self.headers.get("content-length", 0)))
 
-                def forward():
+                is_ndjson = "ndjson" in self.headers.get("content-type", "")
+
+                def parse(text, has_lines):
+                    return list(map(json.loads, text.splitlines())) if has_lines else json.loads(text or "null")
+
+                def forward(path=self.path):
                     connection = http.client.HTTPConnection(HOST, port, timeout=DEADLINE_SECONDS)
                     try:
-                        connection.request(self.command, self.path, content, dict(self.headers))
+                        connection.request(self.command, path, content, dict(self.headers))
                         response = connection.getresponse()
-                        return response.status, json.loads(response.read())
+                        return response.status, parse(response.read(), is_ndjson and response.status == 200)
                     finally:
                         connection.close()
 
-                body = json.loads(content or "null")
+                body = parse(content, is_ndjson)
                 requests.append((self.path, body))
                 # The node or the client may have closed its connection.
                 with suppress(OSError):
                     if (reply := rule(self.path, body, forward)) is not DROP:
-                        self.send_response(reply[0])
-                        self.send_header("content-type", "application/json")
+                        status, answer, headers = (*reply, {})[:3]
+                        self.send_response(status)
+                        for name, value in {"content-type": "application/json", **headers}.items():
+                            self.send_header(name, value)
                         self.end_headers()
-                        self.wfile.write(json.dumps(reply[1]).encode())
+                        if not isinstance(answer, bytes):
+                            lines = answer if is_ndjson and isinstance(answer, list) else [answer]
+                            answer = "\n".join(map(json.dumps, lines)).encode()
+                        self.wfile.write(answer)
 
             do_GET = do_PUT = do_POST = do_DELETE = respond
 
             def log_message(self, *_):
                 pass
 
-        server = self.enterContext(ThreadingHTTPServer((HOST, 0), Handler))
+        server = self.enterContext(ProxyServer((HOST, 0), Handler))
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         self.addCleanup(server.shutdown)
         return f"http://{HOST}:{server.server_port}", requests

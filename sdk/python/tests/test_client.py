@@ -7,24 +7,29 @@ import pickle
 import socket
 import subprocess
 import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
 from unittest import mock
 
-from campanile import ApiError, AsyncClient, CampanileError, Client, OutcomeUnknownError, UnreachableError
+from campanile import ApiError, AsyncClient, BatchError, CampanileError, Client, OutcomeUnknownError, UnreachableError
+from campanile._sender import REQUESTS
 from harness import HOST, Node, free_ports, run, unique, wait_for
 from nodes import BINARY
-from sdk_support import DROP, GUIDE_ENDPOINT, GUIDE_EXAMPLES, SDK, Case, problem
+from sdk_support import DROP, GUIDE_ENDPOINT, SDK, Case, guide_example, problem
 
 
 class Calls(Case):
     def test_the_generated_files_are_current(self):
         document = json.dumps(self.node.get("/v1/openapi.json"))
         subprocess.run([sys.executable, SDK / "generate.py", self.directory], input=document, text=True, check=True)
-        for name in ("types.py", "_operations.py"):
+        for name in ("types.py", "_operations.py", "_time_fields.py"):
             is_current = (self.directory / name).read_text() == (SDK / "src/campanile" / name).read_text()
             self.assertTrue(is_current, f"{name} is out of date: run `make generate`")
 
     def test_the_guides_example(self):
-        printed = self.output(self.spawn("-c", GUIDE_EXAMPLES[2].replace(GUIDE_ENDPOINT, self.endpoint)))
+        printed = self.output(self.spawn("-c", guide_example("reprot").replace(GUIDE_ENDPOINT, self.endpoint)))
         self.assertEqual(printed.splitlines(), ["pending", "report", "404 task_not_found"])
         task = self.client.get_task("report")
         self.assertEqual(task["schedules"][0]["time_zone"], "Europe/Berlin")
@@ -67,7 +72,17 @@ class Calls(Case):
         self.assertIn(error.detail, str(error))
 
     def test_invalid_arguments_are_rejected_before_any_request(self):
-        for endpoints in ("", [], "7701", "ftp://a:1", "http://a/path", "http://user@a:1", "a:0", "a:70000", "a b"):
+        for endpoints in (
+            "",
+            [],
+            "7701",
+            "ftp://a:1",
+            "http://a/path?query",
+            "http://user@a:1",
+            "a:0",
+            "a:70000",
+            "a b",
+        ):
             with self.subTest(endpoints), self.assertRaises(ValueError):
                 Client(endpoints)
         with self.assertRaisesRegex(TypeError, "tokn"):
@@ -116,6 +131,83 @@ class Calls(Case):
         self.client.put_task("a", queue="q")
         task = self.connect(url).get_task("a")
         self.assertEqual((task["name"], task["state"], task["extra"]), ("a", "new", 1))
+
+    def test_times_and_durations_may_be_native_and_finer_than_a_millisecond(self):
+        url, requests = self.proxy()
+        client = self.connect(url)
+        at = datetime(2099, 1, 1, 2, 0, 0, 123456, timezone(timedelta(hours=1)))
+        payload = {"at": at.isoformat(), "delay": 60}
+        for name, value in (("native", at), ("text", at.isoformat())):
+            written = client.put_task(name, queue="q", at=value, payload=payload, labels={"at": at.isoformat()})
+            self.assertEqual(written["next"]["due_at"], "2099-01-01T01:00:00.123Z")
+            self.assertNotIn("123456", requests[-1][1]["schedules"][0]["at"], "an older node would refuse it")
+            self.assertEqual(
+                [client.get_task(name)[field]["at"] for field in ("payload", "labels")], [at.isoformat()] * 2
+            )
+            self.assertEqual(client.find_runs(since=value)["items"], [])
+        self.assertEqual(client.find_runs(since=timedelta(hours=1))["items"], [])
+
+        client.put_task("a", queue="q", delay=3600, timeout=timedelta(seconds=1.0004), retry={"initial": 0.5})
+        task = client.get_task("a")
+        self.assertEqual(
+            (task["schedules"], task["timeout"], task["retry"]["initial"]), ([{"delay": "1h"}], "1s", "500ms")
+        )
+        client.create_batch(
+            [{"name": "flow", "target": {"workflow": {"steps": {"nap": {"sleep": timedelta(days=1)}}}}}]
+        )
+        self.assertEqual(client.get_task("flow")["target"]["workflow"]["steps"]["nap"]["sleep"], "1d")
+        self.assertRaisesRegex(ValueError, "no time zone", client.put_task, "b", queue="q", at=at.replace(tzinfo=None))
+        self.assertRaisesRegex(ValueError, "0 or more", client.put_task, "b", queue="q", delay=-1)
+
+    def test_a_write_that_replaces_or_cannot_repeat_a_one_time_job_is_logged(self):
+        with self.assertNoLogs("campanile"):
+            for payload in (1, 2):
+                self.client.put_task("hourly", queue="q", every="1h", payload=payload)
+                self.client.put_task("later", queue="q", delay="1h", payload=1)
+            self.client.put_task("now", queue="q", delay="0s")
+        wait_for("the run", lambda: self.client.get_task("now")["state"] == "finished")
+        with self.assertLogs("campanile") as logs:
+            self.client.put_task("later", queue="q", delay="1h", payload=2)
+            self.client.put_task("now", queue="q", delay="0s")
+        self.assertRegex(logs.output[0], r"replaces the one-time task 'later'.*trigger\(")
+        self.assertRegex(logs.output[1], r"'now' has already fired.*trigger\(")
+
+    def test_a_batch_raises_if_it_did_nothing_and_logs_if_it_did_a_part(self):
+        good, bad = {"name": "a", "target": {"queue": {"name": "q"}}}, {"name": "b"}
+        for call in (lambda: self.client.create_batch([bad, bad]), lambda: self.client.send_events([{}, {}])):
+            with self.assertRaisesRegex(BatchError, "2 of 2 items failed") as caught:
+                call()
+            self.assertEqual(list(pickle.loads(pickle.dumps(caught.exception)).errors), [0, 1])
+        with self.assertLogs("campanile") as logs:
+            self.assertEqual([line["status"] == 201 for line in self.client.create_batch([good, bad])], [True, False])
+        self.assertIn("1 of 2 items failed, the first at index 1", logs.output[0])
+        self.assertEqual(self.client.create_batch([good])[0]["error"]["code"], "task_exists")
+        self.assertIn("error", self.client.create_batch([bad], mode="dry_run")[0])
+
+    def test_calls_beyond_the_limit_wait_for_their_turn(self):
+        calls, lock, active, peaks = 2 * REQUESTS, threading.Lock(), [], []
+
+        def rule(path, body, forward):
+            with lock:
+                active.append(path)
+                peaks.append(len(active))
+            try:
+                return forward()
+            finally:
+                active.pop()
+
+        url, _ = self.proxy(rule)
+        client = self.connect(url)
+        client.put_task("a", queue="q")
+
+        async def gather():
+            async with AsyncClient(url, **self.options) as other:
+                return await asyncio.gather(*(other.trigger("a", n) for n in range(calls)))
+
+        with ThreadPoolExecutor(calls) as threads:
+            answers = [*asyncio.run(gather()), *threads.map(client.trigger, ["a"] * calls)]
+        self.assertEqual(len({answer["run"] for answer in answers}), 2 * calls)
+        self.assertLessEqual(max(peaks), REQUESTS)
 
 
 class Credentials(Case):
@@ -203,3 +295,54 @@ class Failover(Case):
             self.connect([url, self.endpoint]).put_task("c", queue="q", if_none_match="*")
         with self.assertRaises(OutcomeUnknownError):
             self.connect([url, self.endpoint]).delete_task("b")
+
+    def test_every_write_that_takes_a_key_gets_one(self):
+        url, _ = self.proxy(lambda path, body, forward: forward() and DROP)
+        task, run = {"target": {"queue": {"name": "q"}}}, self.submit()
+        self.client.cancel_run(run)
+        self.connect([url, self.endpoint]).create_task(task)
+        self.connect([url, self.endpoint]).create_batch([task, task])
+        self.connect([url, self.endpoint]).retry_run(run)
+        self.assertEqual((len(self.client.list_tasks()["items"]), len(self.client.list_runs("job")["items"])), (4, 2))
+
+    def test_a_call_that_gave_up_can_be_repeated_with_its_errors_key(self):
+        url, _ = self.proxy(lambda path, body, forward: (502, forward(), {"retry-after": "3600"}))
+        self.client.put_task("a", queue="q")
+        with self.assertRaises(OutcomeUnknownError) as caught:
+            self.connect(url).trigger("a")
+        run = self.client.trigger("a", idempotency_key=caught.exception.idempotency_key)["run"]
+        self.assertEqual([one["id"] for one in self.client.list_runs("a")["items"]], [run])
+
+    def test_only_a_nodes_answer_is_a_success(self):
+        self.client.put_task("a", queue="q")
+        html = (200, b"<html>Back soon</html>", {"content-type": "text/html"})
+        gateway = (502, {"code": "BadGateway"})
+        for reply in (html, (200, b""), (204, b""), (200, {"message": "maintenance"}), (200, "ok"), gateway):
+            with self.subTest(reply):
+                url, _ = self.proxy(lambda *_, reply=reply: reply)
+                self.assertRaises(OutcomeUnknownError, self.connect(url).trigger_task, "a")
+                self.assertIn("run", self.connect([url, self.endpoint]).trigger("a"))
+                self.assertEqual(self.connect([url, self.endpoint]).get_task("a")["name"], "a")
+                lines = self.connect([url, self.endpoint]).create_batch([{"target": {"queue": {"name": "q"}}}])
+                self.assertEqual(lines[0]["status"], 201)
+        self.assertRaises(OutcomeUnknownError, self.connect(self.proxy(lambda *_: html)[0]).delete_queue, "q")
+
+    def test_an_endpoint_may_have_a_prefix(self):
+        url, requests = self.proxy(lambda path, body, forward: forward(path.removeprefix("/jobs/eu")))
+        client = self.connect(f"{HOST}:{self.closed_port()}/jobs/eu/,{url.rpartition(':')[2]}")
+        self.assertEqual(client.put_task("a/b", queue="q")["name"], "a/b")
+        self.assertRegex(requests[0][0], "^/jobs/eu/v1/namespaces/.*/a%2Fb$")
+
+    def test_a_proxys_429_is_tried_again_when_it_says(self):
+        self.client.put_task("a", queue="q")
+        replies = [(429, b"slow down", {"retry-after": "12"}), (429, {"code": "Throttled"})]
+        url, _ = self.proxy(lambda path, body, forward: replies.pop() if replies else forward())
+        with mock.patch("campanile._sender.time", wraps=time) as clock:
+            clock.sleep = mock.Mock()
+            self.assertIn("run", self.connect(url).trigger_task("a"))
+        self.assertEqual(clock.sleep.call_args_list[1:], [mock.call(12)])
+
+        url, requests = self.proxy(lambda *_: (429, b"", {"retry-after": "Thu, 01 Jan 2099 00:00:00 GMT"}))
+        with self.assertRaises(ApiError) as caught:
+            self.connect(url).trigger("a")
+        self.assertEqual((caught.exception.status, caught.exception.retryable, len(requests)), (429, True, 1))

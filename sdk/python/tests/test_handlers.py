@@ -1,13 +1,16 @@
 """What handlers receive, and what their outcomes do to a run."""
 
 import asyncio
+import contextvars
 import functools
 import json
 import threading
+from datetime import timedelta
+from unittest import mock
 
 from campanile import AsyncClient, PermanentError, Release, RetryLater, Worker, trace_context
 from harness import DEADLINE_SECONDS, wait_for
-from sdk_support import GUIDE_EXAMPLES, SDK, Case, wait
+from sdk_support import SDK, Case, guide_example, problem, wait
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 
@@ -37,8 +40,6 @@ class Handlers(Case):
         self.assertEqual(self.ended(run)["output"], [{"ü": 1}, "plain", None, "q", run, 1])
         self.assertEqual(self.ended(self.submit("async"))["output"], "async")
         self.assertEqual(self.ended(self.submit("wrapped"))["output"], "async")
-        error = self.ended(self.submit("other"), "failed")["attempts"][0]["error"]
-        self.assertIn("no handler for the task 'other'", error)
 
     def test_steps_and_their_undos_have_their_own_handlers(self):
         worker, calls = self.worker(), []
@@ -62,6 +63,131 @@ class Handlers(Case):
         self.client.put_task("order", target={"workflow": {"steps": steps}})
         self.ended(self.client.trigger("order")["run"], "failed")
         self.assertEqual(calls, [("reserve", "reserve"), ("mail", "notify"), ("order", "pack"), ("undo", "reserve")])
+
+    def test_an_undo_never_reaches_the_handler_of_its_workflow(self):
+        worker, calls = self.worker(), []
+        worker.task("charge")(lambda job: calls.append(job.step))
+        worker.task("ship")(mock.Mock(side_effect=PermanentError))
+        queue = {"queue": {"name": "q"}}
+        steps = {"charge": {"target": queue, "undo": {"target": queue}}, "ship": {"needs": ["charge"], "target": queue}}
+        self.client.put_task("charge", target={"workflow": {"steps": steps}})
+        with self.assertLogs("campanile") as logs:
+            self.start(worker)
+            run = self.client.trigger("charge")["run"]
+            wait_for("the warning", lambda: "no handler for the undo of the step 'charge'" in "".join(logs.output))
+        newer = self.worker()
+        newer.undo("charge", workflow="charge")(lambda job: calls.append("refund"))
+        self.start(newer)
+        self.ended(run, "failed")
+        self.assertEqual(calls, ["charge", "refund"])
+
+    def test_handlers_can_name_their_workflow_or_stay_out_of_workflows(self):
+        worker = self.worker()
+        worker.task("notify")(lambda job: "the task")
+        worker.step("order", "notify")(lambda job: "the order's step")
+        worker.task("mail", steps=False)(lambda job: "the mail task")
+        worker.task("signup")(lambda job: "the signup workflow")
+        self.start(worker)
+        for workflow, step, output in (
+            ("order", "notify", "the order's step"),
+            ("signup", "mail", "the signup workflow"),
+        ):
+            self.client.put_task(workflow, target={"workflow": {"steps": {step: {"target": {"queue": {"name": "q"}}}}}})
+            run = self.ended(self.client.trigger(workflow)["run"])
+            self.assertEqual(self.client.list_steps(run["id"])["items"][0]["output"], output)
+        self.assertEqual(self.ended(self.submit("notify"))["output"], "the task")
+
+    def test_a_run_without_a_handler_waits_for_a_worker_that_has_one(self):
+        old, new = self.worker(), self.worker()
+        old.task("known")(lambda job: "old")
+        new.task("new")(lambda job: job.attempt)
+        run = self.submit("new", delivery="at_most_once", retry={"max_attempts": 1})
+        with self.assertLogs("campanile") as logs:
+            self.start(old)
+            wait_for("the reason", lambda: "handler" in str(self.client.why(run)))
+        self.assertIn("no handler for the task 'new'", logs.output[0])
+        self.assertEqual(self.ended(self.submit("known"))["output"], "old")
+        self.start(new)
+        self.assertEqual(self.ended(run)["output"], 1)
+
+    def test_the_worker_leaves_out_the_fields_that_an_older_node_rejects(self):
+        def rule(path, body, forward):
+            if "handlers" in body:
+                return problem(400, "unknown_field", retryable=False)
+            if any(item.keys() & {"stack", "unhandled"} for item in body.get("runs", ())):
+                return 200, {
+                    "runs": [{"run": item["run"], "status": 400, "code": "unknown_field"} for item in body["runs"]]
+                }
+            return forward()
+
+        url, _ = self.proxy(rule)
+        self.serve(mock.Mock(side_effect=PermanentError("no")), endpoints=url, queues=["default"])
+        self.assertEqual(self.ended(self.submit(queue="default"), "failed")["attempts"][0]["error"], "no")
+        worker = self.worker(url)
+        worker.task("known")(lambda job: None)
+        self.start(worker)
+        run = self.submit("new", delivery="at_most_once", retry={"max_attempts": 1})
+        wait_for("the release", lambda: self.client.why(run)["why"] == "retrying")
+        self.assertEqual(self.client.get_run(run)["attempts"], [])
+        self.ended(self.submit("known"))
+
+    def test_no_job_sees_the_context_variables_of_another(self):
+        tenant, worker = contextvars.ContextVar("tenant", default=None), self.worker()
+
+        @worker.task("plain")
+        def swap(job):
+            before = tenant.get()
+            tenant.set(job.run_id)
+            return [before]
+
+        @worker.task("async")
+        async def swap_async(job):
+            return swap(job)
+
+        worker.task("wrapped")(lambda job: swap_async(job))
+        runs = [self.submit(task) for task in ("plain", "async", "wrapped") * 3]
+        self.start(worker)
+        self.assertEqual([self.ended(run)["output"] for run in runs], [[None]] * 9)
+
+    def test_the_members_of_an_exception_group_decide(self):
+        errors = {
+            "permanent": [KeyError("to"), PermanentError("no such customer")],
+            "later": [RetryLater("busy", timedelta(hours=1)), Release()],
+            "release": [Release(timedelta(hours=1))],
+        }
+
+        async def fail(error):
+            raise error
+
+        async def fail_all(task):
+            async with asyncio.TaskGroup() as group:
+                for error in errors[task]:
+                    group.create_task(fail(error))
+
+        async def handle(job):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail_all(job.task))
+
+        self.serve(handle)
+        run = self.ended(self.submit("permanent"), "failed")
+        self.assertEqual([attempt["error"] for attempt in run["attempts"]], ["KeyError: 'to'; no such customer"])
+        for task, messages in (("later", ["busy"]), ("release", [])):
+            run = self.submit(task)
+            wait_for("the delay", lambda run=run: self.client.why(run)["why"] == "retrying")
+            self.assertEqual([attempt["error"] for attempt in self.client.get_run(run)["attempts"]], messages)
+
+    def test_a_failure_keeps_its_stack_trace(self):
+        def read_address(job):
+            try:
+                return job.payload["to"]
+            except KeyError as error:
+                raise PermanentError("🔥" * job.payload["length"] + " no address") from error
+
+        self.serve(read_address)
+        for length in (0, 100_000):
+            stack = self.ended(self.submit(payload={"length": length}), "failed")["stack"]
+            self.assertRegex(stack, r"(?s)^Traceback.*in read_address.*KeyError: 'to'.* no address\s*$")
+            self.assertNotIn("_executor.py", stack)
 
     def test_exceptions_fail_the_attempt(self):
         errors = {
@@ -104,7 +230,7 @@ class Handlers(Case):
 
     def test_an_invalid_output_fails_only_its_own_run_and_is_not_retried(self):
         outputs = {
-            "set": ({1}, "the output is not JSON"),
+            "object": (object(), "the output is not JSON"),
             "nan": (float("nan"), "the output is not JSON"),
             "surrogate": ("\udcff", "the output is not JSON"),
             "large": ("x" * 65535, "65537 bytes as JSON, the limit is 65536"),
@@ -143,7 +269,7 @@ class Handlers(Case):
 
     def test_invalid_checkpoints_and_progress_raise_in_the_handler(self):
         def handle(job):
-            for value in (None, {1}, "x" * 70_000, {1: 1, "1": 2}):
+            for value in (None, object(), "x" * 70_000, {1: 1, "1": 2}):
                 self.assertRaisesRegex(ValueError, "the checkpoint", job.save_checkpoint, value)
             for fraction in (-0.1, 50, float("nan")):
                 self.assertRaisesRegex(ValueError, "from 0 to 1", job.set_progress, fraction)
@@ -160,7 +286,7 @@ class Handlers(Case):
                 await asyncio.to_thread(wait, proceed)
                 raise OSError("the disk is full")
 
-        exec(GUIDE_EXAMPLES[1], {"worker": worker, "export_page": export_page})
+        exec(guide_example("export_page"), {"worker": worker, "export_page": export_page})
         self.start(worker)
         run = self.submit("export", {"pages": 4})
         wait_for("the progress", lambda: self.client.get_run(run).get("progress") == 0.5)
@@ -210,7 +336,7 @@ class Handlers(Case):
         for options in (
             *({"queues": queues} for queues in ("mail", [], ["a b"], [str(n) for n in range(17)])),
             *({"lease": 0.5}, {"lease": 61}, {"concurrency": 0}, {"concurrency": 1001}),
-            *({"drain_timeout": -1}, {"name": ""}),
+            *({"drain_timeout": -1}, {"hung_after": 0}, {"name": ""}),
         ):
             with self.subTest(options), self.assertRaises(ValueError):
                 Worker(self.endpoint, **{"queues": ["q"], **options})

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from harness import wait_for
-from sdk_support import GUIDE_ENDPOINT, GUIDE_EXAMPLES, SDK, Case
+from sdk_support import GUIDE_ENDPOINT, SDK, Case, guide_example
 
 BLOCKING_WORKER = """
 import pathlib, sys, time, campanile
@@ -66,6 +66,40 @@ worker.run()
 assert child == 0 or os.waitpid(child, 0)[1] == 0
 """
 
+GEVENT_WORKER = """
+from gevent import monkey
+monkey.patch_all()
+import asyncio, pathlib, threading, campanile
+worker, both = campanile.Worker(queues=["q"], lease=3, concurrency=3), threading.Barrier(2)
+
+@worker.task("meet")
+def meet(job):
+    both.wait()
+    job.save_checkpoint(1)
+    # Django refuses database calls on a thread with a running event loop.
+    assert asyncio._get_running_loop() is None
+    return campanile.Client().get_run(job.run_id)["state"]
+
+@worker.task("async")
+async def on_loop(job):
+    await job.save_checkpoint_async(1)
+    return "async"
+
+@worker.task("wait")
+def wait(job):
+    job.set_progress(0.5)
+    return job.wait_cancelled()
+
+@worker.task("spin")
+def spin(job):
+    job.set_progress(0.5)
+    while not pathlib.Path("proceed").exists():
+        pass
+    return job.attempt
+
+worker.run()
+"""
+
 
 class Processes(Case):
     def start_blocked_run(self):
@@ -120,6 +154,21 @@ class Processes(Case):
         self.assertEqual([run["state"] for run in self.client.list_runs("job")["items"]], ["succeeded"] * 2)
         self.assertEqual(len(self.client.list_workers()["items"]), 2)
 
+    def test_under_gevent_handlers_are_greenlets_and_heartbeats_do_not_wait_for_them(self):
+        runs = [self.submit(task) for task in ("meet", "meet", "async")]
+        process = self.spawn("-c", GEVENT_WORKER)
+        self.assertEqual([self.ended(run)["output"] for run in runs], ["running", "running", "async"])
+        waiting = self.submit("wait")
+        wait_for("a heartbeat", lambda: self.client.get_run(waiting).get("progress"))
+        self.client.cancel_run(waiting, grace="1m")
+        self.assertIs(self.ended(waiting)["output"], True)
+        spinning = self.submit("spin")
+        wait_for("a heartbeat", lambda: self.client.get_run(spinning).get("progress"))
+        process.terminate()
+        (self.directory / "proceed").touch()
+        self.output(process)
+        self.assertEqual(self.ended(spinning)["output"], 1)
+
     def test_the_wheel_runs_the_guides_first_example_outside_the_checkout(self):
         python = self.directory / "venv/bin/python"
         build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", self.directory]
@@ -136,7 +185,9 @@ class Processes(Case):
         self.assertTrue(package.is_relative_to(self.directory / "venv"), package)
         self.assertTrue((package / "py.typed").exists())
 
-        process = self.spawn("-c", GUIDE_EXAMPLES[0].replace(GUIDE_ENDPOINT, self.endpoint), python=python)
+        process = self.spawn(
+            "-c", guide_example("def welcome(job)").replace(GUIDE_ENDPOINT, self.endpoint), python=python
+        )
         runs = wait_for("the run", lambda: self.client.find_runs(state="succeeded")["items"])
         self.assertEqual(self.client.get_run(runs[0]["id"])["output"], {"sent": "ann@example.org"})
         process.terminate()

@@ -10,7 +10,7 @@ import httpx
 
 from campanile import FencingGuard, SignatureError, StaleTokenError, Webhook, verify_webhook
 from harness import DEADLINE_SECONDS, HOST, free_ports, wait_for
-from sdk_support import GUIDE_EXAMPLES, SDK, Case
+from sdk_support import SDK, Case, guide_example
 
 KEY = bytes(range(32))
 SECRET = "whsec_" + base64.b64encode(KEY).decode()
@@ -68,7 +68,7 @@ class Helpers(unittest.TestCase):
 
 class Example(Case):
     def test_the_fastapi_example(self):
-        self.assertEqual(GUIDE_EXAMPLES[3], (SDK / "examples/receiver.py").read_text())
+        self.assertEqual(guide_example("FastAPI"), (SDK / "examples/receiver.py").read_text())
         (port,) = free_ports(1)
         server = ["-m", "uvicorn", "receiver:app", "--app-dir", SDK / "examples", "--log-level", "warning"]
         self.spawn(*server, "--host", HOST, "--port", str(port), WEBHOOK_SECRET=SECRET)

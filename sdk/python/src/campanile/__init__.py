@@ -2,11 +2,15 @@
 
 import pkgutil
 
+from ._app import App
 from ._call import trace_context
-from ._client import AsyncClient, Client, TaskOptions
-from ._errors import ApiError, CampanileError, OutcomeUnknownError, UnreachableError
+from ._client import AsyncClient, Client
+from ._definition import TaskOptions
+from ._errors import ApiError, BatchError, CampanileError, OutcomeUnknownError, UnreachableError
 from ._job import Cancelled, Job, PermanentError, Release, RetryLater
+from ._jobs import BatchJob, JobOptions, RunFilter
 from ._receiver import FencingGuard, SignatureError, StaleTokenError, Webhook, verify_webhook
+from ._task import Run, RunFailedError, Task
 from ._worker import Worker
 
 # Code generated from the gRPC definitions is the package `campanile.v1`, in a directory of the user's.
@@ -14,18 +18,26 @@ __path__ = pkgutil.extend_path(__path__, __name__)
 
 __all__ = [
     "ApiError",
+    "App",
     "AsyncClient",
+    "BatchError",
+    "BatchJob",
     "CampanileError",
     "Cancelled",
     "Client",
     "FencingGuard",
     "Job",
+    "JobOptions",
     "OutcomeUnknownError",
     "PermanentError",
     "Release",
     "RetryLater",
+    "Run",
+    "RunFailedError",
+    "RunFilter",
     "SignatureError",
     "StaleTokenError",
+    "Task",
     "TaskOptions",
     "UnreachableError",
     "Webhook",

@@ -11,8 +11,12 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from typing import TYPE_CHECKING
 
 from .types import ClaimedRun
+
+if TYPE_CHECKING:
+    from ._completion import Completion
 
 MIN_HEARTBEAT_INTERVAL = 0.25
 """Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit."""
@@ -21,27 +25,31 @@ INTERRUPT_DELAY = 2.0
 
 
 class Attempt:
-    """Occupies one of the worker's slots until its handler has ended and its completion has been sent."""
+    """Occupies one of the worker's slots until its completion has been sent, or its handler is hung."""
 
     def __init__(self, run: ClaimedRun, sent_at: float, lease: float, request_heartbeat: Callable[[], None]) -> None:
         self.run = run
         self.process = os.getpid()
         self.renew(sent_at, lease)
         self.progress: float | None = None
-        self.completion: bytes | None = None
-        """The fields to report beside `run` and `token`, once the handler has ended."""
-        self.task: asyncio.Task[bytes] | None = None
+        self.completion: Completion | None = None
+        """What to report, once the handler has ended."""
+        self.task: asyncio.Task[Completion] | None = None
+        self.thread: int | None = None
+        """The thread that runs the handler."""
+        self.is_confirmed = True
+        """A run that the worker returns unstarted gets no heartbeat, after which it would count as started."""
 
         self.cancel_reason: str | None = None
         self.interrupt_at = math.inf
         self.has_noticed = False
         """The handler knows that it is cancelled, so it may have stopped early."""
-        self.is_lost = False
-        """The cluster no longer accepts a completion."""
+        self.lost_at = math.inf
         self.is_expired = False
         """The lease has ended by the worker's own count, even if a later heartbeat renewed it."""
         self.is_overdue = False
         """The drain's deadline has passed."""
+        self.holds_up_drain = False
         self.on_cancel: set[Callable[[], object]] = set()
 
         self.checkpoints: list[tuple[bytes, Future[bool]]] = []
@@ -49,6 +57,14 @@ class Attempt:
         self._checkpoint_lock = threading.Lock()
         self._takes_checkpoints = True
         self._request_heartbeat = request_heartbeat
+
+    def __str__(self) -> str:
+        return f"run {self.run['run']} ({self.run['task']}, attempt {self.run['attempt']})"
+
+    @property
+    def is_lost(self) -> bool:
+        """The cluster no longer accepts a completion."""
+        return self.lost_at < math.inf
 
     def renew(self, sent_at: float, lease: float) -> None:
         self.lease = lease
@@ -75,7 +91,7 @@ class Attempt:
             notify()
 
     def lose(self, reason: str) -> None:
-        self.is_lost = True
+        self.lost_at = min(self.lost_at, time.monotonic())
         self.cancel(reason)
         self.refuse_checkpoints()
 

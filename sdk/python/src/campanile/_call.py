@@ -1,12 +1,15 @@
 """Describes one API call, and decides whether it may be repeated. This module does no I/O."""
 
-import json
+import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode
+
+from ._encode import encode_json
+from ._times import convert_times, seconds
 
 JSON = "application/json"
 NDJSON = "application/x-ndjson"
@@ -18,7 +21,8 @@ _IDEMPOTENT_POSTS = {
 }
 _SLOW_OPERATIONS = {"add_node", "remove_node", "transfer_leader", "read_dump", "delete_namespace"}
 _SLOW_SECONDS = 60.0
-_LONGEST_POLL_SECONDS = 30.0
+_SECONDS_PER_LINE = 0.002
+_BATCHES = {"create_batch", "trigger_batch", "send_events"}
 
 _trace: ContextVar[tuple[str | None, str | None]] = ContextVar("campanile_trace", default=(None, None))
 
@@ -33,14 +37,6 @@ def trace_context(traceparent: str | None, tracestate: str | None = None) -> Ite
         _trace.reset(previous)
 
 
-def encode_json(value: object) -> bytes:
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
-
-
-def duration(seconds: float) -> str:
-    return f"{round(seconds * 1000)}ms"
-
-
 @dataclass
 class Call:
     """A request that is not yet bound to an endpoint."""
@@ -52,6 +48,10 @@ class Call:
     is_read: bool
     is_repeatable: bool
     """Whether a second execution changes nothing."""
+    expects: tuple[str, ...] | str | None
+    """The response: the required fields of a JSON object, another media type, or None for status 204."""
+    reports_refusals: bool
+    """Whether the response lists items that may have been refused, and the caller may not look at them."""
     wait: float = 0.0
     """How long the node may hold the request open. It is added to the timeouts."""
     timeout: float | None = None
@@ -63,24 +63,28 @@ def build_call(
     method: str,
     path: str,
     *segments: object,
+    expects: tuple[str, ...] | str | None,
     query: Mapping[str, Any] | None = None,
-    headers: Mapping[str, str | None] | None = None,
+    headers: Mapping[str, Any] | None = None,
     body: Any = None,
     media_type: str = JSON,
 ) -> Call:
     """Builds a call. `path` has a `{}` for each segment. Parameters and headers that are None are left out."""
     target = path.format(*map(_escape, segments))
-    parameters = {name: _query_value(value) for name, value in (query or {}).items() if value is not None}
+    query = convert_times(f"{operation}.query", query or {})
+    parameters = {name: _query_value(value) for name, value in query.items() if value is not None}
     if parameters:
         target += "?" + urlencode(parameters, doseq=True, quote_via=quote)
 
     given = dict(zip(("traceparent", "tracestate"), _trace.get(), strict=True))
-    given.update((name.lower(), value) for name, value in (headers or {}).items())
+    given.update((name.lower(), value) for name, value in convert_times(f"{operation}.header", headers or {}).items())
+    fields = body if isinstance(body, Mapping) else {}
+    if "idempotency-key" in given and not given["idempotency-key"] and _gets_default_key(operation, fields):
+        given["idempotency-key"] = uuid.uuid4().hex
     sent = {name: value for name, value in given.items() if value is not None}
     if body is not None:
         sent.setdefault("content-type", media_type)
 
-    fields = body if isinstance(body, Mapping) else {}
     is_read = method == "GET" or operation in _READING_POSTS
     # The repeat of a conditional write that succeeded would report a conflict.
     is_conditional = "if-match" in sent or "if-none-match" in sent
@@ -90,12 +94,21 @@ def build_call(
         or (operation == "claim" and bool(fields.get("claim_id")))
         or ((method == "PUT" or operation in _IDEMPOTENT_POSTS) and not is_conditional)
     )
-    call = Call(method, target, sent, _encode_body(body, media_type), is_read, is_repeatable)
+    content = _encode_body(operation, body, media_type)
+    reports_refusals = operation in _BATCHES and parameters.get("mode") != "dry_run"
+    call = Call(method, target, sent, content, is_read, is_repeatable, expects, reports_refusals)
     if operation in _SLOW_OPERATIONS:
         call.wait = _SLOW_SECONDS
-    elif "wait" in parameters or (operation == "claim" and "wait" in fields):
-        call.wait = _LONGEST_POLL_SECONDS
+    elif content and media_type == NDJSON:
+        call.wait = content.count(b"\n") * _SECONDS_PER_LINE
+    elif wait := parameters.get("wait") or (operation == "claim" and fields.get("wait")):
+        call.wait = seconds(wait)
     return call
+
+
+def _gets_default_key(operation: str, fields: Mapping[str, Any]) -> bool:
+    # `trigger_task` is `trigger` without a key. A replay takes a key only if it lists its runs.
+    return operation != "trigger_task" and (operation != "replay_dead" or bool(fields.get("runs")))
 
 
 def _escape(segment: object) -> str:
@@ -105,13 +118,13 @@ def _escape(segment: object) -> str:
     return quote(str(segment), safe="")
 
 
-def _query_value(value: object) -> object:
+def _query_value(value: object) -> Any:
     return str(value).lower() if isinstance(value, bool) else value
 
 
-def _encode_body(body: Any, media_type: str) -> bytes | None:
+def _encode_body(operation: str, body: Any, media_type: str) -> bytes | None:
     if body is None or isinstance(body, bytes):
         return body
     if media_type == NDJSON:
-        return b"".join(encode_json(line) + b"\n" for line in body)
-    return encode_json(body) if media_type.endswith("json") else str(body).encode()
+        return b"".join(encode_json(convert_times(f"{operation}.body", line)) + b"\n" for line in body)
+    return encode_json(convert_times(f"{operation}.body", body))

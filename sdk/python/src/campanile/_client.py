@@ -1,29 +1,20 @@
 """The two clients: the generated call of every operation, and shorter forms of the common ones."""
 
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, ParamSpec
 
 from typing_extensions import Self, Unpack
 
 from . import types
+from ._definition import TaskOptions, definition, warn_of_lost_work
+from ._jobs import BatchJob, JobOptions, Jobs, RunFilter, trigger_body
 from ._operations import AsyncOperations, Operations
 from ._sender import AsyncSender, Sender
 from ._settings import ClientOptions, Endpoints, Settings
+from ._times import Duration
 
 P = ParamSpec("P")
-
-
-class TaskOptions(types.TaskFields, total=False):
-    """The fields of a task's definition, and short forms of `target` and `schedules`."""
-
-    queue: str
-    url: str
-    cron: str
-    time_zone: str
-    every: str
-    at: str
-    delay: str
 
 
 class Client(Operations):
@@ -31,6 +22,7 @@ class Client(Operations):
 
     def __init__(self, endpoints: Endpoints = None, **options: Unpack[ClientOptions]) -> None:
         super().__init__(Sender(Settings(endpoints, options)))
+        self._jobs = Jobs(self._sender.settings.namespace)
 
     def put_task(
         self,
@@ -43,12 +35,52 @@ class Client(Operations):
         **options: Unpack[TaskOptions],
     ) -> types.TaskWritten:
         """Creates or replaces a task. Keyword arguments replace the fields of `body`."""
-        definition = _definition(body, options)
-        return super().put_task(name, definition, if_match=if_match, if_none_match=if_none_match, headers=headers)
+        fields = definition(body, options)
+        written = super().put_task(name, fields, if_match=if_match, if_none_match=if_none_match, headers=headers)
+        return warn_of_lost_work(name, fields, written)
 
-    def trigger(self, name: str, payload: Any = None, *, idempotency_key: str | None = None) -> types.Triggered:
-        """Starts one run, with the task's payload unless one is given. The default key is random."""
-        return self.trigger_task(name, _trigger_body(payload), idempotency_key=idempotency_key or uuid.uuid4().hex)
+    def trigger(
+        self,
+        name: str,
+        payload: Any = None,
+        *,
+        idempotency_key: str | None = None,
+        idempotency_ttl: Duration | None = None,
+        wait: Duration | None = None,
+        **options: Unpack[JobOptions],
+    ) -> types.Triggered:
+        """Stores one job, with the task's payload unless one is given. The default key is random.
+
+        With `wait`, at most a minute, the answer has the run's `state` at its end or after that time.
+        """
+        body, key = trigger_body(payload, options), idempotency_key or uuid.uuid4().hex
+        return self.trigger_task(name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl)
+
+    def trigger_many(
+        self,
+        name: str,
+        jobs: Iterable[BatchJob],
+        *,
+        idempotency_key: str | None = None,
+        idempotency_ttl: Duration | None = None,
+    ) -> list[types.Triggered]:
+        """Stores any number of jobs. Raises `BatchError` if some fail.
+
+        A job without a `key` gets one from `idempotency_key` and its index.
+        """
+        return self._sender.run(self._jobs.trigger_many(name, jobs, idempotency_key, idempotency_ttl))
+
+    def wait_for_run(self, id: str, timeout: Duration | None = None) -> types.RunView:
+        """Returns the run once it has ended, in any state. Raises `TimeoutError` after `timeout`."""
+        return self._sender.run(self._jobs.wait_for_run(id, timeout))
+
+    def cancel_matching(self, **selection: Unpack[RunFilter]) -> list[types.SelectedRun]:
+        """Cancels all live runs that match. A run that could not be cancelled has a `code`."""
+        return self._sender.run(self._jobs.change_matching("cancel", selection))
+
+    def retry_matching(self, **selection: Unpack[RunFilter]) -> list[types.SelectedRun]:
+        """Retries all ended runs that match. Each has `retried_as`, or a `code`."""
+        return self._sender.run(self._jobs.change_matching("retry", selection))
 
     def paginate(self, call: Callable[P, Mapping[str, Any]], *args: P.args, **kwargs: P.kwargs) -> Iterator[Any]:
         """Yields the items of all pages of a list: `client.paginate(client.list_runs, "welcome")`."""
@@ -75,6 +107,7 @@ class AsyncClient(AsyncOperations):
 
     def __init__(self, endpoints: Endpoints = None, **options: Unpack[ClientOptions]) -> None:
         super().__init__(AsyncSender(Settings(endpoints, options)))
+        self._jobs = Jobs(self._sender.settings.namespace)
 
     async def put_task(
         self,
@@ -87,13 +120,52 @@ class AsyncClient(AsyncOperations):
         **options: Unpack[TaskOptions],
     ) -> types.TaskWritten:
         """Creates or replaces a task. Keyword arguments replace the fields of `body`."""
-        definition = _definition(body, options)
-        return await super().put_task(name, definition, if_match=if_match, if_none_match=if_none_match, headers=headers)
+        fields = definition(body, options)
+        written = await super().put_task(name, fields, if_match=if_match, if_none_match=if_none_match, headers=headers)
+        return warn_of_lost_work(name, fields, written)
 
-    async def trigger(self, name: str, payload: Any = None, *, idempotency_key: str | None = None) -> types.Triggered:
-        """Starts one run, with the task's payload unless one is given. The default key is random."""
-        key = idempotency_key or uuid.uuid4().hex
-        return await self.trigger_task(name, _trigger_body(payload), idempotency_key=key)
+    async def trigger(
+        self,
+        name: str,
+        payload: Any = None,
+        *,
+        idempotency_key: str | None = None,
+        idempotency_ttl: Duration | None = None,
+        wait: Duration | None = None,
+        **options: Unpack[JobOptions],
+    ) -> types.Triggered:
+        """Stores one job, with the task's payload unless one is given. The default key is random.
+
+        With `wait`, at most a minute, the answer has the run's `state` at its end or after that time.
+        """
+        body, key = trigger_body(payload, options), idempotency_key or uuid.uuid4().hex
+        return await self.trigger_task(name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl)
+
+    async def trigger_many(
+        self,
+        name: str,
+        jobs: Iterable[BatchJob],
+        *,
+        idempotency_key: str | None = None,
+        idempotency_ttl: Duration | None = None,
+    ) -> list[types.Triggered]:
+        """Stores any number of jobs. Raises `BatchError` if some fail.
+
+        A job without a `key` gets one from `idempotency_key` and its index.
+        """
+        return await self._sender.run(self._jobs.trigger_many(name, jobs, idempotency_key, idempotency_ttl))
+
+    async def wait_for_run(self, id: str, timeout: Duration | None = None) -> types.RunView:
+        """Returns the run once it has ended, in any state. Raises `TimeoutError` after `timeout`."""
+        return await self._sender.run(self._jobs.wait_for_run(id, timeout))
+
+    async def cancel_matching(self, **selection: Unpack[RunFilter]) -> list[types.SelectedRun]:
+        """Cancels all live runs that match. A run that could not be cancelled has a `code`."""
+        return await self._sender.run(self._jobs.change_matching("cancel", selection))
+
+    async def retry_matching(self, **selection: Unpack[RunFilter]) -> list[types.SelectedRun]:
+        """Retries all ended runs that match. Each has `retried_as`, or a `code`."""
+        return await self._sender.run(self._jobs.change_matching("retry", selection))
 
     async def paginate(
         self, call: Callable[P, Awaitable[Mapping[str, Any]]], *args: P.args, **kwargs: P.kwargs
@@ -116,27 +188,3 @@ class AsyncClient(AsyncOperations):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-
-def _trigger_body(payload: Any) -> types.TriggerRequest | None:
-    return None if payload is None else {"payload": payload}
-
-
-def _definition(body: Mapping[str, Any] | None, options: Mapping[str, Any]) -> Any:
-    """Expands the short forms. The cluster validates the result."""
-    fields = dict(options)
-    if len(targets := fields.keys() & {"queue", "url", "target"}) > 1:
-        raise ValueError(f"a task has one target, but got {' and '.join(sorted(targets))}")
-    if "queue" in fields:
-        fields["target"] = {"queue": {"name": fields.pop("queue")}}
-    if "url" in fields:
-        fields["target"] = {"http": {"url": fields.pop("url")}}
-    kinds = [kind for kind in ("cron", "every", "at", "delay") if kind in fields]
-    schedules: list[dict[str, str]] = [{kind: fields.pop(kind)} for kind in kinds]
-    if "time_zone" in fields:
-        if "cron" not in options:
-            raise ValueError("time_zone needs cron")
-        schedules[0]["time_zone"] = fields.pop("time_zone")
-    if schedules:
-        fields["schedules"] = [*fields.get("schedules", ()), *schedules]
-    return {**(body or {}), **fields}

@@ -1,5 +1,8 @@
 """The errors of API calls. Each class says whether the request may have taken effect."""
 
+from collections.abc import Mapping, Sequence
+from typing import Any
+
 from .types import Problem
 
 
@@ -12,13 +15,15 @@ class CampanileError(Exception):
         self.status = status
         self.code = problem["code"] if problem else None
         self.detail = problem.get("detail") if problem else None
+        self.idempotency_key: str | None = None
+        """The key that the call had. Repeating the call with it does nothing twice."""
 
     @property
     def retryable(self) -> bool:
         """Whether the same call may succeed later."""
         if isinstance(self, UnreachableError | OutcomeUnknownError):
             return True
-        return bool(self.problem and self.problem.get("retryable"))
+        return bool(self.problem.get("retryable")) if self.problem else self.status == 429
 
 
 class ApiError(CampanileError):
@@ -31,3 +36,29 @@ class UnreachableError(CampanileError):
 
 class OutcomeUnknownError(CampanileError):
     """The write may or may not have taken effect: its response was lost, or the cluster does not know."""
+
+
+class BatchError(CampanileError):
+    """Items of a batch failed. The others have taken effect."""
+
+    results: list[Any]
+    """What the call would have returned, with None for each item that failed."""
+    errors: dict[int, CampanileError]
+    """By the item's index, from 0."""
+
+    @property
+    def retryable(self) -> bool:
+        return any(error.retryable for error in self.errors.values())
+
+
+def batch_error(results: Sequence[Any], errors: Mapping[int, CampanileError]) -> BatchError:
+    index = min(errors)
+    first = errors[index]
+    message = f"{len(errors)} of {len(results)} items failed, the first at index {index}: {first}"
+    error = BatchError(message, first.problem, first.status)
+    error.results, error.errors = list(results), dict(errors)
+    return error
+
+
+def api_error(problem: Any, status: int | None) -> ApiError:
+    return ApiError(f"{problem['code']}: {problem.get('detail')}", problem, status)

@@ -5,51 +5,45 @@ No handler code may run on the heartbeat thread, and no exception of a handler m
 
 import asyncio
 import inspect
-import logging
 import os
-import queue
 import threading
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
-from typing import Any, TypeAlias
 
 from ._attempt import Attempt
 from ._call import trace_context
-from ._job import DECLINE, Cancelled, Job, Release, error_completion, output_completion
-
-Handler: TypeAlias = Callable[[Job], Any]
-
-log = logging.getLogger("campanile")
+from ._completion import DECLINE, Completion, error_completion, leaves, output_completion
+from ._handlers import Handler
+from ._job import Cancelled, Job, Release
+from ._log import log
+from ._threads import GreenletPool, ThreadPool
 
 
 class Executor:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        find_handler: Callable[[Job], Handler],
-        on_exit: Callable[[Attempt, bytes], None],
+        pool: ThreadPool | GreenletPool,
+        on_exit: Callable[[Attempt, Completion], None],
     ) -> None:
         self._loop = loop
-        self._find_handler = find_handler
+        self._pool = pool
         self._on_exit = on_exit
-        self._queue: queue.SimpleQueue[tuple[Attempt, Job, Handler] | None] = queue.SimpleQueue()
-        self._lock = threading.Lock()
-        self._idle_threads = 0
-        self._add_thread()
 
-    def start(self, attempts: list[Attempt]) -> None:
+    def start(self, work: list[tuple[Attempt, Handler]]) -> None:
+        """Each handler gets a context of its own, so that no job sees the context variables of another."""
         on_loop = []
-        for attempt in attempts:
-            job = Job(attempt)
-            handler = self._find_handler(job)
+        for attempt, handler in work:
             if inspect.iscoroutinefunction(handler):
-                on_loop.append((attempt, job, handler))
+                on_loop.append((attempt, Job(attempt), handler))
             else:
-                self._queue.put((attempt, job, handler))
+                self._pool.submit(partial(Context().run, self._run_plain, attempt, Job(attempt), handler))
         if on_loop:
-            self._loop.call_soon_threadsafe(self._create_tasks, on_loop)
+            # Each task copies the context.
+            self._loop.call_soon_threadsafe(self._create_tasks, on_loop, context=Context())
 
     def interrupt(self, attempt: Attempt) -> None:
         """Raises `CancelledError` in an async handler. A thread cannot be interrupted."""
@@ -66,40 +60,16 @@ class Executor:
     def is_running(self) -> bool:
         return self._loop.is_running()
 
-    def close(self) -> None:
-        self._queue.put(None)
-
-    def _add_thread(self) -> None:
-        # A daemon thread does not keep the process alive after the worker has stopped its heartbeats.
-        threading.Thread(target=self._serve, name="campanile-handler", daemon=True).start()
-        with self._lock:
-            self._idle_threads += 1
-
-    def _serve(self) -> None:
-        while work := self._queue.get():
-            with self._lock:
-                self._idle_threads -= 1
-                is_last = self._idle_threads <= 0
-            if is_last:
-                # The pool grows from here, because starting many threads would delay heartbeats.
-                try:
-                    self._add_thread()
-                except RuntimeError as error:
-                    log.warning("cannot start another handler thread: %s", error)
-            self._run_plain(*work)
-            del work
-            with self._lock:
-                self._idle_threads += 1
-        self._queue.put(None)
-
     def _run_plain(self, attempt: Attempt, job: Job, handler: Handler) -> None:
         if attempt.is_cancelled():
             return self._on_exit(attempt, DECLINE)
+        attempt.thread = threading.get_ident()
         try:
             with trace_context(job.traceparent, job.tracestate):
                 output = handler(job)
             if inspect.isawaitable(output):
                 # A plain decorator has wrapped an async function.
+                attempt.thread = None
                 self._loop.call_soon_threadsafe(self._create_tasks, [(attempt, job, lambda _: output)])
                 return
             _exit_if_forked(attempt, None)
@@ -113,17 +83,18 @@ class Executor:
             attempt.task = self._loop.create_task(self._run_async(attempt, job, handler), name=repr(job))
             attempt.task.add_done_callback(partial(self._on_task_done, attempt))
 
-    def _on_task_done(self, attempt: Attempt, task: asyncio.Task[bytes]) -> None:
+    def _on_task_done(self, attempt: Attempt, task: asyncio.Task[Completion]) -> None:
         # A task that is cancelled before its first step never enters its coroutine.
         if task.cancelled():
             self._on_exit(attempt, DECLINE)
         elif task.exception() is None:
             self._on_exit(attempt, task.result())
 
-    async def _run_async(self, attempt: Attempt, job: Job, handler: Handler) -> bytes:
+    async def _run_async(self, attempt: Attempt, job: Job, handler: Handler) -> Completion:
         # Another handler may have blocked the loop since the claim.
         if attempt.is_cancelled():
             return DECLINE
+        attempt.thread = threading.get_ident()
         try:
             with trace_context(job.traceparent, job.tracestate):
                 output = await handler(job)
@@ -135,10 +106,10 @@ class Executor:
             return _failed(attempt, job, error)
 
 
-def _failed(attempt: Attempt, job: Job, error: BaseException) -> bytes:
+def _failed(attempt: Attempt, job: Job, error: BaseException) -> Completion:
     _exit_if_forked(attempt, error)
-    is_stop = attempt.has_noticed and isinstance(error, Cancelled | asyncio.CancelledError)
-    if not is_stop and not isinstance(error, Release):
+    expected = (Release, Cancelled, asyncio.CancelledError) if attempt.has_noticed else Release
+    if not all(isinstance(leaf, expected) for leaf in leaves(error)):
         log.warning("attempt %d of run %s (%s) failed", job.attempt, job.run_id, job.task, exc_info=error)
     return error_completion(error)
 

@@ -7,13 +7,15 @@ import json
 import random
 import time
 from dataclasses import dataclass
+from email.utils import mktime_tz, parsedate_tz
 from enum import Enum, auto
 from typing import Any
 
 import httpx
 
-from ._call import NDJSON, Call
-from ._errors import ApiError, CampanileError, OutcomeUnknownError, UnreachableError
+from ._call import Call
+from ._errors import ApiError, CampanileError, OutcomeUnknownError, UnreachableError, api_error
+from ._response import read_body, report_refused_items
 from ._settings import Settings
 
 CONNECT_TIMEOUT = 2.0
@@ -36,7 +38,7 @@ class Kind(Enum):
     """The request may have taken effect."""
 
 
-_KINDS = {
+KINDS = {
     **dict.fromkeys(("unauthenticated", "too_many_attempts"), Kind.UNAUTHENTICATED),
     **dict.fromkeys(("no_leader", "not_ready", "clock_skew", "shutting_down"), Kind.NODE_UNAVAILABLE),
     **dict.fromkeys(("events_gone", "rate_limited", "disk_full"), Kind.NODE_UNAVAILABLE),
@@ -70,10 +72,16 @@ class Failover:
         self._has_refreshed_token = False
         self.must_read_token = settings.token.source is not None and not settings.token.value
 
-    def request(self) -> httpx.Request:
-        """Returns the next request. The caller has read the token if `must_read_token` was set."""
+    def request(self, queued: float) -> httpx.Request:
+        """Returns the next request. The caller has read the token if `must_read_token` was set.
+
+        The request has waited `queued` seconds behind others that got responses, which is no sign of a fault.
+        """
         self.must_read_token = False
         settings, call = self._settings, self._call
+        self._deadline += max(queued, 0)
+        if time.monotonic() >= self._deadline:
+            raise self._final(self._error or UnreachableError("no node responded in time"))
         headers = dict(settings.headers)
         if settings.token.value:
             headers["authorization"] = f"Bearer {settings.token.value}"
@@ -84,7 +92,8 @@ class Failover:
         # A write that cannot be repeated gains nothing from giving up on a slow node early.
         limit = max(self._deadline - time.monotonic(), 0.001)
         if call.is_repeatable:
-            limit = min(limit, REQUEST_TIMEOUT + call.wait)
+            # A long poll that is repeated starts its wait again.
+            limit = min(max(limit, call.wait and call.wait + CONNECT_TIMEOUT), REQUEST_TIMEOUT + call.wait)
         return httpx.Request(
             call.method,
             f"{settings.endpoints[self._index]}{call.target}",
@@ -96,24 +105,25 @@ class Failover:
     def parse(self, response: httpx.Response) -> Any:
         """Returns the body of a successful response, or raises `Failure`."""
         endpoint, status = self._settings.endpoints[self._index], response.status_code
-        try:
-            body = _decode(response)
-        except ValueError:
-            body = None
-            if response.is_success:
-                raise Failure(Kind.INDETERMINATE, UnreachableError(f"{endpoint} returned invalid JSON")) from None
         if response.is_success:
+            try:
+                body = read_body(self._call, response)
+            except ValueError as error:
+                message = f"{endpoint} returned {status}, but not Campanile's response: {error}"
+                raise Failure(Kind.INDETERMINATE, UnreachableError(message, status=status)) from None
+            report_refused_items(self._call, body)
             return body
-        retry_after = response.headers.get("retry-after", "")
-        seconds = float(retry_after) if retry_after.isdecimal() else 0.0
-        if isinstance(body, dict) and isinstance(body.get("code"), str):
-            problem: Any = body
-            error = ApiError(f"{body['code']}: {body.get('detail')}", problem, status)
-            raise Failure(_KINDS.get(body["code"], Kind.PERMANENT), error, seconds)
+        seconds = _retry_after(response)
+        if problem := _problem(response):
+            # One node's long wait, such as for a full disk, says nothing about the other nodes.
+            kind = KINDS.get(problem["code"], Kind.PERMANENT)
+            raise Failure(kind, api_error(problem, status), min(seconds, LONGEST_BACK_OFF))
         # A proxy or another program has responded.
         message = f"{endpoint} returned {status} without a Campanile error body"
         if response.is_server_error:
             raise Failure(Kind.INDETERMINATE, UnreachableError(message, status=status), seconds)
+        if status == 429:
+            raise Failure(Kind.NODE_UNAVAILABLE, ApiError(message, status=status), seconds)
         raise Failure(Kind.UNAUTHENTICATED if status == 401 else Kind.PERMANENT, ApiError(message, status=status))
 
     def delay_after(self, failure: Failure | httpx.RequestError) -> float:
@@ -146,7 +156,7 @@ class Failover:
         delay = 0.0
         if failure.kind is Kind.CLUSTER_BUSY or self._failures >= len(settings.endpoints):
             exponential = FIRST_BACK_OFF * 2**self._back_offs * random.uniform(0.75, 1.25)
-            delay = min(max(exponential, self._retry_after), LONGEST_BACK_OFF)
+            delay = max(min(exponential, LONGEST_BACK_OFF), self._retry_after)
             self._back_offs += 1
             self._failures, self._retry_after = 0, 0.0
         if self._back_offs > BACK_OFFS or time.monotonic() + delay >= self._deadline:
@@ -155,16 +165,23 @@ class Failover:
 
     def _final(self, error: CampanileError) -> CampanileError:
         if self._may_have_applied:
-            return OutcomeUnknownError(f"the write may have taken effect: {error}", error.problem, error.status)
+            error = OutcomeUnknownError(f"the write may have taken effect: {error}", error.problem, error.status)
+        error.idempotency_key = self._call.headers.get("idempotency-key")
         return error
 
 
-def _decode(response: httpx.Response) -> Any:
-    if response.status_code == 204:
+def _problem(response: httpx.Response) -> Any:
+    """Returns the body if it is a node's error. A gateway's errors may have a `code` too."""
+    try:
+        body = json.loads(response.content)
+    except ValueError:
         return None
-    media_type = response.headers.get("content-type", "").partition(";")[0].strip()
-    if media_type == NDJSON:
-        return [json.loads(line) for line in response.content.splitlines() if line]
-    if media_type.endswith("json"):
-        return json.loads(response.content)
-    return response.text if media_type.startswith("text/") else response.content
+    return body if isinstance(body, dict) and isinstance(body.get("code"), str) and "retryable" in body else None
+
+
+def _retry_after(response: httpx.Response) -> float:
+    text = response.headers.get("retry-after", "")
+    if text.isdecimal():
+        return float(text)
+    date = parsedate_tz(text)
+    return mktime_tz(date) - time.time() if date else 0.0

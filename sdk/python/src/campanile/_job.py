@@ -1,4 +1,4 @@
-"""What a handler receives, what it may raise, and the completion that each outcome becomes."""
+"""What a handler receives, and what it may raise."""
 
 import asyncio
 import json
@@ -6,21 +6,17 @@ import os
 import threading
 from concurrent.futures import Future
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
 
 from ._attempt import Attempt
-from ._call import duration, encode_json
+from ._encode import encode_json
+from ._times import Seconds, seconds
 from .types import CloudEvent, Part, StepContext
 
 OUTPUT_BYTES = 65536
 OUTPUT_LEVELS = 124
-ERROR_CHARACTERS = 1000
-"""At most 4 KiB in UTF-8."""
 LONGEST_DELAY = 7 * 24 * 3600
-
-SUCCEED = b',"result":"succeed"'
-RELEASE = b',"result":"release"'
-DECLINE = b',"result":"decline"'
 
 
 class PermanentError(Exception):
@@ -30,7 +26,7 @@ class PermanentError(Exception):
 class RetryLater(Exception):
     """Fails the attempt. If the task allows another, it starts after `delay` seconds (at most a week)."""
 
-    def __init__(self, message: str, delay: float) -> None:
+    def __init__(self, message: str, delay: Seconds) -> None:
         super().__init__(message, delay)
         self.message = message
         self.delay = _checked_delay(delay)
@@ -42,7 +38,7 @@ class RetryLater(Exception):
 class Release(Exception):
     """Returns the run to its queue for `delay` seconds (at most a week), without counting an attempt."""
 
-    def __init__(self, delay: float = 0) -> None:
+    def __init__(self, delay: Seconds = 0) -> None:
         super().__init__(delay)
         self.delay = _checked_delay(delay)
 
@@ -81,6 +77,11 @@ class Job:
         return f"<Job {self.run_id} of {self.task}, attempt {self.attempt}>"
 
     @property
+    def scheduled_time(self) -> datetime:
+        """`scheduled_at` as a datetime in UTC."""
+        return datetime.fromisoformat(self.scheduled_at.replace("Z", "+00:00"))
+
+    @property
     def cancelled(self) -> bool:
         """Whether the handler should stop."""
         if not self._attempt.is_cancelled():
@@ -92,19 +93,19 @@ class Job:
         if self.cancelled:
             raise Cancelled(self._attempt.cancel_reason)
 
-    def wait_cancelled(self, timeout: float | None = None) -> bool:
+    def wait_cancelled(self, timeout: Seconds | None = None) -> bool:
         """Waits until the job is cancelled, or for `timeout` seconds. Returns `cancelled`."""
         self._check_process()
         woken = threading.Event()
         self._attempt.on_cancel.add(woken.set)
         try:
             if not self.cancelled:
-                woken.wait(timeout)
+                woken.wait(None if timeout is None else seconds(timeout))
         finally:
             self._attempt.on_cancel.discard(woken.set)
         return self.cancelled
 
-    async def wait_cancelled_async(self, timeout: float | None = None) -> bool:
+    async def wait_cancelled_async(self, timeout: Seconds | None = None) -> bool:
         """Like `wait_cancelled`, without blocking the event loop."""
         self._check_process()
         loop, woken = asyncio.get_running_loop(), asyncio.Event()
@@ -118,7 +119,7 @@ class Job:
         try:
             if not self.cancelled:
                 with suppress(asyncio.TimeoutError):
-                    await asyncio.wait_for(woken.wait(), timeout)
+                    await asyncio.wait_for(woken.wait(), None if timeout is None else seconds(timeout))
         finally:
             self._attempt.on_cancel.discard(wake)
         return self.cancelled
@@ -178,38 +179,8 @@ def _is_too_deep(value: object) -> bool:
     return any(isinstance(item, dict | list) for item in level)
 
 
-def _checked_delay(delay: float) -> float:
+def _checked_delay(given: Seconds) -> float:
+    delay = seconds(given)
     if not delay >= 0:
         raise ValueError(f"the delay must be 0 or more seconds, got {delay}")
     return min(delay, LONGEST_DELAY)
-
-
-def output_completion(output: object) -> bytes:
-    if output is None:
-        return SUCCEED
-    try:
-        return SUCCEED + b',"output":' + encode_value("the output", output)
-    except ValueError as error:
-        # The work is done, and a retry would repeat it.
-        raise PermanentError(str(error)) from None
-
-
-def error_completion(error: BaseException) -> bytes:
-    if isinstance(error, Release):
-        return RELEASE + b',"delay":' + encode_json(duration(error.delay))
-    try:
-        message = str(error)
-    except Exception:
-        message = ""
-    if isinstance(error, PermanentError | RetryLater):
-        retry = duration(error.delay) if isinstance(error, RetryLater) else "never"
-        return failure_completion(message or type(error).__name__, retry)
-    return failure_completion(type(error).__name__ + (f": {message}" if message else ""), "auto")
-
-
-def failure_completion(message: str, retry: str) -> bytes:
-    if len(message) > ERROR_CHARACTERS:
-        message = f"{message[: ERROR_CHARACTERS // 2]} … {message[-ERROR_CHARACTERS // 2 :]}"
-    # A file name in a message can have surrogates, which UTF-8 cannot encode.
-    message = message.encode(errors="replace").decode()
-    return b',"result":"fail","error":%b,"retry":%b' % (encode_json(message), encode_json(retry))

@@ -6,6 +6,7 @@ Generated from the OpenAPI document by `make generate`. Do not edit.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
 from typing import Any, Literal, cast
 
 from . import types
@@ -23,8 +24,8 @@ class Operations:
         by: str | None = None,
         namespace: str | None = None,
         to: str | None = None,
-        after: str | None = None,
-        before: str | None = None,
+        after: str | datetime | None = None,
+        before: str | datetime | None = None,
         refused: bool | None = None,
         limit: int | None = None,
         page_token: str | None = None,
@@ -48,56 +49,67 @@ class Operations:
                 "consistency": consistency,
             },
             headers=headers,
+            expects=("items",),
         )
         return cast("types.AuditPage", self._sender.send(call))
 
     def list_brokers(self, *, headers: Mapping[str, str] | None = None) -> types.PageBrokerView:
         """Lists all brokers by name."""
-        call = build_call("list_brokers", "GET", "/v1/brokers", headers=headers)
+        call = build_call("list_brokers", "GET", "/v1/brokers", headers=headers, expects=("items",))
         return cast("types.PageBrokerView", self._sender.send(call))
 
     def delete_broker(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
         """Deletes a broker that no source reads from. Runs that publish to it fail from then on."""
-        call = build_call("delete_broker", "DELETE", "/v1/brokers/{}", name, headers=headers)
+        call = build_call("delete_broker", "DELETE", "/v1/brokers/{}", name, headers=headers, expects=None)
         self._sender.send(call)
 
     def get_broker(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.BrokerView:
         """Reads a broker."""
-        call = build_call("get_broker", "GET", "/v1/brokers/{}", name, headers=headers)
+        call = build_call("get_broker", "GET", "/v1/brokers/{}", name, headers=headers, expects=("kind", "url", "name"))
         return cast("types.BrokerView", self._sender.send(call))
 
     def put_broker(
         self, name: str, body: types.BrokerSpecSentBack, *, headers: Mapping[str, str] | None = None
     ) -> types.Written:
         """Creates or replaces a broker. Its sources connect again."""
-        call = build_call("put_broker", "PUT", "/v1/brokers/{}", name, body=body, headers=headers)
+        call = build_call(
+            "put_broker", "PUT", "/v1/brokers/{}", name, body=body, headers=headers, expects=("name", "change")
+        )
         return cast("types.Written", self._sender.send(call))
 
     def get_cluster(self, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
         """Returns this node's view of the cluster. Works without a leader."""
-        call = build_call("get_cluster", "GET", "/v1/cluster", headers=headers)
+        call = build_call("get_cluster", "GET", "/v1/cluster", headers=headers, expects=("cluster_id", "node", "term"))
         return cast("types.ClusterView", self._sender.send(call))
 
     def get_digest(self, *, headers: Mapping[str, str] | None = None) -> types.DigestView:
         """Returns a digest of this node's replicated state, with its applied index. All nodes have the same digest
         at the same index."""
-        call = build_call("get_digest", "GET", "/v1/cluster/digest", headers=headers)
+        call = build_call("get_digest", "GET", "/v1/cluster/digest", headers=headers, expects=("index", "digest"))
         return cast("types.DigestView", self._sender.send(call))
 
     def open_dump(self, *, headers: Mapping[str, str] | None = None) -> types.Dump:
         """Opens a dump: the whole state at one log index, which only the responding node can serve."""
-        call = build_call("open_dump", "POST", "/v1/cluster/dumps", headers=headers)
+        call = build_call(
+            "open_dump", "POST", "/v1/cluster/dumps", headers=headers, expects=("id", "cluster_id", "index")
+        )
         return cast("types.Dump", self._sender.send(call))
 
     def close_dump(self, id: str, *, headers: Mapping[str, str] | None = None) -> None:
         """Closes a dump."""
-        call = build_call("close_dump", "DELETE", "/v1/cluster/dumps/{}", id, headers=headers)
+        call = build_call("close_dump", "DELETE", "/v1/cluster/dumps/{}", id, headers=headers, expects=None)
         self._sender.send(call)
 
     def read_dump(self, id: str, *, page_token: str | None = None, headers: Mapping[str, str] | None = None) -> bytes:
         """Reads a page of a dump, in the binary format of backups."""
         call = build_call(
-            "read_dump", "GET", "/v1/cluster/dumps/{}", id, query={"page_token": page_token}, headers=headers
+            "read_dump",
+            "GET",
+            "/v1/cluster/dumps/{}",
+            id,
+            query={"page_token": page_token},
+            headers=headers,
+            expects="application/octet-stream",
         )
         return cast("bytes", self._sender.send(call))
 
@@ -105,33 +117,46 @@ class Operations:
         self, body: types.TransferLeader, *, headers: Mapping[str, str] | None = None
     ) -> types.ClusterView:
         """Transfers leadership to another voter."""
-        call = build_call("transfer_leader", "POST", "/v1/cluster/leader", body=body, headers=headers)
+        call = build_call(
+            "transfer_leader",
+            "POST",
+            "/v1/cluster/leader",
+            body=body,
+            headers=headers,
+            expects=("cluster_id", "node", "term"),
+        )
         return cast("types.ClusterView", self._sender.send(call))
 
     def get_load(self, *, headers: Mapping[str, str] | None = None) -> types.PageNodeLoad:
         """Returns the recent load and the disk space of every node. Works without a leader."""
-        call = build_call("get_load", "GET", "/v1/cluster/load", headers=headers)
+        call = build_call("get_load", "GET", "/v1/cluster/load", headers=headers, expects=("items",))
         return cast("types.PageNodeLoad", self._sender.send(call))
 
     def add_node(self, body: types.AddNode, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
         """Adds a node. It receives the log as a learner and then becomes a voter, unless the request keeps it a
         learner."""
-        call = build_call("add_node", "POST", "/v1/cluster/nodes", body=body, headers=headers)
+        call = build_call(
+            "add_node", "POST", "/v1/cluster/nodes", body=body, headers=headers, expects=("cluster_id", "node", "term")
+        )
         return cast("types.ClusterView", self._sender.send(call))
 
     def remove_node(self, id: int, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
         """Removes a node. Its id is never used again."""
-        call = build_call("remove_node", "DELETE", "/v1/cluster/nodes/{}", id, headers=headers)
+        call = build_call(
+            "remove_node", "DELETE", "/v1/cluster/nodes/{}", id, headers=headers, expects=("cluster_id", "node", "term")
+        )
         return cast("types.ClusterView", self._sender.send(call))
 
     def resume_cluster(self, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
         """Starts the firing of a cluster that was restored with `--hold`. Changes nothing in any other cluster."""
-        call = build_call("resume_cluster", "POST", "/v1/cluster/resume", headers=headers)
+        call = build_call(
+            "resume_cluster", "POST", "/v1/cluster/resume", headers=headers, expects=("cluster_id", "node", "term")
+        )
         return cast("types.ClusterView", self._sender.send(call))
 
     def get_shards(self, *, headers: Mapping[str, str] | None = None) -> types.ShardMap:
         """Returns the owner of every shard, as this node knows it. Works without a leader."""
-        call = build_call("get_shards", "GET", "/v1/cluster/shards", headers=headers)
+        call = build_call("get_shards", "GET", "/v1/cluster/shards", headers=headers, expects=("owners",))
         return cast("types.ShardMap", self._sender.send(call))
 
     def list_namespaces(
@@ -142,14 +167,19 @@ class Operations:
     ) -> types.Namespaces:
         """Lists the namespaces that the caller may read, by name."""
         call = build_call(
-            "list_namespaces", "GET", "/v1/namespaces", query={"consistency": consistency}, headers=headers
+            "list_namespaces",
+            "GET",
+            "/v1/namespaces",
+            query={"consistency": consistency},
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.Namespaces", self._sender.send(call))
 
     def delete_namespace(self, ns: str, *, force: bool | None = None, headers: Mapping[str, str] | None = None) -> None:
         """Deletes an empty namespace. With `force`, also deletes everything in it."""
         call = build_call(
-            "delete_namespace", "DELETE", "/v1/namespaces/{}", ns, query={"force": force}, headers=headers
+            "delete_namespace", "DELETE", "/v1/namespaces/{}", ns, query={"force": force}, headers=headers, expects=None
         )
         self._sender.send(call)
 
@@ -162,7 +192,13 @@ class Operations:
     ) -> types.NamespaceView:
         """Reads a namespace."""
         call = build_call(
-            "get_namespace", "GET", "/v1/namespaces/{}", ns, query={"consistency": consistency}, headers=headers
+            "get_namespace",
+            "GET",
+            "/v1/namespaces/{}",
+            ns,
+            query={"consistency": consistency},
+            headers=headers,
+            expects=("name", "state", "tasks"),
         )
         return cast("types.NamespaceView", self._sender.send(call))
 
@@ -171,13 +207,26 @@ class Operations:
     ) -> types.NamespaceView:
         """Creates a namespace if it does not exist, and sets its quota and the networks that its webhooks may
         reach."""
-        call = build_call("create_namespace", "PUT", "/v1/namespaces/{}", ns, body=body, headers=headers)
+        call = build_call(
+            "create_namespace",
+            "PUT",
+            "/v1/namespaces/{}",
+            ns,
+            body=body,
+            headers=headers,
+            expects=("name", "state", "tasks"),
+        )
         return cast("types.NamespaceView", self._sender.send(call))
 
     def list_alerts(self, *, headers: Mapping[str, str] | None = None) -> types.PageAlertRuleView:
         """Lists all alert rules by name, each with its first alerts."""
         call = build_call(
-            "list_alerts", "GET", "/v1/namespaces/{}/alerts", self._sender.settings.namespace, headers=headers
+            "list_alerts",
+            "GET",
+            "/v1/namespaces/{}/alerts",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PageAlertRuleView", self._sender.send(call))
 
@@ -190,13 +239,20 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         self._sender.send(call)
 
     def get_alert(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.AlertRuleView:
         """Reads an alert rule, with all its alerts that are firing."""
         call = build_call(
-            "get_alert", "GET", "/v1/namespaces/{}/alerts/{}", self._sender.settings.namespace, name, headers=headers
+            "get_alert",
+            "GET",
+            "/v1/namespaces/{}/alerts/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("when", "name", "firing"),
         )
         return cast("types.AlertRuleView", self._sender.send(call))
 
@@ -212,6 +268,7 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.Written", self._sender.send(call))
 
@@ -224,6 +281,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("when", "name", "firing"),
         )
         return cast("types.AlertRuleView", self._sender.send(call))
 
@@ -240,6 +298,7 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("when", "name", "firing"),
         )
         return cast("types.AlertRuleView", self._sender.send(call))
 
@@ -247,7 +306,13 @@ class Operations:
         """Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own
         result."""
         call = build_call(
-            "beat", "POST", "/v1/namespaces/{}/beats", self._sender.settings.namespace, body=body, headers=headers
+            "beat",
+            "POST",
+            "/v1/namespaces/{}/beats",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
         )
         return cast("types.Beaten", self._sender.send(call))
 
@@ -262,6 +327,7 @@ class Operations:
             self._sender.settings.namespace,
             query={"limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageCalendarView", self._sender.send(call))
 
@@ -274,6 +340,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         self._sender.send(call)
 
@@ -286,6 +353,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("name", "version", "updated_at"),
         )
         return cast("types.CalendarView", self._sender.send(call))
 
@@ -301,13 +369,20 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.CalendarWritten", self._sender.send(call))
 
     def claim(self, body: types.ClaimRequest, *, headers: Mapping[str, str] | None = None) -> types.Claimed:
         """Claims waiting runs from a worker's queues. If there are none, waits up to `wait` for some."""
         call = build_call(
-            "claim", "POST", "/v1/namespaces/{}/claims", self._sender.settings.namespace, body=body, headers=headers
+            "claim",
+            "POST",
+            "/v1/namespaces/{}/claims",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs", "beat_within"),
         )
         return cast("types.Claimed", self._sender.send(call))
 
@@ -317,7 +392,7 @@ class Operations:
         type: str | None = None,
         source: str | None = None,
         from_: int | None = None,
-        wait: str | None = None,
+        wait: str | float | timedelta | None = None,
         limit: int | None = None,
         page_token: str | None = None,
         headers: Mapping[str, str] | None = None,
@@ -338,6 +413,7 @@ class Operations:
                 "page_token": page_token,
             },
             headers=headers,
+            expects=("items", "next", "inbox"),
         )
         return cast("types.CloudEventPage", self._sender.send(call))
 
@@ -354,6 +430,7 @@ class Operations:
             body=body,
             media_type="application/cloudevents-batch+json",
             headers=headers,
+            expects=("results",),
         )
         return cast("types.EventResults", self._sender.send(call))
 
@@ -367,6 +444,7 @@ class Operations:
             self._sender.settings.namespace,
             body=body,
             headers=headers,
+            expects=("runs",),
         )
         return cast("types.Completed", self._sender.send(call))
 
@@ -378,7 +456,7 @@ class Operations:
         state: Literal["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"]
         | str
         | None = None,
-        wait: str | None = None,
+        wait: str | float | timedelta | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.RunEventPage:
         """Returns the next page of run events, or streams them with `Accept: text/event-stream`."""
@@ -389,13 +467,14 @@ class Operations:
             self._sender.settings.namespace,
             query={"after": after, "task": task, "state": state, "wait": wait},
             headers=headers,
+            expects=("items", "next"),
         )
         return cast("types.RunEventPage", self._sender.send(call))
 
     def forecast(
         self,
         *,
-        within: str | None = None,
+        within: str | float | timedelta | None = None,
         label: str | Sequence[str] | None = None,
         limit: int | None = None,
         headers: Mapping[str, str] | None = None,
@@ -408,13 +487,19 @@ class Operations:
             self._sender.settings.namespace,
             query={"within": within, "label": label, "limit": limit},
             headers=headers,
+            expects=("until", "total", "items"),
         )
         return cast("types.Forecast", self._sender.send(call))
 
     def list_hooks(self, *, headers: Mapping[str, str] | None = None) -> types.PageHookView:
         """Lists all hooks by name."""
         call = build_call(
-            "list_hooks", "GET", "/v1/namespaces/{}/hooks", self._sender.settings.namespace, headers=headers
+            "list_hooks",
+            "GET",
+            "/v1/namespaces/{}/hooks",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PageHookView", self._sender.send(call))
 
@@ -427,13 +512,20 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         self._sender.send(call)
 
     def get_hook(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.HookView:
         """Reads a hook."""
         call = build_call(
-            "get_hook", "GET", "/v1/namespaces/{}/hooks/{}", self._sender.settings.namespace, name, headers=headers
+            "get_hook",
+            "GET",
+            "/v1/namespaces/{}/hooks/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("type", "secret", "name"),
         )
         return cast("types.HookView", self._sender.send(call))
 
@@ -449,6 +541,7 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("results",),
         )
         return cast("types.EventResults", self._sender.send(call))
 
@@ -465,20 +558,31 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.Written", self._sender.send(call))
 
     def list_outages(self, *, headers: Mapping[str, str] | None = None) -> types.PageOutage:
         """Lists the latest times in which the cluster decided nothing although a task was due, newest first."""
         call = build_call(
-            "list_outages", "GET", "/v1/namespaces/{}/outages", self._sender.settings.namespace, headers=headers
+            "list_outages",
+            "GET",
+            "/v1/namespaces/{}/outages",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PageOutage", self._sender.send(call))
 
     def list_plugins(self, *, headers: Mapping[str, str] | None = None) -> types.PagePluginView:
         """Lists all plug-ins by name."""
         call = build_call(
-            "list_plugins", "GET", "/v1/namespaces/{}/plugins", self._sender.settings.namespace, headers=headers
+            "list_plugins",
+            "GET",
+            "/v1/namespaces/{}/plugins",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PagePluginView", self._sender.send(call))
 
@@ -491,13 +595,20 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         self._sender.send(call)
 
     def get_plugin(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.PluginView:
         """Reads the versions of a plug-in, without their modules."""
         call = build_call(
-            "get_plugin", "GET", "/v1/namespaces/{}/plugins/{}", self._sender.settings.namespace, name, headers=headers
+            "get_plugin",
+            "GET",
+            "/v1/namespaces/{}/plugins/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("name", "versions"),
         )
         return cast("types.PluginView", self._sender.send(call))
 
@@ -514,6 +625,7 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.Written", self._sender.send(call))
 
@@ -522,7 +634,7 @@ class Operations:
         body: types.TaskSpecSentBack,
         *,
         count: int | None = None,
-        after: str | None = None,
+        after: str | datetime | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.Preview:
         """Lists the next occurrences that a definition would have, without storing it."""
@@ -534,6 +646,7 @@ class Operations:
             body=body,
             query={"count": count, "after": after},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.Preview", self._sender.send(call))
 
@@ -548,6 +661,7 @@ class Operations:
             self._sender.settings.namespace,
             query={"include": include},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageQueueView", self._sender.send(call))
 
@@ -560,13 +674,20 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         self._sender.send(call)
 
     def get_queue(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.QueueView:
         """Reads a queue."""
         call = build_call(
-            "get_queue", "GET", "/v1/namespaces/{}/queues/{}", self._sender.settings.namespace, name, headers=headers
+            "get_queue",
+            "GET",
+            "/v1/namespaces/{}/queues/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("name", "paused", "created_at"),
         )
         return cast("types.QueueView", self._sender.send(call))
 
@@ -588,6 +709,7 @@ class Operations:
             body=body,
             query={"set": set},
             headers=headers,
+            expects=("name", "paused", "created_at"),
         )
         return cast("types.QueueView", self._sender.send(call))
 
@@ -609,6 +731,7 @@ class Operations:
             name,
             query={"task": task, "limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", self._sender.send(call))
 
@@ -625,6 +748,7 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("runs", "more"),
         )
         return cast("types.DeadAnswer", self._sender.send(call))
 
@@ -645,6 +769,7 @@ class Operations:
             name,
             body=body,
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects=("runs", "more"),
         )
         return cast("types.DeadAnswer", self._sender.send(call))
 
@@ -665,10 +790,13 @@ class Operations:
             name,
             query={"limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", self._sender.send(call))
 
-    def count_runs(self, *, since: str | None = None, headers: Mapping[str, str] | None = None) -> types.PageRunCounts:
+    def count_runs(
+        self, *, since: str | datetime | timedelta | None = None, headers: Mapping[str, str] | None = None
+    ) -> types.PageRunCounts:
         """Counts the runs that ended in each minute of the last day, oldest first. Minutes in which none ended are
         left out."""
         call = build_call(
@@ -678,6 +806,7 @@ class Operations:
             self._sender.settings.namespace,
             query={"since": since},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunCounts", self._sender.send(call))
 
@@ -685,15 +814,18 @@ class Operations:
         self,
         *,
         state: str | None = None,
-        since: str | None = None,
-        until: str | None = None,
+        since: str | datetime | timedelta | None = None,
+        until: str | datetime | None = None,
         label: str | Sequence[str] | None = None,
+        run_label: str | Sequence[str] | None = None,
+        task: str | None = None,
+        delayed: bool | None = None,
         limit: int | None = None,
         page_token: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.PageRunView:
-        """Lists the runs of all tasks, newest first: by when they ended or, while they are live, when they fired.
-        Steps and parts are left out."""
+        """Lists the runs of all tasks, newest first: by when they ended or, while they are live, when they were
+        created. With `run_label`, always by the latter. Steps and parts are left out."""
         call = build_call(
             "find_runs",
             "GET",
@@ -704,22 +836,40 @@ class Operations:
                 "since": since,
                 "until": until,
                 "label": label,
+                "run_label": run_label,
+                "task": task,
+                "delayed": delayed,
                 "limit": limit,
                 "page_token": page_token,
             },
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", self._sender.send(call))
 
-    def get_run(self, id: str, *, headers: Mapping[str, str] | None = None) -> types.RunView:
+    def get_run(
+        self, id: str, *, wait: str | float | timedelta | None = None, headers: Mapping[str, str] | None = None
+    ) -> types.RunView:
         """Reads a run."""
         call = build_call(
-            "get_run", "GET", "/v1/namespaces/{}/runs/{}", self._sender.settings.namespace, id, headers=headers
+            "get_run",
+            "GET",
+            "/v1/namespaces/{}/runs/{}",
+            self._sender.settings.namespace,
+            id,
+            query={"wait": wait},
+            headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", self._sender.send(call))
 
     def cancel_run(
-        self, id: str, *, grace: str | None = None, force: bool | None = None, headers: Mapping[str, str] | None = None
+        self,
+        id: str,
+        *,
+        grace: str | float | timedelta | None = None,
+        force: bool | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> types.RunView:
         """Cancels a run. An attempt that was already sent cannot be recalled, but its result is rejected."""
         call = build_call(
@@ -730,6 +880,7 @@ class Operations:
             id,
             query={"grace": grace, "force": force},
             headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", self._sender.send(call))
 
@@ -739,7 +890,7 @@ class Operations:
         *,
         attempt: int | None = None,
         from_: int | None = None,
-        wait: str | None = None,
+        wait: str | float | timedelta | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.RunLog:
         """Returns the output of a run's command. With `Accept: text/event-stream`, streams it until the command
@@ -752,6 +903,7 @@ class Operations:
             id,
             query={"attempt": attempt, "from": from_, "wait": wait},
             headers=headers,
+            expects=("node", "attempt", "ended"),
         )
         return cast("types.RunLog", self._sender.send(call))
 
@@ -773,6 +925,7 @@ class Operations:
             id,
             query={"limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", self._sender.send(call))
 
@@ -780,7 +933,13 @@ class Operations:
         """Pauses a workflow run: its running steps may end, and nothing new starts in it or in its child
         workflows."""
         call = build_call(
-            "pause_run", "POST", "/v1/namespaces/{}/runs/{}/pause", self._sender.settings.namespace, id, headers=headers
+            "pause_run",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/pause",
+            self._sender.settings.namespace,
+            id,
+            headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", self._sender.send(call))
 
@@ -796,6 +955,23 @@ class Operations:
             id,
             body=body,
             headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
+        )
+        return cast("types.RunView", self._sender.send(call))
+
+    def reschedule_run(
+        self, id: str, body: types.RescheduleRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.RunView:
+        """Changes when a delayed job is due."""
+        call = build_call(
+            "reschedule_run",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/reschedule",
+            self._sender.settings.namespace,
+            id,
+            body=body,
+            headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", self._sender.send(call))
 
@@ -808,6 +984,7 @@ class Operations:
             self._sender.settings.namespace,
             id,
             headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", self._sender.send(call))
 
@@ -829,6 +1006,7 @@ class Operations:
             id,
             body=body,
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects=("run", "occurrence_id"),
         )
         return cast("types.Triggered", self._sender.send(call))
 
@@ -841,6 +1019,7 @@ class Operations:
             self._sender.settings.namespace,
             id,
             headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", self._sender.send(call))
 
@@ -862,6 +1041,7 @@ class Operations:
             id,
             query={"step": step, "limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageStepView", self._sender.send(call))
 
@@ -878,15 +1058,49 @@ class Operations:
             step,
             body=body,
             headers=headers,
+            expects=("step", "state"),
         )
         return cast("types.StepView", self._sender.send(call))
 
     def why(self, id: str, *, headers: Mapping[str, str] | None = None) -> types.WhyView:
         """Explains what a run is waiting for."""
         call = build_call(
-            "why", "GET", "/v1/namespaces/{}/runs/{}/why", self._sender.settings.namespace, id, headers=headers
+            "why",
+            "GET",
+            "/v1/namespaces/{}/runs/{}/why",
+            self._sender.settings.namespace,
+            id,
+            headers=headers,
+            expects=("state", "why", "detail"),
         )
         return cast("types.WhyView", self._sender.send(call))
+
+    def cancel_runs(self, body: types.RunSelection, *, headers: Mapping[str, str] | None = None) -> types.SelectedRuns:
+        """Cancels the runs that match a filter, a page at a time."""
+        call = build_call(
+            "cancel_runs",
+            "POST",
+            "/v1/namespaces/{}/runs:cancel",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.SelectedRuns", self._sender.send(call))
+
+    def retry_runs(self, body: types.RunSelection, *, headers: Mapping[str, str] | None = None) -> types.SelectedRuns:
+        """Retries the runs that match a filter, a page at a time. Those that were already retried or purged are
+        left out."""
+        call = build_call(
+            "retry_runs",
+            "POST",
+            "/v1/namespaces/{}/runs:retry",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.SelectedRuns", self._sender.send(call))
 
     def list_secrets(
         self,
@@ -902,6 +1116,7 @@ class Operations:
             self._sender.settings.namespace,
             query={"consistency": consistency},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageSecretView", self._sender.send(call))
 
@@ -914,6 +1129,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         self._sender.send(call)
 
@@ -929,13 +1145,19 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "changed_at"),
         )
         return cast("types.SecretView", self._sender.send(call))
 
     def list_sources(self, *, headers: Mapping[str, str] | None = None) -> types.PageSourceView:
         """Lists all sources of a namespace by name."""
         call = build_call(
-            "list_sources", "GET", "/v1/namespaces/{}/sources", self._sender.settings.namespace, headers=headers
+            "list_sources",
+            "GET",
+            "/v1/namespaces/{}/sources",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PageSourceView", self._sender.send(call))
 
@@ -948,13 +1170,20 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         self._sender.send(call)
 
     def get_source(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.SourceView:
         """Reads a source with its position, its lag and its rejected messages."""
         call = build_call(
-            "get_source", "GET", "/v1/namespaces/{}/sources/{}", self._sender.settings.namespace, name, headers=headers
+            "get_source",
+            "GET",
+            "/v1/namespaces/{}/sources/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("broker", "topic", "name"),
         )
         return cast("types.SourceView", self._sender.send(call))
 
@@ -970,6 +1199,7 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.Written", self._sender.send(call))
 
@@ -978,8 +1208,8 @@ class Operations:
         *,
         prefix: str | None = None,
         state: Literal["active", "paused", "finished"] | str | None = None,
-        due_after: str | None = None,
-        due_before: str | None = None,
+        due_after: str | datetime | None = None,
+        due_before: str | datetime | None = None,
         search: str | None = None,
         failing: bool | None = None,
         label: str | Sequence[str] | None = None,
@@ -1009,6 +1239,7 @@ class Operations:
                 "consistency": consistency,
             },
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageTaskView", self._sender.send(call))
 
@@ -1027,6 +1258,7 @@ class Operations:
             self._sender.settings.namespace,
             body=body,
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", self._sender.send(call))
 
@@ -1048,6 +1280,7 @@ class Operations:
             name,
             query={"runs": runs},
             headers={"If-Match": if_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", self._sender.send(call))
 
@@ -1068,6 +1301,7 @@ class Operations:
             name,
             query={"include": include, "consistency": consistency},
             headers=headers,
+            expects=("target", "id", "namespace"),
         )
         return cast("types.TaskView", self._sender.send(call))
 
@@ -1089,6 +1323,7 @@ class Operations:
             name,
             body=body,
             headers={"If-Match": if_match, "If-None-Match": if_none_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", self._sender.send(call))
 
@@ -1101,6 +1336,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageBackfillView", self._sender.send(call))
 
@@ -1121,6 +1357,7 @@ class Operations:
             name,
             body=body,
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects=("id", "state", "from"),
         )
         return cast("types.BackfillView", self._sender.send(call))
 
@@ -1136,6 +1373,7 @@ class Operations:
             name,
             body=body,
             headers=headers,
+            expects=("items", "already_fired", "unknown"),
         )
         return cast("types.BackfillPreview", self._sender.send(call))
 
@@ -1151,6 +1389,7 @@ class Operations:
             name,
             backfill,
             headers=headers,
+            expects=("id", "state", "from"),
         )
         return cast("types.BackfillView", self._sender.send(call))
 
@@ -1158,8 +1397,8 @@ class Operations:
         self,
         name: str,
         *,
-        after: str | None = None,
-        before: str | None = None,
+        after: str | datetime | None = None,
+        before: str | datetime | None = None,
         newest_first: bool | None = None,
         limit: int | None = None,
         page_token: str | None = None,
@@ -1180,6 +1419,7 @@ class Operations:
                 "page_token": page_token,
             },
             headers=headers,
+            expects=("task_id", "tally", "folded"),
         )
         return cast("types.LedgerView", self._sender.send(call))
 
@@ -1195,6 +1435,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers={"If-Match": if_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", self._sender.send(call))
 
@@ -1207,11 +1448,17 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PagePauseView", self._sender.send(call))
 
     def preview_task(
-        self, name: str, *, count: int | None = None, after: str | None = None, headers: Mapping[str, str] | None = None
+        self,
+        name: str,
+        *,
+        count: int | None = None,
+        after: str | datetime | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> types.Preview:
         """Lists the next occurrences of a task."""
         call = build_call(
@@ -1222,6 +1469,7 @@ class Operations:
             name,
             query={"count": count, "after": after},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.Preview", self._sender.send(call))
 
@@ -1242,6 +1490,7 @@ class Operations:
             name,
             query={"skip": skip},
             headers={"If-Match": if_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", self._sender.send(call))
 
@@ -1263,6 +1512,7 @@ class Operations:
             name,
             body=body,
             headers={"If-Match": if_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", self._sender.send(call))
 
@@ -1286,6 +1536,7 @@ class Operations:
             name,
             query={"state": state, "limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", self._sender.send(call))
 
@@ -1294,11 +1545,12 @@ class Operations:
         name: str,
         body: types.TriggerRequest | None = None,
         *,
+        wait: str | float | timedelta | None = None,
         idempotency_key: str | None = None,
+        idempotency_ttl: str | float | timedelta | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.Triggered:
-        """Fires a task now, regardless of its schedules and even if it is paused. A payload in the request replaces
-        the task's."""
+        """Starts a run of a task, now or after a delay, even if the task is paused."""
         call = build_call(
             "trigger_task",
             "POST",
@@ -1306,9 +1558,34 @@ class Operations:
             self._sender.settings.namespace,
             name,
             body=body,
-            headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            query={"wait": wait},
+            headers={"Idempotency-Key": idempotency_key, "Idempotency-TTL": idempotency_ttl, **(headers or {})},
+            expects=("run", "occurrence_id"),
         )
         return cast("types.Triggered", self._sender.send(call))
+
+    def trigger_batch(
+        self,
+        name: str,
+        body: Iterable[Any],
+        *,
+        idempotency_key: str | None = None,
+        idempotency_ttl: str | float | timedelta | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> list[types.JobLine]:
+        """Submits one job per line, in order. A line that is rejected does not affect the others."""
+        call = build_call(
+            "trigger_batch",
+            "POST",
+            "/v1/namespaces/{}/tasks/{}/trigger:batch",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            media_type="application/x-ndjson",
+            headers={"Idempotency-Key": idempotency_key, "Idempotency-TTL": idempotency_ttl, **(headers or {})},
+            expects="application/x-ndjson",
+        )
+        return cast("list[types.JobLine]", self._sender.send(call))
 
     def list_versions(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.PageVersionInfo:
         """Lists the versions that a task's history keeps, newest first."""
@@ -1319,6 +1596,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageVersionInfo", self._sender.send(call))
 
@@ -1332,6 +1610,7 @@ class Operations:
             name,
             version,
             headers=headers,
+            expects=("version", "at", "target"),
         )
         return cast("types.VersionView", self._sender.send(call))
 
@@ -1353,6 +1632,7 @@ class Operations:
             media_type="application/x-ndjson",
             query={"mode": mode},
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects="application/x-ndjson",
         )
         return cast("list[types.BatchLine]", self._sender.send(call))
 
@@ -1367,6 +1647,7 @@ class Operations:
             self._sender.settings.namespace,
             query={"limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageWorkerView", self._sender.send(call))
 
@@ -1379,6 +1660,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("name", "state", "since"),
         )
         return cast("types.WorkerView", self._sender.send(call))
 
@@ -1391,6 +1673,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("name", "state", "since"),
         )
         return cast("types.WorkerView", self._sender.send(call))
 
@@ -1403,6 +1686,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("name", "state", "since"),
         )
         return cast("types.WorkerView", self._sender.send(call))
 
@@ -1413,40 +1697,58 @@ class Operations:
         headers: Mapping[str, str] | None = None,
     ) -> types.PageRoleView:
         """Lists all roles with their permissions."""
-        call = build_call("list_roles", "GET", "/v1/roles", query={"consistency": consistency}, headers=headers)
+        call = build_call(
+            "list_roles", "GET", "/v1/roles", query={"consistency": consistency}, headers=headers, expects=("items",)
+        )
         return cast("types.PageRoleView", self._sender.send(call))
 
     def delete_role(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
         """Deletes a role that no token has."""
-        call = build_call("delete_role", "DELETE", "/v1/roles/{}", name, headers=headers)
+        call = build_call("delete_role", "DELETE", "/v1/roles/{}", name, headers=headers, expects=None)
         self._sender.send(call)
 
     def put_role(
         self, name: str, body: types.PutRoleSentBack, *, headers: Mapping[str, str] | None = None
     ) -> types.RoleView:
         """Creates a role or replaces its permissions. The change applies at once to every caller with the role."""
-        call = build_call("put_role", "PUT", "/v1/roles/{}", name, body=body, headers=headers)
+        call = build_call(
+            "put_role", "PUT", "/v1/roles/{}", name, body=body, headers=headers, expects=("name", "rights", "built_in")
+        )
         return cast("types.RoleView", self._sender.send(call))
 
     def sign_out(self, *, headers: Mapping[str, str] | None = None) -> None:
         """Deletes the cookie. The token stays valid."""
-        call = build_call("sign_out", "DELETE", "/v1/session", headers=headers)
+        call = build_call("sign_out", "DELETE", "/v1/session", headers=headers, expects=None)
         self._sender.send(call)
 
     def get_session(self, *, namespace: str | None = None, headers: Mapping[str, str] | None = None) -> types.Session:
         """Returns the caller's name and permissions."""
-        call = build_call("get_session", "GET", "/v1/session", query={"namespace": namespace}, headers=headers)
+        call = build_call(
+            "get_session",
+            "GET",
+            "/v1/session",
+            query={"namespace": namespace},
+            headers=headers,
+            expects=("name", "node", "authentication"),
+        )
         return cast("types.Session", self._sender.send(call))
 
     def sign_in(self, *, headers: Mapping[str, str] | None = None) -> None:
         """Stores the request's bearer token in a cookie. The cookie counts only in requests with a `Campanile-
         Session` header."""
-        call = build_call("sign_in", "POST", "/v1/session", headers=headers)
+        call = build_call("sign_in", "POST", "/v1/session", headers=headers, expects=None)
         self._sender.send(call)
 
     def revoke_tokens_made_by(self, *, made_by: str, headers: Mapping[str, str] | None = None) -> types.PageTokenView:
         """Revokes the tokens that a caller created, and the tokens created with those."""
-        call = build_call("revoke_tokens_made_by", "DELETE", "/v1/tokens", query={"made_by": made_by}, headers=headers)
+        call = build_call(
+            "revoke_tokens_made_by",
+            "DELETE",
+            "/v1/tokens",
+            query={"made_by": made_by},
+            headers=headers,
+            expects=("items",),
+        )
         return cast("types.PageTokenView", self._sender.send(call))
 
     def list_tokens(
@@ -1456,17 +1758,21 @@ class Operations:
         headers: Mapping[str, str] | None = None,
     ) -> types.PageTokenView:
         """Lists all tokens by name. Their secrets are not stored, so they are never returned."""
-        call = build_call("list_tokens", "GET", "/v1/tokens", query={"consistency": consistency}, headers=headers)
+        call = build_call(
+            "list_tokens", "GET", "/v1/tokens", query={"consistency": consistency}, headers=headers, expects=("items",)
+        )
         return cast("types.PageTokenView", self._sender.send(call))
 
     def create_token(self, body: types.CreateToken, *, headers: Mapping[str, str] | None = None) -> types.TokenCreated:
         """Creates a token. Only this response contains its secret."""
-        call = build_call("create_token", "POST", "/v1/tokens", body=body, headers=headers)
+        call = build_call(
+            "create_token", "POST", "/v1/tokens", body=body, headers=headers, expects=("name", "grants", "created_at")
+        )
         return cast("types.TokenCreated", self._sender.send(call))
 
     def revoke_token(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
         """Revokes a token. After the response, no write with this token succeeds."""
-        call = build_call("revoke_token", "DELETE", "/v1/tokens/{}", name, headers=headers)
+        call = build_call("revoke_token", "DELETE", "/v1/tokens/{}", name, headers=headers, expects=None)
         self._sender.send(call)
 
     def get_token(
@@ -1478,19 +1784,32 @@ class Operations:
     ) -> types.TokenView:
         """Reads a token."""
         call = build_call(
-            "get_token", "GET", "/v1/tokens/{}", name, query={"consistency": consistency}, headers=headers
+            "get_token",
+            "GET",
+            "/v1/tokens/{}",
+            name,
+            query={"consistency": consistency},
+            headers=headers,
+            expects=("name", "grants", "created_at"),
         )
         return cast("types.TokenView", self._sender.send(call))
 
     def replace_file_token(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.TokenCreated:
         """Replaces the secret of a token from the nodes' token files. Only this response contains the new secret.
         The old secret stops working on every node."""
-        call = build_call("replace_file_token", "POST", "/v1/tokens/{}/replace", name, headers=headers)
+        call = build_call(
+            "replace_file_token",
+            "POST",
+            "/v1/tokens/{}/replace",
+            name,
+            headers=headers,
+            expects=("name", "grants", "created_at"),
+        )
         return cast("types.TokenCreated", self._sender.send(call))
 
     def whoami(self, *, headers: Mapping[str, str] | None = None) -> types.Whoami:
         """Returns the caller's identity and permissions."""
-        call = build_call("whoami", "GET", "/v1/whoami", headers=headers)
+        call = build_call("whoami", "GET", "/v1/whoami", headers=headers, expects=("name", "grants"))
         return cast("types.Whoami", self._sender.send(call))
 
 
@@ -1504,8 +1823,8 @@ class AsyncOperations:
         by: str | None = None,
         namespace: str | None = None,
         to: str | None = None,
-        after: str | None = None,
-        before: str | None = None,
+        after: str | datetime | None = None,
+        before: str | datetime | None = None,
         refused: bool | None = None,
         limit: int | None = None,
         page_token: str | None = None,
@@ -1529,50 +1848,55 @@ class AsyncOperations:
                 "consistency": consistency,
             },
             headers=headers,
+            expects=("items",),
         )
         return cast("types.AuditPage", await self._sender.send(call))
 
     async def list_brokers(self, *, headers: Mapping[str, str] | None = None) -> types.PageBrokerView:
         """Lists all brokers by name."""
-        call = build_call("list_brokers", "GET", "/v1/brokers", headers=headers)
+        call = build_call("list_brokers", "GET", "/v1/brokers", headers=headers, expects=("items",))
         return cast("types.PageBrokerView", await self._sender.send(call))
 
     async def delete_broker(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
         """Deletes a broker that no source reads from. Runs that publish to it fail from then on."""
-        call = build_call("delete_broker", "DELETE", "/v1/brokers/{}", name, headers=headers)
+        call = build_call("delete_broker", "DELETE", "/v1/brokers/{}", name, headers=headers, expects=None)
         await self._sender.send(call)
 
     async def get_broker(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.BrokerView:
         """Reads a broker."""
-        call = build_call("get_broker", "GET", "/v1/brokers/{}", name, headers=headers)
+        call = build_call("get_broker", "GET", "/v1/brokers/{}", name, headers=headers, expects=("kind", "url", "name"))
         return cast("types.BrokerView", await self._sender.send(call))
 
     async def put_broker(
         self, name: str, body: types.BrokerSpecSentBack, *, headers: Mapping[str, str] | None = None
     ) -> types.Written:
         """Creates or replaces a broker. Its sources connect again."""
-        call = build_call("put_broker", "PUT", "/v1/brokers/{}", name, body=body, headers=headers)
+        call = build_call(
+            "put_broker", "PUT", "/v1/brokers/{}", name, body=body, headers=headers, expects=("name", "change")
+        )
         return cast("types.Written", await self._sender.send(call))
 
     async def get_cluster(self, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
         """Returns this node's view of the cluster. Works without a leader."""
-        call = build_call("get_cluster", "GET", "/v1/cluster", headers=headers)
+        call = build_call("get_cluster", "GET", "/v1/cluster", headers=headers, expects=("cluster_id", "node", "term"))
         return cast("types.ClusterView", await self._sender.send(call))
 
     async def get_digest(self, *, headers: Mapping[str, str] | None = None) -> types.DigestView:
         """Returns a digest of this node's replicated state, with its applied index. All nodes have the same digest
         at the same index."""
-        call = build_call("get_digest", "GET", "/v1/cluster/digest", headers=headers)
+        call = build_call("get_digest", "GET", "/v1/cluster/digest", headers=headers, expects=("index", "digest"))
         return cast("types.DigestView", await self._sender.send(call))
 
     async def open_dump(self, *, headers: Mapping[str, str] | None = None) -> types.Dump:
         """Opens a dump: the whole state at one log index, which only the responding node can serve."""
-        call = build_call("open_dump", "POST", "/v1/cluster/dumps", headers=headers)
+        call = build_call(
+            "open_dump", "POST", "/v1/cluster/dumps", headers=headers, expects=("id", "cluster_id", "index")
+        )
         return cast("types.Dump", await self._sender.send(call))
 
     async def close_dump(self, id: str, *, headers: Mapping[str, str] | None = None) -> None:
         """Closes a dump."""
-        call = build_call("close_dump", "DELETE", "/v1/cluster/dumps/{}", id, headers=headers)
+        call = build_call("close_dump", "DELETE", "/v1/cluster/dumps/{}", id, headers=headers, expects=None)
         await self._sender.send(call)
 
     async def read_dump(
@@ -1580,7 +1904,13 @@ class AsyncOperations:
     ) -> bytes:
         """Reads a page of a dump, in the binary format of backups."""
         call = build_call(
-            "read_dump", "GET", "/v1/cluster/dumps/{}", id, query={"page_token": page_token}, headers=headers
+            "read_dump",
+            "GET",
+            "/v1/cluster/dumps/{}",
+            id,
+            query={"page_token": page_token},
+            headers=headers,
+            expects="application/octet-stream",
         )
         return cast("bytes", await self._sender.send(call))
 
@@ -1588,33 +1918,46 @@ class AsyncOperations:
         self, body: types.TransferLeader, *, headers: Mapping[str, str] | None = None
     ) -> types.ClusterView:
         """Transfers leadership to another voter."""
-        call = build_call("transfer_leader", "POST", "/v1/cluster/leader", body=body, headers=headers)
+        call = build_call(
+            "transfer_leader",
+            "POST",
+            "/v1/cluster/leader",
+            body=body,
+            headers=headers,
+            expects=("cluster_id", "node", "term"),
+        )
         return cast("types.ClusterView", await self._sender.send(call))
 
     async def get_load(self, *, headers: Mapping[str, str] | None = None) -> types.PageNodeLoad:
         """Returns the recent load and the disk space of every node. Works without a leader."""
-        call = build_call("get_load", "GET", "/v1/cluster/load", headers=headers)
+        call = build_call("get_load", "GET", "/v1/cluster/load", headers=headers, expects=("items",))
         return cast("types.PageNodeLoad", await self._sender.send(call))
 
     async def add_node(self, body: types.AddNode, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
         """Adds a node. It receives the log as a learner and then becomes a voter, unless the request keeps it a
         learner."""
-        call = build_call("add_node", "POST", "/v1/cluster/nodes", body=body, headers=headers)
+        call = build_call(
+            "add_node", "POST", "/v1/cluster/nodes", body=body, headers=headers, expects=("cluster_id", "node", "term")
+        )
         return cast("types.ClusterView", await self._sender.send(call))
 
     async def remove_node(self, id: int, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
         """Removes a node. Its id is never used again."""
-        call = build_call("remove_node", "DELETE", "/v1/cluster/nodes/{}", id, headers=headers)
+        call = build_call(
+            "remove_node", "DELETE", "/v1/cluster/nodes/{}", id, headers=headers, expects=("cluster_id", "node", "term")
+        )
         return cast("types.ClusterView", await self._sender.send(call))
 
     async def resume_cluster(self, *, headers: Mapping[str, str] | None = None) -> types.ClusterView:
         """Starts the firing of a cluster that was restored with `--hold`. Changes nothing in any other cluster."""
-        call = build_call("resume_cluster", "POST", "/v1/cluster/resume", headers=headers)
+        call = build_call(
+            "resume_cluster", "POST", "/v1/cluster/resume", headers=headers, expects=("cluster_id", "node", "term")
+        )
         return cast("types.ClusterView", await self._sender.send(call))
 
     async def get_shards(self, *, headers: Mapping[str, str] | None = None) -> types.ShardMap:
         """Returns the owner of every shard, as this node knows it. Works without a leader."""
-        call = build_call("get_shards", "GET", "/v1/cluster/shards", headers=headers)
+        call = build_call("get_shards", "GET", "/v1/cluster/shards", headers=headers, expects=("owners",))
         return cast("types.ShardMap", await self._sender.send(call))
 
     async def list_namespaces(
@@ -1625,7 +1968,12 @@ class AsyncOperations:
     ) -> types.Namespaces:
         """Lists the namespaces that the caller may read, by name."""
         call = build_call(
-            "list_namespaces", "GET", "/v1/namespaces", query={"consistency": consistency}, headers=headers
+            "list_namespaces",
+            "GET",
+            "/v1/namespaces",
+            query={"consistency": consistency},
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.Namespaces", await self._sender.send(call))
 
@@ -1634,7 +1982,7 @@ class AsyncOperations:
     ) -> None:
         """Deletes an empty namespace. With `force`, also deletes everything in it."""
         call = build_call(
-            "delete_namespace", "DELETE", "/v1/namespaces/{}", ns, query={"force": force}, headers=headers
+            "delete_namespace", "DELETE", "/v1/namespaces/{}", ns, query={"force": force}, headers=headers, expects=None
         )
         await self._sender.send(call)
 
@@ -1647,7 +1995,13 @@ class AsyncOperations:
     ) -> types.NamespaceView:
         """Reads a namespace."""
         call = build_call(
-            "get_namespace", "GET", "/v1/namespaces/{}", ns, query={"consistency": consistency}, headers=headers
+            "get_namespace",
+            "GET",
+            "/v1/namespaces/{}",
+            ns,
+            query={"consistency": consistency},
+            headers=headers,
+            expects=("name", "state", "tasks"),
         )
         return cast("types.NamespaceView", await self._sender.send(call))
 
@@ -1656,13 +2010,26 @@ class AsyncOperations:
     ) -> types.NamespaceView:
         """Creates a namespace if it does not exist, and sets its quota and the networks that its webhooks may
         reach."""
-        call = build_call("create_namespace", "PUT", "/v1/namespaces/{}", ns, body=body, headers=headers)
+        call = build_call(
+            "create_namespace",
+            "PUT",
+            "/v1/namespaces/{}",
+            ns,
+            body=body,
+            headers=headers,
+            expects=("name", "state", "tasks"),
+        )
         return cast("types.NamespaceView", await self._sender.send(call))
 
     async def list_alerts(self, *, headers: Mapping[str, str] | None = None) -> types.PageAlertRuleView:
         """Lists all alert rules by name, each with its first alerts."""
         call = build_call(
-            "list_alerts", "GET", "/v1/namespaces/{}/alerts", self._sender.settings.namespace, headers=headers
+            "list_alerts",
+            "GET",
+            "/v1/namespaces/{}/alerts",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PageAlertRuleView", await self._sender.send(call))
 
@@ -1675,13 +2042,20 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         await self._sender.send(call)
 
     async def get_alert(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.AlertRuleView:
         """Reads an alert rule, with all its alerts that are firing."""
         call = build_call(
-            "get_alert", "GET", "/v1/namespaces/{}/alerts/{}", self._sender.settings.namespace, name, headers=headers
+            "get_alert",
+            "GET",
+            "/v1/namespaces/{}/alerts/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("when", "name", "firing"),
         )
         return cast("types.AlertRuleView", await self._sender.send(call))
 
@@ -1697,6 +2071,7 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.Written", await self._sender.send(call))
 
@@ -1709,6 +2084,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("when", "name", "firing"),
         )
         return cast("types.AlertRuleView", await self._sender.send(call))
 
@@ -1725,6 +2101,7 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("when", "name", "firing"),
         )
         return cast("types.AlertRuleView", await self._sender.send(call))
 
@@ -1732,7 +2109,13 @@ class AsyncOperations:
         """Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own
         result."""
         call = build_call(
-            "beat", "POST", "/v1/namespaces/{}/beats", self._sender.settings.namespace, body=body, headers=headers
+            "beat",
+            "POST",
+            "/v1/namespaces/{}/beats",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
         )
         return cast("types.Beaten", await self._sender.send(call))
 
@@ -1747,6 +2130,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             query={"limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageCalendarView", await self._sender.send(call))
 
@@ -1759,6 +2143,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         await self._sender.send(call)
 
@@ -1771,6 +2156,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("name", "version", "updated_at"),
         )
         return cast("types.CalendarView", await self._sender.send(call))
 
@@ -1786,13 +2172,20 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.CalendarWritten", await self._sender.send(call))
 
     async def claim(self, body: types.ClaimRequest, *, headers: Mapping[str, str] | None = None) -> types.Claimed:
         """Claims waiting runs from a worker's queues. If there are none, waits up to `wait` for some."""
         call = build_call(
-            "claim", "POST", "/v1/namespaces/{}/claims", self._sender.settings.namespace, body=body, headers=headers
+            "claim",
+            "POST",
+            "/v1/namespaces/{}/claims",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs", "beat_within"),
         )
         return cast("types.Claimed", await self._sender.send(call))
 
@@ -1802,7 +2195,7 @@ class AsyncOperations:
         type: str | None = None,
         source: str | None = None,
         from_: int | None = None,
-        wait: str | None = None,
+        wait: str | float | timedelta | None = None,
         limit: int | None = None,
         page_token: str | None = None,
         headers: Mapping[str, str] | None = None,
@@ -1823,6 +2216,7 @@ class AsyncOperations:
                 "page_token": page_token,
             },
             headers=headers,
+            expects=("items", "next", "inbox"),
         )
         return cast("types.CloudEventPage", await self._sender.send(call))
 
@@ -1839,6 +2233,7 @@ class AsyncOperations:
             body=body,
             media_type="application/cloudevents-batch+json",
             headers=headers,
+            expects=("results",),
         )
         return cast("types.EventResults", await self._sender.send(call))
 
@@ -1854,6 +2249,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             body=body,
             headers=headers,
+            expects=("runs",),
         )
         return cast("types.Completed", await self._sender.send(call))
 
@@ -1865,7 +2261,7 @@ class AsyncOperations:
         state: Literal["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"]
         | str
         | None = None,
-        wait: str | None = None,
+        wait: str | float | timedelta | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.RunEventPage:
         """Returns the next page of run events, or streams them with `Accept: text/event-stream`."""
@@ -1876,13 +2272,14 @@ class AsyncOperations:
             self._sender.settings.namespace,
             query={"after": after, "task": task, "state": state, "wait": wait},
             headers=headers,
+            expects=("items", "next"),
         )
         return cast("types.RunEventPage", await self._sender.send(call))
 
     async def forecast(
         self,
         *,
-        within: str | None = None,
+        within: str | float | timedelta | None = None,
         label: str | Sequence[str] | None = None,
         limit: int | None = None,
         headers: Mapping[str, str] | None = None,
@@ -1895,13 +2292,19 @@ class AsyncOperations:
             self._sender.settings.namespace,
             query={"within": within, "label": label, "limit": limit},
             headers=headers,
+            expects=("until", "total", "items"),
         )
         return cast("types.Forecast", await self._sender.send(call))
 
     async def list_hooks(self, *, headers: Mapping[str, str] | None = None) -> types.PageHookView:
         """Lists all hooks by name."""
         call = build_call(
-            "list_hooks", "GET", "/v1/namespaces/{}/hooks", self._sender.settings.namespace, headers=headers
+            "list_hooks",
+            "GET",
+            "/v1/namespaces/{}/hooks",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PageHookView", await self._sender.send(call))
 
@@ -1914,13 +2317,20 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         await self._sender.send(call)
 
     async def get_hook(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.HookView:
         """Reads a hook."""
         call = build_call(
-            "get_hook", "GET", "/v1/namespaces/{}/hooks/{}", self._sender.settings.namespace, name, headers=headers
+            "get_hook",
+            "GET",
+            "/v1/namespaces/{}/hooks/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("type", "secret", "name"),
         )
         return cast("types.HookView", await self._sender.send(call))
 
@@ -1936,6 +2346,7 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("results",),
         )
         return cast("types.EventResults", await self._sender.send(call))
 
@@ -1952,20 +2363,31 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.Written", await self._sender.send(call))
 
     async def list_outages(self, *, headers: Mapping[str, str] | None = None) -> types.PageOutage:
         """Lists the latest times in which the cluster decided nothing although a task was due, newest first."""
         call = build_call(
-            "list_outages", "GET", "/v1/namespaces/{}/outages", self._sender.settings.namespace, headers=headers
+            "list_outages",
+            "GET",
+            "/v1/namespaces/{}/outages",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PageOutage", await self._sender.send(call))
 
     async def list_plugins(self, *, headers: Mapping[str, str] | None = None) -> types.PagePluginView:
         """Lists all plug-ins by name."""
         call = build_call(
-            "list_plugins", "GET", "/v1/namespaces/{}/plugins", self._sender.settings.namespace, headers=headers
+            "list_plugins",
+            "GET",
+            "/v1/namespaces/{}/plugins",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PagePluginView", await self._sender.send(call))
 
@@ -1978,13 +2400,20 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         await self._sender.send(call)
 
     async def get_plugin(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.PluginView:
         """Reads the versions of a plug-in, without their modules."""
         call = build_call(
-            "get_plugin", "GET", "/v1/namespaces/{}/plugins/{}", self._sender.settings.namespace, name, headers=headers
+            "get_plugin",
+            "GET",
+            "/v1/namespaces/{}/plugins/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("name", "versions"),
         )
         return cast("types.PluginView", await self._sender.send(call))
 
@@ -2001,6 +2430,7 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.Written", await self._sender.send(call))
 
@@ -2009,7 +2439,7 @@ class AsyncOperations:
         body: types.TaskSpecSentBack,
         *,
         count: int | None = None,
-        after: str | None = None,
+        after: str | datetime | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.Preview:
         """Lists the next occurrences that a definition would have, without storing it."""
@@ -2021,6 +2451,7 @@ class AsyncOperations:
             body=body,
             query={"count": count, "after": after},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.Preview", await self._sender.send(call))
 
@@ -2035,6 +2466,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             query={"include": include},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageQueueView", await self._sender.send(call))
 
@@ -2047,13 +2479,20 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         await self._sender.send(call)
 
     async def get_queue(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.QueueView:
         """Reads a queue."""
         call = build_call(
-            "get_queue", "GET", "/v1/namespaces/{}/queues/{}", self._sender.settings.namespace, name, headers=headers
+            "get_queue",
+            "GET",
+            "/v1/namespaces/{}/queues/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("name", "paused", "created_at"),
         )
         return cast("types.QueueView", await self._sender.send(call))
 
@@ -2075,6 +2514,7 @@ class AsyncOperations:
             body=body,
             query={"set": set},
             headers=headers,
+            expects=("name", "paused", "created_at"),
         )
         return cast("types.QueueView", await self._sender.send(call))
 
@@ -2096,6 +2536,7 @@ class AsyncOperations:
             name,
             query={"task": task, "limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", await self._sender.send(call))
 
@@ -2112,6 +2553,7 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("runs", "more"),
         )
         return cast("types.DeadAnswer", await self._sender.send(call))
 
@@ -2132,6 +2574,7 @@ class AsyncOperations:
             name,
             body=body,
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects=("runs", "more"),
         )
         return cast("types.DeadAnswer", await self._sender.send(call))
 
@@ -2152,11 +2595,12 @@ class AsyncOperations:
             name,
             query={"limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", await self._sender.send(call))
 
     async def count_runs(
-        self, *, since: str | None = None, headers: Mapping[str, str] | None = None
+        self, *, since: str | datetime | timedelta | None = None, headers: Mapping[str, str] | None = None
     ) -> types.PageRunCounts:
         """Counts the runs that ended in each minute of the last day, oldest first. Minutes in which none ended are
         left out."""
@@ -2167,6 +2611,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             query={"since": since},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunCounts", await self._sender.send(call))
 
@@ -2174,15 +2619,18 @@ class AsyncOperations:
         self,
         *,
         state: str | None = None,
-        since: str | None = None,
-        until: str | None = None,
+        since: str | datetime | timedelta | None = None,
+        until: str | datetime | None = None,
         label: str | Sequence[str] | None = None,
+        run_label: str | Sequence[str] | None = None,
+        task: str | None = None,
+        delayed: bool | None = None,
         limit: int | None = None,
         page_token: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.PageRunView:
-        """Lists the runs of all tasks, newest first: by when they ended or, while they are live, when they fired.
-        Steps and parts are left out."""
+        """Lists the runs of all tasks, newest first: by when they ended or, while they are live, when they were
+        created. With `run_label`, always by the latter. Steps and parts are left out."""
         call = build_call(
             "find_runs",
             "GET",
@@ -2193,22 +2641,40 @@ class AsyncOperations:
                 "since": since,
                 "until": until,
                 "label": label,
+                "run_label": run_label,
+                "task": task,
+                "delayed": delayed,
                 "limit": limit,
                 "page_token": page_token,
             },
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", await self._sender.send(call))
 
-    async def get_run(self, id: str, *, headers: Mapping[str, str] | None = None) -> types.RunView:
+    async def get_run(
+        self, id: str, *, wait: str | float | timedelta | None = None, headers: Mapping[str, str] | None = None
+    ) -> types.RunView:
         """Reads a run."""
         call = build_call(
-            "get_run", "GET", "/v1/namespaces/{}/runs/{}", self._sender.settings.namespace, id, headers=headers
+            "get_run",
+            "GET",
+            "/v1/namespaces/{}/runs/{}",
+            self._sender.settings.namespace,
+            id,
+            query={"wait": wait},
+            headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", await self._sender.send(call))
 
     async def cancel_run(
-        self, id: str, *, grace: str | None = None, force: bool | None = None, headers: Mapping[str, str] | None = None
+        self,
+        id: str,
+        *,
+        grace: str | float | timedelta | None = None,
+        force: bool | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> types.RunView:
         """Cancels a run. An attempt that was already sent cannot be recalled, but its result is rejected."""
         call = build_call(
@@ -2219,6 +2685,7 @@ class AsyncOperations:
             id,
             query={"grace": grace, "force": force},
             headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", await self._sender.send(call))
 
@@ -2228,7 +2695,7 @@ class AsyncOperations:
         *,
         attempt: int | None = None,
         from_: int | None = None,
-        wait: str | None = None,
+        wait: str | float | timedelta | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.RunLog:
         """Returns the output of a run's command. With `Accept: text/event-stream`, streams it until the command
@@ -2241,6 +2708,7 @@ class AsyncOperations:
             id,
             query={"attempt": attempt, "from": from_, "wait": wait},
             headers=headers,
+            expects=("node", "attempt", "ended"),
         )
         return cast("types.RunLog", await self._sender.send(call))
 
@@ -2262,6 +2730,7 @@ class AsyncOperations:
             id,
             query={"limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", await self._sender.send(call))
 
@@ -2269,7 +2738,13 @@ class AsyncOperations:
         """Pauses a workflow run: its running steps may end, and nothing new starts in it or in its child
         workflows."""
         call = build_call(
-            "pause_run", "POST", "/v1/namespaces/{}/runs/{}/pause", self._sender.settings.namespace, id, headers=headers
+            "pause_run",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/pause",
+            self._sender.settings.namespace,
+            id,
+            headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", await self._sender.send(call))
 
@@ -2285,6 +2760,23 @@ class AsyncOperations:
             id,
             body=body,
             headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
+        )
+        return cast("types.RunView", await self._sender.send(call))
+
+    async def reschedule_run(
+        self, id: str, body: types.RescheduleRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.RunView:
+        """Changes when a delayed job is due."""
+        call = build_call(
+            "reschedule_run",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/reschedule",
+            self._sender.settings.namespace,
+            id,
+            body=body,
+            headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", await self._sender.send(call))
 
@@ -2297,6 +2789,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             id,
             headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", await self._sender.send(call))
 
@@ -2318,6 +2811,7 @@ class AsyncOperations:
             id,
             body=body,
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects=("run", "occurrence_id"),
         )
         return cast("types.Triggered", await self._sender.send(call))
 
@@ -2330,6 +2824,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             id,
             headers=headers,
+            expects=("id", "occurrence_id", "task_id"),
         )
         return cast("types.RunView", await self._sender.send(call))
 
@@ -2351,6 +2846,7 @@ class AsyncOperations:
             id,
             query={"step": step, "limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageStepView", await self._sender.send(call))
 
@@ -2367,15 +2863,53 @@ class AsyncOperations:
             step,
             body=body,
             headers=headers,
+            expects=("step", "state"),
         )
         return cast("types.StepView", await self._sender.send(call))
 
     async def why(self, id: str, *, headers: Mapping[str, str] | None = None) -> types.WhyView:
         """Explains what a run is waiting for."""
         call = build_call(
-            "why", "GET", "/v1/namespaces/{}/runs/{}/why", self._sender.settings.namespace, id, headers=headers
+            "why",
+            "GET",
+            "/v1/namespaces/{}/runs/{}/why",
+            self._sender.settings.namespace,
+            id,
+            headers=headers,
+            expects=("state", "why", "detail"),
         )
         return cast("types.WhyView", await self._sender.send(call))
+
+    async def cancel_runs(
+        self, body: types.RunSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.SelectedRuns:
+        """Cancels the runs that match a filter, a page at a time."""
+        call = build_call(
+            "cancel_runs",
+            "POST",
+            "/v1/namespaces/{}/runs:cancel",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.SelectedRuns", await self._sender.send(call))
+
+    async def retry_runs(
+        self, body: types.RunSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.SelectedRuns:
+        """Retries the runs that match a filter, a page at a time. Those that were already retried or purged are
+        left out."""
+        call = build_call(
+            "retry_runs",
+            "POST",
+            "/v1/namespaces/{}/runs:retry",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.SelectedRuns", await self._sender.send(call))
 
     async def list_secrets(
         self,
@@ -2391,6 +2925,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             query={"consistency": consistency},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageSecretView", await self._sender.send(call))
 
@@ -2403,6 +2938,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         await self._sender.send(call)
 
@@ -2418,13 +2954,19 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "changed_at"),
         )
         return cast("types.SecretView", await self._sender.send(call))
 
     async def list_sources(self, *, headers: Mapping[str, str] | None = None) -> types.PageSourceView:
         """Lists all sources of a namespace by name."""
         call = build_call(
-            "list_sources", "GET", "/v1/namespaces/{}/sources", self._sender.settings.namespace, headers=headers
+            "list_sources",
+            "GET",
+            "/v1/namespaces/{}/sources",
+            self._sender.settings.namespace,
+            headers=headers,
+            expects=("items",),
         )
         return cast("types.PageSourceView", await self._sender.send(call))
 
@@ -2437,13 +2979,20 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=None,
         )
         await self._sender.send(call)
 
     async def get_source(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.SourceView:
         """Reads a source with its position, its lag and its rejected messages."""
         call = build_call(
-            "get_source", "GET", "/v1/namespaces/{}/sources/{}", self._sender.settings.namespace, name, headers=headers
+            "get_source",
+            "GET",
+            "/v1/namespaces/{}/sources/{}",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("broker", "topic", "name"),
         )
         return cast("types.SourceView", await self._sender.send(call))
 
@@ -2459,6 +3008,7 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("name", "change"),
         )
         return cast("types.Written", await self._sender.send(call))
 
@@ -2467,8 +3017,8 @@ class AsyncOperations:
         *,
         prefix: str | None = None,
         state: Literal["active", "paused", "finished"] | str | None = None,
-        due_after: str | None = None,
-        due_before: str | None = None,
+        due_after: str | datetime | None = None,
+        due_before: str | datetime | None = None,
         search: str | None = None,
         failing: bool | None = None,
         label: str | Sequence[str] | None = None,
@@ -2498,6 +3048,7 @@ class AsyncOperations:
                 "consistency": consistency,
             },
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageTaskView", await self._sender.send(call))
 
@@ -2516,6 +3067,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             body=body,
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", await self._sender.send(call))
 
@@ -2537,6 +3089,7 @@ class AsyncOperations:
             name,
             query={"runs": runs},
             headers={"If-Match": if_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", await self._sender.send(call))
 
@@ -2557,6 +3110,7 @@ class AsyncOperations:
             name,
             query={"include": include, "consistency": consistency},
             headers=headers,
+            expects=("target", "id", "namespace"),
         )
         return cast("types.TaskView", await self._sender.send(call))
 
@@ -2578,6 +3132,7 @@ class AsyncOperations:
             name,
             body=body,
             headers={"If-Match": if_match, "If-None-Match": if_none_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", await self._sender.send(call))
 
@@ -2590,6 +3145,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageBackfillView", await self._sender.send(call))
 
@@ -2610,6 +3166,7 @@ class AsyncOperations:
             name,
             body=body,
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects=("id", "state", "from"),
         )
         return cast("types.BackfillView", await self._sender.send(call))
 
@@ -2625,6 +3182,7 @@ class AsyncOperations:
             name,
             body=body,
             headers=headers,
+            expects=("items", "already_fired", "unknown"),
         )
         return cast("types.BackfillPreview", await self._sender.send(call))
 
@@ -2640,6 +3198,7 @@ class AsyncOperations:
             name,
             backfill,
             headers=headers,
+            expects=("id", "state", "from"),
         )
         return cast("types.BackfillView", await self._sender.send(call))
 
@@ -2647,8 +3206,8 @@ class AsyncOperations:
         self,
         name: str,
         *,
-        after: str | None = None,
-        before: str | None = None,
+        after: str | datetime | None = None,
+        before: str | datetime | None = None,
         newest_first: bool | None = None,
         limit: int | None = None,
         page_token: str | None = None,
@@ -2669,6 +3228,7 @@ class AsyncOperations:
                 "page_token": page_token,
             },
             headers=headers,
+            expects=("task_id", "tally", "folded"),
         )
         return cast("types.LedgerView", await self._sender.send(call))
 
@@ -2684,6 +3244,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers={"If-Match": if_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", await self._sender.send(call))
 
@@ -2696,11 +3257,17 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PagePauseView", await self._sender.send(call))
 
     async def preview_task(
-        self, name: str, *, count: int | None = None, after: str | None = None, headers: Mapping[str, str] | None = None
+        self,
+        name: str,
+        *,
+        count: int | None = None,
+        after: str | datetime | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> types.Preview:
         """Lists the next occurrences of a task."""
         call = build_call(
@@ -2711,6 +3278,7 @@ class AsyncOperations:
             name,
             query={"count": count, "after": after},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.Preview", await self._sender.send(call))
 
@@ -2731,6 +3299,7 @@ class AsyncOperations:
             name,
             query={"skip": skip},
             headers={"If-Match": if_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", await self._sender.send(call))
 
@@ -2752,6 +3321,7 @@ class AsyncOperations:
             name,
             body=body,
             headers={"If-Match": if_match, **(headers or {})},
+            expects=("id", "namespace", "name"),
         )
         return cast("types.TaskWritten", await self._sender.send(call))
 
@@ -2775,6 +3345,7 @@ class AsyncOperations:
             name,
             query={"state": state, "limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageRunView", await self._sender.send(call))
 
@@ -2783,11 +3354,12 @@ class AsyncOperations:
         name: str,
         body: types.TriggerRequest | None = None,
         *,
+        wait: str | float | timedelta | None = None,
         idempotency_key: str | None = None,
+        idempotency_ttl: str | float | timedelta | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.Triggered:
-        """Fires a task now, regardless of its schedules and even if it is paused. A payload in the request replaces
-        the task's."""
+        """Starts a run of a task, now or after a delay, even if the task is paused."""
         call = build_call(
             "trigger_task",
             "POST",
@@ -2795,9 +3367,34 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             body=body,
-            headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            query={"wait": wait},
+            headers={"Idempotency-Key": idempotency_key, "Idempotency-TTL": idempotency_ttl, **(headers or {})},
+            expects=("run", "occurrence_id"),
         )
         return cast("types.Triggered", await self._sender.send(call))
+
+    async def trigger_batch(
+        self,
+        name: str,
+        body: Iterable[Any],
+        *,
+        idempotency_key: str | None = None,
+        idempotency_ttl: str | float | timedelta | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> list[types.JobLine]:
+        """Submits one job per line, in order. A line that is rejected does not affect the others."""
+        call = build_call(
+            "trigger_batch",
+            "POST",
+            "/v1/namespaces/{}/tasks/{}/trigger:batch",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            media_type="application/x-ndjson",
+            headers={"Idempotency-Key": idempotency_key, "Idempotency-TTL": idempotency_ttl, **(headers or {})},
+            expects="application/x-ndjson",
+        )
+        return cast("list[types.JobLine]", await self._sender.send(call))
 
     async def list_versions(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.PageVersionInfo:
         """Lists the versions that a task's history keeps, newest first."""
@@ -2808,6 +3405,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageVersionInfo", await self._sender.send(call))
 
@@ -2823,6 +3421,7 @@ class AsyncOperations:
             name,
             version,
             headers=headers,
+            expects=("version", "at", "target"),
         )
         return cast("types.VersionView", await self._sender.send(call))
 
@@ -2844,6 +3443,7 @@ class AsyncOperations:
             media_type="application/x-ndjson",
             query={"mode": mode},
             headers={"Idempotency-Key": idempotency_key, **(headers or {})},
+            expects="application/x-ndjson",
         )
         return cast("list[types.BatchLine]", await self._sender.send(call))
 
@@ -2858,6 +3458,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             query={"limit": limit, "page_token": page_token},
             headers=headers,
+            expects=("items",),
         )
         return cast("types.PageWorkerView", await self._sender.send(call))
 
@@ -2870,6 +3471,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("name", "state", "since"),
         )
         return cast("types.WorkerView", await self._sender.send(call))
 
@@ -2882,6 +3484,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("name", "state", "since"),
         )
         return cast("types.WorkerView", await self._sender.send(call))
 
@@ -2894,6 +3497,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             headers=headers,
+            expects=("name", "state", "since"),
         )
         return cast("types.WorkerView", await self._sender.send(call))
 
@@ -2904,44 +3508,62 @@ class AsyncOperations:
         headers: Mapping[str, str] | None = None,
     ) -> types.PageRoleView:
         """Lists all roles with their permissions."""
-        call = build_call("list_roles", "GET", "/v1/roles", query={"consistency": consistency}, headers=headers)
+        call = build_call(
+            "list_roles", "GET", "/v1/roles", query={"consistency": consistency}, headers=headers, expects=("items",)
+        )
         return cast("types.PageRoleView", await self._sender.send(call))
 
     async def delete_role(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
         """Deletes a role that no token has."""
-        call = build_call("delete_role", "DELETE", "/v1/roles/{}", name, headers=headers)
+        call = build_call("delete_role", "DELETE", "/v1/roles/{}", name, headers=headers, expects=None)
         await self._sender.send(call)
 
     async def put_role(
         self, name: str, body: types.PutRoleSentBack, *, headers: Mapping[str, str] | None = None
     ) -> types.RoleView:
         """Creates a role or replaces its permissions. The change applies at once to every caller with the role."""
-        call = build_call("put_role", "PUT", "/v1/roles/{}", name, body=body, headers=headers)
+        call = build_call(
+            "put_role", "PUT", "/v1/roles/{}", name, body=body, headers=headers, expects=("name", "rights", "built_in")
+        )
         return cast("types.RoleView", await self._sender.send(call))
 
     async def sign_out(self, *, headers: Mapping[str, str] | None = None) -> None:
         """Deletes the cookie. The token stays valid."""
-        call = build_call("sign_out", "DELETE", "/v1/session", headers=headers)
+        call = build_call("sign_out", "DELETE", "/v1/session", headers=headers, expects=None)
         await self._sender.send(call)
 
     async def get_session(
         self, *, namespace: str | None = None, headers: Mapping[str, str] | None = None
     ) -> types.Session:
         """Returns the caller's name and permissions."""
-        call = build_call("get_session", "GET", "/v1/session", query={"namespace": namespace}, headers=headers)
+        call = build_call(
+            "get_session",
+            "GET",
+            "/v1/session",
+            query={"namespace": namespace},
+            headers=headers,
+            expects=("name", "node", "authentication"),
+        )
         return cast("types.Session", await self._sender.send(call))
 
     async def sign_in(self, *, headers: Mapping[str, str] | None = None) -> None:
         """Stores the request's bearer token in a cookie. The cookie counts only in requests with a `Campanile-
         Session` header."""
-        call = build_call("sign_in", "POST", "/v1/session", headers=headers)
+        call = build_call("sign_in", "POST", "/v1/session", headers=headers, expects=None)
         await self._sender.send(call)
 
     async def revoke_tokens_made_by(
         self, *, made_by: str, headers: Mapping[str, str] | None = None
     ) -> types.PageTokenView:
         """Revokes the tokens that a caller created, and the tokens created with those."""
-        call = build_call("revoke_tokens_made_by", "DELETE", "/v1/tokens", query={"made_by": made_by}, headers=headers)
+        call = build_call(
+            "revoke_tokens_made_by",
+            "DELETE",
+            "/v1/tokens",
+            query={"made_by": made_by},
+            headers=headers,
+            expects=("items",),
+        )
         return cast("types.PageTokenView", await self._sender.send(call))
 
     async def list_tokens(
@@ -2951,19 +3573,23 @@ class AsyncOperations:
         headers: Mapping[str, str] | None = None,
     ) -> types.PageTokenView:
         """Lists all tokens by name. Their secrets are not stored, so they are never returned."""
-        call = build_call("list_tokens", "GET", "/v1/tokens", query={"consistency": consistency}, headers=headers)
+        call = build_call(
+            "list_tokens", "GET", "/v1/tokens", query={"consistency": consistency}, headers=headers, expects=("items",)
+        )
         return cast("types.PageTokenView", await self._sender.send(call))
 
     async def create_token(
         self, body: types.CreateToken, *, headers: Mapping[str, str] | None = None
     ) -> types.TokenCreated:
         """Creates a token. Only this response contains its secret."""
-        call = build_call("create_token", "POST", "/v1/tokens", body=body, headers=headers)
+        call = build_call(
+            "create_token", "POST", "/v1/tokens", body=body, headers=headers, expects=("name", "grants", "created_at")
+        )
         return cast("types.TokenCreated", await self._sender.send(call))
 
     async def revoke_token(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
         """Revokes a token. After the response, no write with this token succeeds."""
-        call = build_call("revoke_token", "DELETE", "/v1/tokens/{}", name, headers=headers)
+        call = build_call("revoke_token", "DELETE", "/v1/tokens/{}", name, headers=headers, expects=None)
         await self._sender.send(call)
 
     async def get_token(
@@ -2975,17 +3601,30 @@ class AsyncOperations:
     ) -> types.TokenView:
         """Reads a token."""
         call = build_call(
-            "get_token", "GET", "/v1/tokens/{}", name, query={"consistency": consistency}, headers=headers
+            "get_token",
+            "GET",
+            "/v1/tokens/{}",
+            name,
+            query={"consistency": consistency},
+            headers=headers,
+            expects=("name", "grants", "created_at"),
         )
         return cast("types.TokenView", await self._sender.send(call))
 
     async def replace_file_token(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.TokenCreated:
         """Replaces the secret of a token from the nodes' token files. Only this response contains the new secret.
         The old secret stops working on every node."""
-        call = build_call("replace_file_token", "POST", "/v1/tokens/{}/replace", name, headers=headers)
+        call = build_call(
+            "replace_file_token",
+            "POST",
+            "/v1/tokens/{}/replace",
+            name,
+            headers=headers,
+            expects=("name", "grants", "created_at"),
+        )
         return cast("types.TokenCreated", await self._sender.send(call))
 
     async def whoami(self, *, headers: Mapping[str, str] | None = None) -> types.Whoami:
         """Returns the caller's identity and permissions."""
-        call = build_call("whoami", "GET", "/v1/whoami", headers=headers)
+        call = build_call("whoami", "GET", "/v1/whoami", headers=headers, expects=("name", "grants"))
         return cast("types.Whoami", await self._sender.send(call))

@@ -1,12 +1,11 @@
 """The worker protocol: claims, heartbeats and completions, with at most one call of each kind in flight.
 
 It runs on the heartbeat thread's own event loop. It must never start a run before its first heartbeat has succeeded,
-report a run whose handler still runs, exceed the worker's concurrency, or stop because the cluster is unreachable.
+report a run whose handler still runs, run two attempts of one run at once, or stop because the cluster is unreachable.
 """
 
 import asyncio
 import math
-import re
 import time
 import uuid
 from collections import deque
@@ -16,12 +15,18 @@ from dataclasses import dataclass
 from typing import Any
 
 from ._attempt import Attempt
-from ._call import build_call, duration, encode_json
+from ._call import build_call
+from ._completion import DECLINE, RELEASE, UNHANDLED, Completion, failure_completion, release
+from ._encode import encode_json
 from ._errors import CampanileError
-from ._executor import Executor, Handler, log
-from ._job import DECLINE, RELEASE, SUCCEED, Job, failure_completion
+from ._executor import Executor
+from ._handlers import Handler, Handlers, keys_of
+from ._hung import HungHandlers
+from ._log import log
 from ._sender import AsyncSender
-from .types import BeatenRun, Claimed, ClaimRequest
+from ._threads import GreenletPool, ThreadPool
+from ._times import duration, seconds
+from .types import BeatenRun, Claimed, ClaimedRun, ClaimRequest
 
 CLAIM_WAIT = 20.0
 SHORT_CLAIM_WAIT = 1.0
@@ -34,9 +39,9 @@ COMPLETION_BATCH = 1000
 ATTACHED_BYTES = 512 * 1024
 """Of checkpoints or results in one request. The other half of the body limit is for the remaining fields."""
 REJECTED_BODY = (400, 413, 422)
-
-_UNIT_SECONDS = {"w": 604800, "d": 86400, "h": 3600, "m": 60, "s": 1, "ms": 0.001}
-_DURATION_PART = re.compile(r"([0-9.]+)(ms|[wdhms])")
+OLD_CLUSTER = ("unknown_field", "level_too_low")
+OLD_CLUSTER_SECONDS = 300.0
+"""How long the worker leaves out the fields that an older cluster has rejected."""
 
 
 @dataclass
@@ -54,16 +59,23 @@ class Protocol:
         claim: ClaimRequest,
         control: Control,
         handler_loop: asyncio.AbstractEventLoop,
-        find_handler: Callable[[Job], Handler],
+        pool: ThreadPool | GreenletPool,
+        handlers: Handlers,
+        hung: HungHandlers,
     ) -> None:
         self._sender = sender
         self._claim = claim
         self._concurrency = claim["max"]
         self._control = control
         self._loop = asyncio.get_running_loop()
-        self._executor = Executor(handler_loop, find_handler, self._post_exit)
+        self._executor = Executor(handler_loop, pool, self._post_exit)
+        self._handlers = handlers
+        self._hung = hung
         self._attempts: dict[tuple[str, int], Attempt] = {}
-        self._exits: deque[tuple[Attempt, bytes]] = deque()
+        """Those that occupy a slot."""
+        self._executing: dict[str, Attempt] = {}
+        """Those whose handler has not ended, by run."""
+        self._exits: deque[tuple[Attempt, Completion]] = deque()
         self._has_posted_exits = False
         self._slot_freed = asyncio.Event()
         self._heartbeat_due = asyncio.Event()
@@ -73,9 +85,12 @@ class Protocol:
         self._refused: set[str] | None = None
         self._completion_batch = COMPLETION_BATCH
         self._last_errors: dict[str, str] = {}
+        self._last_unhandled: deque[str] = deque(maxlen=100)
+        self._is_old_until = -math.inf
+        self._draining_since = math.inf
 
     async def run(self) -> None:
-        """Returns when the drain is complete, or at once after an abort."""
+        """Returns when the drain is complete, or at once after an abort. Raises if hung handlers stall it."""
         claims = asyncio.create_task(self._repeat("claim", self._claim_runs, RETRY_DELAY))
         tasks = [
             claims,
@@ -87,15 +102,16 @@ class Protocol:
                 if self._control.drain_until is not None and not self._is_confirming:
                     # If the abandoned claim gets runs, the cluster takes them back without counting an attempt.
                     claims.cancel()
+                    self._draining_since = min(self._draining_since, time.monotonic())
                     if not self._attempts:
                         break
                 self._check_deadlines()
+                self._check_hung_handlers()
                 await asyncio.sleep(BUSY_TICK if self._attempts else IDLE_TICK)
         finally:
             for attempt in self._attempts.values():
                 attempt.lose("the worker has stopped")
                 self._executor.interrupt(attempt)
-            self._executor.close()
             # The HTTP library can swallow a cancellation that coincides with one of its timeouts.
             while pending := [task for task in tasks if task.cancel()]:
                 await asyncio.wait(pending, timeout=BUSY_TICK)
@@ -121,7 +137,7 @@ class Protocol:
     def _check_deadlines(self) -> None:
         now, drain_until = time.monotonic(), self._control.drain_until
         for attempt in self._attempts.values():
-            if now >= attempt.heartbeat_at and not attempt.is_lost:
+            if now >= attempt.heartbeat_at and attempt.is_confirmed and not attempt.is_lost:
                 self._heartbeat_due.set()
             if drain_until is not None and now >= drain_until and not attempt.is_overdue:
                 attempt.is_overdue = True
@@ -134,8 +150,27 @@ class Protocol:
                     attempt.interrupt_at = math.inf
                     self._executor.interrupt(attempt)
 
+    def _check_hung_handlers(self) -> None:
+        for attempt in list(self._attempts.values()):
+            if self._executing.get(attempt.run["run"]) is attempt and self._hung.check(attempt, self._draining_since):
+                self._executor.interrupt(attempt)
+                self._remove(attempt)
+        was_stalled = self._hung.stall
+        self._hung.update_stall()
+        if was_stalled and not self._hung.stall:
+            self._slot_freed.set()
+        if self._hung.has_stalled_for_good():
+            # Only plain handlers can end while the event loop is blocked.
+            is_blocked = self._hung.blocker() is not None
+            if not any(
+                not is_blocked or one.completion or (one.thread and not one.task) for one in self._attempts.values()
+            ):
+                log.error("the worker stops: %s", self._hung.stall)
+                raise RuntimeError(f"the worker cannot continue: {self._hung.stall}")
+
     async def _post(self, operation: str, path: str, body: object, wait: float = 0, timeout: float = 0) -> Any:
-        call = build_call(operation, "POST", "/v1/namespaces/{}/" + path, self._sender.settings.namespace, body=body)
+        namespace = self._sender.settings.namespace
+        call = build_call(operation, "POST", "/v1/namespaces/{}/" + path, namespace, body=body, expects=("runs",))
         call.wait, call.timeout = wait, timeout
         return await self._sender.send(call)
 
@@ -145,22 +180,27 @@ class Protocol:
         return results
 
     async def _claim_runs(self) -> None:
-        while len(self._attempts) >= self._concurrency or self._control.drain_until is not None:
+        while len(self._attempts) >= self._concurrency or self._hung.stall or self._control.drain_until is not None:
             self._slot_freed.clear()
             await self._slot_freed.wait()
         started_at = time.monotonic()
         wait = CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
         free = self._concurrency - len(self._attempts)
         request = {**self._claim, "claim_id": self._claim_id, "max": free, "wait": duration(wait)}
+        if started_at >= self._is_old_until and (fingerprint := self._handlers.fingerprint()):
+            request["handlers"] = fingerprint
         try:
             claimed: Claimed = await self._post("claim", "claims", request, wait)
-        except CampanileError:
+        except CampanileError as error:
+            if error.code in OLD_CLUSTER and "handlers" in request:
+                self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
+                return
             self._refused = self._refused or None
             raise
         self._is_confirming = True
         try:
             if claimed["runs"]:
-                await self._confirm(claimed)
+                await self._accept(claimed)
         finally:
             self._is_confirming = False
         # After an error the id stays, so that the repeated claim gets the same runs.
@@ -178,16 +218,40 @@ class Protocol:
         elif not claimed["runs"]:
             await asyncio.sleep(started_at + RETRY_DELAY - time.monotonic())
 
-    async def _confirm(self, claimed: Claimed) -> None:
+    async def _accept(self, claimed: Claimed) -> None:
+        """Starts the runs that the worker can do now, and returns the others."""
+        work = []
+        for run in claimed["runs"]:
+            if (run["run"], run["token"]) in self._attempts:
+                continue
+            if earlier := self._executing.get(run["run"]):
+                earlier.lose("the run has a later attempt")
+                self._give_back(run, claimed, release(5 if earlier in self._hung.attempts else 1))
+            elif handler := self._handlers.find(run):
+                work.append((run, handler))
+            else:
+                if (what := str(keys_of(run)[0])) not in self._last_unhandled:
+                    self._last_unhandled.append(what)
+                    log.warning("the worker has no handler for %s, and leaves its runs to other workers", what)
+                self._give_back(run, claimed, UNHANDLED)
+        if work:
+            await self._confirm(work, seconds(claimed["beat_within"]))
+
+    def _give_back(self, run: ClaimedRun, claimed: Claimed, completion: Completion) -> None:
+        attempt = Attempt(run, time.monotonic(), seconds(claimed["beat_within"]), self._request_heartbeat)
+        attempt.is_confirmed, attempt.completion = False, completion
+        self._attempts[run["run"], run["token"]] = attempt
+        self._completion_ready.set()
+
+    async def _confirm(self, work: list[tuple[ClaimedRun, Handler]], beat_within: float) -> None:
         """Sends the first heartbeat, and starts the runs that it confirms."""
-        runs = [run for run in claimed["runs"] if (run["run"], run["token"]) not in self._attempts]
-        items = [encode_json({"run": run["run"], "token": run["token"]}) for run in runs]
-        give_up_at = time.monotonic() + _seconds(self._claim["lease"])
+        items = [encode_json({"run": run["run"], "token": run["token"]}) for run, _ in work]
+        give_up_at = time.monotonic() + seconds(self._claim["lease"])
         while True:
             sent_at = time.monotonic()
             try:
                 # Leave time for three unresponsive nodes before the cluster takes the runs back.
-                results = await self._post_items("beat", "heartbeats", items, _seconds(claimed["beat_within"]) / 3)
+                results = await self._post_items("beat", "heartbeats", items, beat_within / 3)
                 break
             except CampanileError as error:
                 if sent_at >= give_up_at:
@@ -195,16 +259,17 @@ class Protocol:
                 # The heartbeat may have confirmed the runs although its response was lost.
                 self._warn("claim", error)
                 await asyncio.sleep(HEARTBEAT_RETRY_DELAY)
-        attempts = [
-            Attempt(run, sent_at, _seconds(result["expires_in"]), self._request_heartbeat)
-            for run, result in zip(runs, results, strict=True)
+        confirmed = [
+            (Attempt(run, sent_at, seconds(result["expires_in"]), self._request_heartbeat), handler)
+            for (run, handler), result in zip(work, results, strict=True)
             if result["state"] == "ok"
         ]
-        self._attempts.update(((attempt.run["run"], attempt.run["token"]), attempt) for attempt in attempts)
-        if self._control.drain_until is None:
-            self._executor.start(attempts)
+        for attempt, _ in confirmed:
+            self._attempts[attempt.run["run"], attempt.run["token"]] = self._executing[attempt.run["run"]] = attempt
+        if self._control.drain_until is None and not self._hung.stall:
+            self._executor.start(confirmed)
         else:
-            for attempt in attempts:
+            for attempt, _ in confirmed:
                 self._post_exit(attempt, DECLINE)
 
     def _request_heartbeat(self) -> None:
@@ -212,7 +277,7 @@ class Protocol:
 
     async def _send_heartbeat(self) -> None:
         await self._heartbeat_due.wait()
-        attempts = [attempt for attempt in self._attempts.values() if not attempt.is_lost]
+        attempts = [attempt for attempt in self._attempts.values() if attempt.is_confirmed and not attempt.is_lost]
         if not attempts:
             self._heartbeat_due.clear()
             return
@@ -260,7 +325,7 @@ class Protocol:
             # A pending completion is still sent, because its response says whether it came too late.
             attempt.lose(reason or "the worker has lost the lease")
             return
-        attempt.renew(sent_at, _seconds(expires_in))
+        attempt.renew(sent_at, seconds(expires_in))
         if state == "cancel":
             # The handler has the grace period, which ends with the lease.
             attempt.cancel(reason or "the run was cancelled", math.inf)
@@ -268,7 +333,7 @@ class Protocol:
             rejection = ValueError(f"the checkpoint was rejected: {reason}") if result.get("code") else None
             attempt.settle_checkpoints(checkpoint_count, rejection or True)
 
-    def _post_exit(self, attempt: Attempt, completion: bytes) -> None:
+    def _post_exit(self, attempt: Attempt, completion: Completion) -> None:
         """Called on a handler's thread. Exits that follow each other closely share one wake-up."""
         self._exits.append((attempt, completion))
         if not self._has_posted_exits:
@@ -281,6 +346,11 @@ class Protocol:
         self._has_posted_exits = False
         while self._exits:
             attempt, completion = self._exits.popleft()
+            del self._executing[attempt.run["run"]]
+            if attempt in self._hung.attempts:
+                self._hung.attempts.remove(attempt)
+                log.warning("the hung handler of %s has ended, and its result is dropped", attempt)
+                continue
             # A handler that knew of its cancellation may have returned with its work half done.
             if attempt.is_lost or (attempt.has_noticed and attempt.is_expired):
                 log.warning("the result of run %s is dropped: %s", attempt.run["run"], attempt.cancel_reason)
@@ -300,10 +370,14 @@ class Protocol:
         batch, items, budget = [], [], ATTACHED_BYTES
         for attempt in self._attempts.values():
             # The cluster rejects a checkpoint that arrives after the completion.
-            if attempt.completion is not None and not attempt.checkpoints and len(attempt.completion) <= budget:
-                budget -= len(attempt.completion)
+            if attempt.completion is None or attempt.checkpoints:
+                continue
+            if time.monotonic() < self._is_old_until:
+                attempt.completion = attempt.completion.fallback or attempt.completion
+            if len(attempt.completion.fields) <= budget:
+                budget -= len(attempt.completion.fields)
                 batch.append(attempt)
-                items.append(attempt.item(attempt.completion))
+                items.append(attempt.item(attempt.completion.encode()))
                 if len(batch) == self._completion_batch:
                     break
         if not batch:
@@ -314,6 +388,9 @@ class Protocol:
             # A draining worker soon gives up on an unreachable cluster.
             results = await self._post_items("complete", "completions", items, min(self._sender.settings.timeout, 10))
         except CampanileError as error:
+            if error.code in OLD_CLUSTER and time.monotonic() >= self._is_old_until:
+                self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
+                return
             if error.status not in REJECTED_BODY:
                 # A new leader renews the leases, so a result can outlast an outage.
                 if not error.retryable or self._control.drain_until is not None:
@@ -329,18 +406,24 @@ class Protocol:
             if result["status"] == 403:
                 forbidden = result
             else:
-                self._on_completion(attempt, result["status"], result.get("detail"))
+                self._on_completion(attempt, result["status"], result.get("code"), result.get("detail"))
         if forbidden:
             # The permission may take effect in a moment.
             self._drop_expired_completions()
             raise CampanileError(f"run {forbidden['run']}: {forbidden.get('detail')}")
 
-    def _on_completion(self, attempt: Attempt, status: int, detail: str | None) -> None:
-        assert attempt.completion is not None
-        if status in REJECTED_BODY and attempt.completion.startswith(SUCCEED):
+    def _on_completion(self, attempt: Attempt, status: int, code: str | None, detail: str | None) -> None:
+        completion = attempt.completion
+        assert completion is not None
+        if code in OLD_CLUSTER:
+            self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
+        if completion.fallback and (code in OLD_CLUSTER or status in REJECTED_BODY):
+            attempt.completion = completion.fallback
+            return
+        if status in REJECTED_BODY and completion.result == "succeed":
             attempt.completion = failure_completion(f"the output was rejected: {detail}", "never")
             return
-        if status != 200 and not attempt.completion.startswith((RELEASE, DECLINE)):
+        if status != 200 and completion.result in ("succeed", "fail"):
             log.warning("the result of run %s was rejected: %s", attempt.run["run"], detail)
         self._remove(attempt)
 
@@ -350,7 +433,3 @@ class Protocol:
             if attempt.completion is not None and now >= attempt.expires_at:
                 log.warning("the result of run %s is dropped: no node accepted it in time", attempt.run["run"])
                 self._remove(attempt)
-
-
-def _seconds(text: str) -> float:
-    return sum(float(number) * _UNIT_SECONDS[unit] for number, unit in _DURATION_PART.findall(text))

@@ -11,11 +11,12 @@ from typing import TypeAlias, TypedDict
 import httpx
 
 from ._errors import CampanileError
+from ._times import Seconds, seconds
 
 Endpoints: TypeAlias = str | Sequence[str] | None
 
 DEFAULT_ENDPOINTS = "http://127.0.0.1:7701,7702,7703"
-_ENDPOINT = re.compile(r"(https?://)?(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?/?")
+_ENDPOINT = re.compile(r"(https?://)?(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?(/[^?#\s]*)?")
 
 
 class ClientOptions(TypedDict, total=False):
@@ -26,7 +27,7 @@ class ClientOptions(TypedDict, total=False):
     token_file: str | os.PathLike[str] | None
     ca: str | os.PathLike[str] | ssl.SSLContext | None
     reason: str | None
-    timeout: float
+    timeout: Seconds
 
 
 class Settings:
@@ -41,7 +42,7 @@ class Settings:
         self.namespace = options.get("namespace") or _variable("NAMESPACE") or "default"
         self.token = Token(options)
         self.tls = _tls_context(options.get("ca") or _variable("CA"), self.endpoints)
-        self.timeout = options.get("timeout", 30.0)
+        self.timeout = seconds(options.get("timeout", 30.0))
         if not self.timeout > 0:
             raise ValueError(f"timeout must be a positive number of seconds, got {self.timeout}")
         self.headers = {"user-agent": "campanile-python"}
@@ -87,18 +88,18 @@ def _variable(name: str) -> str:
 
 
 def _parse_endpoints(given: str | Sequence[str]) -> list[httpx.URL]:
-    """Parses a list such as `http://a:1,2,b:3`. A bare port is on the host before it."""
+    """Parses a list such as `http://a:1,2,b:3/prefix`. A bare port is on the host before it, with its prefix."""
     endpoints: list[httpx.URL] = []
     items = given.split(",") if isinstance(given, str) else given
     for item in filter(None, map(str.strip, items)):
         if item.isdigit():
             if not endpoints:
                 raise ValueError(f"the port {item} has no host before it")
-            item = str(endpoints[-1].copy_with(port=None)) + f":{item}"
+            item = str(endpoints[-1].copy_with(port=int(item)))
         match = _ENDPOINT.fullmatch(item)
         if not match or not 1 <= int(match[3] or 1) <= 65535:
-            raise ValueError(f"the endpoint {item!r} is not host:port, http://host:port or https://host:port")
-        endpoints.append(httpx.URL(("" if match[1] else "http://") + item.removesuffix("/")))
+            raise ValueError(f"the endpoint {item!r} is not [http:// or https://]host[:port][/prefix]")
+        endpoints.append(httpx.URL(("" if match[1] else "http://") + item.rstrip("/")))
     if not endpoints:
         raise ValueError("give at least one endpoint")
     return endpoints

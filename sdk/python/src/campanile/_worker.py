@@ -1,6 +1,7 @@
 """The worker: its options, its handlers, and how it starts and stops. `_protocol` talks to the cluster."""
 
 import asyncio
+import logging
 import math
 import os
 import re
@@ -11,17 +12,20 @@ import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import closing
 from typing import TypeVar
 
 from typing_extensions import Unpack
 
-from ._call import duration
-from ._executor import Handler
-from ._job import Job
+from ._handlers import Handler, Handlers, Key
+from ._hung import HungHandlers
+from ._log import log
 from ._protocol import IDLE_TICK, Control, Protocol
 from ._sender import AsyncSender
 from ._settings import ClientOptions, Endpoints, Settings
 from ._signals import handling_signals
+from ._threads import GreenletPool, ThreadPool, handler_pool, start_system_thread, uses_gevent
+from ._times import Seconds, duration, seconds
 from .types import ClaimRequest
 
 H = TypeVar("H", bound=Handler)
@@ -33,8 +37,9 @@ class Worker:
     """Claims runs from `queues`, and passes up to `concurrency` of them at a time to its handlers.
 
     `lease` is how many seconds the worker keeps a run without a successful heartbeat. `drain_timeout` is how many
-    seconds handlers have after SIGTERM before they are cancelled; by default they finish. `name` must be unique among
-    running workers; by default each `run()` makes one. The other options are those of `Client`.
+    seconds handlers have after SIGTERM before they are cancelled; by default they finish. A handler that still runs
+    `hung_after` seconds after its attempt has ended is logged, and loses its slot. `name` must be unique among running
+    workers; by default each `run()` makes one. The other options are those of `Client`.
     """
 
     def __init__(
@@ -42,9 +47,10 @@ class Worker:
         endpoints: Endpoints = None,
         *,
         queues: Sequence[str],
-        lease: float = 30,
+        lease: Seconds = 30,
         concurrency: int = 1,
-        drain_timeout: float | None = None,
+        drain_timeout: Seconds | None = None,
+        hung_after: Seconds = 10,
         name: str | None = None,
         labels: Mapping[str, str] | None = None,
         **options: Unpack[ClientOptions],
@@ -54,12 +60,15 @@ class Worker:
         for queue in queues:
             if not _QUEUE_NAME.fullmatch(queue):
                 raise ValueError(f"{queue!r} is not a valid queue name")
-        if not 1 <= lease <= 60:
+        if not 1 <= seconds(lease) <= 60:
             raise ValueError(f"lease must be from 1 to 60 seconds, got {lease}")
         if not isinstance(concurrency, int) or not 1 <= concurrency <= 1000:
             raise ValueError(f"concurrency must be an integer from 1 to 1000, got {concurrency}")
         if name is not None and not (1 <= len(name.encode()) <= 100 and name.isprintable()):
             raise ValueError(f"name must be 1 to 100 bytes of printable text, got {name!r}")
+        if not seconds(hung_after) > 0:
+            raise ValueError(f"hung_after must be a positive number of seconds, got {hung_after}")
+        self._hung_after = seconds(hung_after)
         self._drain_timeout = _checked_timeout(drain_timeout)
         self._settings = Settings(endpoints, options)
         self._claim: ClaimRequest = {
@@ -70,25 +79,25 @@ class Worker:
             "capacity": concurrency,
             "labels": dict(labels or {}),
         }
-        self._handlers: dict[tuple[str, str], Handler] = {}
+        self._handlers = Handlers()
         self._control = Control()
         self._running_in: int | None = None
 
-    def task(self, name: str) -> Callable[[H], H]:
-        """Registers the handler of the task or workflow step with this name."""
-        if not isinstance(name, str):
-            raise TypeError('the decorator needs a name: @worker.task("name")')
-        return lambda handler: self._register("task", name, handler)
+    def task(self, name: str, *, steps: bool = True) -> Callable[[H], H]:
+        """Registers the handler of a task and, unless `steps` is false, of every workflow's step with the same name."""
+        return self._decorator(Key("task", name), *([Key("step", name)] if steps else []))
 
-    def undo(self, step: str) -> Callable[[H], H]:
-        """Registers the handler of the `undo` of the workflow step with this name."""
-        if not isinstance(step, str):
-            raise TypeError('the decorator needs a name: @worker.undo("name")')
-        return lambda handler: self._register("undo", step, handler)
+    def step(self, workflow: str, step: str) -> Callable[[H], H]:
+        """Registers the handler of one workflow's step."""
+        return self._decorator(Key("step", step, workflow))
+
+    def undo(self, step: str, *, workflow: str = "") -> Callable[[H], H]:
+        """Registers the handler of a step's `undo`, in one workflow or in all."""
+        return self._decorator(Key("undo", step, workflow))
 
     def default(self, handler: H) -> H:
         """Registers the handler of the runs that have no other."""
-        return self._register("default", "", handler)
+        return self._decorator(Key("default"))(handler)
 
     def run(self) -> None:
         """Works until a drain is complete. SIGTERM and SIGINT start one, and a second SIGINT stops at once."""
@@ -100,11 +109,50 @@ class Worker:
             if self._control.drain_until in (None, math.inf):
                 self.drain(self._drain_timeout)
 
-        with handling_signals(on_signal):
-            asyncio.run(self.run_async())
+        with handling_signals(on_signal), closing(handler_pool()) as pool:
+            returned = threading.Event()
+            is_main = threading.current_thread() is threading.main_thread()
+            work = self._work(pool, returned if is_main else None)
+            try:
+                if uses_gevent():
+                    # Plain handlers are greenlets of this thread, and must not find an event loop running on it.
+                    finished = start_system_thread("campanile-loop", lambda: asyncio.run(work))
+                    try:
+                        while not finished.done():
+                            time.sleep(IDLE_TICK)
+                    except BaseException:
+                        self._control.is_aborted = True
+                        raise
+                    finished.result()
+                else:
+                    asyncio.run(work)
+            finally:
+                returned.set()
 
     async def run_async(self) -> None:
         """Like `run`, on the current event loop and without signal handlers. Cancelling it is `drain(0)`."""
+        with closing(handler_pool()) as pool:
+            await self._work(pool, None)
+
+    def drain(self, timeout: Seconds | None = None) -> None:
+        """Stops claiming, so that `run` returns once the handlers have ended. Any thread may call it.
+
+        Handlers that still run after `timeout` seconds are cancelled, and their runs are released when they have ended.
+        """
+        self._control.drain_until = time.monotonic() + _checked_timeout(timeout)
+
+    def _decorator(self, *keys: Key) -> Callable[[H], H]:
+        if not isinstance(keys[0].name, str):
+            raise TypeError(f'the decorator needs a name: @worker.{keys[0].kind}("name")')
+
+        def register(handler: H) -> H:
+            self._handlers.add(handler, *keys)
+            return handler
+
+        return register
+
+    async def _work(self, pool: ThreadPool | GreenletPool, returned: threading.Event | None) -> None:
+        """`returned` is set when `run` has returned. It is None unless the worker may end the process."""
         if not self._handlers:
             raise RuntimeError("the worker has no handler: register one with @worker.task(name) or @worker.default")
         if self._running_in == os.getpid():
@@ -112,7 +160,7 @@ class Worker:
         self._running_in = os.getpid()
         control = self._control
         try:
-            finished = asyncio.wrap_future(self._start_heartbeat_thread(control))
+            finished = asyncio.wrap_future(self._start_heartbeat_thread(control, pool, returned))
             try:
                 # Python handles a signal that reached another thread only when the main thread next wakes.
                 while not finished.done():
@@ -128,59 +176,37 @@ class Worker:
             self._control = Control()
             self._running_in = None
 
-    def drain(self, timeout: float | None = None) -> None:
-        """Stops claiming, so that `run` returns once the handlers have ended. Any thread may call it.
-
-        Handlers that still run after `timeout` seconds are cancelled, and their runs are released when they have ended.
-        """
-        self._control.drain_until = time.monotonic() + _checked_timeout(timeout)
-
-    def _register(self, kind: str, name: str, handler: H) -> H:
-        if (kind, name) in self._handlers:
-            raise ValueError(f"@worker.{kind}{f'({name!r})' if name else ''} is used twice")
-        self._handlers[kind, name] = handler
-        return handler
-
-    def _find_handler(self, job: Job) -> Handler:
-        keys = [("task", job.task)]
-        if job.workflow:
-            # An undo has its step's name, and must never reach the handler that did the work.
-            step = ("undo" if job.workflow.get("undo") else "task", job.workflow["step"])
-            # The run of a `target` step belongs to the workflow's task, so the step's name says more.
-            keys.insert(0 if job.task == job.workflow["task"] else 1, step)
-        return next((self._handlers[key] for key in (*keys, ("default", "")) if key in self._handlers), _unhandled)
-
-    def _start_heartbeat_thread(self, control: Control) -> Future[None]:
+    def _start_heartbeat_thread(
+        self, control: Control, pool: ThreadPool | GreenletPool, returned: threading.Event | None
+    ) -> Future[None]:
         handler_loop = asyncio.get_running_loop()
         claim = self._claim.copy()
         # Named here, so that processes forked from one worker differ. Containers can share a host name and a pid.
         claim["worker"] = claim["worker"] or f"{socket.gethostname()[:64]}-{os.getpid()}-{uuid.uuid4().hex[:8]}"
-        finished: Future[None] = Future()
-        finished.set_running_or_notify_cancel()
+        hung = HungHandlers(claim["max"], self._hung_after)
 
         async def serve() -> None:
-            await Protocol(AsyncSender(self._settings), claim, control, handler_loop, self._find_handler).run()
+            await Protocol(AsyncSender(self._settings), claim, control, handler_loop, pool, self._handlers, hung).run()
 
         def main() -> None:
             try:
                 asyncio.run(serve())
-            except BaseException as error:
-                finished.set_exception(error)
-            else:
-                finished.set_result(None)
+            finally:
+                if returned and hung.attempts:
+                    start_system_thread("campanile-exit", lambda: _exit_unless(returned, self._hung_after))
 
-        threading.Thread(target=main, name="campanile-heartbeats", daemon=True).start()
-        return finished
+        return start_system_thread("campanile-heartbeats", main)
 
 
-def _checked_timeout(timeout: float | None) -> float:
-    if timeout is not None and not timeout >= 0:
+def _exit_unless(returned: threading.Event, timeout: float) -> None:
+    """A hung handler that blocks the event loop, or ignores its cancellation, keeps `run` from returning."""
+    if not returned.wait(timeout):
+        log.critical("the process exits, because a hung handler keeps the worker from returning")
+        logging.shutdown()
+        os._exit(1)
+
+
+def _checked_timeout(timeout: Seconds | None) -> float:
+    if timeout is not None and not seconds(timeout) >= 0:
         raise ValueError(f"a drain's timeout must be 0 or more seconds, got {timeout}")
-    return math.inf if timeout is None else timeout
-
-
-def _unhandled(job: Job) -> None:
-    what = f"the task {job.task!r}"
-    if job.workflow:
-        what = f"{'the undo of ' if job.workflow.get('undo') else ''}the step {job.step!r} or {what}"
-    raise LookupError(f"the worker has no handler for {what}")
+    return math.inf if timeout is None else seconds(timeout)

@@ -6,6 +6,7 @@ Generated from the OpenAPI document by `make generate`. Do not edit.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import datetime, timedelta
 from typing import Any, Literal, TypeAlias
 
 from typing_extensions import NotRequired, TypedDict
@@ -242,9 +243,9 @@ BackfillRequest = TypedDict(
     "BackfillRequest",
     {
         "again": "NotRequired[bool]",
-        "from": "Timestamp",
+        "from": "Timestamp | datetime",
         "rate": "NotRequired[Rate | None]",
-        "to": "NotRequired[Timestamp | None]",
+        "to": "NotRequired[Timestamp | datetime | None]",
     },
 )
 """A request to run a task's occurrences from `from` to `to`, both included."""
@@ -524,6 +525,14 @@ class CatchUp(TypedDict):
     window: NotRequired[Millis]
 
 
+class CatchUpOptions(TypedDict):
+    """What happens to occurrences that could not fire on time because there was no leader."""
+
+    grace: NotRequired[Millis | float | timedelta]
+    policy: NotRequired[CatchUpPolicy]
+    window: NotRequired[Millis | float | timedelta]
+
+
 class ClaimRequest(TypedDict):
     """The body of `POST …/claims`: a worker's request for runs."""
 
@@ -531,16 +540,19 @@ class ClaimRequest(TypedDict):
     """How many runs the worker can execute at once."""
     claim_id: NotRequired[str | None]
     """Makes the claim idempotent: repeating it returns the same runs. Use a new id for each claim."""
+    handlers: NotRequired[str | None]
+    """Identifies the worker's set of handlers, in at most 16 letters and digits. A run that it declines as
+    `unhandled` then waits for a worker with another set."""
     labels: NotRequired[BTreeMap]
     """The worker's labels, which tasks can require."""
-    lease: NotRequired[Millis]
+    lease: NotRequired[Millis | float | timedelta]
     """How long the lease lasts after each heartbeat."""
     max: NotRequired[int]
     """The maximum number of runs to return."""
     queues: list[str]
     """The queues to claim from, in order."""
     version: NotRequired[str | None]
-    wait: NotRequired[Millis]
+    wait: NotRequired[Millis | float | timedelta]
     """How long to wait if no run is available."""
     worker: str
     """The worker's unique name."""
@@ -666,14 +678,20 @@ class CompleteRequest(TypedDict):
 
 
 class CompleteRun(TypedDict):
+    """What a worker reports about a run."""
+
     error: NotRequired[str | None]
     """With `fail`: what went wrong."""
     output: NotRequired[Json | None]
     result: WorkResult
-    retry: NotRequired[RetryAsked | None]
+    retry: NotRequired[RetryAsked | float | timedelta | None]
     run: RunId
+    stack: NotRequired[str | None]
+    """With `fail`: the stack trace. The first 16 KiB are kept."""
     token: Token
-    delay: NotRequired[RetryAsked | None]
+    unhandled: NotRequired[bool]
+    """With `decline`: the worker has no handler for the run. See `handlers` in the claim."""
+    delay: NotRequired[RetryAsked | float | timedelta | None]
 
 
 class Completed(TypedDict):
@@ -701,12 +719,15 @@ class Concurrency(TypedDict):
     key: str
     """A template: `customer-{{ payload.customer }}`."""
     limit: int
+    ordered: NotRequired[bool]
+    """Runs with the same key start in the order of their arrival, and one that waits for a retry keeps its place.
+    The limit must be 1."""
 
 
 class CreateToken(TypedDict):
     """The body of `POST /v1/tokens`."""
 
-    expires_in: NotRequired[Millis | None]
+    expires_in: NotRequired[Millis | float | timedelta | None]
     grants: list[Grant]
     name: str
     """The token's name in lists and in the audit log."""
@@ -756,6 +777,16 @@ class Dedup(TypedDict):
     """A template: `invoice-{{ payload.invoice }}`."""
     mode: NotRequired[DedupMode]
     ttl: Millis
+    """How long the key stays reserved."""
+
+
+class DedupOptions(TypedDict):
+    """Suppresses an occurrence if another with the same key has fired recently, in any task."""
+
+    key: str
+    """A template: `invoice-{{ payload.invoice }}`."""
+    mode: NotRequired[DedupMode]
+    ttl: Millis | float | timedelta
     """How long the key stays reserved."""
 
 
@@ -1036,6 +1067,18 @@ class InboxView(TypedDict):
     """The events within the window, without the cluster's own."""
 
 
+class JobLineError(TypedDict):
+    error: Problem
+    line: int
+    status: int
+
+
+class JobLineJob(TypedDict):
+    job: Triggered
+    line: int
+    status: int
+
+
 class LedgerLineView(TypedDict):
     backfill: NotRequired[bool]
     """A backfill started the entry's run."""
@@ -1094,9 +1137,20 @@ class NamespaceView(TypedDict):
     """A namespace with its usage and settings."""
 
     created_at: NotRequired[Timestamp | None]
+    dead_letter_bytes: NotRequired[int]
+    dead_letters: NotRequired[int]
+    """Failed runs that nobody has retried or purged, including workflow runs."""
+    dead_letters_evicted: NotRequired[int]
+    """How many dead letters have been dropped to keep within the quota."""
+    dead_letters_expired: NotRequired[int]
+    """How many dead letters have been removed because of their age."""
+    delayed_runs: NotRequired[int]
+    """Jobs that are not due yet. This and the next counts are absent if they are zero."""
     idempotency_keys: int
     """The number of temporarily remembered keys, including those of `dedup` and `rate_limit`."""
     live_runs: int
+    long_idempotency_keys: NotRequired[int]
+    """The part of `idempotency_keys` that lives longer than ten minutes."""
     name: str
     networks: NotRequired[NetworkRules | None]
     quota: NotRequired[Quota | None]
@@ -1488,6 +1542,18 @@ class PutNamespaceSentBack(TypedDict):
     """Read-only: ignored in requests"""
     idempotency_keys: NotRequired[Any]
     """Read-only: ignored in requests"""
+    delayed_runs: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    long_idempotency_keys: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    dead_letters: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    dead_letter_bytes: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    dead_letters_evicted: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    dead_letters_expired: NotRequired[Any]
+    """Read-only: ignored in requests"""
 
 
 class PutRole(TypedDict):
@@ -1522,7 +1588,7 @@ class PutSecret(TypedDict):
     hosts: NotRequired[list[str] | None]
     """The only hosts that the secret may be sent to, such as `api.example`, `api.example:8443` or `*.corp.example`.
     An empty list allows any host, and commands. Unchanged if absent."""
-    keep_old: NotRequired[Millis | None]
+    keep_old: NotRequired[Millis | float | timedelta | None]
     value: str
 
 
@@ -1599,12 +1665,20 @@ class QueueView(TypedDict):
 class Quota(TypedDict):
     """A namespace's quotas. An absent field sets no limit, unless it names a default."""
 
+    dead_letter_bytes: NotRequired[int | None]
+    """The maximum size of all dead letters, in bytes. Beyond it, the oldest are evicted. Default: 4 GiB."""
+    dead_letters: NotRequired[int | None]
+    """The maximum number of dead letters. Beyond it, the oldest are evicted. Default: one million."""
+    delayed_runs: NotRequired[int | None]
+    """The maximum number of jobs that are not due yet. Default: ten million."""
     event_window: NotRequired[Millis | None]
     events: NotRequired[int | None]
     """The maximum number of events within the window. Default: ten million."""
     live_runs: NotRequired[int | None]
     """The maximum number of unfinished runs. At the limit, manual runs are rejected, but scheduled occurrences
     still fire."""
+    long_idempotency_keys: NotRequired[int | None]
+    """The maximum number of idempotency keys that live longer than ten minutes. Default: ten million."""
     payload_bytes: NotRequired[int | None]
     """The maximum size of a payload, in bytes."""
     pending_events: NotRequired[int | None]
@@ -1652,6 +1726,13 @@ class RejectedMessage(TypedDict):
     """The message's id, or its position in the broker."""
 
 
+class RescheduleRequest(TypedDict):
+    """The body of `POST …/runs/{id}/reschedule`. It has one of the two fields."""
+
+    at: NotRequired[Timestamp | datetime | None]
+    delay: NotRequired[Millis | float | timedelta | None]
+
+
 class ResultsView(TypedDict):
     """How a task's latest runs ended."""
 
@@ -1675,6 +1756,14 @@ class Retention(TypedDict):
     runs: NotRequired[int]
 
 
+class RetentionOptions(TypedDict):
+    """A finished run is kept while it is one of the task's last `runs` or is younger than `age`. A finished one-
+    shot task and its run are kept for one day."""
+
+    age: NotRequired[Millis | float | timedelta]
+    runs: NotRequired[int]
+
+
 class Retry(TypedDict):
     """Exponential backoff: `initial * factor^(n-1)`, capped at `max`, plus or minus the fraction `jitter`."""
 
@@ -1682,6 +1771,17 @@ class Retry(TypedDict):
     initial: NotRequired[Millis]
     jitter: NotRequired[Ratio]
     max: NotRequired[Millis]
+    max_attempts: NotRequired[int]
+    """The maximum number of attempts, including the first."""
+
+
+class RetryOptions(TypedDict):
+    """Exponential backoff: `initial * factor^(n-1)`, capped at `max`, plus or minus the fraction `jitter`."""
+
+    factor: NotRequired[Ratio]
+    initial: NotRequired[Millis | float | timedelta]
+    jitter: NotRequired[Ratio]
+    max: NotRequired[Millis | float | timedelta]
     max_attempts: NotRequired[int]
     """The maximum number of attempts, including the first."""
 
@@ -1767,6 +1867,31 @@ class RunLog(TypedDict):
     """The node that runs the attempt, or ran it; 0 before it starts."""
 
 
+class RunSelection(TypedDict):
+    """The body of `POST …/runs:cancel` and `…/runs:retry`: selects runs, newest first. All given conditions must
+    hold."""
+
+    all: NotRequired[bool]
+    """Confirms that a selection without any condition is meant."""
+    delayed: NotRequired[bool | None]
+    """Only jobs that are not due yet, or only other runs."""
+    dry_run: NotRequired[bool]
+    """Reports the selection without changing anything."""
+    labels: NotRequired[BTreeMap]
+    max: NotRequired[int | None]
+    """The most runs to look at, from 1 to 1000. Default: 1000."""
+    page_token: NotRequired[str | None]
+    """`next_page_token` of the previous response."""
+    run_labels: NotRequired[BTreeMap]
+    since: NotRequired[Timestamp | datetime | None]
+    states: NotRequired[list[RunState]]
+    """Default: to cancel, all that have not ended; to retry, `failed`, `timed_out` and `missed`. A retry may also
+    name `cancelled`."""
+    task: NotRequired[str | None]
+    """The name or id of the runs' task."""
+    until: NotRequired[Timestamp | datetime | None]
+
+
 class RunView(TypedDict):
     """A run: one execution of an occurrence, with its attempts."""
 
@@ -1779,16 +1904,22 @@ class RunView(TypedDict):
     callback: NotRequired[TaskId | None]
     cancelled_by: NotRequired[Timestamp | None]
     caused_by: NotRequired[RunId | None]
+    delayed: NotRequired[bool]
+    """The run is a job that is not due yet. It is `pending` until `due_at`."""
     due_at: Timestamp
     ending: NotRequired[RunState | None]
+    error: NotRequired[str | None]
+    """Why the run ended without an attempt. The errors of attempts are in `attempts`."""
     event: NotRequired[CloudEvent | None]
     fencing_token: Token
     finished_at: NotRequired[Timestamp | None]
     fired_at: Timestamp
-    """The leader's time when the run fired."""
+    """The leader's time when the run fired or, while it is delayed, when it was accepted."""
     followed_by: NotRequired[list[RunId]]
     """The successor runs that this run's end triggered."""
     id: RunId
+    labels: NotRequired[BTreeMap]
+    """The run's own labels, which its trigger gave."""
     node: NodeId
     """The node that makes or made the attempt; 0 if a worker does."""
     occurrence_id: OccurrenceId
@@ -1811,6 +1942,8 @@ class RunView(TypedDict):
     """How often a worker claimed the run and sent no heartbeat, so that it went back to its queue. These are not
     attempts."""
     scheduled_at: Timestamp
+    stack: NotRequired[str | None]
+    """The stack trace of the latest failure that had one. Present only in responses for a single run."""
     state: RunState
     steps: NotRequired[StepCounts | None]
     task: NotRequired[str | None]
@@ -1864,6 +1997,22 @@ class SecretView(TypedDict):
     old_until: NotRequired[Timestamp | None]
 
 
+class SelectedRun(TypedDict):
+    code: NotRequired[str | None]
+    """The error code, if the run was left as it is; see `docs/errors/`."""
+    detail: NotRequired[str | None]
+    retried_as: NotRequired[RunId | None]
+    run: RunId
+
+
+class SelectedRuns(TypedDict):
+    """The result of cancelling or retrying one page of selected runs."""
+
+    next_page_token: NotRequired[str | None]
+    """More runs may match, even if this page is empty."""
+    runs: list[SelectedRun]
+
+
 class Session(TypedDict):
     """The response of `GET /v1/session`."""
 
@@ -1898,7 +2047,7 @@ class SignalRequest(TypedDict):
     output: NotRequired[Json | None]
 
 
-Silence = TypedDict("Silence", {"for": "Millis"})
+Silence = TypedDict("Silence", {"for": "Millis | float | timedelta"})
 
 
 class SourcePartition(TypedDict):
@@ -2166,13 +2315,15 @@ class TaskFields(TypedDict):
 
     broadcast: NotRequired[Broadcast | None]
     callback: NotRequired[HttpTarget | None]
-    catch_up: NotRequired[CatchUp]
+    catch_up: NotRequired[CatchUp | CatchUpOptions]
     concurrency: NotRequired[Concurrency | None]
-    deadline: NotRequired[Millis | None]
-    dedup: NotRequired[Dedup | None]
+    deadline: NotRequired[Millis | float | timedelta | None]
+    dedup: NotRequired[Dedup | DedupOptions | None]
     delivery: NotRequired[Delivery]
-    end_at: NotRequired[Timestamp | None]
-    jitter: NotRequired[Millis]
+    description: NotRequired[str | None]
+    """What the task is for, in plain text."""
+    end_at: NotRequired[Timestamp | datetime | None]
+    jitter: NotRequired[Millis | float | timedelta]
     """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
     task, not a random number."""
     keep_versions: NotRequired[int | None]
@@ -2193,17 +2344,17 @@ class TaskFields(TypedDict):
     rate_limit: NotRequired[RateLimit | None]
     remaining: NotRequired[int | None]
     """Fires left before the task is finished; counted from the version that sets it."""
-    retention: NotRequired[Retention]
-    retry: NotRequired[Retry]
+    retention: NotRequired[Retention | RetentionOptions]
+    retry: NotRequired[Retry | RetryOptions]
     schedules: NotRequired[list[Schedule]]
     """Without schedules and triggers, the task fires only when it is triggered by hand."""
     shards: NotRequired[int | None]
     """Splits each run into this many parts. Each part receives its index."""
-    start_at: NotRequired[Timestamp | None]
-    start_by: NotRequired[Millis | None]
+    start_at: NotRequired[Timestamp | datetime | None]
+    start_by: NotRequired[Millis | float | timedelta | None]
     success_ratio: NotRequired[Ratio | None]
     target: NotRequired[Target]
-    timeout: NotRequired[Millis]
+    timeout: NotRequired[Millis | float | timedelta]
     """The longest time that one attempt may take. Default: 30 s for `http` and `publish`, one day for other
     targets."""
     triggers: NotRequired[list[Trigger]]
@@ -2220,6 +2371,8 @@ class TaskSpec(TypedDict):
     deadline: NotRequired[Millis | None]
     dedup: NotRequired[Dedup | None]
     delivery: NotRequired[Delivery]
+    description: NotRequired[str | None]
+    """What the task is for, in plain text."""
     end_at: NotRequired[Timestamp | None]
     jitter: NotRequired[Millis]
     """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
@@ -2269,6 +2422,8 @@ class TaskSpecSentBack(TypedDict):
     deadline: NotRequired[Millis | None]
     dedup: NotRequired[Dedup | None]
     delivery: NotRequired[Delivery]
+    description: NotRequired[str | None]
+    """What the task is for, in plain text."""
     end_at: NotRequired[Timestamp | None]
     jitter: NotRequired[Millis]
     """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
@@ -2342,6 +2497,8 @@ class TaskView(TypedDict):
     deadline: NotRequired[Millis | None]
     dedup: NotRequired[Dedup | None]
     delivery: NotRequired[Delivery]
+    description: NotRequired[str | None]
+    """What the task is for, in plain text."""
     end_at: NotRequired[Timestamp | None]
     jitter: NotRequired[Millis]
     """Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the
@@ -2461,9 +2618,16 @@ class Trigger(TypedDict):
 
 
 class TriggerRequest(TypedDict):
-    """The body of `POST …/tasks/{name}/trigger`."""
+    """The body of `POST …/tasks/{name}/trigger`, and a line of `…/trigger:batch`."""
 
+    at: NotRequired[Timestamp | datetime | None]
+    delay: NotRequired[Millis | float | timedelta | None]
+    key: NotRequired[str | None]
+    """The job's idempotency key, like the header `Idempotency-Key` of a single trigger."""
+    labels: NotRequired[BTreeMap]
     payload: NotRequired[Json | None]
+    priority: NotRequired[int | None]
+    """Overrides the task's priority: -100 to 100."""
 
 
 class Triggered(TypedDict):
@@ -2471,10 +2635,15 @@ class Triggered(TypedDict):
 
     deduplicated: NotRequired[bool]
     """No run was started and the payload was discarded: `run` is an existing run with the same `dedup` key."""
+    due_at: NotRequired[Timestamp | None]
+    error: NotRequired[str | None]
+    """With `wait` and the `read` permission: why the run did not succeed."""
     kept: NotRequired[int | None]
     """For a workflow run that is retried `from` steps: how many steps keep their results."""
     occurrence_id: OccurrenceId
+    output: NotRequired[Json | None]
     run: RunId
+    state: NotRequired[RunState | None]
 
 
 Undo = TypedDict(
@@ -2518,6 +2687,7 @@ VersionView = TypedDict(
         "deadline": "NotRequired[Millis | None]",
         "dedup": "NotRequired[Dedup | None]",
         "delivery": "NotRequired[Delivery]",
+        "description": "NotRequired[str | None]",
         "end_at": "NotRequired[Timestamp | None]",
         "jitter": "NotRequired[Millis]",
         "keep_versions": "NotRequired[int | None]",
@@ -2716,6 +2886,9 @@ SignatureScheme: TypeAlias = Literal["standard_webhooks", "github"] | str
 """How a webhook's sender signs its requests."""
 
 HttpMethod: TypeAlias = Literal["POST", "GET", "PUT", "PATCH", "DELETE"] | str
+
+JobLine: TypeAlias = JobLineJob | JobLineError
+"""The result for one line of a batch of jobs. Results are in the order of the request's lines."""
 
 Join: TypeAlias = Literal["all", "strict", "always"] | str | int
 """when a step starts: a rule, or the number of its needs that must succeed"""

@@ -1,0 +1,99 @@
+"""The completion that each outcome of a handler becomes."""
+
+import traceback
+from pathlib import Path
+from typing import NamedTuple
+
+from ._encode import encode_json
+from ._job import PermanentError, Release, RetryLater, encode_value
+from ._times import duration
+
+ERROR_CHARACTERS = 1000
+"""At most 4 KiB in UTF-8."""
+STACK_BYTES = 16_000
+_PACKAGE = Path(__file__).parent
+
+
+class Completion(NamedTuple):
+    result: str
+    fields: bytes = b""
+    """Empty, or JSON members after a comma."""
+    fallback: "Completion | None" = None
+    """For a cluster that does not know one of the fields."""
+
+    def encode(self) -> bytes:
+        return b',"result":%b%b' % (encode_json(self.result), self.fields)
+
+
+def release(delay: float) -> Completion:
+    return Completion("release", b',"delay":' + encode_json(duration(delay)))
+
+
+RELEASE = Completion("release")
+DECLINE = Completion("decline")
+UNHANDLED = Completion("decline", b',"unhandled":true', fallback=release(5))
+
+
+def output_completion(output: object) -> Completion:
+    if output is None:
+        return Completion("succeed")
+    try:
+        return Completion("succeed", b',"output":' + encode_value("the output", output))
+    except ValueError as error:
+        # The work is done, and a retry would repeat it.
+        raise PermanentError(str(error)) from None
+
+
+def error_completion(error: BaseException) -> Completion:
+    """In an exception group, the most severe error decides: a permanent one, then any other failure, then a release."""
+    errors = leaves(error)
+    failures = [one for one in errors if not isinstance(one, Release)]
+    if not failures:
+        return release(max(one.delay for one in errors if isinstance(one, Release)))
+    delays = [one.delay for one in failures if isinstance(one, RetryLater)]
+    retry = duration(max(delays)) if delays else "auto"
+    if any(isinstance(one, PermanentError) for one in failures):
+        retry = "never"
+    failure = failure_completion("; ".join(dict.fromkeys(map(_describe, failures))), retry)
+    stack = _stack(error).encode(errors="replace")
+    if len(stack) > STACK_BYTES:
+        stack = stack[: STACK_BYTES // 2] + "\n…\n".encode() + stack[-STACK_BYTES // 2 :]
+    return Completion(
+        "fail", failure.fields + b',"stack":' + encode_json(stack.decode(errors="ignore")), fallback=failure
+    )
+
+
+def failure_completion(message: str, retry: str) -> Completion:
+    if len(message) > ERROR_CHARACTERS:
+        message = f"{message[: ERROR_CHARACTERS // 2]} … {message[-ERROR_CHARACTERS // 2 :]}"
+    # A file name in a message can have surrogates, which UTF-8 cannot encode.
+    message = message.encode(errors="replace").decode()
+    return Completion("fail", b',"error":%b,"retry":%b' % (encode_json(message), encode_json(retry)))
+
+
+def leaves(error: BaseException) -> list[BaseException]:
+    """Returns the error, or the members of an exception group. Python 3.10 has groups only from a backport."""
+    if any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):
+        return [leaf for member in getattr(error, "exceptions") for leaf in leaves(member)]  # noqa: B009
+    return [error]
+
+
+def _describe(error: BaseException) -> str:
+    try:
+        message = str(error)
+    except Exception:
+        message = ""
+    if message and isinstance(error, PermanentError | RetryLater):
+        return message
+    return type(error).__name__ + (f": {message}" if message else "")
+
+
+def _stack(error: BaseException) -> str:
+    """Starts at the handler."""
+    frames = error.__traceback__
+    while frames and Path(frames.tb_frame.f_code.co_filename).parent == _PACKAGE:
+        frames = frames.tb_next
+    try:
+        return "".join(traceback.format_exception(type(error), error, frames))
+    except Exception:
+        return _describe(error)

@@ -1,0 +1,60 @@
+"""The keyword arguments that define a task, and the warnings about a write of one."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from . import types
+from ._log import log
+from ._times import Duration, Time
+
+
+class HandlerOptions(types.TaskFields, total=False):
+    """The fields of a task's definition, and short forms of a queue as its target and of recurring schedules."""
+
+    queue: str
+    cron: str
+    time_zone: str
+    every: Duration
+
+
+class TaskOptions(HandlerOptions, total=False):
+    """The fields of a task's definition, and short forms of `target` and `schedules`."""
+
+    url: str
+    at: Time
+    delay: Duration
+
+
+def definition(body: Mapping[str, Any] | None, options: Mapping[str, Any]) -> Any:
+    """Expands the short forms. The cluster validates the result."""
+    fields = dict(options)
+    if len(targets := fields.keys() & {"queue", "url", "target"}) > 1:
+        raise ValueError(f"a task has one target, but got {' and '.join(sorted(targets))}")
+    if "queue" in fields:
+        fields["target"] = {"queue": {"name": fields.pop("queue")}}
+    if "url" in fields:
+        fields["target"] = {"http": {"url": fields.pop("url")}}
+    kinds = [kind for kind in ("cron", "every", "at", "delay") if kind in fields]
+    schedules: list[dict[str, str]] = [{kind: fields.pop(kind)} for kind in kinds]
+    if "time_zone" in fields:
+        if "cron" not in options:
+            raise ValueError("time_zone needs cron")
+        schedules[0]["time_zone"] = fields.pop("time_zone")
+    if schedules:
+        fields["schedules"] = [*fields.get("schedules", ()), *schedules]
+    return {**(body or {}), **fields}
+
+
+def warn_of_lost_work(name: str, fields: Mapping[str, Any], written: types.TaskWritten) -> types.TaskWritten:
+    """Logs what a write has cost, because few programs read its response."""
+    schedules = fields.get("schedules")
+    is_one_time = schedules and all(schedule.keys() & {"at", "delay"} for schedule in schedules)
+    advice = "To run a job at a later time, use trigger(name, payload, delay=…) or at=…"
+    if is_one_time and written["change"] != "created" and written["state"] == "finished":
+        log.warning("the one-time task %r has already fired, and this write does not run it again. %s", name, advice)
+    elif is_one_time and written["change"] == "updated":
+        log.warning("this write replaces the one-time task %r, which now runs only as written last. %s", name, advice)
+    for warning in written.get("warnings", ()):
+        if warning["code"] == "runs_cancelled":
+            log.warning("the task %r: %s", name, warning["message"])
+    return written

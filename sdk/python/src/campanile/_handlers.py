@@ -1,0 +1,61 @@
+"""A worker's handlers, and which of them gets a run. An undo must never reach a handler that does a step's work."""
+
+import hashlib
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeAlias
+
+from ._job import Job
+from .types import ClaimedRun
+
+Handler: TypeAlias = Callable[[Job], Any]
+
+
+class Key(NamedTuple):
+    kind: str
+    """`task`, `step`, `undo` or `default`."""
+    name: str = ""
+    workflow: str = ""
+    """Empty for the step of any workflow."""
+
+    def __str__(self) -> str:
+        if self.kind == "default":
+            return "all other runs"
+        what = "undo of the step" if self.kind == "undo" else self.kind
+        return f"the {what} {self.name!r}" + (f" of the workflow {self.workflow!r}" if self.workflow else "")
+
+
+class Handlers:
+    def __init__(self) -> None:
+        self._handlers: dict[Key, Handler] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._handlers)
+
+    def add(self, handler: Handler, *keys: Key) -> None:
+        for key in keys:
+            if key in self._handlers:
+                raise ValueError(f"the handler of {key} is registered twice")
+        # A running worker reads the dictionary on another thread.
+        self._handlers = {**self._handlers, **dict.fromkeys(keys, handler)}
+
+    def find(self, run: ClaimedRun) -> Handler | None:
+        return next((self._handlers[key] for key in (*keys_of(run), Key("default")) if key in self._handlers), None)
+
+    def fingerprint(self) -> str | None:
+        """The same for workers that handle the same runs, and None for one that handles all."""
+        if Key("default") in self._handlers:
+            return None
+        return hashlib.sha256(repr(sorted(map(tuple, self._handlers))).encode()).hexdigest()[:16]
+
+
+def keys_of(run: ClaimedRun) -> list[Key]:
+    """The handlers that may get a run, the best first."""
+    task, workflow = Key("task", run["task"]), run.get("workflow")
+    if not workflow:
+        return [task]
+    kind = "undo" if workflow.get("undo") else "step"
+    exact, by_name = Key(kind, workflow["step"], workflow["task"]), Key(kind, workflow["step"])
+    if run["task"] != workflow["task"]:
+        return [exact, task, by_name]
+    # The run of a `target` step belongs to the workflow's task, whose handler does the steps that have no other.
+    return [exact, by_name] if kind == "undo" else [exact, by_name, task]

@@ -1,0 +1,161 @@
+"""`App`: declaring tasks, enqueueing jobs and getting their results."""
+
+import asyncio
+import json
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta, timezone
+
+from campanile import App, BatchError, Job, PermanentError, RunFailedError
+from harness import BINARY, run
+from sdk_support import DROP, GUIDE_ENDPOINT, Case, guide_example
+
+
+@dataclass
+class Booking:
+    day: date
+    guests: int = 1
+
+
+class Apps(Case):
+    def app(self, endpoints=None, **task_options):
+        """Returns an app, and its task that moves a booking by a day."""
+        app = App(endpoints or self.endpoint, queue="q", **self.options)
+        self.enterContext(app.client)
+
+        @app.task(**task_options)
+        def move(booking: Booking, job: Job) -> Booking:
+            if not booking.guests:
+                raise PermanentError("no guests")
+            return Booking(booking.day + timedelta(days=job.attempt), booking.guests)
+
+        return app, move
+
+    def apply(self, *arguments):
+        definition = json.dumps({"name": "move", "target": {"queue": {"name": "from-git"}}})
+        cluster = ["--endpoint", self.endpoint, "--namespace", self.options["namespace"], "--token", self.node.token]
+        result = run(BINARY, [*cluster, "apply", "-f", "-", *arguments], stdin=definition)
+        self.assertEqual(result.returncode, 0, result.stderr)
+
+    def test_the_guides_examples(self):
+        (self.directory / "shop.py").write_text(guide_example("app = App(").replace(GUIDE_ENDPOINT, self.endpoint))
+        worker = self.spawn("-c", guide_example(".worker(concurrency=8)"))
+        self.output(self.spawn("-c", "from shop import app; app.sync()"))
+        self.assertEqual(self.output(self.spawn("-c", guide_example("print(run.result"))), "ann@example.org\n")
+        self.output(self.spawn("-c", guide_example("campanile.testing") + "\ntest_mail()"))
+        worker.terminate()
+        self.output(worker)
+
+    def test_sync_creates_and_updates_and_a_repeat_changes_nothing(self):
+        app, _ = self.app(cron="0 6 * * *", time_zone="Europe/Berlin", labels={"team": "a"})
+        self.assertEqual([app.sync(), asyncio.run(app.sync_async())], [{"move": "created"}, {"move": "unchanged"}])
+        task = self.client.get_task("move")
+        self.assertEqual((task["version"], task["schedules"][0]["cron"], task["labels"]["team"]), (1, "0 6 * * *", "a"))
+        self.client.pause_task("move")
+        self.assertEqual(self.app(queue="other")[0].sync(), {"move": "updated"})
+        task = self.client.get_task("move")
+        self.assertEqual((task["state"], task["target"]["queue"]["name"]), ("paused", "other"))
+
+    def test_sync_logs_the_clusters_warnings(self):
+        with self.assertLogs("campanile") as logs:
+            self.app(on_failure="missing")[0].sync()
+        self.assertRegex(logs.output[0], "the task 'move'.*missing")
+
+    def test_sync_survives_other_syncs_and_a_lost_response(self):
+        with ThreadPoolExecutor(4) as threads:
+            changes = [change["move"] for change in threads.map(App.sync, [self.app()[0] for _ in range(4)])]
+        self.assertCountEqual(changes, ["created", "unchanged", "unchanged", "unchanged"])
+        url, _ = self.proxy(lambda path, body, forward: (forward() and DROP) if body else forward())
+        self.app([url, self.endpoint], priority=5)[0].sync()
+        task = self.client.get_task("move")
+        self.assertEqual((task["version"], task["priority"]), (2, 5))
+
+    def test_sync_leaves_the_tasks_of_apply_alone(self):
+        app, _ = self.app()
+        self.apply()
+        with self.assertLogs("campanile") as logs:
+            self.assertEqual(app.sync(), {"move": "skipped"})
+        self.assertIn("force=True", logs.output[0])
+        self.assertEqual(app.sync(force=True), {"move": "updated"})
+        self.apply("--set", "production")
+        self.assertEqual(app.sync(force=True), {"move": "skipped"})
+        self.assertEqual(self.client.get_task("move")["target"]["queue"]["name"], "from-git")
+
+    def test_a_job_can_be_awaited_rescheduled_and_cancelled(self):
+        app, move = self.app()
+        app.sync()
+        self.start(app.worker())
+        first, second = move.enqueue_many(
+            [Booking(date(2030, 1, 1)), Booking(date(2030, 2, 1))], delay=timedelta(days=1)
+        )
+        self.assertRaises(TimeoutError, first.result, 0)
+        first.reschedule(delay=0)
+        self.assertEqual(move.run(first.id).result(), Booking(date(2030, 1, 2)))
+        second.cancel()
+        self.assertRaisesRegex(RunFailedError, "ended as cancelled", second.result)
+
+    def test_a_failure_reaches_the_caller_with_its_stack(self):
+        app, move = self.app()
+        app.sync()
+        self.start(app.worker())
+        with self.assertRaises(RunFailedError) as caught:
+            move.enqueue(Booking(date(2030, 1, 1), guests=0)).result()
+        error = pickle.loads(pickle.dumps(caught.exception))
+        self.assertEqual((error.state, error.error), ("failed", "no guests"))
+        self.assertIn("in move", error.stack)
+        wrong = self.ended(self.client.trigger("move", {"day": 1})["run"], "failed")
+        self.assertEqual([attempt["error"] for attempt in wrong["attempts"]], ["payload.day must be date, got 1"])
+
+    def test_a_job_that_ended_without_an_attempt_says_why(self):
+        app, move = self.app(dedup={"key": "booking", "ttl": timedelta(days=2)})
+        app.sync()
+        delayed = move.enqueue(Booking(date(2030, 1, 1)), delay="1d")
+        first, second = (move.enqueue(Booking(date(2030, 1, 1))) for _ in range(2))
+        self.assertEqual((first.deduplicated, second.deduplicated, second.id), (False, True, first.id))
+        delayed.reschedule(at=datetime(2020, 1, 1, tzinfo=timezone.utc))
+        self.assertRaisesRegex(RunFailedError, f"cancelled: run {first.id} had the same dedup key", delayed.result)
+
+    def test_a_batch_has_a_key_for_each_payload(self):
+        app, move = self.app()
+        app.sync()
+        bookings = [Booking(date(2030, 1, 1), guests) for guests in (1, 2)]
+        single = move.enqueue(bookings[0], idempotency_key="1")
+        self.assertEqual(move.enqueue_many(bookings, key=lambda booking: str(booking.guests))[0], single)
+        with self.assertRaises(BatchError) as caught:
+            move.enqueue_many(bookings, key=lambda booking: "1")
+        self.assertEqual(
+            (caught.exception.results, caught.exception.errors[1].code), ([single, None], "idempotency_mismatch")
+        )
+        self.assertRaisesRegex(TypeError, "must be an object", move.enqueue_many, [bookings[0], 5])
+        self.assertEqual(len(self.client.list_runs("move")["items"]), 2)
+
+    def test_async_use(self):
+        app, move = self.app()
+
+        @app.task(queue="other")
+        async def move_twice(booking: Booking) -> date:
+            [once] = await move.enqueue_many_async([booking])
+            twice = await move.enqueue_async(await once.result_async(), delay="1d")
+            await twice.reschedule_async(delay=0)
+            return (await twice.result_async()).day
+
+        async def main():
+            await app.sync_async()
+            worker = app.worker(concurrency=2)
+            working = asyncio.create_task(worker.run_async())
+            async with app.async_client:
+                day = await (await move_twice.enqueue_async(Booking(date(2030, 1, 1)))).result_async()
+                cancelled = await (await move.enqueue_async(Booking(day), delay="1d")).cancel_async()
+            worker.drain()
+            await working
+            return day, cancelled["state"]
+
+        self.assertEqual(asyncio.run(main()), (date(2030, 1, 3), "cancelled"))
+
+    def test_invalid_declarations(self):
+        app, move = self.app()
+        self.assertRaisesRegex(TypeError, "parentheses", app.task, print)
+        self.assertRaisesRegex(TypeError, "no option 'delay'", app.task, delay="1h")
+        self.assertRaisesRegex(ValueError, "must be a queue", app.task, target={"exec": {"argv": ["true"]}})
+        self.assertRaisesRegex(ValueError, "twice", app.task(), move.function)

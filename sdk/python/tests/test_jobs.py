@@ -1,0 +1,150 @@
+"""Submitting jobs with the clients, waiting for them, and changing them."""
+
+import asyncio
+from datetime import datetime, timedelta, timezone
+from unittest import mock
+
+from campanile import ApiError, AsyncClient, BatchError, OutcomeUnknownError, PermanentError
+from campanile._sender import LONG_POLLS
+from harness import wait_for
+from sdk_support import DROP, Case, guide_example, problem
+
+
+class Jobs(Case):
+    def setUp(self):
+        super().setUp()
+        self.client.put_task("job", queue="q")
+
+    def serve(self, handler):
+        worker = self.worker(concurrency=16)
+        worker.default(handler)
+        self.start(worker)
+
+    def payloads(self, jobs):
+        return [self.client.get_run(job["run"])["payload"] for job in jobs]
+
+    def count(self):
+        return len(list(self.client.paginate(self.client.list_runs, "job", limit=1000)))
+
+    def test_a_job_has_its_own_time_priority_and_labels_and_can_be_rescheduled(self):
+        at = (datetime.now(timezone.utc) + timedelta(days=1)).replace(microsecond=123456)
+        job = self.client.trigger("job", 1, at=at, priority=7, labels={"order": "8812", "shop": "eu"})
+        other = self.client.trigger("job", 2, delay=timedelta(hours=1), labels={"shop": "eu"})
+        self.assertEqual(job["due_at"], at.strftime("%Y-%m-%dT%H:%M:%S.123Z"))
+        self.assertEqual(self.client.get_run(job["run"])["priority"], 7)
+        found = self.client.find_runs(run_label=["order=8812", "shop=eu"])["items"]
+        self.assertEqual([run["id"] for run in found], [job["run"]])
+        self.serve(lambda job: job.payload)
+        self.client.reschedule_run(job["run"], {"delay": timedelta()})
+        self.assertEqual(self.client.wait_for_run(job["run"])["output"], 1)
+        self.assertRaisesRegex(TimeoutError, "still pending", self.client.wait_for_run, other["run"], 0.01)
+        self.assertRaises(ApiError, self.client.trigger, "job", at=at, delay=1)
+        self.assertRaisesRegex(TypeError, "dealy", self.client.trigger, "job", dealy=1)
+
+    def test_the_guides_example(self):
+        self.client.put_task("welcome", queue="q")
+        self.serve(lambda job: job.payload["to"])
+        names = {"client": self.client, "timedelta": timedelta, "addresses": ["a", "b"], "print": mock.Mock()}
+        exec(guide_example("trigger_many"), names)
+        names["print"].assert_called_once_with("ann@example.org")
+        states = [run["state"] for run in self.client.list_runs("welcome")["items"]]
+        self.assertCountEqual(states, ["succeeded", "cancelled", "cancelled"])
+
+    def test_a_trigger_can_wait_and_a_repeated_key_gets_the_same_run(self):
+        self.serve(lambda job: job.payload * 2)
+        options = {"wait": timedelta(minutes=1), "idempotency_key": "k", "idempotency_ttl": timedelta(days=30)}
+        first, second = (self.client.trigger("job", 21, **options) for _ in range(2))
+        self.assertEqual((first["state"], first["output"]), ("succeeded", 42))
+        self.assertEqual(second, first)
+        self.assertRaises(ApiError, self.client.trigger, "job", idempotency_ttl=timedelta(days=31))
+
+    def test_waiting_polls_a_node_that_cannot_wait(self):
+        url, requests = self.proxy(
+            lambda path, body, forward: problem(400, "unknown_field") if "wait" in path else forward()
+        )
+        run = self.client.trigger("job")["run"]
+        self.serve(lambda job: wait_for("two polls", lambda: len(requests) >= 3))
+        self.assertEqual(self.connect(url).wait_for_run(run)["state"], "succeeded")
+        self.assertEqual(sum("wait" in path for path, _ in requests), 1)
+
+    def test_many_waiting_callers_hold_up_no_other(self):
+        never = self.client.trigger("job", delay="1d")["run"]
+        self.serve(lambda job: "done")
+
+        async def main():
+            async with AsyncClient(self.endpoint, **self.options) as client:
+                waiters = [asyncio.create_task(client.wait_for_run(never)) for _ in range(LONG_POLLS + 1)]
+                [job] = await client.trigger_many("job", [{}])
+                self.assertEqual((await client.wait_for_run(job["run"]))["output"], "done")
+                await client.cancel_matching(task="job")
+                return {run["state"] for run in await asyncio.gather(*waiters)}
+
+        self.assertEqual(asyncio.run(main()), {"cancelled"})
+
+    @mock.patch("campanile._jobs.CHUNK_LINES", 3)
+    def test_a_batch_goes_in_chunks_and_stores_each_job_once(self):
+        faults = [
+            lambda forward: forward() and DROP,
+            lambda forward: (200, forward()[1][:1]),
+            lambda forward: (
+                200,
+                [*forward()[1][:2], {"line": 3, "status": 503, "error": problem(503, "outcome_unknown")[1]}],
+            ),
+        ]
+        url, requests = self.proxy(lambda path, body, forward: faults.pop(0)(forward) if faults else forward())
+        jobs = self.connect(url).trigger_many("job", ({"payload": n % 2} for n in range(7)), idempotency_key="import")
+        self.assertEqual([len(body) for _, body in requests], [3, 3, 3, 1, 3, 1])
+        self.assertEqual(self.payloads(jobs), [0, 1, 0, 1, 0, 1, 0])
+        self.assertEqual(
+            self.client.trigger_many("job", [{"payload": n % 2} for n in range(7)], idempotency_key="import"), jobs
+        )
+        self.assertEqual(self.count(), 7)
+        self.assertEqual(self.client.trigger_many("job", []), [])
+
+    def test_a_lines_key_is_the_key_of_a_single_trigger(self):
+        single = self.client.trigger("job", 1, delay=60, idempotency_key="k")
+        self.assertEqual(self.client.trigger_many("job", [{"payload": 1, "delay": 60, "key": "k"}]), [single])
+        self.assertEqual(self.client.trigger_batch("job", [{"payload": 1, "delay": 60, "key": "k"}])[0]["job"], single)
+
+    def test_a_bad_job_fails_alone(self):
+        url, _ = self.proxy(lambda path, body, forward: (413, b"too large") if len(str(body)) > 5000 else forward())
+        with self.assertRaises(BatchError) as caught:
+            self.connect(url).trigger_many(
+                "job", [{"payload": 0}, {"priority": 101}, {"payload": "x" * 6000}, {"payload": 3}]
+            )
+        error = caught.exception
+        self.assertEqual((sorted(error.errors), error.retryable, error.results[1:3]), ([1, 2], False, [None, None]))
+        self.assertEqual(self.payloads(error.results[::3]), [0, 3])
+        self.assertRaisesRegex(TypeError, "index 1", self.client.trigger_many, "job", [{}, {"payload": object()}])
+        self.assertRaisesRegex(ApiError, "task_not_found", self.client.trigger_many, "missing", [{}])
+        self.assertEqual(self.count(), 2)
+
+    @mock.patch("campanile._jobs.CHUNK_LINES", 2)
+    def test_a_batch_that_was_cut_short_can_be_finished_with_its_errors_key(self):
+        def rule(path, body, forward):
+            return forward() if len(requests) == 1 else (502, forward(), {"retry-after": "3600"})
+
+        url, requests = self.proxy(rule)
+        jobs = [{"payload": n} for n in range(5)]
+        with self.assertRaises(BatchError) as caught:
+            self.connect(url).trigger_many("job", jobs)
+        error = caught.exception
+        self.assertEqual((sorted(error.errors), error.retryable), ([2, 3, 4], True))
+        self.assertIsInstance(error.errors[2], OutcomeUnknownError)
+        stored = self.client.trigger_many("job", jobs, idempotency_key=error.idempotency_key)
+        self.assertEqual((stored[:2], self.count()), (error.results[:2], 5))
+
+    def test_cancelling_by_filter_goes_through_all_pages(self):
+        jobs = self.client.trigger_many("job", [{"delay": "1h", "labels": {"shop": "eu"}}] * 1001)
+        kept = self.client.trigger("job", delay="1h", labels={"shop": "us"})["run"]
+        for dry_run in (True, False):
+            runs = self.client.cancel_matching(run_labels={"shop": "eu"}, dry_run=dry_run)
+            self.assertCountEqual([run["run"] for run in runs], [job["run"] for job in jobs])
+        self.assertEqual([run["id"] for run in self.client.find_runs(delayed=True)["items"]], [kept])
+
+    def test_retrying_by_filter(self):
+        self.serve(mock.Mock(side_effect=[PermanentError, "fixed"]))
+        since = datetime.now(timezone.utc) - timedelta(hours=1)
+        failed = self.ended(self.client.trigger("job")["run"], "failed")["id"]
+        [run] = self.client.retry_matching(task="job", states=["failed"], since=since)
+        self.assertEqual((run["run"], self.ended(run["retried_as"])["output"]), (failed, "fixed"))

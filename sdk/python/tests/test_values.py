@@ -1,0 +1,220 @@
+"""Typed payloads and results, the test helper and the type checker. None of this needs a cluster."""
+
+import asyncio
+import contextvars
+import enum
+import subprocess
+import sys
+from dataclasses import dataclass, field
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
+from uuid import UUID
+
+import pydantic
+import pytest
+from typing_extensions import NotRequired, TypedDict
+
+from campanile import App, Cancelled, Job, PermanentError
+from campanile.testing import FakeJob, call, call_async
+from programs import CACHE
+from sdk_support import SDK, guide_example
+
+T = TypeVar("T")
+NOON = datetime(2030, 1, 2, 12, 0, 0, 123456, timezone.utc)
+ID = UUID(int=7)
+CustomerId = NewType("CustomerId", int)
+
+
+class Size(enum.Enum):
+    SMALL = "s"
+
+
+@dataclass(frozen=True)
+class Item:
+    name: str
+
+
+@dataclass
+class PricedItem:
+    name: str
+    price: Decimal
+
+
+@dataclass
+class Tree:
+    children: "list[Tree]" = field(default_factory=list)
+    count: int = field(init=False, default=0)
+
+
+@dataclass
+class Page(Generic[T]):
+    items: list[T]
+
+
+class Point(NamedTuple):
+    x: float
+    day: date
+
+
+class Address(TypedDict):
+    since: date
+    floor: "NotRequired[int]"
+
+
+class Customer(pydantic.BaseModel, strict=True, extra="forbid"):
+    id: UUID = pydantic.Field(alias="customerId")
+    joined: datetime
+
+
+def echo(kind):
+    def function(payload):
+        return payload
+
+    function.__annotations__ = {"payload": kind, "return": kind}
+    return App(queue="q").task()(function)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "as_json"),
+    [
+        (datetime, NOON, "2030-01-02T12:00:00.123456+00:00"),
+        (tuple[date, time], (NOON.date(), time(1, 2)), ["2030-01-02", "01:02:00"]),
+        (list[timedelta], [timedelta(days=1), timedelta(seconds=-0.5), timedelta()], ["PT86400S", "-PT0.5S", "PT0S"]),
+        (dict[UUID, Decimal], {ID: Decimal("1.10")}, {str(ID): "1.10"}),
+        (dict[int, Size], {1: Size.SMALL}, {"1": "s"}),
+        (frozenset[Item], frozenset({Item("b"), Item("a")}), [{"name": "a"}, {"name": "b"}]),
+        (Item | PricedItem | None, PricedItem("a", Decimal(1)), {"name": "a", "price": "1"}),
+        (float | int, 1, 1),
+        (Literal["a", 1] | None, None, None),
+        (Tree, Tree([Tree()]), {"children": [{"children": [], "count": 0}], "count": 0}),
+        (Page[Path], Page([Path("/a")]), {"items": ["/a"]}),
+        (Point, Point(1.5, NOON.date()), [1.5, "2030-01-02"]),
+        (Address, {"since": NOON.date()}, {"since": "2030-01-02"}),
+        (Annotated[CustomerId, "a note"], 7, 7),
+        (
+            list[Customer],
+            [Customer(customerId=ID, joined=NOON)],
+            [{"customerId": str(ID), "joined": "2030-01-02T12:00:00.123456Z"}],
+        ),
+    ],
+)
+def test_a_value_arrives_with_its_type(kind, value, as_json):
+    assert call(echo(Any), value) == as_json
+    result = call(echo(kind), value)
+    assert (result, type(result)) == (value, type(value))
+
+
+def test_a_payload_may_come_from_another_language_or_a_newer_program():
+    assert call(echo(datetime), "2030-01-02T12:00:00.1Z") == NOON.replace(microsecond=100_000)
+    assert call(echo(PricedItem), {"name": "a", "price": 1.1, "colour": "red"}) == PricedItem("a", Decimal("1.1"))
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload", "message"),
+    [
+        (Page[Item], {"items": [{"name": 1}]}, r"payload.items\[0\].name must be str, got 1"),
+        (Item, {"nmae": "a"}, "missing .* 'name'"),
+        (Item, None, "payload must be an object, got null"),
+        (Address, {}, "payload has no field 'since'"),
+        (int, True, "payload must be int, got true"),
+        (Literal[1], True, "must be one of 1"),
+        (Decimal, "a lot", "payload: "),
+        (list[str], "abc", "must be an array"),
+        (tuple[int, int], [1], "must be 2 items"),
+        (Customer, {"customerId": "x"}, "validation errors for Customer"),
+    ],
+)
+def test_a_wrong_payload_is_refused_by_both_sides(kind, payload, message):
+    with pytest.raises(PermanentError, match=message):
+        call(echo(kind), payload)
+    with pytest.raises(TypeError, match=message):
+        echo(kind)._checked(payload)
+
+
+def test_a_function_takes_a_payload_a_job_both_or_nothing():
+    app = App(queue="q")
+
+    def typed(current: "Job", retries=3):
+        return current.task
+
+    def optional(item: "Item" = Item("default")) -> str:
+        return item.name
+
+    assert call(app.task("both")(lambda payload, job: [payload, job.attempt]), 5, job=FakeJob(attempt=2)) == [5, 2]
+    assert call(app.task("own", payload=4)(lambda payload: payload)) == 4
+    assert call(app.task("nothing")(lambda: 1)) == 1
+    assert call(app.task()(typed)) == "typed"
+    assert call(app.task()(optional)) == "default"
+    for function in (lambda a, b: None, lambda job, payload: None, lambda: (yield)):
+        with pytest.raises(TypeError, match="<lambda>"):
+            app.task()(function)
+
+
+def test_a_fake_job_records_what_a_handler_reports():
+    tenant = contextvars.ContextVar("tenant", default=None)
+
+    async def handler(job):
+        tenant.set("a")
+        await job.save_checkpoint_async({"at": job.scheduled_time})
+        job.save_checkpoint(job.checkpoint + 1)
+        job.set_progress(0.5)
+        job.raise_if_cancelled()
+        return job.payload
+
+    job = FakeJob(checkpoint=1, scheduled_at=NOON)
+    assert (
+        call(handler, (1, 2), job=job) == asyncio.run(call_async(handler, (1, 2), job=FakeJob(checkpoint=1))) == [1, 2]
+    )
+    assert (job.checkpoints, job.progress, tenant.get()) == ([{"at": "2030-01-02T12:00:00.123000+00:00"}, 2], 0.5, None)
+    job.cancel()
+    with pytest.raises(Cancelled):
+        call(handler, job=job)
+    with pytest.raises(PermanentError, match="the output is too large"):
+        call(lambda job: "x" * 70_000)
+
+
+TYPED_USE = """
+from datetime import timedelta
+from pydantic import BaseModel
+from typing_extensions import assert_type
+from campanile import Run
+from campanile.testing import call
+
+class Refund(BaseModel):
+    cents: int
+
+@app.task(retry={"initial": timedelta(seconds=1)}, timeout=5)
+async def refund(refund: Refund) -> int:
+    return refund.cents
+
+@app.task(cron="@daily")
+def sweep(job: Job) -> None: ...
+
+async def use(order: Order) -> None:
+    assert_type(mail.enqueue(order, delay=timedelta(minutes=15)).result(), Receipt)
+    assert_type(await (await refund.enqueue_async(Refund(cents=1))).result_async(), int)
+    assert_type(mail.enqueue_many([order], key=lambda order: str(order.id)), list[Run[Receipt]])
+    assert_type(sweep.enqueue(priority=1), Run[None])
+    assert_type(call(mail, order), Receipt)
+    mail.enqueue(Refund(cents=1))  # wrong
+    mail.enqueue({"id": 1})  # wrong
+    mail.enqueue()  # wrong
+    mail.enqueue(order, dealy=1)  # wrong
+    mail.enqueue(order).result().missing  # wrong
+    mail.enqueue_many([1])  # wrong
+    refund.enqueue(Refund(cent=1))  # wrong
+    sweep.enqueue(order)  # wrong
+    call(mail, 1)  # wrong
+    app.task(retry={"attempts": 1})  # wrong
+"""
+
+
+def test_the_type_checker_finds_wrong_fields(tmp_path):
+    source = guide_example("app = App(") + TYPED_USE
+    (tmp_path / "use.py").write_text(source)
+    command = [sys.executable, "-m", "mypy", "--strict", "--cache-dir", CACHE / "mypy-use", tmp_path / "use.py"]
+    printed = subprocess.run(command, cwd=SDK, capture_output=True, text=True, check=False).stdout
+    found = {int(line.split(":")[1]) for line in printed.splitlines() if ": error:" in line}
+    assert found == {number for number, line in enumerate(source.splitlines(), 1) if line.endswith("# wrong")}, printed
