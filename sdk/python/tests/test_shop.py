@@ -1,0 +1,28 @@
+"""The example shop does what its README says."""
+
+import re
+import sqlite3
+from contextlib import closing
+
+from harness import ROOT, wait_for
+from sdk_support import Case
+
+SHOP = ROOT / "examples/shop/python"
+
+
+class Shop(Case):
+    def test_a_day_in_the_shop(self):
+        worker = self.spawn("-B", SHOP / "shop.py")
+        [expected] = re.findall(r"```text\n(.*?)```", (SHOP / "README.md").read_text(), re.DOTALL)
+        self.assertEqual(self.output(self.spawn("-B", SHOP / "customers.py")), expected)
+        wait_for("an empty queue", lambda: not self.client.list_queued("shop")["items"])
+        worker.terminate()
+        self.output(worker)
+
+        with closing(sqlite3.connect(self.directory / "shop.db")) as database:
+            subjects = [subject for (subject,) in database.execute("SELECT subject FROM outbox")]
+        requests = ["Please pay 19.90 for order 1", "Please pay 5.00 for order 2"]
+        self.assertCountEqual(subjects, [*requests, "Order 2 has expired", "News"])
+        expiries = self.client.list_runs("expire_order")["items"]
+        self.assertCountEqual([run["state"] for run in expiries], ["cancelled", "succeeded"])
+        self.assertEqual(len(self.client.list_dead("shop")["items"]), 1)
