@@ -87,6 +87,21 @@ test('a run says whether the dedup key of its job was taken', async () => {
   assert.equal(runs[1].id, runs[0].id);
 });
 
+test("every delayed job reaches its task's handler, also beside others with the same time", async (t) => {
+  const app = createApp();
+  const remind = app.task('remind', (name, { occurrence, scheduledAt }) => ({ name, occurrence, scheduledAt }));
+  await app.sync();
+  work(t, app);
+  const [names, at] = [['ann', 'bob', 'cy'], new Date(Date.now() + 1000)];
+  const results = await Promise.all(names.map(async (name) => (await remind.enqueue(name, { at })).result()));
+  assert.deepEqual(
+    results.map(({ name }) => name),
+    names,
+  );
+  assert.equal(new Set(results.map(({ occurrence }) => occurrence)).size, 3);
+  assert.ok(results.every(({ scheduledAt }) => new Date(scheduledAt) >= at));
+});
+
 test('a delayed job can be rescheduled or cancelled', async (t) => {
   const app = createApp();
   const echo = app.task('echo', (payload) => payload);

@@ -66,9 +66,14 @@ test('waiting ends with the run, the timeout or the signal, also on an older nod
   }
 });
 
-test('callers that wait for their runs do not hold up one whose run has ended', async (t) => {
+test('many waiting callers use few connections, and do not hold up one whose run has ended', async (t) => {
   const queue = await createQueue(t, node.endpoint);
-  const proxy = await startProxy(node.endpoint, (_, forward) => forward());
+  const polls = { now: 0, most: 0 };
+  const proxy = await startProxy(node.endpoint, ({ url }, forward) => {
+    if (!/\/runs\/\w+$/.test(url)) return forward();
+    polls.most = Math.max(polls.most, ++polls.now);
+    return forward().finally(() => polls.now--);
+  });
   const client = new Client(proxy.endpoint);
   const [{ run: last }, ...others] = await client.triggerMany(queue.name, Array(81).fill({}));
   const waiting = others.map(({ run }) => client.waitForRun(run));
@@ -78,6 +83,7 @@ test('callers that wait for their runs do not hold up one whose run has ended', 
   assert.equal(new Set(proxy.requests.map(({ url }) => url).filter((url) => url.includes('wait='))).size, 64);
   await client.cancelMatching({ task: queue.name });
   assert.ok((await Promise.all(waiting)).every(({ state }) => state === 'cancelled'));
+  assert.ok(polls.most <= 4, `${polls.most} polls at a time`);
 });
 
 test('a batch of any length is stored once, although responses are lost', async (t) => {
