@@ -1,0 +1,43 @@
+// A shop's background jobs.
+import { App, PermanentError, type Duration } from 'campanile';
+import { z } from 'zod';
+
+import { insertOnce, values } from './store.js';
+
+export const app = new App(undefined, { queue: 'shop' });
+
+const Order = z.object({ id: z.number(), email: z.string(), cents: z.number().int() });
+const Mail = z.object({ to: z.string(), subject: z.string() });
+
+export const sendMail = app.task('send-mail', { schema: Mail, retry: { max_attempts: 10 } }, ({ to, subject }, job) => {
+  if (!to.includes('@')) throw new PermanentError(`"${to}" is not an address`);
+  // A job can run twice. Its occurrence is the same both times.
+  insertOnce('outbox', job.occurrence, `${to}: ${subject}`);
+  return `sent to ${to}`;
+});
+
+const expireOrder = app.task('expire-order', { schema: Order }, async ({ id, email }) => {
+  // A payment can race with this job, so the database decides.
+  if (insertOnce('orders', id, 'expired') !== 'expired') return;
+  await sendMail.enqueue({ to: email, subject: `Order ${id} has expired` }, { idempotencyKey: `expired-${id}` });
+});
+
+export const countOrders = app.task('count-orders', { cron: '0 6 * * *', timeZone: 'Europe/Berlin' }, () => {
+  const count = (state: string) => values('orders').filter((value) => value === state).length;
+  return { paid: count('paid'), expired: count('expired') };
+});
+
+/** Returns the job that expires the order. */
+export async function place(order: z.input<typeof Order>, payWithin: Duration) {
+  const labels = { order: String(order.id) };
+  const subject = `Please pay ${(order.cents / 100).toFixed(2)} for order ${order.id}`;
+  await sendMail.enqueue({ to: order.email, subject }, { priority: 10, labels });
+  return expireOrder.enqueue(order, { delay: payWithin, labels });
+}
+
+/** Returns false if the order has expired. */
+export async function pay(id: number): Promise<boolean> {
+  if (insertOnce('orders', id, 'paid') !== 'paid') return false;
+  await app.client.cancelMatching({ task: expireOrder.name, run_labels: { order: String(id) } });
+  return true;
+}

@@ -1,0 +1,3 @@
+import { app } from './shop.js';
+
+await app.worker({ concurrency: 8 }).run();
