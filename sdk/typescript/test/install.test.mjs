@@ -50,8 +50,8 @@ test('the directory works as an ES module', async () => {
 });
 
 test('it works under Jest without configuration', async () => {
-  const tests = `test('a job', async () => expect(await double()).toBe(42), 60000);
-    test('values and errors of Node', async () => {
+  const tests = `it('a job', async () => expect(await double()).toBe(42), 60000);
+    it('values and errors of Node', async () => {
       await expect(new Client().trigger('jest', structuredClone(new Set()))).rejects.toThrow('a Set is not JSON');
       const unsent = new Client('127.0.0.1:${await freePort()}', { timeout: 1 }).triggerTask('jest');
       await expect(unsent).rejects.toMatchObject({ code: 'unreachable' });
