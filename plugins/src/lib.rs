@@ -4,6 +4,7 @@
 //! else: no files, no network and no state from an earlier call. A call blocks its thread until the module ends or
 //! reaches a limit.
 
+mod limiter;
 mod wasi;
 
 use std::collections::BTreeMap;

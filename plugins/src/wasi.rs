@@ -8,9 +8,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use campanile_model::limits;
 use rand::Rng;
-use wasmi::{Caller, Extern, ExternType, Linker, ResourceLimiter, StoreLimits, StoreLimitsBuilder, Val, ValType};
+use wasmi::{Caller, Extern, ExternType, Linker, ResourceLimiter, Val, ValType};
 
 use crate::Call;
+use crate::limiter::Limiter;
 
 const WASI: &str = "wasi_snapshot_preview1";
 /// Bytes kept of standard output: more than an output may have, so that the caller can tell that it is too large.
@@ -39,7 +40,7 @@ pub struct Host {
     input_read: usize,
     output: Vec<u8>,
     error: Vec<u8>,
-    limiter: StoreLimits,
+    limiter: Limiter,
 }
 
 /// Defines every function that a module imports, or names an import that cannot be provided.
@@ -80,12 +81,7 @@ fn dispatch(mut caller: Caller<'_, Host>, name: &str, arguments: &[Val]) -> Resu
 
 impl Host {
     pub fn new(call: Call) -> Self {
-        let limiter = StoreLimitsBuilder::new()
-            .memory_size((call.limits.memory_mib as usize) << 20)
-            .tables(campanile_model::limits::PLUGIN_TABLES)
-            .table_elements(campanile_model::limits::PLUGIN_TABLE_ELEMENTS)
-            .trap_on_grow_failure(true)
-            .build();
+        let limiter = Limiter { memory_bytes: (call.limits.memory_mib as usize) << 20 };
         Self { call, started: Instant::now(), input_read: 0, output: Vec::new(), error: Vec::new(), limiter }
     }
 
