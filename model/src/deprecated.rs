@@ -152,7 +152,7 @@ impl Run {
 
     #[doc(hidden)]
     #[deprecated = "use `no_attempt_reason`"]
-    pub fn not_begun(&self) -> Option<&'static str> {
+    pub fn not_begun(&self) -> Option<&str> {
         self.no_attempt_reason()
     }
 

@@ -27,6 +27,8 @@ pub use spec::schedule::{Dst, Schedule};
 pub use spec::target::*;
 pub use spec::task::*;
 pub use spec::trigger::*;
+#[doc(hidden)]
+pub use spec::variables;
 pub use spec::workflow::*;
 pub use spec::{secrets, templates};
 
@@ -50,7 +52,8 @@ pub use {
     deprecated::*,
     internal::{
         access::*, alert::*, audit::*, backfill::*, calendar::*, cluster::*, codec, command::*, history::*, inbox::*,
-        namespace::*, own_event::*, plugin::*, run::*, secret::*, source::*, state::*, tokens::*, work::*, workflow::*,
+        job::*, namespace::*, own_event::*, plugin::*, run::*, secret::*, source::*, state::*, tokens::*, work::*,
+        workflow::*,
     },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},

@@ -15,6 +15,7 @@ mod cluster;
 mod events;
 mod history;
 mod inbox;
+mod jobs;
 mod logs;
 mod namespaces;
 #[cfg(feature = "openapi")]
@@ -36,6 +37,7 @@ pub use cluster::*;
 pub use events::*;
 pub use history::*;
 pub use inbox::*;
+pub use jobs::*;
 pub use logs::*;
 pub use namespaces::*;
 pub use plugins::*;

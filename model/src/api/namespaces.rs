@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::is_default;
 use crate::{NetworkRules, Quota, Timestamp};
 
 /// A namespace with its usage and settings.
@@ -17,6 +18,23 @@ pub struct NamespaceView {
     pub live_runs: u64,
     /// The number of temporarily remembered keys, including those of `dedup` and `rate_limit`.
     pub idempotency_keys: u64,
+    /// Jobs that are not due yet. This and the next counts are absent if they are zero.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub delayed_runs: u64,
+    /// The part of `idempotency_keys` that lives longer than ten minutes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub long_idempotency_keys: u64,
+    /// Failed runs that nobody has retried or purged, including workflow runs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dead_letters: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dead_letter_bytes: u64,
+    /// How many dead letters have been dropped to keep within the quota.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dead_letters_evicted: u64,
+    /// How many dead letters have been removed because of their age.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dead_letters_expired: u64,
     /// The namespace's quota, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
@@ -26,8 +44,20 @@ pub struct NamespaceView {
 }
 
 /// The fields of a [`NamespaceView`] that the cluster sets. They are ignored when a client sends them back.
-pub const NAMESPACE_READ_ONLY_FIELDS: [&str; 6] =
-    ["name", "state", "created_at", "tasks", "live_runs", "idempotency_keys"];
+pub const NAMESPACE_READ_ONLY_FIELDS: [&str; 12] = [
+    "name",
+    "state",
+    "created_at",
+    "tasks",
+    "live_runs",
+    "idempotency_keys",
+    "delayed_runs",
+    "long_idempotency_keys",
+    "dead_letters",
+    "dead_letter_bytes",
+    "dead_letters_evicted",
+    "dead_letters_expired",
+];
 
 /// The body of `PUT /v1/namespaces/{ns}`. Absent fields are unchanged; a request without a body only ensures that the
 /// namespace exists.

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AttemptRecord, Json, Kind, Level, NodeId, OccurrenceId, Part, QueueStage, Ratio, Reason, RunId, RunState, Tally,
-    TaskId, Timestamp, Token,
+    AttemptRecord, Json, Kind, Labels, Level, NodeId, OccurrenceId, Part, QueueStage, Ratio, Reason, RunId, RunState,
+    Tally, TaskId, Timestamp, Token,
 };
 
 /// A run: one execution of an occurrence, with its attempts.
@@ -23,9 +23,15 @@ pub struct RunView {
     /// A backfill started the run. Its origin is `manual`, and `scheduled_at` is the past occurrence.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backfill: bool,
+    /// The run is a job that is not due yet. It is `pending` until `due_at`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub delayed: bool,
+    /// The run's own labels, which its trigger gave.
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub labels: Labels,
     pub scheduled_at: Timestamp,
     pub due_at: Timestamp,
-    /// The leader's time when the run fired.
+    /// The leader's time when the run fired or, while it is delayed, when it was accepted.
     pub fired_at: Timestamp,
     pub state: RunState,
     /// Number of the current or last attempt, from 1; 0 before the first.
@@ -61,6 +67,12 @@ pub struct RunView {
     /// The run's output. Present only in responses for a single run and in lists of parts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Json>,
+    /// The stack trace of the latest failure that had one. Present only in responses for a single run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    /// Why the run ended without an attempt. The errors of attempts are in `attempts`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
     /// The finished run that this run retries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_of: Option<RunId>,
@@ -138,6 +150,10 @@ impl RunView {
             parts,
             part: run.part(),
             backfill: run.is_backfill(),
+            delayed: run.is_delayed(),
+            labels: run.details.labels.clone(),
+            stack: None,
+            error: run.details.error.clone(),
             steps: None,
             paused: false,
             ending: None,
@@ -260,6 +276,33 @@ pub struct Triggered {
     /// For a workflow run that is retried `from` steps: how many steps keep their results.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<u32>,
+    /// For a delayed job: when it is due.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_at: Option<Timestamp>,
+    /// With `wait`: the run's state. Absent if the node cannot read the run now, or retention has removed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<RunState>,
+    /// With `wait` and the `read` permission: the output of a run that has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Json>,
+    /// With `wait` and the `read` permission: why the run did not succeed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+impl Triggered {
+    pub fn new(run: RunId, occurrence_id: OccurrenceId) -> Self {
+        Self {
+            run,
+            occurrence_id,
+            deduplicated: false,
+            kept: None,
+            due_at: None,
+            state: None,
+            output: None,
+            error: None,
+        }
+    }
 }
 
 /// A page of a task's ledger, oldest first.

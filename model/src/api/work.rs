@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AboutWorker, Code, EXCLUDED_NODES_LABEL, Json, Labels, Millis, OccurrenceId, Part, Ratio, RunId, RunState,
-    Timestamp, Token, WorkerOrder,
+    AboutWorker, Code, EXCLUDED_NODES_LABEL, HANDLERS_LABEL, Json, Labels, Millis, OccurrenceId, Part, Ratio, RunId,
+    RunState, Timestamp, Token, WorkerOrder,
 };
 
 /// The body of `POST …/claims`: a worker's request for runs.
@@ -39,6 +39,10 @@ pub struct ClaimRequest {
     pub zone: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// Identifies the worker's set of handlers, in at most 16 letters and digits. A run that it declines as `unhandled`
+    /// then waits for a worker with another set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handlers: Option<String>,
 }
 
 fn default_max() -> u32 {
@@ -63,6 +67,7 @@ impl ClaimRequest {
             labels: Labels::new(),
             zone: None,
             version: None,
+            handlers: None,
         }
     }
 
@@ -235,13 +240,37 @@ pub enum Holding {
 #[serde(deny_unknown_fields)]
 pub struct CompleteRequest {
     pub worker: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<RunReport>))]
     pub runs: Vec<CompleteRun>,
 }
 
+/// The fields that a [`RunReport`] has had from the start. Released programs write them all out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CompleteRun {
+    pub run: RunId,
+    pub token: Token,
+    pub result: WorkResult,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Json>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    #[serde(default, alias = "delay", skip_serializing_if = "Option::is_none")]
+    pub retry: Option<RetryAsked>,
+}
+
+impl From<CompleteRun> for RunReport {
+    fn from(CompleteRun { run, token, result, output, error, retry }: CompleteRun) -> Self {
+        Self { run, token, result, output, error, retry, stack: None, unhandled: false }
+    }
+}
+
+/// What a worker reports about a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = CompleteRun))]
+#[serde(deny_unknown_fields, expecting = "struct CompleteRun")]
+#[non_exhaustive]
+pub struct RunReport {
     pub run: RunId,
     pub token: Token,
     pub result: WorkResult,
@@ -255,6 +284,12 @@ pub struct CompleteRun {
     /// `5s`. With `release`: the delay before the run can be claimed again. `delay` is another name for this field.
     #[serde(default, alias = "delay", skip_serializing_if = "Option::is_none")]
     pub retry: Option<RetryAsked>,
+    /// With `fail`: the stack trace. The first 16 KiB are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    /// With `decline`: the worker has no handler for the run. See `handlers` in the claim.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unhandled: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -361,9 +396,8 @@ pub struct RetryRequest {
     pub version: Option<super::workflows::RetryVersion>,
 }
 
-/// The body of `POST …/tasks/{name}/trigger`.
+/// A [`super::JobRequest`] that has only a payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct TriggerRequest {
     /// Overrides the task's payload.
@@ -473,8 +507,9 @@ impl WorkerView {
             _ => WorkerLife::Alive,
         };
         let AboutWorker { capacity, mut labels, zone, version, queues } = row.about;
-        // This label is internal: it marks runs that a node cannot execute.
+        // These labels are internal.
         labels.remove(EXCLUDED_NODES_LABEL);
+        labels.remove(HANDLERS_LABEL);
         let crate::WorkerState { since, heard_at, order, .. } = row;
         Self { name, state, since, heard_at, order, capacity, labels, zone, version, queues }
     }

@@ -21,19 +21,43 @@ pub const LABELS: usize = 32;
 pub const LABEL_BYTES: usize = 128;
 /// Bytes of a webhook's URL.
 pub const URL_BYTES: usize = 2048;
+/// Bytes of a webhook's OAuth2 settings together, and of an access token.
+pub const OAUTH2_BYTES: usize = 16 << 10;
+/// Bytes of a form that is made from a payload.
+pub const FORM_BYTES: usize = 4 << 20;
 /// Headers a webhook target may set.
 pub const HEADERS: usize = 32;
 /// Bytes of one header, name and value together.
 pub const HEADER_BYTES: usize = 4096;
 /// Bytes of an `Idempotency-Key`.
 pub const IDEMPOTENCY_KEY_BYTES: usize = 128;
-/// Idempotency keys remembered in one namespace.
-pub const IDEMPOTENCY_KEYS: u64 = 1_000_000;
+/// Idempotency keys of at most the default life in one namespace.
+pub const IDEMPOTENCY_KEYS: u64 = 100_000_000;
+/// Idempotency keys of a longer life in one namespace, unless its quota says otherwise.
+pub const LONG_IDEMPOTENCY_KEYS: u64 = 10_000_000;
+/// The longest life that a trigger may ask for its idempotency key.
+pub const IDEMPOTENCY_TTL_MAX: Millis = Millis::from_days(30);
+/// How far ahead a job may be due.
+pub const JOB_DELAY_MAX: Millis = Millis::from_days(366);
+/// Jobs that are not due yet in one namespace, unless its quota says otherwise.
+pub const DELAYED_RUNS: u64 = 10_000_000;
+/// How long a request may wait for a run to end.
+pub const RUN_WAIT: Millis = Millis::from_secs(60);
+/// Requests that wait for a run to end on one node. Any further one is answered at once.
+pub const RUNS_AWAITED: usize = 10_000;
+/// Bytes of a task's description.
+pub const DESCRIPTION_BYTES: usize = 1024;
+/// Bytes of a failure's stack trace.
+pub const STACK_BYTES: usize = 16 << 10;
+/// How long a run waits that a worker has no handler for, if it cannot be kept from that worker.
+pub const UNHANDLED_DELAY: Millis = Millis::from_secs(5);
+/// Bytes of the id of a worker's set of handlers.
+pub const HANDLERS_BYTES: usize = 16;
 /// Active `dedup` keys in one namespace, and separately `rate_limit` keys.
 pub const RUN_KEYS: u64 = 1_000_000;
-/// How long an idempotency key is remembered.
+/// How long an idempotency key is remembered by default.
 pub const IDEMPOTENCY_TTL: Millis = Millis::from_mins(10);
-/// Tasks in one batch request.
+/// Tasks or jobs in one batch request.
 pub const BATCH_TASKS: usize = 10_000;
 /// Bytes of a request's body, other than a batch.
 pub const BODY_BYTES: usize = 1 << 20;
@@ -65,7 +89,7 @@ pub const RESERVED_REQUESTS: u32 = 100;
 pub const PAGE_ITEMS: usize = 1000;
 /// Bytes of definitions on a page of tasks, or of outputs on a page of parts. The page ends with the item that reaches
 /// the limit.
-pub const PAGE_BYTES: usize = 4 << 20;
+pub const PAGE_BYTES: usize = 3 << 20;
 /// Items on one page if the client gives no limit.
 pub const PAGE_ITEMS_DEFAULT: usize = 100;
 /// Rows that a filtered list scans before it returns a partial page with a page token.
@@ -103,7 +127,7 @@ pub const TOKEN_MAKERS: usize = 16;
 pub const RETIRED_SECRETS: usize = 1000;
 /// Bytes of a `tracestate` header that is passed on.
 pub const TRACESTATE_BYTES: usize = 512;
-/// Ledger lines kept of one task, whatever its retention says.
+/// Ledger entries kept of one task, whatever its retention says. Those of live runs and dead letters do not count.
 pub const LEDGER_LINES: u32 = 10_000;
 /// Event streams and long polls on one node. One caller may use three quarters of them.
 pub const EVENT_STREAMS: usize = 1000;
@@ -181,8 +205,13 @@ pub const WORK_TIMEOUT_MAX: Millis = Millis::from_days(7);
 pub const DEAD_KEPT_MIN: Millis = Millis::from_secs(1);
 /// Longest `retention` of a queue's dead letters.
 pub const DEAD_KEPT_MAX: Millis = Millis::from_days(366);
-/// Dead letters of one task that are kept only by their queue's retention. `apply` scans past all of them whenever it
-/// trims the task's ledger, and all writes wait for `apply`.
+/// How long dead letters are kept, unless their queue has a `retention`.
+pub const DEAD_LETTER_AGE: Millis = Millis::from_days(14);
+/// Dead letters of one namespace, unless its quota says otherwise.
+pub const DEAD_LETTERS: u64 = 1_000_000;
+/// Bytes of the dead letters of one namespace, unless its quota says otherwise.
+pub const DEAD_LETTER_BYTES: u64 = 4 << 30;
+/// Below feature level 17: dead letters of one task that are kept only by their queue's retention.
 pub const DEAD_KEPT: u32 = 100;
 /// How long a command or a handler may take to end after it is asked to stop.
 pub const STOP_WITHIN: Millis = Millis::from_secs(10);
@@ -339,10 +368,10 @@ pub const PLUGINS: usize = 100;
 pub const PLUGIN_VERSIONS: usize = 5;
 /// Bytes of a plug-in's name, and of a version's.
 pub const PLUGIN_NAME_BYTES: usize = 64;
-/// Bytes of a plug-in's module.
-pub const PLUGIN_BYTES: usize = 4 << 20;
+/// Bytes of a plug-in's module. It must fit into one log entry.
+pub const PLUGIN_BYTES: usize = 7 << 20;
 /// Bytes of the request that installs a plug-in, which has the module in base64.
-pub const PLUGIN_BODY_BYTES: usize = 6 << 20;
+pub const PLUGIN_BODY_BYTES: usize = 10 << 20;
 /// Largest `fuel` of a plug-in.
 pub const PLUGIN_FUEL_MAX: u64 = 1_000_000_000_000;
 /// Largest `memory_mib` of a plug-in.

@@ -85,8 +85,7 @@ impl FromStr for Timestamp {
     }
 }
 
-/// Validates an RFC 3339 instant (section 5.6) and drops the zeros after its milliseconds, because jiff accepts only
-/// nine fractional digits.
+/// Validates an RFC 3339 instant (section 5.6), and rounds it down to the millisecond.
 ///
 /// Rejects input that jiff would misread: it turns a leap second into the second before, and accepts offsets of more
 /// than a day.
@@ -115,9 +114,6 @@ fn normalize_rfc3339(text: &str) -> Result<String, &'static str> {
     }
     if &time[17..] == "60" {
         return Err("is a leap second, which is not supported");
-    }
-    if digits.len() > 3 && digits[3..].bytes().any(|digit| digit != b'0') {
-        return Err("is finer than a millisecond");
     }
     if offset.len() > 1 && (&offset[1..3] > "23" || &offset[4..] > "59") {
         return Err("has an offset beyond 23:59");
@@ -309,12 +305,13 @@ mod tests {
     }
 
     #[test]
-    fn instants_must_be_rfc_3339_and_are_never_truncated() {
+    fn instants_must_be_rfc_3339_and_are_rounded_down_to_a_millisecond() {
         let read = |text: &str| text.parse::<Timestamp>().map(|instant| instant.to_string()).map_err(|error| error.0);
         for (text, instant) in [
             ("2026-12-01T09:00:00Z", "2026-12-01T09:00:00.000Z"),
             ("2026-12-01t09:00:00.1200z", "2026-12-01T09:00:00.120Z"),
             ("2026-12-01T09:00:00.1230000000000Z", "2026-12-01T09:00:00.123Z"),
+            ("2026-12-01T09:00:00.0009Z", "2026-12-01T09:00:00.000Z"),
             ("2026-12-01T09:00:00.5+23:59", "2026-11-30T09:01:00.500Z"),
             ("9999-12-30T22:00:00Z", "9999-12-30T22:00:00.000Z"),
         ] {
@@ -329,7 +326,6 @@ mod tests {
             ("", "RFC 3339"),
             ("2026-12-01T09:00:0é", "RFC 3339"),
             ("2026-12-01T09:00:60Z", "leap second"),
-            ("2026-12-01T09:00:00.0001Z", "finer than a millisecond"),
             ("2026-12-01T09:00:00+25:59", "offset"),
             ("2026-12-01T09:00:00+00:60", "beyond 23:59"),
             ("2026-02-30T09:00:00Z", "not an existing date"),

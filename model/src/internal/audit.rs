@@ -87,6 +87,7 @@ impl Command {
                 ("cancel_run", Run, namespace, run.to_string())
             }
             Self::PrioritizeRun { namespace, run, .. } => ("prioritize_run", Run, namespace, run.to_string()),
+            Self::RescheduleRun { namespace, run, .. } => ("reschedule_run", Run, namespace, run.to_string()),
             Self::RetryNow { namespace, run } => ("retry_run_now", Run, namespace, run.to_string()),
             Self::Workflow(command) => {
                 let (namespace, run) = (&command.namespace, command.run);
@@ -173,6 +174,8 @@ impl Command {
             | Self::RearmTasks { .. }
             | Self::AdvanceBackfill { .. }
             | Self::IndexRuns { .. }
+            | Self::CompactLedger { .. }
+            | Self::StartDelayed { .. }
             | Self::ClusterStep(_)
             | Self::EventStep { .. }
             | Self::SealTask { .. } => return None,

@@ -14,6 +14,7 @@ pub(crate) mod command;
 pub mod fixtures;
 pub(crate) mod history;
 pub(crate) mod inbox;
+pub(crate) mod job;
 pub(crate) mod level;
 pub(crate) mod namespace;
 pub(crate) mod own_event;

@@ -130,10 +130,22 @@ pub struct Quota {
     /// The maximum number of delayed matches, and of events that are kept for workflow steps. Default: one million.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pending_events: Option<u64>,
+    /// The maximum number of jobs that are not due yet. Default: ten million.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delayed_runs: Option<u64>,
+    /// The maximum number of idempotency keys that live longer than ten minutes. Default: ten million.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub long_idempotency_keys: Option<u64>,
+    /// The maximum number of dead letters. Beyond it, the oldest are evicted. Default: one million.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<u64>,
+    /// The maximum size of all dead letters, in bytes. Beyond it, the oldest are evicted. Default: 4 GiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letter_bytes: Option<u64>,
 }
 
 /// The fields of [`Quota`] that are encoded only if one of them is set.
-type QuotaExtension = (Option<u32>, Marked<EventQuota>, Option<u32>, Option<u32>);
+type QuotaExtension = (Option<u32>, Marked<EventQuota>, Option<u32>, Marked<[Option<u64>; 4]>, Option<u32>);
 type EventQuota = (Option<Millis>, Option<u64>, Option<u64>);
 
 impl Quota {
@@ -158,7 +170,12 @@ impl Quota {
     }
 
     fn extension(&self) -> QuotaExtension {
-        (self.payload_bytes, Marked(self.of_events()), self.requests_per_second, self.webhooks_in_flight)
+        let (of_events, of_jobs) = (Marked(self.of_events()), Marked(self.of_jobs()));
+        (self.payload_bytes, of_events, self.requests_per_second, of_jobs, self.webhooks_in_flight)
+    }
+
+    fn of_jobs(&self) -> [Option<u64>; 4] {
+        [self.delayed_runs, self.long_idempotency_keys, self.dead_letters, self.dead_letter_bytes]
     }
 
     fn of_events(&self) -> EventQuota {
@@ -172,6 +189,9 @@ impl Quota {
 
     /// Returns the lowest feature level at which the quota may be written to the log.
     pub fn since(&self) -> Level {
+        if self.of_jobs() != [None; 4] {
+            return Level::V17;
+        }
         if self.of_events() == EventQuota::default() { Level::BASELINE } else { Level::V16 }
     }
 }
@@ -190,7 +210,9 @@ impl Encode for Quota {
 impl<Context> Decode<Context> for Quota {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let ((tasks, live_runs), extension): (_, Option<QuotaExtension>) = decode_extended(decoder)?;
-        let (payload_bytes, Marked(of_events), requests_per_second, webhooks_in_flight) = extension.unwrap_or_default();
+        let (payload_bytes, Marked(of_events), requests_per_second, Marked(of_jobs), webhooks_in_flight) =
+            extension.unwrap_or_default();
+        let [delayed_runs, long_idempotency_keys, dead_letters, dead_letter_bytes] = of_jobs;
         let (event_window, events, pending_events) = of_events;
         Ok(Self {
             tasks,
@@ -201,6 +223,10 @@ impl<Context> Decode<Context> for Quota {
             event_window,
             events,
             pending_events,
+            delayed_runs,
+            long_idempotency_keys,
+            dead_letters,
+            dead_letter_bytes,
         })
     }
 }

@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::codec;
-use super::codec::{CodecError, Trailing, Versioned};
+use super::codec::{CodecError, Marked, Trailing, Versioned};
 use crate::{
     Admission, BlockedOn, FanOut, Inherited, Lease, Level, Millis, NodeId, OccurrenceId, OnEndState, Origin, Part,
     Parts, QueueStage, QueuedRun, RunId, RunPolicyState, StepLink, StepPart, TaskId, Timestamp, Token,
@@ -42,6 +42,7 @@ pub struct Run {
     pub work: Option<Box<QueuedRun>>,
     /// The finished run that this run retries.
     pub retry_of: Option<RunId>,
+    pub details: Marked<crate::RunDetails>,
     /// Whether the run has its own payload, which overrides its task's.
     pub own_payload: bool,
     /// The state of the run's limits, successors and fan-out.
@@ -79,12 +80,42 @@ impl Run {
         // The steps of a workflow run share their task and time. A run's position in the log is no task's id, so it
         // makes the occurrence unique.
         let task = if self.owned_step().is_some() { TaskId::at(self.id.place()) } else { self.task };
-        OccurrenceId { task, scheduled_at: self.scheduled_at, origin: self.origin.in_id() }
+        // A restore repeats the numbers of triggers, so a time that the caller chose would not keep jobs apart.
+        let scheduled_at = self.details.submitted_at.unwrap_or(self.scheduled_at);
+        OccurrenceId { task, scheduled_at, origin: self.origin.in_id() }
+    }
+
+    /// Returns the id by which queues order the run. That is its own id, unless it was delayed: such a run is behind
+    /// all that came before it was due.
+    pub fn turn(&self) -> RunId {
+        self.details.turn.unwrap_or(self.id)
+    }
+
+    /// Returns whether this is a reader's view of a [`crate::DelayedJob`].
+    pub fn is_delayed(&self) -> bool {
+        self.details.submitted_at.is_some() && self.details.turn.is_none()
+    }
+
+    /// Returns when the run got its id.
+    pub fn created_at(&self) -> Timestamp {
+        self.details.submitted_at.unwrap_or(self.fired_at)
+    }
+
+    /// Returns whether the run stands for a one-time occurrence that never fired. See [`crate::LedgerRow::Missed`].
+    pub fn is_unfired(&self) -> bool {
+        self.state == RunState::Missed && self.details.error.is_some()
+    }
+
+    /// Returns whether the last two attempts ended with the loss of their worker, so that the run may be the cause.
+    pub fn may_kill_workers(&self) -> bool {
+        let last_two = self.attempts.last_chunk::<2>();
+        last_two.is_some_and(|attempts| attempts.iter().all(|attempt| attempt.result == AttemptResult::OutcomeUnknown))
     }
 
     /// Returns whether a backfill started the run. Any other manual run is scheduled for the time that it is due.
     pub fn is_backfill(&self) -> bool {
-        self.origin != Origin::Schedule && self.scheduled_at < self.due_at && self.owned_step().is_none()
+        let is_past = self.scheduled_at < self.due_at && self.details.submitted_at.is_none();
+        self.origin != Origin::Schedule && is_past && self.owned_step().is_none()
     }
 
     /// Returns whether lists across tasks show the run. They show a workflow or a fan-out as its parent run alone.
@@ -232,7 +263,7 @@ impl Run {
         let flow = self.flow.as_deref().map(|flow| &flow.flow);
         let limited = flow.filter(|flow| flow.concurrency.is_some() || flow.rate.is_some());
         let queue_priority = self.work.as_ref().map(|work| work.route.priority);
-        queue_priority.or(limited.map(|flow| flow.priority))
+        queue_priority.or(limited.map(|flow| flow.priority)).or(self.details.priority)
     }
 
     /// Returns whether the run waits for a rate slot.
@@ -292,8 +323,9 @@ impl Run {
     /// Returns why the run ended without a counted attempt.
     ///
     /// These texts end up in the stored payloads of successors and callbacks, so changing one needs a feature level.
-    pub fn no_attempt_reason(&self) -> Option<&'static str> {
+    pub fn no_attempt_reason(&self) -> Option<&str> {
         match self.state {
+            _ if self.details.error.is_some() => self.details.error.as_deref(),
             RunState::Cancelled if self.replaced_by().is_some() => {
                 Some("replaced by another run with the same dedup key")
             }

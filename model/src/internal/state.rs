@@ -368,6 +368,18 @@ pub enum LedgerRow {
     Range { last: Timestamp, count: u64, reason: Reason, version: u32 },
     /// An event matched, and did not fire.
     Unfired { reason: Reason, version: u32, event: Box<UnfiredEvent> },
+    /// A one-time task's occurrence did not fire because it was late. It has a run all the same, which ended as missed
+    /// and can be replayed.
+    Missed { reason: Reason, run: RunId },
+}
+
+impl LedgerRow {
+    pub fn run(&self) -> Option<RunId> {
+        match self {
+            Self::Fired { run } | Self::Missed { run, .. } => Some(*run),
+            Self::Range { .. } | Self::Unfired { .. } => None,
+        }
+    }
 }
 
 /// See [`LedgerRow::Unfired`].

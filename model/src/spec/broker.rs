@@ -4,6 +4,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::secrets;
+use crate::internal::codec::extended_layout;
 use crate::{Code, DEFAULT_NAMESPACE, EventFormat, Labels, Rejection};
 
 /// How the nodes reach a message broker. Credentials are references to secrets: `{"secret": "NAME"}`.
@@ -247,7 +248,7 @@ pub enum SourceStart {
 }
 
 /// Publishes a run's payload to a broker, at least once. The message's id is the occurrence id.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -260,10 +261,21 @@ pub struct PublishTarget {
     pub exchange: Option<String>,
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub format: EventFormat,
+    /// Fills placeholders such as `{{ payload.region }}` into the topic.
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub templates: bool,
 }
+
+extended_layout! { PublishTarget, [broker, topic, exchange, format], [templates] }
 
 impl PublishTarget {
     pub fn new(broker: impl Into<String>, topic: impl Into<String>) -> Self {
-        Self { broker: broker.into(), topic: topic.into(), exchange: None, format: EventFormat::default() }
+        Self {
+            broker: broker.into(),
+            topic: topic.into(),
+            exchange: None,
+            format: EventFormat::default(),
+            templates: false,
+        }
     }
 }

@@ -11,13 +11,80 @@ use crate::{Cause, FanOut, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timesta
 
 /// Limits how many runs with the same key are in progress at once, across tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(try_from = "ConcurrencyFields", into = "ConcurrencyFields")]
 pub struct Concurrency {
     /// A template: `customer-{{ payload.customer }}`.
     pub key: String,
+    /// Zero stands for [`Self::ordered`]: released programs write out these two fields, so there cannot be a third.
+    /// Read [`Self::permits`] instead.
     pub limit: u32,
 }
+
+impl Concurrency {
+    /// Lets one run with the key proceed at a time, in the order of their arrival, also through retries.
+    pub fn ordered(key: impl Into<String>) -> Self {
+        Self { key: key.into(), limit: 0 }
+    }
+
+    pub fn is_ordered(&self) -> bool {
+        self.limit == 0
+    }
+
+    /// Returns how many runs with the key may be in progress at once.
+    pub fn permits(&self) -> u32 {
+        self.limit.max(1)
+    }
+}
+
+/// Limits how many runs with the same key are in progress at once, across tasks.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, expecting = "struct Concurrency")]
+struct ConcurrencyFields {
+    /// A template: `customer-{{ payload.customer }}`.
+    key: String,
+    #[serde(deserialize_with = "positive_limit")]
+    limit: u32,
+    /// Runs with the same key start in the order of their arrival, and one that waits for a retry keeps its place. The
+    /// limit must be 1.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    ordered: bool,
+}
+
+fn positive_limit<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    match u32::deserialize(deserializer)? {
+        0 => Err(serde::de::Error::custom("the limit must be at least 1; to hold a task back, pause it")),
+        limit => Ok(limit),
+    }
+}
+
+impl TryFrom<ConcurrencyFields> for Concurrency {
+    type Error = &'static str;
+
+    fn try_from(ConcurrencyFields { key, limit, ordered }: ConcurrencyFields) -> Result<Self, Self::Error> {
+        match (ordered, limit) {
+            (false, _) => Ok(Self { key, limit }),
+            (true, 1) => Ok(Self::ordered(key)),
+            (true, _) => Err("ordered needs a limit of 1: runs that are in progress together have no order"),
+        }
+    }
+}
+
+impl From<Concurrency> for ConcurrencyFields {
+    fn from(concurrency: Concurrency) -> Self {
+        Self { limit: concurrency.permits(), ordered: concurrency.is_ordered(), key: concurrency.key }
+    }
+}
+
+#[cfg(feature = "openapi")]
+impl utoipa::PartialSchema for Concurrency {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        ConcurrencyFields::schema()
+    }
+}
+
+#[cfg(feature = "openapi")]
+impl utoipa::ToSchema for Concurrency {}
 
 /// Limits how fast attempts with the same key start, across tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -187,6 +254,11 @@ impl RunPolicy {
         Some(Box::new(flow))
     }
 
+    /// See [`Concurrency::ordered`].
+    pub fn is_ordered(&self) -> bool {
+        self.concurrency.as_ref().is_some_and(Concurrency::is_ordered)
+    }
+
     /// Returns the keys and trace context, for a run that replaces this one.
     pub fn context(&self) -> RunContext {
         RunContext {
@@ -250,7 +322,7 @@ pub enum Admission {
     /// Holding a concurrency permit.
     Through,
     /// Waiting for a rate slot. If the run also has a concurrency limit, it holds a permit meanwhile, which happens
-    /// only to runs queued before level 15.
+    /// only to ordered runs, and to runs queued before level 15.
     Slowed { since: Timestamp },
     /// Waiting for both a concurrency permit and a rate slot. The run holds no permit meanwhile.
     Both { since: Timestamp, lacks: BlockedOn },

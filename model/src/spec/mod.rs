@@ -14,4 +14,5 @@ pub(crate) mod target;
 pub(crate) mod task;
 pub mod templates;
 pub(crate) mod trigger;
+pub mod variables;
 pub(crate) mod workflow;

@@ -38,7 +38,8 @@ impl PluginSpec {
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct PluginLimits {
-    /// About one unit for each instruction. Default: one billion.
+    /// A bound on the work of a call that does not depend on the machine. Default: one trillion, so that the
+    /// time limit usually comes first.
     pub fuel: u64,
     /// Default: 64.
     pub memory_mib: u32,
@@ -48,7 +49,7 @@ pub struct PluginLimits {
 
 impl Default for PluginLimits {
     fn default() -> Self {
-        Self { fuel: 1_000_000_000, memory_mib: 64, timeout: Millis::from_secs(10) }
+        Self { fuel: crate::limits::PLUGIN_FUEL_MAX, memory_mib: 64, timeout: Millis::from_secs(10) }
     }
 }
 

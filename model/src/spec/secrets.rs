@@ -154,6 +154,11 @@ impl<'de> Deserialize<'de> for SecretText {
     }
 }
 
+/// Deserializes a [`SecretText`].
+pub(crate) fn required_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(SecretText::deserialize(deserializer)?.0)
+}
+
 /// Deserializes an optional [`SecretText`].
 pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     Ok(Option::<SecretText>::deserialize(deserializer)?.map(|text| text.0))

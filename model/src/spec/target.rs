@@ -63,6 +63,16 @@ impl Target {
         }
     }
 
+    /// Returns whether the target's placeholders are filled in for each run.
+    pub fn has_templates(&self) -> bool {
+        match self {
+            Self::Http(http) => http.templates,
+            Self::Exec(exec) => exec.templates,
+            Self::Publish(publish) => publish.templates,
+            Self::Queue(_) | Self::Handler(_) | Self::Workflow(_) | Self::Backup(_) | Self::Plugin(_) => false,
+        }
+    }
+
     /// Returns the workflow, if the target is one.
     pub fn workflow(&self) -> Option<&crate::Workflow> {
         if let Self::Workflow(workflow) = self { Some(workflow) } else { None }
@@ -145,6 +155,7 @@ bincode::impl_borrow_decode!(QueueTarget);
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct HttpTarget {
+    /// With `templates`, its path and query may have placeholders.
     pub url: String,
     #[serde(default)]
     pub method: HttpMethod,
@@ -170,6 +181,75 @@ pub struct HttpTarget {
     pub capture: bool,
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub format: EventFormat,
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub body: BodyFormat,
+    /// Fills placeholders such as `{{ payload.id }}` and `{{ scheduled_at }}` into the URL's path and query, and into
+    /// the headers. A `GET` then has no body.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub templates: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oauth2: Option<Box<OAuth2>>,
+}
+
+/// How a webhook's body encodes the payload.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum BodyFormat {
+    #[default]
+    Json,
+    /// An object becomes the fields of an HTML form. A string is sent as it is.
+    Form,
+    /// A string is sent as it is, and anything else as JSON text.
+    Text,
+}
+
+/// Authorizes a webhook with an access token from the OAuth 2.0 client credentials grant.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct OAuth2 {
+    pub token_url: String,
+    pub client_id: String,
+    /// Hidden like `signing_secret`. It may also be `{"secret": "NAME"}`.
+    #[serde(deserialize_with = "secrets::required_text")]
+    pub client_secret: String,
+    /// Scopes, separated by spaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<String>,
+    /// Further parameters of the token request, such as `audience` or `resource`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub params: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub client_auth: ClientAuth,
+}
+
+impl OAuth2 {
+    pub fn new(token_url: impl Into<String>, client_id: impl Into<String>, client_secret: impl Into<String>) -> Self {
+        Self {
+            token_url: token_url.into(),
+            client_id: client_id.into(),
+            client_secret: client_secret.into(),
+            scope: None,
+            params: BTreeMap::new(),
+            client_auth: ClientAuth::default(),
+        }
+    }
+}
+
+/// How a token request carries the client's id and secret.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ClientAuth {
+    /// In the `Authorization` header.
+    #[default]
+    Basic,
+    /// In the body.
+    Post,
 }
 
 /// How a webhook or a published message carries a run's payload.
@@ -197,12 +277,16 @@ impl HttpTarget {
             reach_denied: false,
             capture: false,
             format: EventFormat::default(),
+            body: BodyFormat::default(),
+            templates: false,
+            oauth2: None,
         }
     }
 }
 
 extended_layout! {
-    HttpTarget, [url, method, headers, signing_secret], [follow_redirects], [reach_denied], [capture], [format]
+    HttpTarget, [url, method, headers, signing_secret], [follow_redirects], [reach_denied], [capture], [format],
+    [body, templates, oauth2]
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -269,6 +353,10 @@ pub struct ExecTarget {
     /// line break.
     #[serde(default, skip_serializing_if = "is_false")]
     pub capture: bool,
+    /// Fills placeholders such as `{{ payload.id }}` and `{{ scheduled_at }}` into the arguments and `env`. The
+    /// program and scripts cannot have any.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub templates: bool,
 }
 
 /// Resource limits for a program.
@@ -311,11 +399,14 @@ impl ExecTarget {
             retry: None,
             labels: Labels::new(),
             capture: false,
+            templates: false,
         }
     }
 }
 
-extended_layout! { ExecTarget, [argv, shell, env, cwd, user, umask, limits, success, retry], [labels], [capture] }
+extended_layout! {
+    ExecTarget, [argv, shell, env, cwd, user, umask, limits, success, retry], [labels], [capture], [templates]
+}
 
 fn default_success() -> Vec<i32> {
     vec![0]

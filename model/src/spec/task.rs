@@ -18,6 +18,9 @@ use crate::{
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, remote = "Self")]
 pub struct TaskSpec {
+    /// What the task is for, in plain text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
     /// Without schedules and triggers, the task fires only when it is triggered by hand.
     #[serde(default)]
     pub schedules: Vec<Schedule>,
@@ -111,7 +114,8 @@ pub struct TaskSpec {
     pub for_worker: Option<String>,
 }
 
-// The groups from `keep_versions` on belong to level 16. To add a field, see the header of `codec`.
+// `keep_versions` and `triggers` belong to level 16, and the last group to level 17.
+// To add a field, see the header of `codec`.
 extended_layout! {
     TaskSpec,
     [
@@ -123,6 +127,7 @@ extended_layout! {
     [broadcast, for_worker],
     [keep_versions],
     [triggers],
+    [description],
 }
 
 impl Versioned for TaskSpec {
@@ -153,6 +158,7 @@ impl TaskSpec {
             timeout: default_timeout(&target),
             schedules,
             target,
+            description: None,
             triggers: Vec::new(),
             payload: None,
             labels: BTreeMap::new(),
@@ -189,6 +195,17 @@ impl TaskSpec {
 
     /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
+        let steps = self.target.workflow().into_iter().flat_map(Workflow::all_steps);
+        let mut limits = steps.filter_map(|(_, step)| step.concurrency.as_ref()).chain(&self.concurrency);
+        let is_new_webhook =
+            |http: &HttpTarget| http.templates || http.body != crate::BodyFormat::Json || http.oauth2.is_some();
+        if self.description.is_some()
+            || limits.any(Concurrency::is_ordered)
+            || self.webhooks().any(is_new_webhook)
+            || self.targets().any(Target::has_templates)
+        {
+            return Level::V17;
+        }
         let is_new_target =
             matches!(self.target, Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) | Target::Plugin(_))
                 || self.target.captures();
@@ -239,8 +256,8 @@ impl TaskSpec {
         [target, self.callback.as_mut()]
     }
 
-    /// Returns the values that are secrets or refer to one, each with its field's path: signing secrets, credential
-    /// headers and a command's variables. The level decides which headers count.
+    /// Returns the values that are secrets or refer to one, each with its field's path: signing and client secrets,
+    /// credential headers and a command's variables. The level decides which headers count.
     pub fn secrets_mut(&mut self, level: Level) -> Vec<(String, &mut String)> {
         let mut found = Vec::new();
         for (path, target) in targets_mut(&mut self.target) {
@@ -268,6 +285,7 @@ impl TaskSpec {
             self.targets().filter_map(|target| if let Target::Exec(exec) = target { Some(exec) } else { None });
         let texts = self.webhooks().flat_map(|http| http.headers.values().chain(&http.signing_secret));
         texts
+            .chain(self.webhooks().flat_map(|http| &http.oauth2).map(|oauth2| &oauth2.client_secret))
             .chain(commands.flat_map(|exec| exec.env.values()))
             .flat_map(|text| secrets::parts(text))
             .filter_map(|(_, name)| name)
@@ -322,12 +340,18 @@ fn targets_mut(target: &mut Target) -> impl Iterator<Item = (Cow<'static, str>, 
     own.into_iter().chain(steps.into_iter().map(|(path, target)| (Cow::Owned(path), target)))
 }
 
-/// Returns a webhook's signing secret and credential headers. The two parts of `path` make up the webhook's own path.
+/// Returns a webhook's secrets and credential headers. The two parts of `path` make up the webhook's own path.
 fn webhook_secrets<'a>(http: &'a mut HttpTarget, path: (&str, &str), level: Level) -> Vec<(String, &'a mut String)> {
     let (owner, field) = path;
     let signing = http.signing_secret.as_mut().map(|text| (format!("{owner}{field}.signing_secret"), text));
     let headers = http.headers.iter_mut().filter(|(name, _)| secrets::is_secret_header(name, level));
-    signing.into_iter().chain(headers.map(|(name, text)| (format!("{owner}{field}.headers.{name}"), text))).collect()
+    let client = http.oauth2.as_mut();
+    let client = client.map(|oauth2| (format!("{owner}{field}.oauth2.client_secret"), &mut oauth2.client_secret));
+    signing
+        .into_iter()
+        .chain(client)
+        .chain(headers.map(|(name, text)| (format!("{owner}{field}.headers.{name}"), text)))
+        .collect()
 }
 
 fn default_timeout(target: &Target) -> Millis {

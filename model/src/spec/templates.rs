@@ -106,7 +106,13 @@ pub fn check_templates(spec: &TaskSpec) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>) -> Value {
+/// Parses a URL up to its first placeholder, which comes after the host.
+pub fn parse_url(url: &str) -> Option<http::Uri> {
+    url.split("{{").next()?.parse().ok()
+}
+
+/// Returns the object in which [`lookup`] finds the values of placeholders.
+pub fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>) -> Value {
     let read = |json: &Json| {
         // Numbers are kept as text, so that two long numeric ids never round to the same key.
         let as_text = |number: &str| format!("\"{number}\"");
@@ -115,9 +121,7 @@ fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>) -> Value {
     };
     let payload: Value = payload.map_or(Value::Null, read);
     let (host, queue) = match &spec.target {
-        Target::Http(http) => {
-            (http.url.parse::<http::Uri>().ok().and_then(|uri| Some(uri.authority()?.to_string())), None)
-        }
+        Target::Http(http) => (parse_url(&http.url).and_then(|uri| Some(uri.authority()?.to_string())), None),
         Target::Queue(queue) => (None, Some(&queue.name)),
         Target::Exec(_)
         | Target::Handler(_)
@@ -148,7 +152,8 @@ fn render(template: &str, values: &Value) -> Result<String, String> {
     Ok(text)
 }
 
-fn lookup(path: &str, values: &Value) -> Result<String, String> {
+/// Returns the text for the placeholder `{{ path }}`.
+pub fn lookup(path: &str, values: &Value) -> Result<String, String> {
     match values.pointer(&pointer(path)) {
         Some(Value::String(value)) => Ok(value.clone()),
         Some(value @ (Value::Number(_) | Value::Bool(_))) => Ok(value.to_string()),

@@ -51,6 +51,9 @@ pub struct StartedRun {
     /// No run was started and the payload was discarded: `id` is an existing run with the same `dedup` key.
     #[prost(bool, tag = "3")]
     pub deduplicated: bool,
+    /// For a delayed job: when it is due.
+    #[prost(message, optional, tag = "4")]
+    pub due_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// A CloudEvent. Events with the same `source` and `id` count once.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -554,6 +557,23 @@ pub struct Run {
     /// The attributes of the event that started the run.
     #[prost(message, optional, tag = "22")]
     pub event: ::core::option::Option<Event>,
+    #[prost(message, optional, tag = "23")]
+    pub due_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The run is a job that is not due yet.
+    #[prost(bool, tag = "24")]
+    pub delayed: bool,
+    /// The run's own labels.
+    #[prost(btree_map = "string, string", tag = "25")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The stack trace of the latest failure that had one. Empty in lists.
+    #[prost(string, tag = "26")]
+    pub stack: ::prost::alloc::string::String,
+    /// Why the run ended without an attempt.
+    #[prost(string, tag = "27")]
+    pub error: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attempt {
@@ -575,13 +595,16 @@ pub struct RunsGetRequest {
     pub namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub run: ::prost::alloc::string::String,
+    /// How long to wait for the run to end, up to 60 s. The wait ends before the call's deadline.
+    #[prost(message, optional, tag = "3")]
+    pub wait: ::core::option::Option<::prost_types::Duration>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RunsGetResponse {
     #[prost(message, optional, tag = "1")]
     pub run: ::core::option::Option<Run>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RunsListRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
@@ -596,6 +619,15 @@ pub struct RunsListRequest {
     pub page_size: u32,
     #[prost(string, tag = "5")]
     pub page_token: ::prost::alloc::string::String,
+    /// Only runs that have all these labels themselves.
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub run_labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Only jobs that are not due yet, or only other runs.
+    #[prost(bool, optional, tag = "7")]
+    pub delayed: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RunsListResponse {
@@ -637,6 +669,105 @@ pub struct RunsRetryRequest {
 pub struct RunsRetryResponse {
     #[prost(message, optional, tag = "1")]
     pub run: ::core::option::Option<StartedRun>,
+}
+/// One of `delay` and `at` is required.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunsRescheduleRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub run: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub delay: ::core::option::Option<::prost_types::Duration>,
+    #[prost(message, optional, tag = "4")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunsRescheduleResponse {
+    #[prost(message, optional, tag = "1")]
+    pub run: ::core::option::Option<Run>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunsCancelMatchingRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub selection: ::core::option::Option<RunSelection>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunsCancelMatchingResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub runs: ::prost::alloc::vec::Vec<SelectedRun>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunsRetryMatchingRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub selection: ::core::option::Option<RunSelection>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunsRetryMatchingResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub runs: ::prost::alloc::vec::Vec<SelectedRun>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// Selects runs, newest first. All given conditions must hold.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunSelection {
+    /// A task's name or id.
+    #[prost(string, tag = "1")]
+    pub task: ::prost::alloc::string::String,
+    /// Default: to cancel, all that have not ended; to retry, failed, timed out and missed.
+    #[prost(enumeration = "RunState", repeated, tag = "2")]
+    pub states: ::prost::alloc::vec::Vec<i32>,
+    /// The runs' own labels.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub run_labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The labels of the runs' tasks.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Only jobs that are not due yet, or only other runs.
+    #[prost(bool, optional, tag = "5")]
+    pub delayed: ::core::option::Option<bool>,
+    /// The run ended, or if it is live was created, at or after `since` and before `until`.
+    #[prost(message, optional, tag = "6")]
+    pub since: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(message, optional, tag = "7")]
+    pub until: ::core::option::Option<::prost_types::Timestamp>,
+    /// Confirms that a selection without any condition is meant.
+    #[prost(bool, tag = "8")]
+    pub all: bool,
+    /// Reports the selection without changing anything.
+    #[prost(bool, tag = "9")]
+    pub dry_run: bool,
+    /// 1 to 1000. Default: 1000.
+    #[prost(uint32, tag = "10")]
+    pub page_size: u32,
+    #[prost(string, tag = "11")]
+    pub page_token: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SelectedRun {
+    #[prost(string, tag = "1")]
+    pub run: ::prost::alloc::string::String,
+    /// The new run.
+    #[prost(string, tag = "2")]
+    pub retried_as: ::prost::alloc::string::String,
+    /// Set if the run was left as it is.
+    #[prost(message, optional, tag = "3")]
+    pub error: ::core::option::Option<Error>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -891,6 +1022,81 @@ pub mod runs_client {
             req.extensions_mut().insert(GrpcMethod::new("campanile.v1.Runs", "Retry"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes when a delayed job is due.
+        pub async fn reschedule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RunsRescheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RunsRescheduleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/campanile.v1.Runs/Reschedule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("campanile.v1.Runs", "Reschedule"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Cancels the runs that match a filter, a page at a time.
+        pub async fn cancel_matching(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RunsCancelMatchingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RunsCancelMatchingResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/campanile.v1.Runs/CancelMatching",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("campanile.v1.Runs", "CancelMatching"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Retries the runs that match a filter, a page at a time. Those that were already retried or purged are left out.
+        pub async fn retry_matching(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RunsRetryMatchingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RunsRetryMatchingResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/campanile.v1.Runs/RetryMatching",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("campanile.v1.Runs", "RetryMatching"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -932,6 +1138,30 @@ pub mod runs_server {
             request: tonic::Request<super::RunsRetryRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RunsRetryResponse>,
+            tonic::Status,
+        >;
+        /// Changes when a delayed job is due.
+        async fn reschedule(
+            &self,
+            request: tonic::Request<super::RunsRescheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RunsRescheduleResponse>,
+            tonic::Status,
+        >;
+        /// Cancels the runs that match a filter, a page at a time.
+        async fn cancel_matching(
+            &self,
+            request: tonic::Request<super::RunsCancelMatchingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RunsCancelMatchingResponse>,
+            tonic::Status,
+        >;
+        /// Retries the runs that match a filter, a page at a time. Those that were already retried or purged are left out.
+        async fn retry_matching(
+            &self,
+            request: tonic::Request<super::RunsRetryMatchingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RunsRetryMatchingResponse>,
             tonic::Status,
         >;
     }
@@ -1169,6 +1399,141 @@ pub mod runs_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RetrySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/campanile.v1.Runs/Reschedule" => {
+                    #[allow(non_camel_case_types)]
+                    struct RescheduleSvc<T: Runs>(pub Arc<T>);
+                    impl<
+                        T: Runs,
+                    > tonic::server::UnaryService<super::RunsRescheduleRequest>
+                    for RescheduleSvc<T> {
+                        type Response = super::RunsRescheduleResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RunsRescheduleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runs>::reschedule(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RescheduleSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/campanile.v1.Runs/CancelMatching" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelMatchingSvc<T: Runs>(pub Arc<T>);
+                    impl<
+                        T: Runs,
+                    > tonic::server::UnaryService<super::RunsCancelMatchingRequest>
+                    for CancelMatchingSvc<T> {
+                        type Response = super::RunsCancelMatchingResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RunsCancelMatchingRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runs>::cancel_matching(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelMatchingSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/campanile.v1.Runs/RetryMatching" => {
+                    #[allow(non_camel_case_types)]
+                    struct RetryMatchingSvc<T: Runs>(pub Arc<T>);
+                    impl<
+                        T: Runs,
+                    > tonic::server::UnaryService<super::RunsRetryMatchingRequest>
+                    for RetryMatchingSvc<T> {
+                        type Response = super::RunsRetryMatchingResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RunsRetryMatchingRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runs>::retry_matching(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RetryMatchingSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1836,7 +2201,7 @@ pub struct TasksResumeResponse {
     #[prost(message, optional, tag = "1")]
     pub task: ::core::option::Option<TaskWritten>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TasksTriggerRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
@@ -1845,14 +2210,89 @@ pub struct TasksTriggerRequest {
     /// Replaces the task's payload.
     #[prost(string, tag = "3")]
     pub payload_json: ::prost::alloc::string::String,
-    /// Makes the request safe to repeat for 10 minutes.
+    /// Makes the request safe to repeat for 10 minutes, or for `idempotency_ttl`.
     #[prost(string, tag = "4")]
     pub idempotency_key: ::prost::alloc::string::String,
+    /// This and the next three fields are those of `Job`.
+    #[prost(message, optional, tag = "5")]
+    pub delay: ::core::option::Option<::prost_types::Duration>,
+    #[prost(message, optional, tag = "6")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(int32, optional, tag = "7")]
+    pub priority: ::core::option::Option<i32>,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// At most 30 days.
+    #[prost(message, optional, tag = "9")]
+    pub idempotency_ttl: ::core::option::Option<::prost_types::Duration>,
+    /// How long to wait for the run to end, up to 60 s. The wait ends before the call's deadline.
+    #[prost(message, optional, tag = "10")]
+    pub wait: ::core::option::Option<::prost_types::Duration>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TasksTriggerResponse {
     #[prost(message, optional, tag = "1")]
     pub run: ::core::option::Option<StartedRun>,
+    /// With `wait`: the run's state, unless the node cannot read the run now.
+    #[prost(enumeration = "RunState", tag = "2")]
+    pub state: i32,
+    /// With `wait` and the `read` permission: the output of a run that has ended, and why it did not succeed.
+    #[prost(string, tag = "3")]
+    pub output_json: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Job {
+    /// Replaces the task's payload.
+    #[prost(string, tag = "1")]
+    pub payload_json: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub idempotency_key: ::prost::alloc::string::String,
+    /// The job is due this long from now, at most 366 days.
+    #[prost(message, optional, tag = "3")]
+    pub delay: ::core::option::Option<::prost_types::Duration>,
+    /// The job is due at this time. It excludes `delay`.
+    #[prost(message, optional, tag = "4")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Replaces the task's priority: -100 to 100.
+    #[prost(int32, optional, tag = "5")]
+    pub priority: ::core::option::Option<i32>,
+    /// The run's own labels, by which it can be found.
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TasksTriggerBatchRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub jobs: ::prost::alloc::vec::Vec<Job>,
+    /// How long the jobs' keys are remembered: 10 minutes by default, at most 30 days.
+    #[prost(message, optional, tag = "4")]
+    pub idempotency_ttl: ::core::option::Option<::prost_types::Duration>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TasksTriggerBatchResponse {
+    /// In the order of the jobs.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<JobResult>,
+}
+/// One of the two fields is set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobResult {
+    #[prost(message, optional, tag = "1")]
+    pub run: ::core::option::Option<StartedRun>,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2035,7 +2475,7 @@ pub mod tasks_client {
             req.extensions_mut().insert(GrpcMethod::new("campanile.v1.Tasks", "Put"));
             self.inner.unary(req, path, codec).await
         }
-        /// Creates a task, and fails if its name is taken. This is how a job is submitted.
+        /// Creates a task, and fails if its name is taken.
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::TasksCreateRequest>,
@@ -2171,7 +2611,7 @@ pub mod tasks_client {
             req.extensions_mut().insert(GrpcMethod::new("campanile.v1.Tasks", "Resume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Fires a task now, even if it is paused.
+        /// Submits a job: starts a run of a task, now or after a delay, even if the task is paused.
         pub async fn trigger(
             &mut self,
             request: impl tonic::IntoRequest<super::TasksTriggerRequest>,
@@ -2194,6 +2634,31 @@ pub mod tasks_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("campanile.v1.Tasks", "Trigger"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Submits up to 10,000 jobs, in order. A job that is rejected does not affect the others.
+        pub async fn trigger_batch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TasksTriggerBatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TasksTriggerBatchResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/campanile.v1.Tasks/TriggerBatch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("campanile.v1.Tasks", "TriggerBatch"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -2220,7 +2685,7 @@ pub mod tasks_server {
             tonic::Response<super::TasksPutResponse>,
             tonic::Status,
         >;
-        /// Creates a task, and fails if its name is taken. This is how a job is submitted.
+        /// Creates a task, and fails if its name is taken.
         async fn create(
             &self,
             request: tonic::Request<super::TasksCreateRequest>,
@@ -2266,12 +2731,20 @@ pub mod tasks_server {
             tonic::Response<super::TasksResumeResponse>,
             tonic::Status,
         >;
-        /// Fires a task now, even if it is paused.
+        /// Submits a job: starts a run of a task, now or after a delay, even if the task is paused.
         async fn trigger(
             &self,
             request: tonic::Request<super::TasksTriggerRequest>,
         ) -> std::result::Result<
             tonic::Response<super::TasksTriggerResponse>,
+            tonic::Status,
+        >;
+        /// Submits up to 10,000 jobs, in order. A job that is rejected does not affect the others.
+        async fn trigger_batch(
+            &self,
+            request: tonic::Request<super::TasksTriggerBatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TasksTriggerBatchResponse>,
             tonic::Status,
         >;
     }
@@ -2698,6 +3171,51 @@ pub mod tasks_server {
                     };
                     Box::pin(fut)
                 }
+                "/campanile.v1.Tasks/TriggerBatch" => {
+                    #[allow(non_camel_case_types)]
+                    struct TriggerBatchSvc<T: Tasks>(pub Arc<T>);
+                    impl<
+                        T: Tasks,
+                    > tonic::server::UnaryService<super::TasksTriggerBatchRequest>
+                    for TriggerBatchSvc<T> {
+                        type Response = super::TasksTriggerBatchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TasksTriggerBatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Tasks>::trigger_batch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TriggerBatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -2773,6 +3291,9 @@ pub struct WorkersClaimRequest {
     pub zone: ::prost::alloc::string::String,
     #[prost(string, tag = "11")]
     pub version: ::prost::alloc::string::String,
+    /// Identifies the worker's set of handlers, in at most 16 letters and digits. See `Completion.unhandled`.
+    #[prost(string, tag = "12")]
+    pub handlers: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkersClaimResponse {
@@ -2909,6 +3430,12 @@ pub struct Completion {
     /// With `FAIL`: what went wrong.
     #[prost(string, tag = "5")]
     pub error: ::prost::alloc::string::String,
+    /// With `FAIL`: the stack trace. The first 16 KiB are kept.
+    #[prost(string, tag = "8")]
+    pub stack: ::prost::alloc::string::String,
+    /// With `DECLINE`: the worker has no handler for the run, which then waits for a worker with other `handlers`.
+    #[prost(bool, tag = "9")]
+    pub unhandled: bool,
     /// Default: the task's retry policy.
     #[prost(oneof = "completion::Retry", tags = "6, 7")]
     pub retry: ::core::option::Option<completion::Retry>,

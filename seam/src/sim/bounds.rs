@@ -46,6 +46,7 @@ bounds! {
     IdempotencyKeys, "idempotency_keys", 3..=20, "idempotency keys remembered";
     RunKeys, "run_keys", 3..=20, "`dedup` keys and `rate_limit` keys in use";
     FinishedKept, "finished_kept_ms", 2_000..=20_000, "how long a finished task is kept before it is removed automatically";
+    DeadLetterAge, "dead_letter_age_ms", 2_000..=60_000, "how long a dead letter is kept if its queue has no retention";
     DeletedKept, "deleted_kept_ms", 1_000..=10_000, "how long the remaining rows of a deleted task are kept";
     PageItems, "page_items", 1..=5, "default number of items on a page of a list";
     ResponseBytes, "response_bytes", 8_192..=65_536, "bytes of responses that clients have not read yet";

@@ -43,6 +43,8 @@ named! {
         FinishedTaskRemoved, "finished_task_went", "a finished task was removed";
         TaskRemovedInSteps, "task_went_in_parts", "removing a task took more than one log entry";
         LedgerTrimmed, "ledger_trimmed", "ledger entries were compacted into counters";
+        DeadLetterEvicted, "dead_letter_evicted", "a dead letter was evicted to keep within the quota";
+        DelayedJobStarted, "delayed_job_started", "a delayed job became due and got its run";
         TrimForgotten, "trim_forgotten", "a request to trim a task's ledger was dropped and had to be repeated";
         AttemptForgotten, "attempt_forgotten", "the oldest attempt was dropped from a run's history";
         EffectsLagged, "effects_lagged", "an effect subscriber fell behind and missed effects";

@@ -1,10 +1,9 @@
 //! Helpers for the table-driven tests: compile one schedule, and list its next times in its own zone.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use campanile_model::{
-    CalendarRules, CalendarSpec, Dst, HttpMethod, HttpTarget, Rejection, Schedule, Shift, Target, TaskSpec, Timestamp,
+    CalendarRules, CalendarSpec, Dst, HttpTarget, Rejection, Schedule, Shift, Target, TaskSpec, Timestamp,
 };
 use campanile_timer::{Anchors, Calendar, Calendars, Plan, render};
 
@@ -17,16 +16,7 @@ pub fn cron(expression: &str, time_zone: &str, dst: Dst) -> Schedule {
 }
 
 pub fn spec(schedules: Vec<Schedule>) -> TaskSpec {
-    let target = HttpTarget {
-        url: "http://127.0.0.1:9000/hook".into(),
-        method: HttpMethod::Post,
-        headers: BTreeMap::new(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-        capture: false,
-        format: Default::default(),
-    };
+    let target = HttpTarget::new("http://127.0.0.1:9000/hook");
     TaskSpec::new(schedules, Target::Http(target))
 }
 

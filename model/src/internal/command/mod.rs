@@ -325,6 +325,23 @@ pub enum Command {
     /// Starts the firing of a restored cluster that is held.
     ResumeCluster,
     ClusterStep(Box<crate::ClusterStep>),
+    /// Compacts these ledger entries into the task's counters and deletes their runs. Skips those that are still needed,
+    /// and a range that has grown to `before`.
+    CompactLedger {
+        task: TaskId,
+        entries: Vec<(Timestamp, crate::Origin)>,
+        before: Timestamp,
+    },
+    /// Starts the delayed jobs of those timers that still exist and are due.
+    StartDelayed {
+        timers: Vec<crate::DelayTimer>,
+    },
+    /// Changes when a delayed job is due.
+    RescheduleRun {
+        namespace: String,
+        run: RunId,
+        due: crate::Due,
+    },
 }
 
 impl Command {
@@ -351,10 +368,12 @@ impl Command {
             Self::IndexRuns { .. } | Self::AddQueueToSet { .. } => Level::V16,
             Self::EventAction { .. } | Self::EventStep { .. } | Self::SetBroker { .. } => Level::V16,
             Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
-            Self::PutTask(put) if put.author.is_some() || put.rollback_of.is_some() => Level::V16,
+            Self::CompactLedger { .. } | Self::StartDelayed { .. } | Self::RescheduleRun { .. } => Level::V17,
+            Self::StartRun(start) if start.options.is_some() => Level::V17,
+            Self::PutTask(put) if put.author.is_some() || put.rollback_of.is_some() => put.spec.since().max(Level::V16),
             Self::PauseTask(PauseTask { author: Some(_), .. }) => Level::V16,
             Self::ResumeTask(ResumeTask { author: Some(_), .. }) => Level::V16,
-            Self::Complete(complete) if complete.lines.iter().any(|item| item.result.delay().is_some()) => Level::V16,
+            Self::Complete(complete) => complete.lines.iter().map(CompleteItem::since).fold(Level::BASELINE, Ord::max),
             Self::PutRole { role, .. } if role.tokens_expire_with_maker => Level::V16,
             Self::PutRole { role, .. } if role.rights.iter().any(|right| right.since() == Level::V16) => Level::V16,
             Self::PutSecret { secret, .. } if !secret.hosts.is_empty() => Level::V16,
@@ -385,7 +404,6 @@ impl Command {
             | Self::DeleteQueue { .. }
             | Self::Claim(_)
             | Self::Beat(_)
-            | Self::Complete(_)
             | Self::RetryRun(_)
             | Self::ForgetDead { .. }
             | Self::HearWorkers { .. }
@@ -429,6 +447,8 @@ impl Command {
             Self::Claim(claim) => 2 + 2 * claim.max as usize,
             Self::Beat(beat) => 2 + beat.lines.len(),
             Self::Complete(complete) => 2 + 2 * complete.lines.len(),
+            Self::CompactLedger { entries, .. } => 2 + entries.len(),
+            Self::StartDelayed { timers } => 2 * (timers.len() + crate::DELAYED_STEP),
             Self::ForgetDead { runs, .. } => 2 + runs.len(),
             Self::Evaluations { items } => items.iter().map(|(_, evaluation)| evaluation.size().0).sum(),
             // Each step, and an audit row for each secret.
@@ -488,6 +508,7 @@ impl Command {
             | Self::ClusterStep(_)
             | Self::SetBroker { .. }
             | Self::Workflow(_)
+            | Self::RescheduleRun { .. }
             | Self::ReplaceFileToken { .. } => 2,
         }
     }

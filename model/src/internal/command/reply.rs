@@ -40,6 +40,8 @@ pub enum Reply {
     Stored(super::event::Stored),
     /// The source's revision after a read.
     Revision(crate::LogPosition),
+    /// A job was stored, and is due at this time.
+    Delayed(RunReply, crate::Timestamp),
 }
 
 /// The result of a claim.

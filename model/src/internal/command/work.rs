@@ -4,10 +4,11 @@ use bincode::{Decode, Encode};
 
 use super::{Idempotency, Outcome};
 use crate::api::RetryAsked;
-use crate::{AboutWorker, Json, Millis, RunContext, RunId, Token, WorkerName};
+use crate::internal::codec::extended_layout;
+use crate::{AboutWorker, JobOptions, Json, Level, Millis, RunContext, RunId, Token, WorkerName};
 
 /// Starts a manual run, optionally with its own payload or trace context.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartRun {
     pub namespace: String,
     pub what: RunSource,
@@ -16,7 +17,10 @@ pub struct StartRun {
     /// The trace context. The leader adds the keys that it resolves from the payload.
     pub carried: RunContext,
     pub idempotency: Option<Idempotency>,
+    pub options: Option<Box<JobOptions>>,
 }
+
+extended_layout! { StartRun, [namespace, what, payload, carried, idempotency], [options] }
 
 /// What a manual run is started from.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -26,7 +30,7 @@ pub enum RunSource {
     /// A retry of this finished run, using the task's current version.
     Again(RunId),
     /// A replay of this dead letter. It requires that the run is still a dead letter, so concurrent replays start it
-    /// only once.
+    /// only once. From level 17 on it may also be a cancelled run that has not been retried.
     Letter(RunId),
 }
 
@@ -76,11 +80,31 @@ pub struct Complete {
     pub lines: Vec<CompleteItem>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompleteItem {
     pub run: RunId,
     pub token: Token,
     pub result: Completion,
+    /// The stack trace of a failure, at most [`crate::base::limits::STACK_BYTES`].
+    pub stack: Option<String>,
+}
+
+extended_layout! { CompleteItem, [run, token, result], [stack] }
+
+impl CompleteItem {
+    pub fn new(run: RunId, token: Token, result: Completion) -> Self {
+        Self { run, token, result, stack: None }
+    }
+
+    /// Returns the lowest feature level at which the item may be written to the log.
+    pub(super) fn since(&self) -> Level {
+        match self.result {
+            Completion::Unhandled => Level::V17,
+            _ if self.stack.is_some() => Level::V17,
+            Completion::Postponed(_) => Level::V16,
+            _ => Level::BASELINE,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -103,12 +127,14 @@ pub enum Completion {
     Declined,
     /// Like `Released`, but the run can be claimed again only after this delay.
     Postponed(Millis),
+    /// Like `Declined`, because the worker has no handler for the run. It then waits for a worker with other handlers.
+    Unhandled,
 }
 
 impl Completion {
     /// Returns whether the worker released or declined the run.
     pub fn gives_back(&self) -> bool {
-        matches!(self, Self::Released | Self::Declined | Self::Postponed(_))
+        matches!(self, Self::Released | Self::Declined | Self::Postponed(_) | Self::Unhandled)
     }
 
     /// Returns how long a released run must wait.

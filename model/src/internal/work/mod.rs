@@ -29,14 +29,25 @@ pub const NODE_LABEL: &str = "node";
 /// An internal selector key. Its value lists the nodes that cannot execute a run, separated by commas. Tasks cannot set
 /// it, because label keys cannot contain `=`.
 pub const EXCLUDED_NODES_LABEL: &str = "node!=";
+/// An internal label of workers, which holds [`crate::api::ClaimRequest::handlers`].
+pub const HANDLERS_LABEL: &str = "handlers=";
+/// An internal selector key. Its value lists the sets of handlers that lack one for a run, separated by commas.
+pub const EXCLUDED_HANDLERS_LABEL: &str = "handlers!=";
 
 /// Returns whether a worker with `labels` satisfies `selector`.
 pub fn labels_match(selector: &Labels, labels: &Labels) -> bool {
-    let is_not_excluded =
-        |nodes: &str| nodes.split(',').all(|node| labels.get(NODE_LABEL).is_none_or(|own| own != node));
-    selector
-        .iter()
-        .all(|(key, value)| labels.get(key) == Some(value) || (key == EXCLUDED_NODES_LABEL && is_not_excluded(value)))
+    let is_not_among =
+        |label: &str, list: &str| labels.get(label).is_none_or(|own| list.split(',').all(|item| item != own));
+    selector.iter().all(|(key, value)| match key.as_str() {
+        EXCLUDED_NODES_LABEL => labels.get(key) == Some(value) || is_not_among(NODE_LABEL, value),
+        EXCLUDED_HANDLERS_LABEL => is_not_among(HANDLERS_LABEL, value),
+        _ => labels.get(key) == Some(value),
+    })
+}
+
+/// Returns whether a selector excludes nodes or workers that have refused a run. No task has such a selector.
+pub fn has_exclusions(selector: &Labels) -> bool {
+    selector.contains_key(EXCLUDED_NODES_LABEL) || selector.contains_key(EXCLUDED_HANDLERS_LABEL)
 }
 
 /// Returns the default `weak_after` for a given `lost_after`.

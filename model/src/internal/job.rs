@@ -1,0 +1,168 @@
+//! Jobs: what a trigger may choose for its run, jobs that are not due yet, and the counts that bound them.
+
+use bincode::{Decode, Encode};
+
+use super::codec::{Marked, Trailing, Versioned};
+use crate::{
+    Labels, Millis, NodeId, OccurrenceId, Origin, QueuedRun, Run, RunId, RunReply, RunState, TaskId, TaskState,
+    Timestamp, Token,
+};
+
+/// The most delayed jobs that one command starts, or cancels with their task.
+pub const DELAYED_STEP: usize = 250;
+
+/// What a trigger chooses beside its payload. All of it needs level 17.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct JobOptions {
+    pub due: Option<Due>,
+    /// Overrides the task's priority.
+    pub priority: Option<i8>,
+    pub labels: Labels,
+    /// How long the idempotency key is remembered, instead of [`crate::limits::IDEMPOTENCY_TTL`].
+    pub key_ttl: Option<Millis>,
+}
+
+/// When a job is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Due {
+    After(Millis),
+    At(Timestamp),
+}
+
+impl Due {
+    /// Returns the instant, which is never before `now`.
+    pub fn resolve(self, now: Timestamp) -> Timestamp {
+        match self {
+            Self::After(delay) => now.saturating_add(delay),
+            Self::At(at) => at.max(now),
+        }
+    }
+}
+
+/// The fields that a [`Run`] has from level 17 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RunDetails {
+    /// Whether [`TaskCounts::live`] counts the run. It does not count a one-time task's scheduled run.
+    pub is_counted: bool,
+    /// Whether the stack trace of a failure is stored next to the run.
+    pub has_stack: bool,
+    /// The trigger's priority. A retry inherits it, like the labels.
+    pub priority: Option<i8>,
+    pub labels: Labels,
+    /// For a job that was delayed: when it was accepted.
+    pub submitted_at: Option<Timestamp>,
+    /// For a job that was delayed: see [`Run::turn`].
+    pub turn: Option<RunId>,
+    /// Why the run ended without being started.
+    pub error: Option<String>,
+}
+
+/// A job that is not due yet. It has the id of its run, but is in no queue, ledger or count of live runs.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct DelayedJob {
+    pub id: RunId,
+    pub task: TaskId,
+    /// See [`Origin::Manual`].
+    pub number: u32,
+    pub submitted_at: Timestamp,
+    pub due_at: Timestamp,
+    pub priority: Option<i8>,
+    pub labels: Labels,
+    /// See [`Run::own_payload`].
+    pub own_payload: bool,
+    /// See [`crate::RunContext::trace`].
+    pub trace: Option<String>,
+    /// The authenticated caller, who counts as the starter of a workflow run.
+    pub caller: Option<String>,
+}
+
+impl Versioned for DelayedJob {
+    const NAME: &'static str = "delayed job";
+}
+
+impl DelayedJob {
+    pub fn reply(&self) -> RunReply {
+        let origin = Origin::Manual(self.number);
+        RunReply { run: self.id, occurrence: OccurrenceId { task: self.task, scheduled_at: self.submitted_at, origin } }
+    }
+
+    pub fn timer(&self) -> DelayTimer {
+        DelayTimer { at: self.due_at, task: self.task, job: Some(self.id) }
+    }
+
+    pub fn details(&self) -> RunDetails {
+        let (priority, labels) = (self.priority, self.labels.clone());
+        RunDetails { priority, labels, submitted_at: Some(self.submitted_at), ..RunDetails::default() }
+    }
+
+    /// Returns the job as readers see it: a pending run of the task's current version. See [`Run::is_delayed`].
+    pub fn to_run(&self, task: &TaskState) -> Run {
+        let mut route = task.route.clone();
+        route.iter_mut().for_each(|route| route.priority = self.priority.unwrap_or(route.priority));
+        Run {
+            id: self.id,
+            task: self.task,
+            version: task.version,
+            scheduled_at: self.due_at,
+            origin: Origin::Manual(self.number),
+            due_at: self.due_at,
+            fired_at: self.submitted_at,
+            state: RunState::Pending,
+            attempt: 0,
+            token: Token::default(),
+            owner: NodeId::default(),
+            epoch: 0,
+            retry_at: None,
+            finished_at: None,
+            attempts: Vec::new(),
+            work: route.map(|route| Box::new(QueuedRun::new(route))),
+            retry_of: None,
+            details: Marked(self.details()),
+            own_payload: self.own_payload,
+            flow: Trailing(None),
+        }
+    }
+}
+
+/// Says when a task has a delayed job to start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct DelayTimer {
+    pub at: Timestamp,
+    pub task: TaskId,
+    /// `None` stands for all due jobs that found no room in the task's buffer.
+    pub job: Option<RunId>,
+}
+
+/// Counts the runs of a task that its retention does not apply to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct TaskCounts {
+    pub live: u64,
+    /// Failed runs with a ledger entry that nobody has retried or purged.
+    pub failed: u64,
+    pub delayed: u64,
+}
+
+impl Versioned for TaskCounts {
+    const NAME: &'static str = "task counts";
+}
+
+/// What a namespace uses of its quotas for jobs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct JobCounts {
+    pub delayed: u64,
+    /// Idempotency keys that live longer than by default.
+    pub long_keys: u64,
+    /// Failed runs that nobody has retried or purged, and their approximate size.
+    pub failed: u64,
+    pub failed_bytes: u64,
+    /// Failed runs that were dropped so far to keep within the quota.
+    pub evicted: u64,
+    /// Failed runs that were removed so far because of their age.
+    pub expired: u64,
+    /// No failed run ended before this instant, so that a scan need not pass the keys of removed ones.
+    pub failed_since: Timestamp,
+}
+
+impl Versioned for JobCounts {
+    const NAME: &'static str = "job counts";
+}
