@@ -1,26 +1,61 @@
 //! Decides which runs are dead letters, in which queue, and for how long. `apply`, which writes their rows, and `view`,
 //! which reads them, share these rules.
 
-use campanile_model::{HTTP_QUEUE, Level, QueueSettings, Run, RunState, Timestamp};
+use campanile_model::{
+    HTTP_QUEUE, Level, Millis, Origin, QueueSettings, Run, RunState, TaskState, TaskStatus, Timestamp, limits,
+};
+use campanile_seam::knob;
 
 use crate::engine::Read;
 use crate::error::StoreResult;
+use crate::schema::Subspace;
 use crate::{legacy, schema};
+
+/// Returns whether a finished run is failed work, which stays until somebody deals with it.
+pub(crate) fn is_failure(run: &Run, level: Level) -> bool {
+    let has_failed = match run.state {
+        RunState::Failed | RunState::TimedOut => true,
+        // The next occurrence of a recurring schedule makes up for a missed one.
+        RunState::Missed => level >= Level::V17 && !(run.origin == Origin::Schedule && run.details.is_counted),
+        _ => false,
+    };
+    // A step is run again by retrying its workflow run.
+    has_failed && run.owned_step().is_none()
+}
 
 /// Returns the queue in which the run is a dead letter, if it has failed permanently. A fan-out parent is never a dead
 /// letter; its parts are.
 pub(crate) fn queue_of(run: &Run, level: Level) -> Option<&str> {
     match &run.work {
-        _ if !matches!(run.state, RunState::Failed | RunState::TimedOut) => None,
-        // A step is run again by retrying its workflow run.
-        _ if run.owned_step().is_some() => None,
+        _ if !is_failure(run, level) => None,
         Some(work) => Some(&work.route.queue),
         None => (!run.is_parent() && legacy::has_webhook_dead_letters(level)).then_some(HTTP_QUEUE),
     }
 }
 
-/// Returns whether the run is a dead letter that its queue still retains at `now`, even if the task's retention would
-/// remove it.
+/// Returns whether the run is failed work that nobody has dealt with, and that is too young at `now` for its task's
+/// retention to apply. This is the rule from level 17 on. `retention_of` reads the setting of the queue with a key.
+pub(crate) fn is_kept(
+    read: &dyn Read,
+    (run, task): (&Run, &TaskState),
+    now: Timestamp,
+    retention_of: impl FnOnce(&[u8]) -> StoreResult<Option<Millis>>,
+) -> StoreResult<bool> {
+    if !is_failure(run, Level::V17) || task.status == TaskStatus::Deleted {
+        return Ok(false);
+    }
+    let key_of = |queue| schema::subspace_key(run.id.place().partition(), Subspace::Queue, &task.namespace, queue);
+    let (age, is_open) = match queue_of(run, Level::V17).map(key_of) {
+        Some(queue) => {
+            (retention_of(&queue)?, read.get(schema::NAMES, &schema::dead_letter_key(&queue, run.id))?.is_some())
+        }
+        None => (None, schema::failure(read, &task.namespace, run)?.is_some()),
+    };
+    let age = age.unwrap_or(knob!(DeadLetterAge, limits::DEAD_LETTER_AGE));
+    Ok(is_open && run.finished_at.is_some_and(|ended| ended.saturating_add(age) > now))
+}
+
+/// The rule before level 17: returns whether the run is a dead letter that its queue's `retention` keeps at `now`.
 pub(crate) fn is_retained(
     read: &dyn Read,
     queue_key: &[u8],
@@ -32,4 +67,13 @@ pub(crate) fn is_retained(
     let within_retention = settings.retention.is_some_and(|retention| ended.saturating_add(retention) > now);
     // The dead letter may have been replayed or purged.
     Ok(within_retention && read.get(schema::NAMES, &schema::dead_letter_key(queue_key, run.id))?.is_some())
+}
+
+/// Returns whether a run was cancelled, and no other run stands for it: no retry, no run with the same `dedup` key, and
+/// no dead letter that it was to replay.
+pub(crate) fn is_open_cancellation(read: &dyn Read, run: &Run) -> StoreResult<bool> {
+    let has_another =
+        run.replaced_by().is_some() || run.details.error.is_some() || (run.retry_of.is_some() && run.never_began());
+    let is_cancelled = run.state == RunState::Cancelled && !run.is_parent() && !has_another;
+    Ok(is_cancelled && schema::run_blob(read, run.id, schema::RunBlob::Replay)?.is_none())
 }

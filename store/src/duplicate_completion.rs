@@ -15,7 +15,7 @@ pub(crate) fn reply(read: &dyn Read, run: &Run, item: &CompleteItem) -> StoreRes
     let reported = match item.result {
         Completion::Succeeded { .. } => AttemptResult::Succeeded,
         Completion::Failed { .. } => AttemptResult::Failed,
-        Completion::Released | Completion::Declined | Completion::Postponed(_) => {
+        Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled => {
             let was_released = run.work.as_ref().is_some_and(|work| work.released == Some(item.token));
             // A released attempt has a record only if the run ended with it: the run had been cancelled, or may start
             // only once.

@@ -64,6 +64,8 @@ pub enum Effect {
     SourcesChanged,
     /// An alert rule, its alerts or its notifications have changed.
     AlertsChanged,
+    /// A delayed job has a new due time.
+    JobDelayed,
     /// Sums up a batch for one namespace. It comes after the batch's other effects.
     Activity { namespace: String, activity: Box<Activity> },
 }
@@ -76,6 +78,8 @@ pub struct Activity {
     pub decided: [u64; 5],
     /// The tasks that have missed occurrences.
     pub missed: Vec<TaskId>,
+    /// How many dead letters were evicted to keep within the namespace's quota.
+    pub evicted: u64,
 }
 
 /// A run that has ended.
@@ -118,7 +122,7 @@ impl Effect {
             Self::ShardsMoved => Hint::ShardsMoved,
             Self::EvaluationNeeded { .. } => Hint::EvaluationNeeded,
             Self::BackgroundWork | Self::InboxChanged { .. } | Self::SourcesChanged => Hint::BackgroundWork,
-            Self::AlertsChanged | Self::Activity { .. } => Hint::BackgroundWork,
+            Self::AlertsChanged | Self::JobDelayed | Self::Activity { .. } => Hint::BackgroundWork,
         }
     }
 }

@@ -1,8 +1,9 @@
-//! What `apply` must still do exactly as the release of level 15 does.
+//! What `apply` must still do exactly as earlier releases do.
 //!
 //! - **Level 1.** A cluster of that release starts at level 1, and may write node commands and plain webhook tasks,
 //!   with their runs, before one entry raises it to level 15. Restarted and joining nodes replay those entries.
 //! - **Level 15.** Some texts are stored in rows, so they keep their released wording until the level is raised to 16.
+//! - **Level 16.** Limits that were raised later keep their released values.
 //!
 //! Nothing here may change: replicas of different builds must write the same bytes. No other module compares with a
 //! level below 15.
@@ -41,6 +42,11 @@ pub(crate) fn has_webhook_dead_letters(level: Level) -> bool {
 /// Returns whether an attempt that no node ever owned can restart without being counted. At level 1 it cannot.
 pub(crate) fn restarts_unowned_attempts(level: Level) -> bool {
     level > Level::FIRST
+}
+
+/// Returns how many idempotency keys a namespace may have at this level.
+pub(crate) fn idempotency_keys(level: Level) -> u64 {
+    if level >= Level::V17 { limits::IDEMPOTENCY_KEYS } else { 1_000_000 }
 }
 
 /// Returns when a paused task wakes at level 1, where each wakes on its own. `None` at any other level.

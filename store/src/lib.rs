@@ -42,8 +42,8 @@ pub use snapshot::{IncomingSnapshot, Manifest, ManifestFile, ReceivedSnapshot, S
 pub use store::Store;
 pub use view::Claimable;
 pub use view::{
-    AuditQuery, DeadLetterQuery, LedgerQuery, LedgerRecord, Page, RunFilter, RunQuery, ScrubCursor, TaskQuery, View,
-    WorkerQuery,
+    AuditQuery, DeadLetterQuery, LedgerExcess, LedgerQuery, LedgerRecord, Page, RunFilter, RunQuery, ScrubCursor,
+    TaskQuery, TrimCursor, View, WorkerQuery,
 };
 #[cfg(madsim)]
 pub use view::{RowCounts, TaskRows};

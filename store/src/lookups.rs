@@ -1,7 +1,7 @@
 //! Multi-row lookups that `apply` and `view` share, so that both get the same result.
 
 use campanile_model::json::Text;
-use campanile_model::{Json, LedgerRow, Level, Run, RunId, TaskId, TaskSpec, TaskState, limits};
+use campanile_model::{Json, Level, Run, RunId, TaskId, TaskSpec, TaskState, limits};
 
 use crate::engine::Read;
 use crate::error::StoreResult;
@@ -18,16 +18,23 @@ pub fn run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
     }
 }
 
+/// Like [`run`], but also finds a delayed job, which no command on live runs may be given.
+pub fn run_or_delayed(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
+    match run(read, id)? {
+        None if let Some(job) = schema::delayed_job(read, id)? => {
+            Ok(Some(job.to_run(&schema::required_task(read, job.task)?)))
+        }
+        run => Ok(run),
+    }
+}
+
 /// Returns the newest `max` live runs of a task, in log order.
 ///
 /// Searches the ledger, because only tasks that track their runs list them. If the task has fewer than `max` live runs,
 /// this reads its whole ledger.
 pub fn live_runs_of(read: &dyn Read, task: &TaskState, max: usize) -> StoreResult<Vec<RunId>> {
-    let ledger_runs = schema::newest_ledger_rows(read, task.id).filter_map(|row| match row {
-        Ok((_, LedgerRow::Fired { run })) => Some(Ok(run)),
-        Ok((_, LedgerRow::Range { .. } | LedgerRow::Unfired { .. })) => None,
-        Err(error) => Some(Err(error)),
-    });
+    let ledger_runs =
+        schema::newest_ledger_rows(read, task.id).filter_map(|row| row.map(|(_, row)| row.run()).transpose());
     let one_shot_run = task.one_shot_run.map(|(_, run)| Ok(run));
     let mut live = Vec::new();
     for run in one_shot_run.into_iter().chain(ledger_runs) {

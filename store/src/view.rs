@@ -8,7 +8,9 @@ mod events;
 mod history;
 #[cfg(any(test, madsim))]
 mod integrity;
+mod jobs;
 mod lists;
+mod retention;
 #[cfg(madsim)]
 mod row_counts;
 mod run_index;
@@ -30,6 +32,7 @@ use campanile_model::{
 pub use claimable::Claimable;
 pub use history::{LedgerQuery, LedgerRecord, RunQuery};
 pub use lists::{AuditQuery, DeadLetterQuery, Page, TaskQuery, WorkerQuery};
+pub use retention::{LedgerExcess, TrimCursor};
 #[cfg(madsim)]
 pub use row_counts::{RowCounts, TaskRows};
 pub use run_index::RunFilter;
@@ -59,7 +62,7 @@ struct Inner {
     database: Arc<Database>,
     index: u64,
     globals: Globals,
-    /// No run with a lower id is live in this state.
+    /// No run with a lower id is live or delayed in this state.
     live_floor: RunId,
     cache: Mutex<RowCache>,
 }
@@ -220,6 +223,9 @@ impl View {
         if from_start && max > 0 {
             let first =
                 runs.first().map_or(RunId::at(LogPosition::new(self.partition(), self.index() + 1, 0)), |run| run.id);
+            // A delayed job keeps its id when it becomes live.
+            let delayed = schema::delayed_jobs(self.read(), self.partition(), (floor, first), false).next();
+            let first = delayed.transpose()?.map_or(first, |job| job.id);
             self.inner.database.live_floor.fetch_max(first.0, Ordering::AcqRel);
         }
         Ok(runs)

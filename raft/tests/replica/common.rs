@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use campanile_model::{
-    Command, HttpMethod, HttpTarget, Level, NodeId, PreparedPut, PutMode, PutTask, Rejection, Reply, Target,
-    TaskChange, TaskName, TaskSpec, TaskStatus, Timestamp,
+    Command, HttpTarget, Level, NodeId, PreparedPut, PutMode, PutTask, Rejection, Reply, Target, TaskChange, TaskName,
+    TaskSpec, TaskStatus, Timestamp,
 };
 use campanile_raft::{Lane, Leadership, Prepare, Prepared, Replica, ReplicaConfig};
 use campanile_seam::Clock;
@@ -48,16 +48,7 @@ pub fn task_name(name: &str) -> TaskName {
 }
 
 pub fn put(name: &str) -> Command {
-    let target = HttpTarget {
-        url: "http://127.0.0.1:9/".into(),
-        method: HttpMethod::Post,
-        headers: BTreeMap::new(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-        capture: false,
-        format: Default::default(),
-    };
+    let target = HttpTarget::new("http://127.0.0.1:9/");
     Command::PutTask(Box::new(PutTask {
         task: task_name(name),
         spec: TaskSpec::new(Vec::new(), Target::Http(target)),

@@ -2,17 +2,26 @@
 //! leader chooses the batch sizes and cutoffs. Apart from timers, which the leader vouches for, data that is still
 //! needed stays whatever the command asks.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use campanile_model::{
-    DELETED_KEPT, FINISHED_KEPT, LedgerRow, OnFinish, Reply, Run, RunState, TaskId, TaskState, TaskStatus, Timestamp,
-    limits,
+    DELETED_KEPT, FINISHED_KEPT, LedgerRow, Level, OnFinish, Origin, Reply, Run, RunState, TaskId, TaskState,
+    TaskStatus, Timestamp, limits,
 };
 use campanile_seam::{knob, sometimes};
 
 use super::context::{Apply, ApplyResult};
-use crate::schema::{self, RunBlob};
+use crate::error::StoreResult;
+use crate::schema::{self, LedgerKey, RunBlob};
+
+/// Which failed runs a compaction keeps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeptFailures {
+    All,
+    /// Up to [`limits::DEAD_KEPT`] dead letters that their queue retains.
+    ByQueue,
+}
 
 impl Apply<'_> {
     /// Deletes the timers before `before`, capped at the log time. A timer is never armed earlier than the time of its
@@ -28,71 +37,90 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// Compacts a task's ledger, and replies with the number of entries removed.
+    /// Applies `TrimLedger`, and replies with the number of entries removed. This is the retention of level 16, which
+    /// keeps few dead letters. From level 17 on it only shortens the ledger of a task that is being deleted.
     pub fn trim_ledger(&mut self, id: TaskId, before: Timestamp, max_entries: u32) -> ApplyResult {
         let Some(mut task) = schema::task(&self.read(), id)? else { return Ok(Reply::Lines { done: 0 }) };
-        let done = self.compact_ledger(&mut task, Some(before), max_entries)?;
-        if done > 0 {
-            sometimes!(LedgerTrimmed);
-            self.save_task(&task);
-        }
-        Ok(Reply::Lines { done })
+        let rows = self.oldest_entries(&task, max_entries)?;
+        let done = self.compact(&mut task, rows, Some(before), max_entries, KeptFailures::ByQueue)?;
+        Ok(self.finish_trim(&task, done))
     }
 
-    /// Removes the oldest ledger entries that lie wholly before `before`, with their runs, and adds them to the task's
-    /// compacted counts. Skips the entries of live runs, because one run may be retried for weeks. Also skips runs
-    /// whose follow-up is pending, and up to [`limits::DEAD_KEPT`] dead letters that their queue retains. A
-    /// workflow run is skipped until its steps are removed. Without `before`, the task expires and every entry goes.
-    fn compact_ledger(
-        &mut self,
-        task: &mut TaskState,
-        before: Option<Timestamp>,
-        max_entries: u32,
-    ) -> ApplyResult<u32> {
-        let (task_expires, before) = (before.is_none(), before.unwrap_or(Timestamp::from_millis(i64::MAX)));
+    /// Applies `CompactLedger`, and replies with the number of entries removed. The leader has chosen the entries, so
+    /// nothing is scanned.
+    pub fn compact_entries(&mut self, id: TaskId, entries: &[(Timestamp, Origin)], before: Timestamp) -> ApplyResult {
+        let Some(mut task) = schema::task(&self.read(), id)? else { return Ok(Reply::Lines { done: 0 }) };
+        let mut rows = BTreeMap::new();
+        for &(scheduled_at, origin) in entries {
+            let key = LedgerKey { task: id, scheduled_at, origin };
+            rows.extend(schema::ledger_row(&self.read(), key)?.map(|row| (key, row)));
+        }
+        let done = self.compact(&mut task, rows, Some(before), u32::MAX, KeptFailures::All)?;
+        Ok(self.finish_trim(&task, done))
+    }
+
+    fn finish_trim(&mut self, task: &TaskState, done: u32) -> Reply {
+        if done > 0 {
+            sometimes!(LedgerTrimmed);
+            self.save_task(task);
+        }
+        Reply::Lines { done }
+    }
+
+    /// Reads enough of a task's oldest entries for `max_entries` of them to be removable, as a rule.
+    fn oldest_entries(&self, task: &TaskState, max_entries: u32) -> StoreResult<Vec<(LedgerKey, LedgerRow)>> {
         let mut scan_limit = max_entries as usize + task.live.len();
         if task.lines as usize > scan_limit && self.has_dead_letter_retention(&task.namespace) {
             scan_limit += limits::DEAD_KEPT as usize;
         }
-        let rows = schema::oldest_ledger_rows(&self.read(), task.id, scan_limit)?;
+        schema::oldest_ledger_rows(&self.read(), task.id, scan_limit)
+    }
+
+    /// Removes those of the entries that lie wholly before `before`, with their runs, and adds them to the task's
+    /// compacted counts. Skips the entries of live runs, of runs whose follow-up is pending, and of failed work. A
+    /// workflow run is skipped until its steps are removed. Without `before`, the task expires.
+    fn compact(
+        &mut self,
+        task: &mut TaskState,
+        rows: impl IntoIterator<Item = (LedgerKey, LedgerRow)>,
+        before: Option<Timestamp>,
+        max_entries: u32,
+        kept: KeptFailures,
+    ) -> ApplyResult<u32> {
+        let (task_expires, before) = (before.is_none(), before.unwrap_or(Timestamp::from_millis(i64::MAX)));
         let (mut done, mut dead_letters) = (0, VecDeque::new());
         for (entry_key, row) in rows {
-            if done == max_entries {
+            let last = if let LedgerRow::Range { last, .. } = row { last } else { entry_key.scheduled_at };
+            if done == max_entries || last >= before {
                 break;
             }
             let (entry_key, version) = match row {
-                LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } if entry_key.scheduled_at >= before => break,
                 LedgerRow::Unfired { reason, version, .. } => {
                     task.folded.add(reason, 1);
                     task.folded.add_origin(entry_key.origin);
                     (entry_key, version)
                 }
-                LedgerRow::Fired { run } if schema::is_live(&self.read(), run)? => continue,
-                LedgerRow::Fired { run } => {
-                    let run = schema::required_finished_run(&self.read(), run)?;
-                    if run.is_on_end_due() || self.has_steps_to_remove(&run, task_expires)? {
+                LedgerRow::Fired { run } | LedgerRow::Missed { run, .. } => {
+                    if schema::is_live(&self.read(), run)? {
                         continue;
                     }
-                    let (entry_key, run) = if self.is_retained_dead_letter(&run, task)? {
-                        dead_letters.push_back((entry_key, run));
+                    let run = schema::required_finished_run(&self.read(), run)?;
+                    let is_kept = kept == KeptFailures::All && self.is_kept_failure(&run, task)?;
+                    if is_kept || run.is_on_end_due() || self.has_steps_to_remove(&run, task_expires)? {
+                        continue;
+                    }
+                    let mut entry = (entry_key, row, run);
+                    if kept == KeptFailures::ByQueue && self.is_retained_dead_letter(&entry.2, task)? {
+                        dead_letters.push_back(entry);
                         if dead_letters.len() <= limits::DEAD_KEPT as usize {
                             continue;
                         }
-                        dead_letters.pop_front().expect("the list is over its limit, so it is not empty")
-                    } else {
-                        (entry_key, run)
-                    };
-                    let version = run.version;
-                    task.folded.not_started += u64::from(run.state == RunState::Missed);
-                    self.remove_run(&run, &task.namespace);
-                    task.folded.fired += 1;
-                    if self.level() >= campanile_model::Level::V16 {
-                        task.history.compacted_until = task.history.compacted_until.max(Some(entry_key.scheduled_at));
+                        entry = dead_letters.pop_front().expect("the list is over its limit, so it is not empty");
                     }
-                    task.folded.add_origin(entry_key.origin);
-                    (entry_key, version)
+                    let (entry_key, row, run) = entry;
+                    self.fold_run(task, entry_key, &row, &run)?;
+                    (entry_key, run.version)
                 }
-                LedgerRow::Range { last, .. } if last >= before => break,
                 LedgerRow::Range { count, reason, version, .. } => {
                     task.folded.add(reason, count);
                     if task.open_line.is_some_and(|open| open.first == entry_key.scheduled_at) {
@@ -109,6 +137,29 @@ impl Apply<'_> {
         Ok(done)
     }
 
+    /// Removes the run of a ledger entry, and adds the entry to the task's compacted counts.
+    fn fold_run(&mut self, task: &mut TaskState, key: LedgerKey, row: &LedgerRow, run: &Run) -> StoreResult<()> {
+        if let LedgerRow::Missed { reason, .. } = row {
+            task.folded.add(*reason, 1);
+        } else {
+            task.folded.fired += 1;
+            task.folded.not_started += u64::from(run.state == RunState::Missed);
+            task.folded.add_origin(key.origin);
+            if self.level() >= Level::V16 {
+                task.history.compacted_until = task.history.compacted_until.max(Some(key.scheduled_at));
+            }
+        }
+        self.expire_run(run, task)
+    }
+
+    /// Removes a run that retention no longer keeps. Counts it if it is failed work that nobody has dealt with.
+    fn expire_run(&mut self, run: &Run, task: &TaskState) -> StoreResult<()> {
+        if self.remove_failure(run, &task.namespace)? && task.status != TaskStatus::Deleted {
+            self.update_job_counts(&task.namespace, |counts| counts.expired += 1)?;
+        }
+        self.remove_run(run, &task.namespace)
+    }
+
     /// Removes an expired task in batches. Replies with the number of ledger entries removed while more remain, and
     /// `Done` once the task is gone or has to stay.
     pub fn expire_task(&mut self, id: TaskId, max_entries: u32) -> ApplyResult {
@@ -122,7 +173,13 @@ impl Apply<'_> {
             }
             None => return Ok(Reply::Done),
         }
-        let compacted = self.compact_ledger(&mut task, None, max_entries)?;
+        if schema::task_counts(&self.read(), id)?.delayed > 0 {
+            self.arm_expiry(id, knob!(FinishedKept, FINISHED_KEPT));
+            return Ok(Reply::Done);
+        }
+        let kept = if self.level() >= Level::V17 { KeptFailures::All } else { KeptFailures::ByQueue };
+        let rows = self.oldest_entries(&task, max_entries)?;
+        let compacted = self.compact(&mut task, rows, None, max_entries, kept)?;
         if task.lines > 0 && compacted == max_entries {
             sometimes!(TaskRemovedInSteps);
             self.save_task(&task);
@@ -132,9 +189,7 @@ impl Apply<'_> {
         let one_shot_stays = match one_shot_run {
             Some(run) => match schema::finished_run(&self.read(), run)? {
                 Some(run) => {
-                    run.is_on_end_due()
-                        || self.is_retained_dead_letter(&run, &task)?
-                        || self.has_steps_to_remove(&run, true)?
+                    run.is_on_end_due() || self.is_kept_failure(&run, &task)? || self.has_steps_to_remove(&run, true)?
                 }
                 None => true,
             },
@@ -150,19 +205,19 @@ impl Apply<'_> {
         }
         if let Some(run) = one_shot_run {
             let run = schema::required_finished_run(&self.read(), run)?;
-            self.remove_run(&run, &task.namespace);
+            self.expire_run(&run, &task)?;
         }
         self.remove_task(&mut task)?;
         Ok(Reply::Done)
     }
 
     /// Removes a finished run and the rows that belong to it.
-    pub fn remove_run(&mut self, run: &Run, namespace: &str) {
+    pub fn remove_run(&mut self, run: &Run, namespace: &str) -> StoreResult<()> {
         schema::delete_finished_run(self.overlay, run.id);
         if self.is_indexed(run) {
             schema::delete_indexed_run(self.overlay, run, namespace);
         }
-        if self.remove_dead_letter(run, namespace) {
+        if self.remove_dead_letter(run, namespace)? || self.names_its_retry(run) {
             schema::delete_run_blob(self.overlay, run.id, RunBlob::Replay);
         }
         if run.own_payload {
@@ -174,6 +229,11 @@ impl Apply<'_> {
         if run.parts().is_some() {
             schema::delete_run_blob(self.overlay, run.id, RunBlob::Workers);
         }
+        if run.details.has_stack {
+            schema::delete_run_blob(self.overlay, run.id, RunBlob::Stack);
+        }
+        schema::delete_run_labels(self.overlay, namespace, run.id, &run.details.labels);
+        Ok(())
     }
 
     fn remove_task(&mut self, task: &mut TaskState) -> ApplyResult<()> {
@@ -187,6 +247,10 @@ impl Apply<'_> {
         if task.status != TaskStatus::Deleted {
             self.update_counts(&task.namespace, |counts| counts.tasks -= 1);
             schema::delete_task_name(self.overlay, task);
+        }
+        // Failures that were forgotten with their namespace are still counted here.
+        if schema::task_counts(&self.read(), task.id)? != Default::default() {
+            schema::put_task_counts(self.overlay, task.id, Default::default());
         }
         schema::delete_task(self.overlay, task.id);
         Ok(())
@@ -202,7 +266,7 @@ impl Apply<'_> {
         if lower >= upper {
             return Ok(Reply::Lines { done: 0 });
         }
-        let expired: Vec<Vec<u8>> = crate::engine::Read::scan(
+        let expired: Vec<_> = crate::engine::Read::scan(
             &self.read(),
             schema::IDEM_EXPIRY,
             Bound::Included(&lower),
@@ -210,7 +274,6 @@ impl Apply<'_> {
             false,
         )
         .take(max_keys as usize)
-        .map(|row| row.map(|(key, _)| key))
         .collect::<Result<_, _>>()
         .map_err(crate::StoreError::from)?;
         let done = expired.len() as u32;
@@ -218,7 +281,7 @@ impl Apply<'_> {
         if done < max_keys {
             self.cached.keys_expired_until = before;
         }
-        for key in expired {
+        for (key, value) in expired {
             let corrupt =
                 || crate::StoreError::Corrupt(format!("malformed key {key:02x?} in column family idem_expiry"));
             let (at, idem_key) = schema::parse_expiry_key(&key).ok_or_else(corrupt)?;
@@ -228,7 +291,7 @@ impl Apply<'_> {
             }
             self.overlay.delete(schema::IDEM, idem_key.to_vec());
             self.adjust_key_count(idem_key, -1)?;
-            self.overlay.delete(schema::IDEM_EXPIRY, key);
+            self.delete_key_expiry(idem_key, at, &value)?;
         }
         Ok(Reply::Lines { done })
     }
@@ -575,7 +638,7 @@ mod tests {
         let runs = [Completion::Succeeded { output }, failed].map(|result| {
             let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
             let (payload, carried) = (Some(Json::from_value(&"in".into())), RunContext::default());
-            let start = StartRun { namespace, what, payload, carried, idempotency: None };
+            let start = StartRun { namespace, what, payload, carried, idempotency: None, options: None };
             let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };
             let token = m.claim(claim_of("w", None, 1))[0].token;
             m.complete("w", (started.run, token), result);

@@ -264,7 +264,7 @@ impl Machine {
 
     pub fn complete(&mut self, worker_name: &str, lease: (RunId, Token), result: Completion) -> CompleteReply {
         let (run, token) = lease;
-        let items = vec![CompleteItem { run, token, result }];
+        let items = vec![CompleteItem::new(run, token, result)];
         match self.run(Command::Complete(Box::new(Complete { worker: worker(worker_name), lines: items }))) {
             Reply::Completed { lines: items } => items[0],
             reply => panic!("{reply:?}"),

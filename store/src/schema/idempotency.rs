@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `idem`: namespace, 0, key | `IdempotencyRow` |
 //! | `idem`: namespace, 0, [`TtlKeyKind`], key | `IdempotencyRow` |
-//! | `idem_expiry`: `expires_at`, the key in `idem` | empty |
+//! | `idem_expiry`: `expires_at`, the key in `idem` | [`LONG_KEY`], or empty |
 
 use campanile_model::{IdempotencyRow, Partition, Timestamp};
 
@@ -17,6 +17,9 @@ use crate::overlay::Overlay;
 pub const IDEM: Family = Family::new("idem");
 
 pub const IDEM_EXPIRY: Family = Family::new("idem_expiry");
+
+/// The value in `idem_expiry` of an idempotency key that lives longer than by default.
+pub const LONG_KEY: &[u8] = &[1];
 
 /// The other kinds of expiring keys in `idem`. The discriminant is the key's first byte after the namespace;
 /// idempotency keys are printable, so none starts with such a byte.

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use campanile_model::{LedgerRow, Origin, TaskId, Timestamp};
 
 use super::keys::{decode_instant, encode_instant, prefix_end};
-use super::rows::{bad_key, decode, get, put};
+use super::rows::{bad_key, decode, get, put, scan_prefix};
 use super::tasks::task_key;
 use crate::engine::{Family, KeyValue, Read};
 use crate::error::StoreResult;
@@ -73,7 +73,16 @@ pub(crate) fn oldest_ledger_rows(
     task: TaskId,
     max: usize,
 ) -> StoreResult<Vec<(LedgerKey, LedgerRow)>> {
-    ledger_rows(read, task, false).take(max).collect()
+    ledger_rows_after(read, task, None).take(max).collect()
+}
+
+/// Iterates over a task's ledger rows after the entry `after`, oldest first.
+pub(crate) fn ledger_rows_after(
+    read: &dyn Read,
+    task: TaskId,
+    after: Option<LedgerKey>,
+) -> impl Iterator<Item = StoreResult<(LedgerKey, LedgerRow)>> {
+    scan_prefix(read, LEDGER, &task_key(task), after.map(ledger_key).as_deref()).map(|row| decode_ledger_row(row?))
 }
 
 /// Iterates over a task's ledger rows, newest first.
@@ -81,18 +90,10 @@ pub(crate) fn newest_ledger_rows(
     read: &dyn Read,
     task: TaskId,
 ) -> impl Iterator<Item = StoreResult<(LedgerKey, LedgerRow)>> {
-    ledger_rows(read, task, true)
-}
-
-fn ledger_rows(
-    read: &dyn Read,
-    task: TaskId,
-    newest_first: bool,
-) -> impl Iterator<Item = StoreResult<(LedgerKey, LedgerRow)>> {
     let lower = task_key(task);
     let end = prefix_end(&lower);
     let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-    let rows = read.scan(LEDGER, Bound::Included(&lower), upper, newest_first);
+    let rows = read.scan(LEDGER, Bound::Included(&lower), upper, true);
     rows.map(|row| decode_ledger_row(row?))
 }
 

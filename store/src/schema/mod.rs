@@ -13,6 +13,9 @@ mod access;
 mod audit;
 mod backfills;
 mod calendars;
+mod counts;
+mod delayed;
+mod failures;
 mod graphs;
 mod history;
 mod idempotency;
@@ -26,6 +29,7 @@ mod nodes;
 mod queues;
 mod rows;
 mod run_index;
+mod run_labels;
 mod runs;
 mod sources;
 mod specs;
@@ -44,6 +48,9 @@ pub(crate) use access::*;
 pub use audit::*;
 pub use backfills::*;
 pub use calendars::*;
+pub use counts::*;
+pub use delayed::*;
+pub use failures::*;
 pub use graphs::*;
 pub use history::*;
 pub use idempotency::*;
@@ -57,6 +64,7 @@ pub use nodes::*;
 pub use queues::*;
 pub(crate) use rows::*;
 pub use run_index::*;
+pub use run_labels::*;
 pub use runs::*;
 pub use sources::*;
 pub use specs::*;
@@ -72,7 +80,7 @@ pub use workers::*;
 use crate::engine::Family;
 
 /// Every family of the state database, in the order in which the digest reads them.
-pub const FAMILIES: [Family; 24] = [
+pub const FAMILIES: [Family; 28] = [
     META,
     NAMES,
     TASKS,
@@ -97,4 +105,8 @@ pub const FAMILIES: [Family; 24] = [
     EVENTS,
     TRIGGERS,
     SOURCES,
+    COUNTS,
+    DELAYED,
+    FAILURES,
+    RUN_LABELS,
 ];

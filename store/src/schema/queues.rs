@@ -20,7 +20,7 @@ use crate::error::{StoreError, StoreResult};
 use crate::overlay::Overlay;
 
 /// A run's position in a queue. Positions sort by priority (highest first), fairness bucket, label selector, and then
-/// run id (oldest first). Priority aging is not part of this order.
+/// [`campanile_model::Run::turn`] (oldest first). Priority aging is not part of this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueuePosition {
     pub rank: Rank,

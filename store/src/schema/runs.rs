@@ -10,7 +10,7 @@ use campanile_seam::probe_row;
 #[cfg(madsim)]
 use campanile_seam::sim::Detail;
 
-use super::rows::{get, get_json, get_many, overlaid, put, put_json};
+use super::rows::{bad_key, get, get_json, get_many, overlaid, put, put_json};
 use crate::engine::{Family, Read};
 use crate::error::{StoreError, StoreResult};
 use crate::overlay::Overlay;
@@ -22,6 +22,11 @@ pub const RUNS: Family = Family::new("runs");
 /// Returns a run's key in `live` and `runs`.
 pub fn run_key(id: RunId) -> [u8; 8] {
     id.0.to_be_bytes()
+}
+
+/// Returns the run whose key ends `bytes`, which are from `family`.
+pub(super) fn parse_run_suffix(family: Family, bytes: &[u8]) -> StoreResult<RunId> {
+    bytes.last_chunk().map(|id| RunId(u64::from_be_bytes(*id))).ok_or_else(|| bad_key(family, bytes))
 }
 
 /// The kinds of JSON values stored next to a run. The discriminant is part of the key, so the order must not change.
@@ -37,6 +42,8 @@ pub enum RunBlob {
     Workers,
     /// For a dead letter, the id of the run that last replayed it.
     Replay,
+    /// The stack trace of the latest failure that had one.
+    Stack,
 }
 
 /// Returns the key of a run's blob in `runs`. It sorts directly after the run's own key.
@@ -61,9 +68,13 @@ pub(crate) fn overlaid_live_run(overlay: &Overlay, stored: Option<Run>, id: RunI
     overlaid(overlay, stored, LIVE, &run_key(id))
 }
 
-/// Reads a run that another row lists as live. A missing run is corruption.
+/// Reads a run that another row lists as live, by its id or its [`Run::turn`]. A missing run is corruption.
 pub(crate) fn required_live_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
-    live_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is listed as live but has no row")))
+    let run = match live_run(read, id)? {
+        None if let Some(id) = super::run_of_turn(read, id)? => live_run(read, id)?,
+        run => run,
+    };
+    run.ok_or_else(|| StoreError::Corrupt(format!("run {id} is listed as live but has no row")))
 }
 
 pub(crate) fn is_live(read: &dyn Read, id: RunId) -> StoreResult<bool> {

@@ -85,6 +85,7 @@ impl LedgerRecord {
         };
         match row {
             LedgerRow::Fired { run } => Self { run: Some(run), ..one },
+            LedgerRow::Missed { reason, run } => Self { run: Some(run), version: None, ..lapsed(reason, 0) },
             LedgerRow::Range { last, count, reason, version } => Self { last, count, ..lapsed(reason, version) },
             LedgerRow::Unfired { reason, version, event } => Self { unfired: Some(event), ..lapsed(reason, version) },
         }
@@ -102,10 +103,7 @@ impl View {
         }
         let upper = after.or(end.as_deref()).map_or(Bound::Unbounded, Bound::Excluded);
         self.walk_ledger(id, Bound::Included(&start), upper, true, |entry, row| {
-            let run = match row {
-                LedgerRow::Fired { run } => Some(self.required_run(run)?),
-                LedgerRow::Range { .. } | LedgerRow::Unfired { .. } => None,
-            };
+            let run = row.run().map(|run| self.required_run(run)).transpose()?;
             let matches_state = |run: &Run| query.state.is_none_or(|state| run.state == state);
             let run = run.filter(matches_state);
             Ok(paging.push(run, || schema::ledger_key(entry)))
@@ -132,10 +130,8 @@ impl View {
         };
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         self.walk_ledger(id, lower, upper, false, |entry, row| {
-            let run = match row {
-                LedgerRow::Fired { run }
-                    if self.read().get(schema::NAMES, &schema::dead_letter_key(queue_key, run))?.is_some() =>
-                {
+            let run = match row.run() {
+                Some(run) if self.read().get(schema::NAMES, &schema::dead_letter_key(queue_key, run))?.is_some() => {
                     Some(self.required_run(run)?)
                 }
                 _ => None,
@@ -221,7 +217,7 @@ impl View {
             if entry.origin == Origin::Schedule {
                 return Ok(match row {
                     LedgerRow::Range { .. } => schema::ledger_key(entry),
-                    LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } => end,
+                    LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } | LedgerRow::Missed { .. } => end,
                 });
             }
         }

@@ -6,6 +6,7 @@
 
 mod events;
 mod history;
+mod jobs;
 mod work;
 mod workflows;
 
@@ -15,8 +16,8 @@ use std::ops::Bound;
 
 use campanile_model::codec;
 use campanile_model::{
-    AuditRow, Counts, IdempotencyRow, LedgerRow, LogPosition, NodeId, Origin, Overlap, Run, RunId, RunState, ShardId,
-    TaskId, TaskSpec, TaskState, TaskStatus, Timer, Timestamp, Token, limits,
+    AuditRow, Counts, DelayedJob, IdempotencyRow, LedgerRow, Level, LogPosition, NodeId, Origin, Overlap, Run, RunId,
+    RunState, ShardId, TaskId, TaskSpec, TaskState, TaskStatus, Timer, Timestamp, Token, limits,
 };
 use campanile_seam::knob;
 
@@ -34,6 +35,7 @@ struct Rows {
     versions: BTreeMap<Vec<u8>, u32>,
     live: BTreeMap<RunId, Run>,
     finished: BTreeMap<RunId, Run>,
+    delayed: BTreeMap<RunId, DelayedJob>,
     ledger: BTreeMap<TaskId, Vec<(LedgerKey, LedgerRow)>>,
     timers: BTreeMap<Timer, Vec<TimerRow>>,
 }
@@ -96,6 +98,7 @@ impl View {
         self.check_audit(&mut violations)?;
         self.check_workflows(&rows, &mut violations)?;
         self.check_history(&rows, &mut violations)?;
+        self.check_jobs(&rows, &mut violations)?;
         self.check_events(&rows, &mut violations)?;
         let counts = self.counts()?;
         let visible = rows.tasks.values().filter(|task| task.status != TaskStatus::Deleted).count() as u64;
@@ -131,6 +134,9 @@ impl View {
             versions: versions.collect::<StoreResult<_>>()?,
             live: runs(schema::LIVE)?,
             finished: runs(schema::RUNS)?,
+            delayed: schema::delayed_jobs(self.read(), self.partition(), (RunId(0), RunId(u64::MAX)), false)
+                .map(|job| job.map(|job| (job.id, job)))
+                .collect::<StoreResult<_>>()?,
             ledger: BTreeMap::new(),
             timers: BTreeMap::new(),
         };
@@ -187,7 +193,9 @@ impl View {
     /// Checks the task's list of live runs: see [`TaskState::live`].
     fn check_live(&self, task: &TaskState, rows: &Rows, violations: &mut Violations) {
         let id = task.id;
-        let live: Vec<&Run> = rows.live.values().filter(|run| run.task == id && run.owned_step().is_none()).collect();
+        let mut live: Vec<&Run> =
+            rows.live.values().filter(|run| run.task == id && run.owned_step().is_none()).collect();
+        live.sort_by_key(|run| run.turn());
         let waiting = live.iter().filter(|run| run.is_buffered()).count();
         violations.require(waiting == 0 || waiting < live.len(), || {
             format!("task {id}: {waiting} runs are buffered, but no other run is live")
@@ -205,8 +213,7 @@ impl View {
             // With a lowered limit, some live runs may never have been listed.
             let buffers_runs = !matches!(task.overlap, Overlap::Allow | Overlap::Skip);
             (buffers_runs || task.live.len() <= max_tracked)
-                && task.live.is_sorted_by(|a, b| a < b)
-                && task.live.iter().all(|run| ids.contains(run))
+                && ids.iter().filter(|run| task.live.contains(run)).eq(&task.live)
         };
         violations
             .require(listed, || format!("task {id} lists {:?} as live, but its live runs are {ids:?}", task.live));
@@ -230,14 +237,17 @@ impl View {
         violations.require(is_live != run.finished_at.is_some(), || {
             format!("run {id} has the end time {:?}, which does not match its table", run.finished_at)
         });
-        let in_time = run.fired_at >= run.due_at && run.fired_at <= self.time();
+        let is_cancelled_job = run.details.submitted_at.is_some() && run.state == RunState::Cancelled;
+        let in_time = (run.fired_at >= run.due_at || is_cancelled_job) && run.fired_at <= self.time();
         violations.require(in_time, || {
             format!("run {id} was due at {} but fired at {}, too early or in the future", run.due_at, run.fired_at)
         });
         let may_have_retry_at = run.state == RunState::Retrying
             || (run.state == RunState::Pending && run.flow.as_ref().is_some_and(|flow| flow.is_paced));
         let came_back = run.returns() > 0 || run.work.as_ref().is_some_and(|work| work.released.is_some());
-        let may_have_retry_at = may_have_retry_at || (run.state == RunState::Pending && came_back);
+        // From level 17 on, so does a run that has left its buffer or is kept apart from another.
+        let may_wait = came_back || (self.level() >= Level::V17 && (run.attempt == 0 || run.may_kill_workers()));
+        let may_have_retry_at = may_have_retry_at || (run.state == RunState::Pending && may_wait);
         let has_retry_at = run.retry_at.is_some();
         violations.require(
             if run.state == RunState::Retrying { has_retry_at } else { !has_retry_at || may_have_retry_at },
@@ -269,8 +279,7 @@ impl View {
             format!("run {id} has attempt {} but token {}", run.attempt, run.token)
         });
         let in_ledger = rows.ledger.get(&run.task).into_iter().flatten().any(|(in_ledger, row)| {
-            *row == LedgerRow::Fired { run: id }
-                && (in_ledger.scheduled_at, in_ledger.origin) == (run.scheduled_at, run.origin)
+            row.run() == Some(id) && (in_ledger.scheduled_at, in_ledger.origin) == (run.scheduled_at, run.origin)
         });
         let task = rows.tasks.get(&run.task);
         let in_task_row = task.is_some_and(|task| task.one_shot_run == Some((run.scheduled_at, id)));
@@ -404,7 +413,7 @@ impl Rows {
         let run = |id: &RunId| self.live.get(id).or_else(|| self.finished.get(id)).map(|run| run.version);
         let one_shot = task.one_shot_run.as_ref().and_then(|(_, id)| run(id));
         let entries = self.ledger.get(&task.id).into_iter().flatten().filter_map(|(_, row)| match row {
-            LedgerRow::Fired { run: id } => run(id),
+            LedgerRow::Fired { run: id } | LedgerRow::Missed { run: id, .. } => run(id),
             LedgerRow::Range { version, .. } | LedgerRow::Unfired { version, .. } => Some(*version),
         });
         // The task's row counts the current version even if it has no entries.
@@ -427,16 +436,17 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
         tally.add_origin(entry.origin);
         match row {
             LedgerRow::Fired { .. } => tally.fired += 1,
-            LedgerRow::Unfired { reason, .. } => tally.add(*reason, 1),
+            LedgerRow::Unfired { reason, .. } | LedgerRow::Missed { reason, .. } => tally.add(*reason, 1),
             LedgerRow::Range { count, reason, .. } => tally.add(*reason, *count),
         }
     }
     let runs = rows.live.values().chain(rows.finished.values()).filter(|run| run.task == id);
-    tally.not_started += runs.filter(|run| run.state == RunState::Missed).count() as u64;
+    tally.not_started += runs.filter(|run| run.state == RunState::Missed && !run.is_unfired()).count() as u64;
     violations.require(task.tally == tally, || {
         format!("task {id} has the tally {:?}, but its ledger adds up to {tally:?}", task.tally)
     });
-    let numbered = task.tally.triggered + task.tally.events;
+    let delayed = rows.delayed.values().filter(|job| job.task == id).count() as u64;
+    let numbered = task.tally.triggered + task.tally.events + delayed;
     violations.require(task.triggers == numbered as u32, || {
         format!("task {id} was triggered {} times, but its ledger has {numbered} triggers", task.triggers)
     });
@@ -444,7 +454,9 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
     let scheduled = entries.iter().filter(|(entry, _)| entry.origin == Origin::Schedule);
     let spans: Vec<_> = scheduled
         .map(|(entry, row)| match row {
-            LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } => (entry.scheduled_at, entry.scheduled_at),
+            LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } | LedgerRow::Missed { .. } => {
+                (entry.scheduled_at, entry.scheduled_at)
+            }
             LedgerRow::Range { last, .. } => (entry.scheduled_at, *last),
         })
         .collect();

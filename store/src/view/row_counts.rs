@@ -49,7 +49,7 @@ impl View {
             let rows = counts.tasks.entry(entry.task).or_default();
             match row {
                 LedgerRow::Fired { .. } => rows.fired += 1,
-                LedgerRow::Range { .. } | LedgerRow::Unfired { .. } => rows.ranges += 1,
+                LedgerRow::Range { .. } | LedgerRow::Unfired { .. } | LedgerRow::Missed { .. } => rows.ranges += 1,
             }
         }
         for row in all(schema::SPECS) {

@@ -1,5 +1,6 @@
-//! Lists a namespace's runs across its tasks, newest first. Finished runs come from their index. Live runs come from
-//! their own table, which all namespaces share. Pagination works as in [`super::lists`].
+//! Lists a namespace's runs across its tasks, newest first. Finished runs come from their index. Live runs and delayed
+//! jobs come from their own tables, which all namespaces share. A list by the runs' own labels comes from the index of
+//! those instead. Pagination works as in [`super::lists`].
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,7 +10,7 @@ use campanile_model::{MinuteCounts, Namespace, Run, RunId, RunState, TaskId, Tim
 
 use super::View;
 use super::lists::{Page, PageBuilder, has_labels};
-use crate::error::StoreResult;
+use crate::error::{StoreError, StoreResult};
 use crate::schema::{self, RunPosition};
 
 /// Selects runs of a namespace. All given conditions must hold.
@@ -18,11 +19,17 @@ pub struct RunFilter {
     pub namespace: String,
     /// Empty matches every state.
     pub states: Vec<RunState>,
-    /// The run ended at or after `since`, and before `until`. For a live run, the time that it fired counts.
+    /// The run ended at or after `since`, and before `until`. For a live run, the time that it was created counts.
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
     /// The current version of the run's task has all these labels.
     pub labels: Vec<(String, String)>,
+    /// The run itself has all these labels.
+    pub run_labels: Vec<(String, String)>,
+    /// The name or id of the run's task.
+    pub task: Option<String>,
+    /// Whether the run is a job that is not due yet.
+    pub delayed: Option<bool>,
     pub after: Option<Vec<u8>>,
     pub max: usize,
 }
@@ -31,7 +38,7 @@ pub struct RunFilter {
 #[derive(Clone, Copy)]
 struct Cursor {
     before: RunPosition,
-    /// The live table is ordered by id alone, so it needs a position of its own.
+    /// The other tables are ordered by id alone, so they need a position of their own.
     live_before: RunId,
 }
 
@@ -48,7 +55,7 @@ impl Cursor {
     }
 }
 
-/// A row of either table. A live run comes with its row, and a finished run is read only if it matches.
+/// A row of any table. A run from the index of finished runs is read only if its task matches.
 struct Candidate {
     position: RunPosition,
     task: TaskId,
@@ -67,7 +74,8 @@ impl View {
         let mut cursor = filter.after.as_deref().and_then(Cursor::decode).unwrap_or(start);
         cursor.before = cursor.before.min(end);
         let mut sources = Vec::new();
-        for mut source in self.sources(filter, &namespace, cursor) {
+        let has_delayed = self.job_counts(&filter.namespace)?.delayed > 0;
+        for mut source in self.sources(filter, &namespace, has_delayed, cursor) {
             sources.extend(source.next().transpose()?.map(|head| (head, source)));
         }
         let mut names: BTreeMap<TaskId, Option<String>> = BTreeMap::new();
@@ -76,9 +84,8 @@ impl View {
             sources.extend(source.next().transpose()?.map(|head| (head, source)));
             cursor.before = cursor.before.min(position);
             cursor.live_before = live.as_ref().map_or(cursor.live_before, |run| run.id);
-            let is_selected = |run: &Run| run.is_listed() && position < end && selects(filter, run.state);
             let name = match names.entry(task) {
-                _ if live.as_ref().is_some_and(|run| !is_selected(run)) => None,
+                _ if live.as_ref().is_some_and(|run| !selects_run(filter, run)) => None,
                 Entry::Occupied(known) => known.get().clone(),
                 Entry::Vacant(unknown) => unknown.insert(self.name_if_selected(filter, &namespace, task)?).clone(),
             };
@@ -96,26 +103,46 @@ impl View {
     }
 
     /// Opens the tables that may have matching runs, each newest first.
-    fn sources(&self, filter: &RunFilter, namespace: &Namespace, cursor: Cursor) -> Vec<Candidates<'_>> {
-        let since = filter.since.unwrap_or(Timestamp::MIN);
-        let finished = RunState::FINISHED.into_iter().filter(|state| selects(filter, *state)).map(|state| {
-            let rows =
-                schema::indexed_runs(self.read(), (self.partition(), &filter.namespace), state, since, cursor.before);
-            Box::new(rows.map(|row| row.map(|(position, task)| Candidate { position, task, live: None })))
-                as Candidates<'_>
-        });
+    fn sources(
+        &self,
+        filter: &RunFilter,
+        namespace: &Namespace,
+        has_delayed: bool,
+        cursor: Cursor,
+    ) -> Vec<Candidates<'_>> {
+        let candidate = |run: Run| Candidate { position: (run.created_at(), run.id), task: run.task, live: Some(run) };
+        let read_run = move |id: RunId| {
+            let missing = || StoreError::Corrupt(format!("run {id} is in an index but has no row"));
+            self.run_or_delayed(id)?.map(candidate).ok_or_else(missing)
+        };
+        let (place, since) = ((self.partition(), filter.namespace.as_str()), filter.since.unwrap_or(Timestamp::MIN));
+        if let Some((key, value)) = filter.run_labels.first() {
+            let runs = schema::labelled_runs(self.read(), place, (key, value), cursor.live_before);
+            return vec![Box::new(runs.map(move |id| read_run(id?)))];
+        }
+        let only_delayed = filter.delayed == Some(true);
+        let finished =
+            RunState::FINISHED.into_iter().filter(|state| selects(filter, *state) && !only_delayed).map(|state| {
+                let rows = schema::indexed_runs(self.read(), place, state, since, cursor.before);
+                Box::new(rows.map(|row| row.map(|(position, task)| Candidate { position, task, live: None })))
+                    as Candidates<'_>
+            });
         let mut sources: Vec<_> = finished.collect();
+        let ids = (self.inner.live_floor, cursor.live_before);
+        let is_in_range = move |row: &StoreResult<Candidate>| row.as_ref().map_or(true, |row| row.position.0 >= since);
         let wants_live = filter.states.is_empty() || filter.states.iter().any(|state| !state.is_finished());
-        if wants_live && namespace.counts.live_runs > 0 && self.inner.live_floor < cursor.live_before {
-            let [lower, upper] = [self.inner.live_floor, cursor.live_before].map(schema::run_key);
-            let rows =
-                self.read().scan(schema::LIVE, Bound::Included(&lower), Bound::Excluded(&upper), true).map(|row| {
-                    let run: Run = schema::decode(&row?.1)?;
-                    Ok(Candidate { position: (run.fired_at, run.id), task: run.task, live: Some(run) })
-                });
-            let is_in_range =
-                move |row: &StoreResult<Candidate>| row.as_ref().map_or(true, |row| row.position.0 >= since);
-            sources.push(Box::new(rows.take_while(is_in_range)));
+        if wants_live && !only_delayed && namespace.counts.live_runs > 0 && ids.0 < ids.1 {
+            let [lower, upper] = [ids.0, ids.1].map(schema::run_key);
+            let rows = self.read().scan(schema::LIVE, Bound::Included(&lower), Bound::Excluded(&upper), true);
+            sources
+                .push(Box::new(rows.map(move |row| Ok(candidate(schema::decode(&row?.1)?))).take_while(is_in_range)));
+        }
+        if has_delayed && filter.delayed != Some(false) && selects(filter, RunState::Pending) {
+            let jobs = schema::delayed_jobs(self.read(), self.partition(), ids, true).map(move |job| {
+                let job = job?;
+                Ok(candidate(job.to_run(&schema::required_task(self.read(), job.task)?)))
+            });
+            sources.push(Box::new(jobs.take_while(is_in_range)));
         }
         sources
     }
@@ -125,6 +152,7 @@ impl View {
         let task = schema::required_task(self.read(), id)?;
         let is_selected = task.namespace == filter.namespace
             && namespace.owns(&task)
+            && filter.task.as_ref().is_none_or(|name| *name == task.name || *name == id.to_string())
             && (filter.labels.is_empty()
                 || has_labels(&schema::required_spec(self.read(), id, task.version)?, &filter.labels));
         Ok(is_selected.then(|| task.display_name()))
@@ -143,6 +171,17 @@ impl View {
     pub fn has_runs_to_index(&self) -> StoreResult<bool> {
         Ok(schema::index_cursor(self.read(), self.partition())?.is_some())
     }
+}
+
+/// Returns whether a run matches the conditions that do not concern its task.
+fn selects_run(filter: &RunFilter, run: &Run) -> bool {
+    let at = run.finished_at.unwrap_or(run.created_at());
+    run.is_listed()
+        && selects(filter, run.state)
+        && filter.since.is_none_or(|since| at >= since)
+        && filter.until.is_none_or(|until| at < until)
+        && filter.delayed.is_none_or(|delayed| delayed == run.is_delayed())
+        && filter.run_labels.iter().all(|(key, value)| run.details.labels.get(key) == Some(value))
 }
 
 fn selects(filter: &RunFilter, state: RunState) -> bool {

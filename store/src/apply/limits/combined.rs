@@ -19,10 +19,12 @@ use crate::error::StoreResult;
 use crate::schema::{self};
 
 impl Apply<'_> {
-    /// Returns the key of the combined queue for a run's two keys. `None` unless the run has both limits.
+    /// Returns the key of the combined queue for a run's two keys. `None` unless the run has both limits and is not
+    /// ordered.
     pub(super) fn combined_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
         let (concurrency, rate) = (flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?);
-        Some(schema::combined_wait_queue_key(self.partition, &flow.namespace, &concurrency.key, &rate.key))
+        let key = || schema::combined_wait_queue_key(self.partition, &flow.namespace, &concurrency.key, &rate.key);
+        (!concurrency.is_ordered()).then(key)
     }
 
     /// Returns whether a run with both limits may start its next attempt now. Otherwise the run is stored as waiting.

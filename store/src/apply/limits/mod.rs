@@ -8,6 +8,8 @@
 //!
 //! A run holds its permit until the attempt ends, including while it waits in a work queue, so workers only find runs
 //! that they may start. A run that waits for a rate slot holds no permit: see [`combined`].
+//!
+//! An ordered run keeps its permit from its first attempt to its end, and has no priority in its wait queue.
 
 mod combined;
 mod dedup;
@@ -34,7 +36,7 @@ const MAX_ADMITTED_PER_RELEASE: u32 = 2;
 /// The most runs that one entry admits because limits were raised or rate slots came due, over all keys.
 const MAX_ADMITTED_PER_ENTRY: u32 = 1000;
 
-/// A run's position in a wait queue: its priority and id.
+/// A run's position in a wait queue: its priority and [`Run::turn`].
 type WaitPosition = (i8, RunId);
 
 /// The first run of each priority in every wait queue that has several priorities, by the queue's key prefix. The
@@ -105,11 +107,12 @@ impl Apply<'_> {
         if run.waits_for_rate() {
             self.leave_rate_queue(run)?;
         }
+        let turn = run.turn();
         let Some(flow) = run.flow.as_mut() else { return Ok(()) };
         flow.is_paced = false;
         let gate = std::mem::take(&mut flow.gate);
         let (Some(concurrency), false) = (&flow.flow.concurrency, gate == Admission::Outside) else { return Ok(()) };
-        let position = (flow.flow.priority, run.id);
+        let position = (flow.flow.priority, turn);
         let key = self.concurrency_queue_key(&flow.namespace, &concurrency.key);
         let mut queue = schema::wait_queue(&self.read(), &key)?;
         if let Admission::InLine { .. } = gate {
@@ -124,7 +127,7 @@ impl Apply<'_> {
 
     /// Returns the concurrency limit that currently applies to a run.
     fn concurrency_limit_of(&self, run: &Run) -> StoreResult<Option<u32>> {
-        let limit = |flow: &RunPolicy| Some(flow.concurrency.as_ref()?.limit);
+        let limit = |flow: &RunPolicy| Some(flow.concurrency.as_ref()?.permits());
         self.effective_limit(run, limit, |spec| Some(spec.concurrency?.key))
     }
 
@@ -162,8 +165,8 @@ impl Apply<'_> {
     /// admit.
     pub fn on_concurrency_changed(&mut self, task: &TaskState, before: Option<Concurrency>) -> StoreResult<()> {
         let current = task.flow.as_ref().and_then(|flow| flow.concurrency.clone());
-        let limit = current.as_ref().map_or(u32::MAX, |concurrency| concurrency.limit);
-        if before.as_ref().is_some_and(|before| before.limit < limit) {
+        let limit = current.as_ref().map_or(u32::MAX, Concurrency::permits);
+        if before.as_ref().is_some_and(|before| before.permits() < limit) {
             self.emit(Effect::LimitRaised);
         }
         let Some(concurrency) = current.or(before) else { return Ok(()) };
@@ -191,7 +194,7 @@ impl Apply<'_> {
             return Ok(false);
         };
         let (key, position) =
-            (self.concurrency_queue_key(&flow.namespace, &concurrency.key), (flow.flow.priority, run.id));
+            (self.concurrency_queue_key(&flow.namespace, &concurrency.key), (flow.flow.priority, run.turn()));
         if self.concurrency_limit_of(&run)?.is_none() {
             // The runs ahead of it may still have to wait.
             let queue = schema::wait_queue(&self.read(), &key)?;
@@ -242,7 +245,7 @@ impl Apply<'_> {
     /// Adds a run to a wait queue, and updates the cached heads.
     fn insert_waiting_run(&mut self, run: &Run, key: &[u8], mut queue: WaitQueue) -> StoreResult<()> {
         let since = waiting_since(run);
-        let position = (run.flow.as_ref().map_or(0, |flow| flow.flow.priority), run.id);
+        let position = (run.flow.as_ref().map_or(0, |flow| flow.flow.priority), run.turn());
         self.overlay.put(schema::NAMES, schema::wait_entry_key(key, position), Vec::new());
         queue.waiting += 1;
         let is_first =
@@ -349,8 +352,8 @@ impl Apply<'_> {
     /// Changes the priority of a live run, and moves it in its wait queues and its work queue. The caller writes the
     /// run.
     pub fn set_priority(&mut self, run: &mut Run, priority: i8) -> StoreResult<()> {
-        if let Some(flow) = run.flow.as_deref() {
-            let (gate, position) = (flow.gate, (flow.flow.priority, run.id));
+        if let Some(flow) = run.flow.as_deref().filter(|flow| !flow.flow.is_ordered()) {
+            let (gate, position) = (flow.gate, (flow.flow.priority, run.turn()));
             let combined_key = self.combined_wait_queue(flow).filter(|_| run.blocked_on().is_some());
             let queue_keys = self.current_wait_queue(flow).into_iter().chain(combined_key);
             if let Some(flow) = run.flow.as_mut() {

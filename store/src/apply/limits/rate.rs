@@ -152,7 +152,7 @@ impl Apply<'_> {
     /// Removes a run from a wait queue, clears the queue's timer if it was this run's, and writes the queue's row.
     pub(super) fn remove_run_and_wakeup(&mut self, run: &Run, key: &[u8], queue: &mut WaitQueue) -> StoreResult<()> {
         let priority = run.flow.as_ref().map_or(0, |flow| flow.flow.priority);
-        self.remove_waiting_run(key, (priority, run.id), queue)?;
+        self.remove_waiting_run(key, (priority, run.turn()), queue)?;
         if queue.bell.as_ref().is_some_and(|timer| timer.run == run.id) {
             queue.bell = Trailing::default();
         }

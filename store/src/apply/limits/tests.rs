@@ -226,7 +226,14 @@ fn run_is_not_replaced_by_one_whose_buffer_is_full() {
     let start = |task: &str, key: &str| {
         let (namespace, what) = ("default".to_owned(), RunSource::Task(task.to_owned()));
         let carried = RunContext { dedup: Some(key.to_owned()), ..RunContext::default() };
-        Command::StartRun(Box::new(StartRun { namespace, what, payload: None, carried, idempotency: None }))
+        Command::StartRun(Box::new(StartRun {
+            namespace,
+            what,
+            payload: None,
+            carried,
+            idempotency: None,
+            options: None,
+        }))
     };
     m.run_all((0..=limits::BUFFERED_RUNS).map(|number| start("a", &format!("a{number}"))).collect());
     let Reply::Run(waiting) = m.run(start("b", "b")) else { panic!("the run did not start") };

@@ -2,8 +2,8 @@
 //! applies `RetryNow`.
 
 use campanile_model::{
-    AttemptAction, AttemptItem, AttemptResult, Code, NodeId, Outcome, Reply, Run, RunId, RunReply, RunState, TaskSpec,
-    Token,
+    AttemptAction, AttemptItem, AttemptResult, Code, Level, NodeId, Outcome, Reply, Run, RunId, RunReply, RunState,
+    TaskSpec, Token,
 };
 use campanile_seam::sometimes;
 
@@ -86,7 +86,7 @@ impl Apply<'_> {
             }
             AttemptAction::Repeat if lost => {
                 sometimes!(LeaseLost, leased_until.is_some());
-                self.record_attempt(&mut run, AttemptResult::OutcomeUnknown, None, String::new());
+                self.record_lost_attempt(&mut run);
                 self.leave_queue(&run)?;
                 if let Some(flow) = run.flow.as_mut() {
                     flow.is_paced = false;
@@ -100,12 +100,18 @@ impl Apply<'_> {
                 self.on_run_ended(task, &run, false)?;
             }
             AttemptAction::GiveUp if lost => {
-                self.record_attempt(&mut run, AttemptResult::OutcomeUnknown, None, String::new());
+                self.record_lost_attempt(&mut run);
                 self.give_up_run(run)?;
             }
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    fn record_lost_attempt(&self, run: &mut Run) {
+        let lease = run.lease().filter(|_| self.level() >= Level::V17);
+        let error = lease.map(|lease| format!("worker lost: {:?} sent no more heartbeats", lease.worker));
+        self.record_attempt(run, AttemptResult::OutcomeUnknown, None, error.unwrap_or_default());
     }
 
     /// Turns a decision about an expired lease into `Cancel` if the run was cancelled after the decision was made: the

@@ -14,11 +14,20 @@ use crate::{dead_letters, schema};
 
 impl Apply<'_> {
     /// Adds a finished run of this namespace to the dead letters, if it failed permanently.
-    pub fn add_dead_letter(&mut self, run: &Run, namespace: &str) {
-        let key = self.dead_letter_key(run, namespace);
-        if let Some(key) = key {
+    pub fn add_dead_letter(&mut self, run: &Run, namespace: &str) -> StoreResult<()> {
+        if let Some(key) = self.dead_letter_key(run, namespace) {
             self.overlay.put(schema::NAMES, key, Vec::new());
         }
+        self.add_failure(run, namespace)
+    }
+
+    /// Returns whether a replay may start from a finished run: it is a dead letter, or it was cancelled and no other run
+    /// stands for it.
+    pub fn is_replayable(&self, run: &Run, namespace: &str) -> StoreResult<bool> {
+        if self.level() >= Level::V17 && run.state == RunState::Cancelled {
+            return dead_letters::is_open_cancellation(&self.read(), run);
+        }
+        self.is_dead_letter(run, namespace)
     }
 
     /// Checks that a replay cancels no other run. Rejects it if the task's `overlap` would do so, and returns the live
@@ -48,24 +57,26 @@ impl Apply<'_> {
     /// Handles a run that ended before it started. If it was a replay, the original run becomes a dead letter again.
     pub fn restore_dead_letter(&mut self, replay: &Run, namespace: &str) -> StoreResult<()> {
         // A replay that has failed is a dead letter itself.
-        let Some(id) = replay.retry_of.filter(|_| replay.state != RunState::Failed) else { return Ok(()) };
+        let is_failure = replay.state == RunState::Failed || dead_letters::is_failure(replay, self.level());
+        let Some(id) = replay.retry_of.filter(|_| !is_failure) else { return Ok(()) };
         let successor = schema::run_blob(&self.read(), id, RunBlob::Replay)?;
         let is_latest = successor.is_some_and(|name| name.as_str().trim_matches('"') == replay.id.to_string());
         if is_latest && let Some(failed) = schema::finished_run(&self.read(), id)? {
             schema::delete_run_blob(self.overlay, id, RunBlob::Replay);
-            self.add_dead_letter(&failed, namespace);
+            self.add_dead_letter(&failed, namespace)?;
         }
         Ok(())
     }
 
     /// Removes a finished run of this namespace from the dead letters. Returns whether the run had failed permanently.
-    pub fn remove_dead_letter(&mut self, run: &Run, namespace: &str) -> bool {
+    pub fn remove_dead_letter(&mut self, run: &Run, namespace: &str) -> StoreResult<bool> {
+        self.remove_failure(run, namespace)?;
         let key = self.dead_letter_key(run, namespace);
         let has_failed = key.is_some();
         if let Some(key) = key {
             self.overlay.delete(schema::NAMES, key);
         }
-        has_failed
+        Ok(has_failed)
     }
 
     /// Returns whether a run of this namespace failed permanently and has not been replayed or purged since.
@@ -83,8 +94,16 @@ impl Apply<'_> {
         Some(self.queue_key(namespace, queue))
     }
 
-    /// Returns whether a finished run is a dead letter that its queue's retention still keeps, whatever its task's
-    /// retention says.
+    /// Returns whether a finished run is failed work that stays, whatever its task's retention says.
+    pub fn is_kept_failure(&self, run: &Run, task: &TaskState) -> StoreResult<bool> {
+        if self.level() < Level::V17 {
+            return self.is_retained_dead_letter(run, task);
+        }
+        let retention_of = |queue: &[u8]| Ok(self.queue_settings(queue).and_then(|settings| settings.retention));
+        dead_letters::is_kept(&self.read(), (run, task), self.time, retention_of)
+    }
+
+    /// See [`dead_letters::is_retained`].
     pub fn is_retained_dead_letter(&self, run: &Run, task: &TaskState) -> StoreResult<bool> {
         let queue = self.dead_letter_queue_key(run, &task.namespace).filter(|_| task.status != TaskStatus::Deleted);
         let Some(queue) = queue else { return Ok(false) };
@@ -103,12 +122,12 @@ impl Apply<'_> {
                 continue;
             }
             let has_finished = task.status == TaskStatus::Finished && self.may_expire(&task);
-            if has_finished && self.is_retained_dead_letter(&run, &task)? {
+            if has_finished && self.is_kept_failure(&run, &task)? {
                 // The task may have been kept only for this dead letter. It can then expire now, rather than at the
                 // next daily check.
                 self.arm_expiry(task.id, Millis(0));
             }
-            done += u32::from(self.remove_dead_letter(&run, namespace));
+            done += u32::from(self.remove_dead_letter(&run, namespace)?);
         }
         Ok(Reply::Lines { done })
     }
@@ -122,7 +141,7 @@ mod tests {
     use crate::{DeadLetterQuery, Effect};
 
     #[test]
-    fn only_permanent_failures_are_dead_letters() {
+    fn only_permanent_failures_and_missed_jobs_are_dead_letters() {
         let mut m = Machine::new();
         let id = m.create("a", queue_task(), None);
         m.create("b", TaskSpec { start_by: Some(Millis::from_secs(5)), ..queue_task() }, None);
@@ -146,7 +165,7 @@ mod tests {
         let found = |query: &DeadLetterQuery| -> Vec<RunId> {
             m.view().dead_letters(query).unwrap().items.iter().map(|run| run.id).collect()
         };
-        assert_eq!(found(&query), dead);
+        assert_eq!(found(&query), [&dead[..], &[missed]].concat());
         query.task = Some(id);
         assert_eq!(found(&query), dead);
     }
@@ -217,7 +236,14 @@ mod tests {
         m.outcome(run, Outcome::Failed);
         let replay = || {
             let (namespace, what, carried) = ("default".into(), RunSource::Letter(run), RunContext::default());
-            Command::StartRun(Box::new(StartRun { namespace, what, payload: None, carried, idempotency: None }))
+            Command::StartRun(Box::new(StartRun {
+                namespace,
+                what,
+                payload: None,
+                carried,
+                idempotency: None,
+                options: None,
+            }))
         };
         let replies = m.run_all(vec![replay(), replay()]);
         let Reply::Run(again) = &replies[0] else { panic!("{replies:?}") };

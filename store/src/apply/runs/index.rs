@@ -6,7 +6,7 @@ use std::ops::Bound;
 use campanile_model::{Level, Reply, Results, Run, RunId, TaskState};
 
 use crate::apply::context::{Apply, ApplyResult};
-use crate::effect::Effect;
+use crate::effect::{Effect, RunSummary};
 use crate::engine::Read;
 use crate::error::{StoreError, StoreResult};
 use crate::schema;
@@ -16,8 +16,18 @@ impl Apply<'_> {
         self.level() >= Level::V16 && run.is_listed()
     }
 
-    /// Indexes and counts a run that has just ended. The counts are written once, with the batch.
+    /// Reports, indexes and counts a run that has just ended. The counts are written once, with the batch.
     pub fn index_ended_run(&mut self, run: &Run, namespace: &str) -> StoreResult<()> {
+        let summary = RunSummary {
+            run: run.id,
+            task: run.task,
+            state: run.state,
+            target: run.target_kind(),
+            duration: self.time.since(run.fired_at),
+            is_listed: run.is_listed(),
+            is_step: run.step().is_some(),
+        };
+        self.record_activity(namespace, |activity| activity.ended.push(summary));
         if !self.is_indexed(run) {
             return Ok(());
         }

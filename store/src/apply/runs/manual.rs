@@ -1,8 +1,8 @@
 //! Operators' commands on runs: trigger, start, retry, stop, prioritize and cancel.
 
 use campanile_model::{
-    Code, Counts, FanOut, Json, Level, Millis, Origin, Reply, RetryRun, Run, RunContext, RunId, RunReply, RunSource,
-    RunState, StartRun, TaskName, TaskState, TaskStatus, TriggerTask, templates,
+    Code, Counts, FanOut, JobOptions, Json, Level, Millis, Origin, Reply, RetryRun, Run, RunContext, RunDetails, RunId,
+    RunReply, RunSource, RunState, StartRun, TaskName, TaskState, TaskStatus, TriggerTask, templates,
 };
 
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
@@ -58,23 +58,31 @@ impl Apply<'_> {
 
     /// Applies `StartRun`: a manual run, retry or replay with its own payload, keys or trace context.
     pub fn handle_start_run(&mut self, start: &StartRun) -> ApplyResult {
-        let StartRun { namespace, what: source, payload, carried: context, idempotency } = start;
+        let StartRun { namespace, what: source, payload, carried: context, idempotency, options } = start;
         self.check_namespace(namespace)?;
         if let Some(reply) = self.stored_reply(namespace, idempotency.as_ref())? {
             return Ok(reply);
         }
+        let none = JobOptions::default();
+        let options = options.as_deref().unwrap_or(&none);
         self.check_payload(namespace, payload.as_ref())?;
-        let input = RunInput { payload: payload.clone(), carried: Some(context.clone()), ..RunInput::default() };
+        self.check_key_ttl(namespace, options.key_ttl)?;
+        let details =
+            RunDetails { priority: options.priority, labels: options.labels.clone(), ..RunDetails::default() };
+        let input =
+            RunInput { payload: payload.clone(), carried: Some(context.clone()), details, ..RunInput::default() };
         let reply = match source {
             RunSource::Task(name) => {
                 let task = self.existing_task(&TaskName { namespace: namespace.clone(), name: name.clone() })?;
-                self.start_manual_run(task, &input)?
+                match options.due.map(|due| due.resolve(self.time)).filter(|due_at| *due_at > self.time) {
+                    Some(due_at) => self.delay_job(task, &input, options, due_at)?,
+                    None => self.start_manual_run(task, &input)?,
+                }
             }
             RunSource::Again(run) => self.start_retry_run(namespace, *run, input, false)?,
             RunSource::Letter(run) => self.start_retry_run(namespace, *run, input, true)?,
         };
-        let idempotency = idempotency.as_ref();
-        self.store_reply(namespace, idempotency, &reply)?;
+        self.store_reply_for(options.key_ttl, namespace, idempotency.as_ref(), &reply)?;
         Ok(reply)
     }
 
@@ -96,14 +104,14 @@ impl Apply<'_> {
     /// resolves its keys from the current definition. With `is_replay`, the run must still be a dead letter.
     fn start_retry_run(&mut self, namespace: &str, id: RunId, mut input: RunInput, is_replay: bool) -> ApplyResult {
         let (run, task) = self.retryable_run(namespace, id)?;
-        if is_replay && !self.is_dead_letter(&run, namespace)? {
+        if is_replay && !self.is_replayable(&run, namespace)? {
             return reject(
                 Code::NoDeadLetter,
                 format!("run {id} is not a dead letter; it may have been replayed or purged"),
             );
         }
         let task = self.refresh_part(task)?;
-        input.retry_of = Some(id);
+        (input.retry_of, input.details) = (Some(id), inherited_details(&run));
         if input.payload.is_none() && run.own_payload {
             input.payload = schema::run_blob(&self.read(), id, RunBlob::Payload)?;
             input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
@@ -119,16 +127,21 @@ impl Apply<'_> {
         let Reply::Run(started) = &reply else { return Ok(reply) };
         // If the dedup key was taken, the reply may name another run.
         let is_the_retry = schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id);
-        if is_the_retry && self.remove_dead_letter(&run, namespace) {
+        if is_the_retry && (self.remove_dead_letter(&run, namespace)? || self.names_its_retry(&run)) {
             // Remember the new run for a caller that loses the reply and asks again.
             schema::put_run_blob(self.overlay, id, RunBlob::Replay, &Json::from_value(&started.run.to_string().into()));
         }
         Ok(reply)
     }
 
+    /// Returns whether a run that is no dead letter records its retry all the same.
+    pub fn names_its_retry(&self, run: &Run) -> bool {
+        run.state == RunState::Cancelled && self.level() >= Level::V17
+    }
+
     /// Returns a finished run and its task, or rejects a retry of the run.
     pub fn retryable_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
-        let run = lookups::run(&self.read(), id)?;
+        let run = lookups::run_or_delayed(&self.read(), id)?;
         let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
         let is_visible = |task: &TaskState| task.namespace == namespace && task.status != TaskStatus::Deleted;
         let (Some(run), Some(task)) = (run, task.filter(is_visible)) else {
@@ -154,6 +167,9 @@ impl Apply<'_> {
 
     /// Cancels a run, giving the worker that holds it, or the workers of its child runs, a grace period to stop.
     pub fn handle_stop_run(&mut self, namespace: &str, id: RunId, grace: Millis) -> ApplyResult {
+        if let Some(job) = self.find_delayed_job(namespace, id)? {
+            return self.cancel_job(&job);
+        }
         let (mut run, _) = self.existing_run(namespace, id)?;
         let is_cancelled_workflow = run.is_workflow() && run.state == RunState::Cancelled;
         if is_cancelled_workflow || self.cancel_workflow(&run, Some(self.time.saturating_add(grace))) {
@@ -175,6 +191,11 @@ impl Apply<'_> {
     }
 
     pub fn prioritize_run(&mut self, namespace: &str, id: RunId, priority: i8) -> ApplyResult {
+        if let Some(mut job) = self.find_delayed_job(namespace, id)? {
+            job.priority = Some(priority);
+            schema::update_delayed_job(self.overlay, &job);
+            return Ok(Reply::Run(job.reply()));
+        }
         let (run, _) = self.unfinished_run(namespace, id)?;
         let has_children = run.shards().is_some() && self.level() >= Level::V16;
         let is_sent = run.state == RunState::Running && run.work.is_none() && !has_children;
@@ -209,6 +230,9 @@ impl Apply<'_> {
 
     /// Ends a run as cancelled now. Cancelling a workflow run again is no error.
     pub fn force_cancel_run(&mut self, namespace: &str, id: RunId) -> ApplyResult {
+        if let Some(job) = self.find_delayed_job(namespace, id)? {
+            return self.cancel_job(&job);
+        }
         let (run, task) = self.existing_run(namespace, id)?;
         let occurrence = run.occurrence();
         if !(run.is_workflow() && run.state == RunState::Cancelled) {
@@ -219,12 +243,16 @@ impl Apply<'_> {
         Ok(Reply::Run(RunReply { run: id, occurrence }))
     }
 
-    /// Returns a run and its task. Rejects the command if the run is unknown in this namespace.
+    /// Returns a run and its task. Rejects the command if the run is unknown in this namespace, or delayed.
     pub fn existing_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
         self.check_namespace(namespace)?;
-        let run = lookups::run(&self.read(), id)?;
+        let run = lookups::run_or_delayed(&self.read(), id)?;
         let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
         match run.zip(task.filter(|task| self.task_is_in_namespace(task, namespace))) {
+            Some((run, _)) if run.is_delayed() => reject(
+                Code::RunLive,
+                format!("run {id} is delayed until {}; reschedule it to start it sooner", run.due_at),
+            ),
             Some(found) => Ok(found),
             None => reject(Code::RunNotFound, format!("there is no run {id}")),
         }
@@ -242,6 +270,11 @@ impl Apply<'_> {
         let cached = self.cached.namespaces.get(namespace);
         task.namespace == namespace && cached.is_none_or(|cached| cached.row.owns(task))
     }
+}
+
+/// Returns what a retry takes over from the trigger of the run that it retries.
+pub(crate) fn inherited_details(run: &Run) -> RunDetails {
+    RunDetails { priority: run.details.priority, labels: run.details.labels.clone(), ..RunDetails::default() }
 }
 
 fn check_unfinished(run: &Run) -> ApplyResult<()> {
@@ -313,7 +346,7 @@ mod tests {
         let payload = Some(Json::from_value(&"given".into()));
         let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
         let carried = RunContext::default();
-        let start = StartRun { namespace, what, payload: payload.clone(), carried, idempotency: None };
+        let start = StartRun { namespace, what, payload: payload.clone(), carried, idempotency: None, options: None };
         let Reply::Run(first) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run did not start") };
         m.outcome(first.run, Outcome::Failed);
         let retry = |m: &mut Machine, namespace: &str, payload: Option<Json>| {
@@ -399,7 +432,14 @@ mod tests {
         let key = |key: &str| Some(Idempotency { key: key.into(), fingerprint: 1 });
         let start = |what, idempotency| {
             let (payload, carried) = (None, RunContext::default());
-            Command::StartRun(Box::new(StartRun { namespace: namespace(), what, payload, carried, idempotency }))
+            Command::StartRun(Box::new(StartRun {
+                namespace: namespace(),
+                what,
+                payload,
+                carried,
+                idempotency,
+                options: None,
+            }))
         };
         let retry = RetryRun { namespace: namespace(), run: ended, payload: None, idempotency: key("retry") };
         let commands = [

@@ -5,7 +5,10 @@
 //! end of that list, because a run starts at once only if none is buffered.
 
 pub(crate) mod attempts;
+mod counts;
 mod dead_letters;
+mod delayed;
+mod failures;
 mod index;
 pub(crate) mod manual;
 mod on_end;
@@ -13,17 +16,17 @@ mod outcomes;
 pub(crate) mod parts;
 
 use super::notice::{Notice, WorkflowStart};
-use campanile_model::codec::Trailing;
+use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
-    AttemptRecord, AttemptResult, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, NodeId, OnEndState, OnFinish,
-    Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Run, RunContext, RunId, RunPolicy,
-    RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskState, TaskStatus, Timestamp, Token, WorkerName,
-    limits,
+    AttemptRecord, AttemptResult, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, Millis, NodeId, OnEndState,
+    OnFinish, Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Run, RunContext, RunDetails, RunId,
+    RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskState, TaskStatus, Timestamp, Token,
+    WorkerName, limits,
 };
 use campanile_seam::{knob, sometimes};
 
 use super::context::{Apply, ApplyResult};
-use crate::effect::{Effect, RunSummary};
+use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::schema::RunBlob;
 use crate::{lookups, schema};
@@ -52,10 +55,17 @@ pub(super) struct RunInput {
     pub workflow: WorkflowStart,
     /// For a backfill: the past occurrence that the run is for.
     pub scheduled_at: Option<Timestamp>,
+    /// For a delayed job: the id that it already has.
+    pub id: Option<RunId>,
+    pub details: RunDetails,
+    /// The run ends at once, so it must leave its `dedup` key to others.
+    pub takes_no_dedup_key: bool,
 }
 
 /// What distinguishes one new run from another. See [`Apply::new_run`].
 pub(super) struct NewRun<'p> {
+    /// See [`RunInput::id`].
+    pub id: Option<RunId>,
     pub task: TaskId,
     pub version: u32,
     pub scheduled_at: Timestamp,
@@ -151,12 +161,14 @@ impl Apply<'_> {
         is_buffered: bool,
         input: &RunInput,
     ) -> StoreResult<RunReply> {
-        let flow = input.policy_for(task).unwrap_or_default();
+        let mut flow = input.policy_for(task).unwrap_or_default();
+        flow.dedup.take_if(|_| input.takes_no_dedup_key);
         let is_workflow = flow.is_workflow;
         let dedup = flow.dedup.clone();
         let is_parent = matches!(flow.fan, Some(FanOut::Whole { .. } | FanOut::Each(_)));
         let fair = input.carried.as_ref().and_then(|carried| carried.fair.clone());
         let has_flow = flow != RunPolicy::default() || input.caused_by.is_some();
+        flow.priority = if flow.is_ordered() { 0 } else { input.details.priority.unwrap_or(flow.priority) };
         let flow = has_flow.then(|| {
             let (namespace, caused_by) = (task.namespace.clone(), input.caused_by);
             let parts = is_parent.then(|| Box::new(Parts { fair: fair.clone(), ..Parts::default() }));
@@ -170,10 +182,20 @@ impl Apply<'_> {
         if let (Some(route), Some(fair)) = (&mut route, &fair) {
             route.share = FairnessBucket::of(fair);
         }
+        if let (Some(route), Some(priority)) = (&mut route, input.details.priority) {
+            route.priority = priority;
+        }
         let version = input.version.as_ref().map_or(task.version, |(version, _)| *version);
         let payload = input.payload.as_ref();
-        let run = self.new_run(NewRun { task: task.id, version, scheduled_at, due_at, origin, route, payload, flow });
-        let run = Run { retry_of: input.retry_of, ..run };
+        let new = NewRun { id: input.id, task: task.id, version, scheduled_at, due_at, origin, route, payload, flow };
+        let run = self.new_run(new);
+        let is_counted = self.level() >= Level::V17 && !(task.one_shot && origin == Origin::Schedule);
+        let details = Marked(RunDetails { is_counted, turn: run.details.turn, ..input.details.clone() });
+        let run = Run { retry_of: input.retry_of, details, ..run };
+        schema::put_run_labels(self.overlay, &task.namespace, run.id, &run.details.labels);
+        if is_counted {
+            self.update_task_counts(task.id, |counts| counts.live += 1)?;
+        }
         if is_workflow {
             self.create_workflow_run(&run, task, &input.workflow)?;
         }
@@ -191,15 +213,19 @@ impl Apply<'_> {
             self.emit_run_changed(&run);
             schema::put_live_run(self.overlay, &run);
         } else {
-            self.start_attempt(run, Token::at(started.run.place()))?;
+            let token = Token::at(run.turn().place());
+            self.start_attempt(run, token)?;
         }
         Ok(started)
     }
 
     /// Allocates the id of a run and stores its payload. The caller writes the run, which is pending.
     pub fn new_run(&mut self, new: NewRun<'_>) -> Run {
-        let NewRun { task, version, scheduled_at, due_at, origin, route, payload, flow } = new;
-        let id = RunId::at(self.next_log_position());
+        let NewRun { id, task, version, scheduled_at, due_at, origin, route, payload, flow } = new;
+        let turn = RunId::at(self.next_log_position());
+        let details = Marked(RunDetails { turn: id.map(|_| turn), ..RunDetails::default() });
+        id.into_iter().for_each(|id| schema::put_turn(self.overlay, turn, id));
+        let id = id.unwrap_or(turn);
         if let Some(payload) = payload {
             schema::put_run_blob(self.overlay, id, RunBlob::Payload, payload);
         }
@@ -221,6 +247,7 @@ impl Apply<'_> {
             attempts: Vec::new(),
             work: route.map(|route| Box::new(QueuedRun::new(route))),
             retry_of: None,
+            details,
             own_payload: payload.is_some(),
             flow: Trailing(flow.map(Box::new)),
         }
@@ -302,23 +329,17 @@ impl Apply<'_> {
         run.state = state;
         run.retry_at = None;
         run.finished_at = Some(self.time);
-        self.add_dead_letter(&run, namespace);
+        self.add_dead_letter(&run, namespace)?;
+        if run.details.is_counted {
+            self.update_task_counts(run.task, |counts| counts.live -= 1)?;
+        }
+        run.details.turn.into_iter().for_each(|turn| schema::delete_turn(self.overlay, turn));
         if run.never_began() && self.level() >= Level::V16 {
             self.free_dedup_key(&run)?;
             self.restore_dead_letter(&run, namespace)?;
         }
         schema::move_finished_run(self.overlay, &run);
         self.index_ended_run(&run, namespace)?;
-        let summary = RunSummary {
-            run: run.id,
-            task: run.task,
-            state,
-            target: run.target_kind(),
-            duration: self.time.since(run.fired_at),
-            is_listed: run.is_listed(),
-            is_step: run.step().is_some(),
-        };
-        self.record_activity(namespace, |activity| activity.ended.push(summary));
         self.update_counts(namespace, |counts| counts.live_runs -= 1);
         self.emit_run_changed(&run);
         self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });
@@ -364,6 +385,36 @@ impl Apply<'_> {
             cancelled += 1;
         }
         Ok(cancelled)
+    }
+
+    /// Cancels the buffered runs that a schedule has fired, because their task is changed, paused or deleted. Returns
+    /// their number. Jobs and the runs of events stay, because nothing would repeat them.
+    pub fn cancel_buffered_occurrences(&mut self, task: &mut TaskState) -> StoreResult<u32> {
+        if self.level() < Level::V17 {
+            return self.cancel_buffered_runs(task);
+        }
+        let mut cancelled = 0;
+        for run in self.buffered_runs(task)?.into_iter().filter(|run| run.origin == Origin::Schedule) {
+            task.live.retain(|id| *id != run.id);
+            self.end_run_as_cancelled(run, &task.namespace)?;
+            cancelled += 1;
+        }
+        Ok(cancelled)
+    }
+
+    /// Lets all buffered runs start, because the task no longer buffers. Timers start them, which bounds this entry.
+    pub fn release_buffered_runs(&mut self, task: &mut TaskState) -> StoreResult<()> {
+        let runs = self.buffered_runs(task)?;
+        if !runs.is_empty() {
+            task.live.truncate(knob!(TrackedRuns, limits::TRACKED_RUNS));
+        }
+        runs.into_iter().try_for_each(|run| self.wait_for_attempt(run, RunState::Pending, Millis(0)))
+    }
+
+    /// Returns the task's buffered runs, newest first.
+    fn buffered_runs(&self, task: &TaskState) -> StoreResult<Vec<Run>> {
+        let runs = task.live.iter().rev().map(|id| schema::required_live_run(&self.read(), *id));
+        runs.take_while(|run| run.as_ref().map_or(true, Run::is_buffered)).collect()
     }
 
     /// Updates a task after one of its runs ended: counts the result, and starts the next buffered run. `gone` means
@@ -477,6 +528,10 @@ mod tests {
             attempts: Vec::new(),
             work: None,
             retry_of: None,
+            details: campanile_model::codec::Marked(campanile_model::RunDetails {
+                is_counted: true,
+                ..Default::default()
+            }),
             own_payload: false,
             flow: Default::default(),
         };
@@ -500,7 +555,7 @@ mod tests {
         m.create("a", queue_task(), None);
         let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
         let carried = RunContext { fair: Some("b".into()), ..RunContext::default() };
-        let start = StartRun { namespace, what, payload: None, carried, idempotency: None };
+        let start = StartRun { namespace, what, payload: None, carried, idempotency: None, options: None };
         let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };
         let buckets =
             [started.run, m.trigger("a")].map(|run| m.get_run(run).work.expect("the run is for workers").route.share);

@@ -263,7 +263,7 @@ mod tests {
         m.create("a", TaskSpec { on_end, callback, ..manual_task() }, None);
         let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
         let carried = RunContext { trace: Some("trace".into()), ..RunContext::default() };
-        let start = StartRun { namespace, what, payload: None, carried, idempotency: None };
+        let start = StartRun { namespace, what, payload: None, carried, idempotency: None, options: None };
         let Reply::Run(RunReply { run, .. }) = m.run(Command::StartRun(Box::new(start))) else {
             panic!("the run did not start")
         };

@@ -89,7 +89,10 @@ impl Apply<'_> {
 
     /// Makes a run that has left its queue wait in `state` until its next attempt is due.
     pub fn wait_for_attempt(&mut self, mut run: Run, state: RunState, delay: Millis) -> StoreResult<()> {
-        self.release_limits(&mut run)?;
+        match run.flow.as_mut().filter(|flow| flow.flow.is_ordered()) {
+            Some(flow) => flow.is_paced = false,
+            None => self.release_limits(&mut run)?,
+        }
         if let Some(work) = &mut run.work {
             work.stage = QueueStage::Outside;
         }

@@ -35,7 +35,7 @@ fn part_spec(part: Part, run: &Run, parent_spec: TaskSpec, own_payload: Option<J
     TaskSpec {
         payload: own_payload.or(parent_spec.payload),
         labels: [("campanile/part-of".to_owned(), part.of.to_string())].into(),
-        priority: parent_spec.priority,
+        priority: run.details.priority.unwrap_or(parent_spec.priority),
         timeout: parent_spec.timeout,
         deadline: parent_spec.deadline,
         catch_up: ALWAYS_CATCH_UP,

@@ -387,7 +387,7 @@ fn parts_inherit_the_payload_and_fair_key_of_the_run() {
         m.create("a", TaskSpec { payload: text("the task's"), ..sharded(2, 1000) }, None);
         let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
         let carried = RunContext { fair: Some("b".into()), ..RunContext::default() };
-        let start = StartRun { namespace, what, payload, carried, idempotency: None };
+        let start = StartRun { namespace, what, payload, carried, idempotency: None, options: None };
         let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };
         assert_eq!(drive(&mut m, started.run, AttemptAction::Parts), 1);
         for part in parts_of(&m, started.run) {

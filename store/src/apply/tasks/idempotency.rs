@@ -3,13 +3,14 @@
 
 use std::ops::Bound;
 
-use campanile_model::{Code, Idempotency, IdempotencyRow, Partition, Reply, limits};
+use campanile_model::{Code, Idempotency, IdempotencyRow, Level, Millis, Partition, Reply, Timestamp, limits};
 use campanile_seam::{knob, planted, sometimes};
 
 use crate::apply::CachedNamespace;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::engine::Read;
 use crate::error::StoreResult;
+use crate::legacy;
 use crate::schema::{self, TtlKeyKind};
 
 /// How many rate keys and dedup keys a namespace has.
@@ -42,12 +43,16 @@ impl RunKeyCounts {
     }
 }
 
+fn is_long(ttl: Option<Millis>) -> bool {
+    ttl.is_some_and(|ttl| ttl > limits::IDEMPOTENCY_TTL)
+}
+
 impl Apply<'_> {
     /// Returns the stored reply for this key, if any. Rejects the command if the key was used for another request, or
     /// if it is new and the namespace has too many keys.
     pub fn stored_reply(&mut self, namespace: &str, idempotency: Option<&Idempotency>) -> ApplyResult<Option<Reply>> {
         let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(None) };
-        let limit = knob!(IdempotencyKeys, limits::IDEMPOTENCY_KEYS);
+        let limit = knob!(IdempotencyKeys, legacy::idempotency_keys(self.level()));
         let stored = schema::idempotency(&self.read(), &schema::namespaced_key(self.partition, namespace, key))?;
         match stored {
             Some(row) if row.expires_at > self.time && !planted!(IdempotencyForgotten) => {
@@ -63,7 +68,7 @@ impl Apply<'_> {
             }
             // The expired row will be overwritten, so it needs no quota.
             Some(_) => Ok(None),
-            None if self.idempotency_key_count(namespace) >= limit => {
+            None if self.has_too_many_keys(namespace, limit)? => {
                 sometimes!(KeysFull);
                 reject(
                     Code::QuotaExceeded,
@@ -84,16 +89,55 @@ impl Apply<'_> {
         idempotency: Option<&Idempotency>,
         reply: &Reply,
     ) -> ApplyResult<()> {
-        let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(()) };
-        let expires_at = self.time.saturating_add(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
-        let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: reply.clone() };
-        Ok(self.put_expiring_key(schema::namespaced_key(self.partition, namespace, key), &row)?)
+        self.store_reply_for(None, namespace, idempotency, reply)
     }
 
-    /// Counts a namespace's idempotency keys.
-    fn idempotency_key_count(&self, namespace: &str) -> u64 {
+    /// Like [`Self::store_reply`], for a key that may have asked for another life than the default.
+    pub fn store_reply_for(
+        &mut self,
+        ttl: Option<Millis>,
+        namespace: &str,
+        idempotency: Option<&Idempotency>,
+        reply: &Reply,
+    ) -> ApplyResult<()> {
+        let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(()) };
+        let expires_at = self.time.saturating_add(ttl.unwrap_or(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL)));
+        let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: reply.clone() };
+        let row_key = schema::namespaced_key(self.partition, namespace, key);
+        let long_key = is_long(ttl).then(|| schema::expiry_key(expires_at, &row_key));
+        self.put_expiring_key(row_key, &row)?;
+        if let Some(key) = long_key {
+            self.overlay.put(schema::IDEM_EXPIRY, key, schema::LONG_KEY.to_vec());
+            self.update_job_counts(namespace, |counts| counts.long_keys += 1)?;
+        }
+        Ok(())
+    }
+
+    /// Rejects a key with a long life if the namespace has too many of those.
+    pub fn check_key_ttl(&self, namespace: &str, ttl: Option<Millis>) -> ApplyResult<()> {
+        let quota = self.cached.namespaces[namespace].row.quota().long_idempotency_keys;
+        let allowed = quota.unwrap_or(limits::LONG_IDEMPOTENCY_KEYS);
+        if is_long(ttl) && self.job_counts(namespace)?.long_keys >= allowed {
+            let message = format!("namespace {namespace:?} has reached its quota of {allowed} long idempotency keys");
+            return reject(Code::QuotaExceeded, message);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a namespace has `limit` idempotency keys of at most the default life.
+    fn has_too_many_keys(&self, namespace: &str, limit: u64) -> StoreResult<bool> {
         let CachedNamespace { row, run_keys, .. } = &self.cached.namespaces[namespace];
-        row.counts.idempotency_keys - run_keys.rates - run_keys.dedups
+        let all = row.counts.idempotency_keys - run_keys.rates - run_keys.dedups;
+        Ok(all >= limit && all.saturating_sub(self.job_counts(namespace)?.long_keys) >= limit)
+    }
+
+    /// Removes a key's row from the expiry index. `value` is that row's value.
+    pub fn delete_key_expiry(&mut self, row_key: &[u8], expires_at: Timestamp, value: &[u8]) -> StoreResult<()> {
+        self.overlay.delete(schema::IDEM_EXPIRY, schema::expiry_key(expires_at, row_key));
+        match schema::parse_key_namespace(row_key).filter(|_| value == schema::LONG_KEY) {
+            Some(namespace) => self.update_job_counts(namespace, |counts| counts.long_keys -= 1),
+            None => Ok(()),
+        }
     }
 
     /// Updates the namespace's counts after a key was added or removed.
@@ -110,7 +154,12 @@ impl Apply<'_> {
     /// Writes a row that expires, replacing any row with the same key, and updates the expiry index.
     pub fn put_expiring_key(&mut self, row_key: Vec<u8>, row: &IdempotencyRow) -> StoreResult<()> {
         match schema::idempotency(&self.read(), &row_key)? {
-            Some(before) => self.overlay.delete(schema::IDEM_EXPIRY, schema::expiry_key(before.expires_at, &row_key)),
+            Some(before) => {
+                let may_be_long = self.level() >= Level::V17 && schema::ttl_key_kind(&row_key).is_none();
+                let key = schema::expiry_key(before.expires_at, &row_key);
+                let value = if may_be_long { self.read().get(schema::IDEM_EXPIRY, &key)? } else { None };
+                self.delete_key_expiry(&row_key, before.expires_at, &value.unwrap_or_default())?;
+            }
             None => self.adjust_key_count(&row_key, 1)?,
         }
         self.overlay.put(schema::IDEM_EXPIRY, schema::expiry_key(row.expires_at, &row_key), Vec::new());

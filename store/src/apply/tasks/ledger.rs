@@ -1,14 +1,18 @@
 //! Writes the ledger. Every decided occurrence is counted, and gets its own ledger entry or joins a range.
 
-use campanile_model::{Kind, LedgerRow, OpenRange, Origin, Reason, Run, TaskState, Timestamp, limits};
+use campanile_model::{
+    Kind, LedgerRow, Level, OpenRange, Origin, Reason, Run, RunPolicy, RunPolicyState, RunState, TaskState, Timestamp,
+    limits,
+};
 use campanile_seam::{knob, probe_row};
 
 use crate::apply::context::{Apply, ApplyResult};
+use crate::apply::runs::NewRun;
 use crate::effect::Effect;
 use crate::schema::{self, LedgerKey};
 
 /// While a ledger is over its retention, `TrimDue` is emitted once per this many new entries.
-const TRIM_EVERY: u32 = 64;
+pub(crate) const TRIM_EVERY: u32 = 64;
 
 impl Apply<'_> {
     /// Records that an occurrence fired as this run. A one-shot keeps the ledger entry in its task row.
@@ -46,6 +50,9 @@ impl Apply<'_> {
         }
         let version = task.version;
         probe_row!(Lapse, campanile_seam::sim::Lapse { task: task.id, version, first, last, count, reason });
+        if task.one_shot && reason.kind() == Kind::Missed && self.level() >= Level::V17 {
+            return self.record_missed_one_shot(task, first, reason);
+        }
         if let Some(open) = task.open_line
             && (open.reason, open.version) == (reason, version)
         {
@@ -67,6 +74,37 @@ impl Apply<'_> {
         self.add_ledger_entry(task, key, &LedgerRow::Range { last, count, reason, version });
         task.version_lines += 1;
         task.open_line = Some(OpenRange { first, reason, version });
+        Ok(())
+    }
+
+    /// Records a one-time task's missed occurrence with a run that has ended, so that it is a dead letter.
+    fn record_missed_one_shot(&mut self, task: &mut TaskState, at: Timestamp, reason: Reason) -> ApplyResult<()> {
+        let flow = task.flow.as_ref().filter(|flow| flow.is_workflow).map(|_| RunPolicyState {
+            flow: RunPolicy { is_workflow: true, ..RunPolicy::default() },
+            namespace: task.namespace.clone(),
+            ..RunPolicyState::default()
+        });
+        let mut run = self.new_run(NewRun {
+            id: None,
+            task: task.id,
+            version: task.version,
+            scheduled_at: at,
+            due_at: at,
+            origin: Origin::Schedule,
+            route: task.route.clone(),
+            payload: None,
+            flow,
+        });
+        (run.state, run.finished_at) = (RunState::Missed, Some(self.time));
+        run.details.error = Some(format!("it was {} late, which its catch_up does not allow", self.time.since(at)));
+        schema::put_finished_run(self.overlay, &run);
+        self.add_dead_letter(&run, &task.namespace)?;
+        self.index_ended_run(&run, &task.namespace)?;
+        self.record_result(task, &run);
+        task.last_ended = self.time;
+        let key = LedgerKey { task: task.id, scheduled_at: at, origin: Origin::Schedule };
+        self.add_ledger_entry(task, key, &LedgerRow::Missed { reason, run: run.id });
+        (task.version_lines, task.open_line) = (task.version_lines + 1, None);
         Ok(())
     }
 

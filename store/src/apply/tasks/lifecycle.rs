@@ -25,11 +25,11 @@ impl Apply<'_> {
         Ok(self.task_reply(&task, TaskChange::Paused, cancelled))
     }
 
-    /// Pauses the task: from now on its occurrences are skipped, or held if it is a one-shot. Cancels its buffered runs
-    /// and returns their number.
+    /// Pauses the task: from now on its occurrences are skipped, or held if it is a one-shot. Cancels its buffered
+    /// occurrences and returns their number.
     pub fn set_paused(&mut self, task: &mut TaskState, author: Option<&campanile_model::Author>) -> ApplyResult<u32> {
         self.record_pause(task, author)?;
-        let cancelled = self.cancel_buffered_runs(task)?;
+        let cancelled = self.cancel_buffered_occurrences(task)?;
         task.status = TaskStatus::Paused;
         self.note_pause(task, true);
         self.announce_change(task, TaskChange::Paused)?;
@@ -80,6 +80,9 @@ impl Apply<'_> {
         let mut task = self.existing_task(&delete.task)?;
         check_version(&task, delete.if_version)?;
         self.check_nothing_due(&task)?;
+        if self.cancel_jobs_of(task.id, delete.cancel_runs)? {
+            task = schema::required_task(&self.read(), task.id)?;
+        }
         self.skip_held(&mut task)?;
         let mut cancelled = 0;
         if delete.cancel_runs {
@@ -89,7 +92,7 @@ impl Apply<'_> {
             }
             task.live.clear();
         } else {
-            cancelled = self.cancel_buffered_runs(&mut task)?;
+            cancelled = self.cancel_buffered_occurrences(&mut task)?;
         }
         schema::delete_task_name(self.overlay, &task);
         self.release_calendars(&task)?;

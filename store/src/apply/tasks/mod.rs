@@ -5,7 +5,7 @@ mod calendars;
 mod fire;
 pub(crate) mod history;
 pub(crate) mod idempotency;
-mod ledger;
+pub(crate) mod ledger;
 pub(crate) mod lifecycle;
 mod put;
 mod timers;

@@ -2,8 +2,8 @@
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    Code, Counts, Next, OnFinish, PreparedPut, PutMode, PutTask, QueueBinding, RunPolicy, Tally, TaskChange, TaskId,
-    TaskState, TaskStatus, Timestamp, limits,
+    Code, Counts, Next, OnFinish, Overlap, PreparedPut, PutMode, PutTask, QueueBinding, Run, RunPolicy, Tally,
+    TaskChange, TaskId, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::knob;
 
@@ -146,7 +146,10 @@ impl Apply<'_> {
         if skips_held {
             self.skip_held(task)?;
         }
-        let cancelled = self.cancel_buffered_runs(task)?;
+        let cancelled = self.cancel_buffered_occurrences(task)?;
+        if matches!(put.spec.overlap, Overlap::Allow | Overlap::Skip) {
+            self.release_buffered_runs(task)?;
+        }
         self.move_one_shot_to_ledger(task);
         self.release_calendars(task)?;
         self.retire_triggers(task)?;
@@ -156,7 +159,10 @@ impl Apply<'_> {
         self.drop_versions(task, (task.version + 2).saturating_sub(kept))?;
         if put.spec.tracks_runs() && !task.tracks_runs() {
             // Track the runs that are already live, whichever version fired them.
-            task.live = self.find_live_runs(task, knob!(TrackedRuns, limits::TRACKED_RUNS))?;
+            let live = self.find_live_runs(task, knob!(TrackedRuns, limits::TRACKED_RUNS))?;
+            let mut live: Vec<_> = schema::live_runs(&self.read(), &live)?.into_iter().flatten().collect();
+            live.sort_by_key(Run::turn);
+            task.live = live.iter().map(|run| run.id).collect();
         }
         self.set_version(task, put, prepared);
         Ok(cancelled)

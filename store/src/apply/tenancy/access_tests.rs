@@ -236,7 +236,7 @@ fn namespace_quota_is_enforced() {
     let (namespace, run, idempotency) = ("default".to_owned(), RunId(5), None);
     let retry = RetryRun { namespace: namespace.clone(), run, payload: payload.clone(), idempotency: None };
     assert_eq!(code(&m.run(Command::RetryRun(Box::new(retry)))), Some(Code::QuotaExceeded));
-    let start = StartRun { namespace, what, payload, carried: Default::default(), idempotency };
+    let start = StartRun { namespace, what, payload, carried: Default::default(), idempotency, options: None };
     assert_eq!(code(&m.run(Command::StartRun(Box::new(start)))), Some(Code::QuotaExceeded));
 }
 

@@ -169,6 +169,9 @@ impl Apply<'_> {
             schema::delete_minute_counts(self.overlay, self.partition, name);
             self.delete_namespace_events(name);
         }
+        if self.level() >= Level::V17 {
+            self.delete_namespace_failures(name)?;
+        }
         self.cached.namespaces.remove(name);
         schema::delete_namespace(self.overlay, self.partition, name);
         Ok(Reply::Namespace(NamespaceChange::Deleted))
@@ -276,6 +279,7 @@ mod tests {
                 what: RunSource::Task("a".into()),
                 payload: None,
                 carried: RunContext::default(),
+                options: None,
                 idempotency: idempotency(),
             })),
             Command::RetryRun(Box::new(RetryRun {
@@ -419,7 +423,14 @@ mod tests {
         let idempotency = || Some(Idempotency { key: "k".into(), fingerprint: 1 });
         let task = TaskName { namespace: namespace(), name: "a".into() };
         let (what, carried) = (RunSource::Task("a".into()), RunContext::default());
-        let start = StartRun { namespace: namespace(), what, payload: None, carried, idempotency: idempotency() };
+        let start = StartRun {
+            namespace: namespace(),
+            what,
+            payload: None,
+            carried,
+            idempotency: idempotency(),
+            options: None,
+        };
         let retry = RetryRun { namespace: namespace(), run, payload: None, idempotency: idempotency() };
         let claim = Claim { worker: worker(), queues: Vec::new(), ..claim_of("w", None, 1) };
         let commands = vec![

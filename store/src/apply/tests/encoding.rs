@@ -25,7 +25,11 @@ fn recode<T: Versioned>(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Every versioned type of this crate and of the model.
-const TYPES: [Recode; 42] = [
+const TYPES: [Recode; 46] = [
+    recode::<TaskCounts>,
+    recode::<JobCounts>,
+    recode::<DelayedJob>,
+    recode::<schema::FailureRow>,
     recode::<campanile_model::VersionRecord>,
     recode::<campanile_model::Pauses>,
     recode::<campanile_model::Outages>,
@@ -113,7 +117,13 @@ fn recoder_for(family: Family, key: &[u8]) -> Recode {
         (schema::HISTORY, _) => recode::<campanile_model::VersionRecord>,
         (schema::RUN_INDEX, [_, 0]) => recode::<schema::IndexCursor>,
         (schema::RUN_INDEX, [_, 1, ..]) => recode::<campanile_model::MinuteCounts>,
-        (schema::RUN_INDEX, _) => |bytes| Some(bytes.to_vec()),
+        (schema::COUNTS, [_, 0, ..]) => recode::<TaskCounts>,
+        (schema::COUNTS, _) => recode::<JobCounts>,
+        (schema::FAILURES, [_, 0, ..]) => recode::<schema::FailureRow>,
+        (schema::DELAYED, [_, 0, ..]) => recode::<DelayedJob>,
+        (schema::RUN_INDEX | schema::FAILURES | schema::DELAYED | schema::RUN_LABELS, _) => {
+            |bytes| Some(bytes.to_vec())
+        }
         (schema::NODES, _) => recode::<NodeState>,
         (schema::NAMESPACES, _) => recode::<Namespace>,
         (family, _) => panic!("no decoder for column family {}", family.name),

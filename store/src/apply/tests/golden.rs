@@ -106,6 +106,9 @@ impl Transcript {
                     schema::RUN_INDEX if key[1] == 1 => (escaped(&key), row_text::<MinuteCounts>(&value)),
                     schema::RUN_INDEX => (hex(&key), hex(&value)),
                     schema::NAMESPACES => (escaped(&key), row_text::<Namespace>(&value)),
+                    schema::COUNTS if key[1] == 0 => (hex(&key), row_text::<TaskCounts>(&value)),
+                    schema::COUNTS => (escaped(&key), row_text::<JobCounts>(&value)),
+                    schema::DELAYED | schema::FAILURES | schema::RUN_LABELS => (escaped(&key), hex(&value)),
                     _ => (hex(&key), row_text::<NodeState>(&value)),
                 };
                 writeln!(self.text, "  {:<11} {key} = {value}", family.name).unwrap();
@@ -337,10 +340,10 @@ fn script_workers(t: &mut Transcript) {
     t.step("The worker confirms the run with a heartbeat", 5055, vec![heartbeat]);
     let replies = t.step("The rate limit allows one more claim", 5056, vec![claim("2")]);
     let Reply::Claimed(ClaimReply { runs, .. }) = &replies[0] else { panic!("{replies:?}") };
-    let released = CompleteItem { run: runs[0].run, token: runs[0].token, result: Completion::Released };
+    let released = CompleteItem::new(runs[0].run, runs[0].token, Completion::Released);
     let output = Some(Json::from_value(&"sent".into()));
-    let done = CompleteItem { run, token, result: Completion::Succeeded { output } };
-    let conflicting = CompleteItem { run, token, result: Completion::Released };
+    let done = CompleteItem::new(run, token, Completion::Succeeded { output });
+    let conflicting = CompleteItem::new(run, token, Completion::Released);
     let lines = vec![done.clone(), done, conflicting, released.clone(), released];
     let complete = Command::Complete(Box::new(Complete { worker: worker("w1"), lines }));
     t.step("One run is completed twice and then released; the other is released twice", 5057, vec![complete]);
@@ -375,7 +378,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
         let payload = Some(Json::from_value(&number.into()));
         let carried = RunContext { dedup: Some(format!("only-{number}")), ..RunContext::default() };
         let (namespace, what) = ("default".into(), RunSource::Task("limited".into()));
-        Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None }))
+        Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None, options: None }))
     };
     let replies = t.step(
         "One run starts, two wait for the limit, and one is deduplicated",
@@ -493,7 +496,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
 }
 
 /// Runs the transcript and the other scripts, which together use every command.
-pub(super) fn all_scripts() -> [Machine; 6] {
+pub(super) fn all_scripts() -> [Machine; 7] {
     [
         record_transcript().m,
         super::workflow_formats::script_workflows(),
@@ -501,6 +504,7 @@ pub(super) fn all_scripts() -> [Machine; 6] {
         super::event_formats::script_events(),
         super::alerts::script_operations(),
         super::plugins::script_plugins(),
+        super::jobs::script_jobs(),
     ]
 }
 
@@ -627,6 +631,10 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
         schema::SOURCES if key[1] == 6 => add::<NodeInfo>(all, value),
         schema::SOURCES if key[1] == 7 => add::<campanile_model::Plugin>(all, value),
         schema::SOURCES => add::<campanile_model::PluginModule>(all, value),
+        schema::DELAYED if key[1] == 0 => add::<DelayedJob>(all, value),
+        schema::COUNTS if key[1] == 0 => add::<TaskCounts>(all, value),
+        schema::COUNTS => add::<JobCounts>(all, value),
+        schema::FAILURES if key[1] == 0 => add::<schema::FailureRow>(all, value),
         schema::STEPS if key[8] == 0 => add::<campanile_model::WorkflowRun>(all, value),
         schema::STEPS if key[8] == 1 => add::<campanile_model::StepRow>(all, value),
         _ => {}

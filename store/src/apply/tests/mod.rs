@@ -10,6 +10,7 @@ mod events;
 mod golden;
 mod history;
 mod history_formats;
+mod jobs;
 mod level_1;
 mod plugins;
 mod properties;

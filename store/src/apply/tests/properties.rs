@@ -404,7 +404,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                 3 => Completion::Released,
                 _ => Completion::Failed { error: "why".into(), retry: Default::default(), prepared },
             };
-            let item = CompleteItem { run: run.id, token: Token(run.token.0 + u64::from(stale)), result };
+            let item = CompleteItem::new(run.id, Token(run.token.0 + u64::from(stale)), result);
             // The second item is a duplicate completion.
             Command::Complete(Box::new(Complete { worker: worker("w0"), lines: vec![item.clone(), item] }))
         }
@@ -442,7 +442,14 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let payload = (key > 0).then(|| Json::from_value(&key.into()));
             let carried = RunContext { concurrency: (key > 1).then(|| key.to_string()), ..RunContext::default() };
             let what = RunSource::Task(name);
-            Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None }))
+            Command::StartRun(Box::new(StartRun {
+                namespace,
+                what,
+                payload,
+                carried,
+                idempotency: None,
+                options: None,
+            }))
         }
         Step::Stop { pick: number, within } => {
             let run = pick(&live, number)?;

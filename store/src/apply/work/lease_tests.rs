@@ -162,7 +162,7 @@ fn failed_attempt_is_retried_and_the_retry_times_out() {
     let first = m.claim(claim_of("w", None, 1));
     let retryable_failure = failed(Outcome::Retry { after: Millis::from_secs(3), timed_out: false });
     let unprepared = Completion::Failed { error: String::new(), retry: Default::default(), prepared: None };
-    let lines = vec![CompleteItem { run, token: first[0].token, result: unprepared }];
+    let lines = vec![CompleteItem::new(run, first[0].token, unprepared)];
     let complete = Command::Complete(Box::new(Complete { worker: worker("w"), lines }));
     assert_eq!(code(&m.run(complete)), Some(Code::Conflict), "the leader has not prepared the outcome");
     assert_eq!(
@@ -424,7 +424,7 @@ fn final_state_is_reported_only_to_the_last_lease_holder() {
         let lines = vec![HeartbeatItem { run, token, progress: None, checkpoint: None }];
         let reply = m.run(Command::Beat(Box::new(Beat { worker: by.clone(), lines })));
         assert_eq!(reply, Reply::Beaten { lines: vec![heartbeat_reply] }, "{namespace}, {token}");
-        let lines = vec![CompleteItem { run, token, result: SUCCEEDED }];
+        let lines = vec![CompleteItem::new(run, token, SUCCEEDED)];
         let completed = m.run(Command::Complete(Box::new(Complete { worker: by, lines })));
         assert_eq!(completed, Reply::Completed { lines: vec![complete_reply] }, "{namespace}, {token}");
     }

@@ -10,9 +10,9 @@ use campanile_model::api::RetryAsked;
 use campanile_model::codec::Trailing;
 use campanile_model::{
     Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion, Delivery,
-    HeartbeatItem, HeartbeatReply, Lease, LeasedRun, Level, Millis, NodeId, Outcome, QueueBinding, QueueStage, Reply,
-    Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkerName, WorkerOrder, limits,
-    parse_private_queue,
+    HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Level, Millis, NodeId, Outcome, QueueBinding, QueueStage,
+    Reply, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkerName, WorkerOrder,
+    limits, parse_private_queue,
 };
 use campanile_seam::{knob, planted, sometimes};
 
@@ -76,7 +76,11 @@ impl Apply<'_> {
             reply.again_in = reply.again_in.into_iter().chain(retry_in).min();
             for (run, id) in schema::live_runs(self.base, &runs)?.into_iter().zip(runs) {
                 let run = schema::overlaid_live_run(self.overlay, run, id)?;
-                reply.runs.push(self.grant_lease(run, id, claim, expiries)?);
+                // A run that was delayed is queued under its turn.
+                let run = run.map_or_else(|| schema::required_live_run(&self.read(), id), Ok)?;
+                if let Some(run) = self.admit_suspect(run, &claim.worker)? {
+                    reply.runs.push(self.grant_lease(run, claim, expiries));
+                }
             }
         }
         Ok(())
@@ -125,15 +129,8 @@ impl Apply<'_> {
     }
 
     /// Leases a dequeued run to the claiming worker, which starts its next attempt.
-    fn grant_lease(
-        &mut self,
-        run: Option<Run>,
-        id: RunId,
-        claim: &Claim,
-        expiries: &mut LeaseExpiries,
-    ) -> StoreResult<LeasedRun> {
-        let missing = || crate::StoreError::Corrupt(format!("run {id} is queued but not live"));
-        let mut run = run.ok_or_else(missing)?;
+    fn grant_lease(&mut self, mut run: Run, claim: &Claim, expiries: &mut LeaseExpiries) -> LeasedRun {
+        let id = run.id;
         let token = Token::at(self.next_log_position());
         assert!(token > run.token, "the token of run {id} must increase: it has {} and got {token}", run.token);
         let deadline = run.ends_by();
@@ -160,7 +157,7 @@ impl Apply<'_> {
         (run.token, run.owner, run.epoch) = (token, NodeId::default(), 0);
         self.emit_run_changed(&run);
         self.renew_lease(&mut run, expiries);
-        Ok(LeasedRun { run: id, token, task: run.task, version: run.version })
+        LeasedRun { run: id, token, task: run.task, version: run.version }
     }
 
     /// Renews a lease because there was no leader to receive the worker's heartbeats.
@@ -245,7 +242,7 @@ impl Apply<'_> {
 
     pub fn handle_complete(&mut self, complete: &Complete) -> ApplyResult {
         self.check_namespace(&complete.worker.namespace)?;
-        for CompleteItem { run, token, result } in &complete.lines {
+        for CompleteItem { run, token, result, .. } in &complete.lines {
             // The leader prepares the retry decision of a failure. It is missing if the leader did not see this lease
             // yet.
             if matches!(result, Completion::Failed { prepared: None, .. })
@@ -295,7 +292,7 @@ impl Apply<'_> {
             run.work.iter_mut().for_each(|work| work.released = released);
         }
         let state = match &item.result {
-            Completion::Released | Completion::Declined | Completion::Postponed(_)
+            Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled
                 if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) =>
             {
                 let task = schema::required_task(&self.read(), run.task)?;
@@ -307,12 +304,17 @@ impl Apply<'_> {
                 let error = self.error_text(AttemptError::ReleasedAfterStart);
                 self.finish_attempt(run, task, Outcome::Failed, None, error)?
             }
-            Completion::Released | Completion::Declined | Completion::Postponed(_) => {
-                let has_started = item.result != Completion::Declined && self.has_worker_started(&run);
+            Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled => {
+                let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
+                let has_started = !is_declined && self.has_worker_started(&run);
                 run.work.iter_mut().for_each(|work| work.begun |= has_started);
+                let delay = match item.result {
+                    Completion::Unhandled if !self.exclude_handlers(&mut run, worker)? => limits::UNHANDLED_DELAY,
+                    _ => item.result.delay().unwrap_or_default(),
+                };
                 // A run that cannot start again by its deadline ends just after it.
                 let left = run.ends_by().map_or(Millis(u64::MAX), |deadline| Millis(deadline.since(self.time).0 + 1));
-                self.requeue_after(run, item.result.delay().unwrap_or_default().min(left))?;
+                self.requeue_after(run, delay.min(left))?;
                 RunState::Pending
             }
             Completion::Succeeded { output } => {
@@ -322,6 +324,15 @@ impl Apply<'_> {
                 self.finish_attempt(run, task, Outcome::Succeeded, None, String::new())?
             }
             Completion::Failed { error, retry, prepared } => {
+                if let Some(stack) = &item.stack {
+                    schema::put_run_blob(
+                        self.overlay,
+                        run.id,
+                        RunBlob::Stack,
+                        &Json::from_value(&stack.as_str().into()),
+                    );
+                    run.details.has_stack = true;
+                }
                 let not_reassigned =
                     if *retry == RetryAsked::Elsewhere { self.reassign_unrunnable(run)? } else { Some(run) };
                 match not_reassigned {
@@ -413,7 +424,9 @@ fn attempt_deadline(now: Timestamp, route: &QueueBinding, deadline: Option<Times
 #[path = "lease_tests.rs"]
 mod lease_tests;
 pub(crate) mod queues;
+mod suspects;
 #[cfg(test)]
 mod tests;
+mod unhandled;
 mod unrunnable;
 pub(crate) mod workers;

@@ -68,7 +68,7 @@ fn caller_cannot_complete_runs_of_other_workers_or_nodes() {
     m.create("mail", queue_task(), None);
     m.create("handler", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
     let complete = |m: &mut Machine, by: &str, (run, token): (RunId, Token), name: &str| {
-        let lines = vec![CompleteItem { run, token, result: SUCCEEDED }];
+        let lines = vec![CompleteItem::new(run, token, SUCCEEDED)];
         let command = Command::Complete(Box::new(Complete { worker: worker(name), lines }));
         let acting = Authenticated { by: Actor { name: by.into(), ..Actor::default() }, command };
         match m.run(Command::By(Box::new(acting))) {
@@ -272,7 +272,7 @@ fn buffered_runs_enter_the_queue_one_at_a_time() {
     assert_eq!(queue(&m).waiting, 1);
     m.pause("a");
     assert_eq!(m.get_run(runs[1]).state, RunState::Pending, "it has left the buffer");
-    assert_eq!(m.get_run(runs[2]).state, RunState::Cancelled);
+    assert_eq!(m.get_run(runs[2]).state, RunState::Pending, "a pause cancels no accepted job");
 }
 
 #[test]
@@ -403,7 +403,7 @@ fn worker_of_another_namespace_cannot_touch_a_run() {
     let lines = vec![HeartbeatItem { run, token, progress: None, checkpoint: None }];
     let reply = m.run(Command::Beat(Box::new(Beat { worker: foreign_worker(), lines })));
     assert_eq!(reply, Reply::Beaten { lines: vec![HeartbeatReply::Lost] });
-    let lines = vec![CompleteItem { run, token, result: SUCCEEDED }];
+    let lines = vec![CompleteItem::new(run, token, SUCCEEDED)];
     let completed = m.run(Command::Complete(Box::new(Complete { worker: foreign_worker(), lines })));
     assert_eq!(completed, Reply::Completed { lines: vec![CompleteReply::Lost] });
     m.complete("w", (run, token), failed(Outcome::Failed));
@@ -454,7 +454,7 @@ fn caller_identity_does_not_leak_to_the_next_command() {
     let token = m.claim(Claim { queues, ..claim_of("node-1", None, 1) })[0].token;
     let command = Command::PauseTask(PauseTask { task: named("none"), if_version: None, author: None });
     let acting = Authenticated { by: Actor { name: "token:x".into(), ..Actor::default() }, command };
-    let complete = Complete { worker: worker("node-1"), lines: vec![CompleteItem { run, token, result: SUCCEEDED }] };
+    let complete = Complete { worker: worker("node-1"), lines: vec![CompleteItem::new(run, token, SUCCEEDED)] };
     let replies = m.run_all(vec![Command::By(Box::new(acting)), Command::Complete(Box::new(complete))]);
     assert_eq!(replies[1], Reply::Completed { lines: vec![CompleteReply::Taken(RunState::Succeeded)] });
 }

@@ -8,6 +8,7 @@ use campanile_model::{
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::apply::notice::{Notice, WorkflowStart};
 use crate::apply::runs::RunInput;
+use crate::apply::runs::manual::inherited_details;
 use crate::schema::{self, GraphId, RunBlob, StepValue};
 
 impl Apply<'_> {
@@ -138,8 +139,13 @@ impl Apply<'_> {
             retry_of: Some(id),
             version: Some((version, policy)),
             workflow: WorkflowStart { retry: Some(source), ..WorkflowStart::default() },
+            details: inherited_details(&run),
             ..RunInput::default()
         };
-        self.start_manual_run(task, &input)
+        let reply = self.start_manual_run(task, &input)?;
+        if matches!(reply, Reply::Run(_)) {
+            self.remove_failure(&run, namespace)?;
+        }
+        Ok(reply)
     }
 }

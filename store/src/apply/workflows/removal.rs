@@ -37,7 +37,7 @@ impl Driver<'_, '_> {
         for row in rows {
             if let Some(run) = row.owned_run {
                 let run = schema::required_finished_run(&self.apply.read(), run)?;
-                self.apply.remove_run(&run, &self.run.context.namespace);
+                self.apply.remove_run(&run, &self.run.context.namespace)?;
             }
             self.apply.overlay.delete(schema::STEPS, row.key);
         }

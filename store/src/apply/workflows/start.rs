@@ -134,6 +134,7 @@ impl Driver<'_, '_> {
         }
         let (task, version) = self.run.version();
         let run = self.apply.new_run(NewRun {
+            id: None,
             task,
             version,
             scheduled_at: self.run.context.scheduled_at,

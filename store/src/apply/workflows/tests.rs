@@ -63,7 +63,7 @@ impl Machine {
                 Completion::Failed { error: "no".into(), retry: RetryAsked::Never, prepared: Some(Outcome::Failed) };
             let output = Some(Json::from_value(&json!(step)));
             let result = if failing.contains(&step.as_str()) { failure } else { Completion::Succeeded { output } };
-            CompleteItem { run: leased.run, token: leased.token, result }
+            CompleteItem::new(leased.run, leased.token, result)
         };
         self.run(Command::Complete(Box::new(Complete {
             worker: worker("w"),

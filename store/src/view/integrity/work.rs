@@ -30,7 +30,7 @@ impl View {
                     *by_selector.entry((queue.clone(), index)).or_default() += 1;
                 }
                 let labels = labels.map_or(0, |index| index as u16 + 1);
-                let position = QueuePosition { rank: Rank::new(route.priority, route.share, labels), run: run.id };
+                let position = QueuePosition { rank: Rank::new(route.priority, route.share, labels), run: run.turn() };
                 entry_keys.insert(schema::queue_entry_key(&queue, position));
                 violations.require(run.state == RunState::Pending, || {
                     format!("run {} is in a queue but is {:?}", run.id, run.state)
@@ -80,7 +80,8 @@ impl View {
         for row in self.scan_all(schema::RUNS) {
             let (key, _) = row?;
             let id = key.first_chunk().map(|id| RunId(u64::from_be_bytes(*id))).unwrap_or_default();
-            let exists = rows.live.contains_key(&id) || rows.finished.contains_key(&id);
+            let exists =
+                rows.live.contains_key(&id) || rows.finished.contains_key(&id) || rows.delayed.contains_key(&id);
             violations.require(exists, || format!("run {id} no longer exists but still has a blob"));
         }
         Ok(())
@@ -123,7 +124,7 @@ impl View {
             for key in blocked_in.into_iter().chain(combined_queue) {
                 let queue = expected.entry(key.clone()).or_default();
                 queue.waiting += 1;
-                let position = (flow.flow.priority, run.id);
+                let position = (flow.flow.priority, run.turn());
                 entry_keys.insert(schema::wait_entry_key(&key, position));
                 let is_first = queue
                     .first

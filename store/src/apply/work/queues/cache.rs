@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use campanile_model::{
-    EXCLUDED_NODES_LABEL, LabelSelector, Labels, Partition, Queue, QueueBinding, RunId, Timestamp, parse_private_queue,
+    LabelSelector, Labels, Partition, Queue, QueueBinding, RunId, Timestamp, has_exclusions, parse_private_queue,
 };
 
 use crate::engine::{KeyValue, Read, Rows};
@@ -91,9 +91,8 @@ impl CachedQueue {
         let selectors = self.row.wanted.get_or_insert_default();
         let existing = selectors.iter().position(|selector| selector.labels == *labels);
         let index = existing.unwrap_or_else(|| {
-            // Reuse the slot of a node-exclusion selector that no waiting run uses any more.
-            let is_free =
-                |selector: &LabelSelector| selector.waiting == 0 && selector.labels.contains_key(EXCLUDED_NODES_LABEL);
+            // Reuse the slot of an exclusion that no waiting run uses any more.
+            let is_free = |selector: &LabelSelector| selector.waiting == 0 && has_exclusions(&selector.labels);
             let free = selectors.iter().position(is_free).unwrap_or(selectors.len());
             let new = LabelSelector { labels: labels.clone(), waiting: 0 };
             match selectors.get_mut(free) {

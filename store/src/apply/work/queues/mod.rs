@@ -1,6 +1,6 @@
 //! Worker queues: their settings, the runs that wait in them, and how many runs a claim may take.
 //!
-//! Each waiting run has a row, sorted by rank (priority, fairness bucket and label selector) and then by run id. A
+//! Each waiting run has a row, sorted by rank (priority, fairness bucket and label selector) and then by turn. A
 //! claim reads the first runs of each rank from an index in memory: see [`cache`].
 
 mod cache;
@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    Code, EXCLUDED_NODES_LABEL, Labels, Millis, Queue, QueueBinding, QueueSettings, QueueStage, Reply, Run, RunId,
-    Timestamp, labels_match, limits, parse_private_queue, private_queue,
+    Code, Labels, Millis, Queue, QueueBinding, QueueSettings, QueueStage, Reply, Run, RunId, Timestamp, has_exclusions,
+    labels_match, limits, parse_private_queue, private_queue,
 };
 use campanile_seam::sometimes;
 
@@ -41,9 +41,8 @@ impl Apply<'_> {
         let key = self.queue_key(namespace, queue);
         let selectors = self.cached.queues.get(&key).map_or(&[][..], |cached| cached.row.selectors());
         let is_known = labels.is_empty() || selectors.iter().any(|selector| selector.labels == *labels);
-        // Node-exclusion selectors do not come from tasks, so they do not count against the limit.
-        let task_selectors =
-            selectors.iter().filter(|selector| !selector.labels.contains_key(EXCLUDED_NODES_LABEL)).count();
+        // Exclusions do not come from tasks, so they do not count against the limit.
+        let task_selectors = selectors.iter().filter(|selector| !has_exclusions(&selector.labels)).count();
         if !is_known && task_selectors >= limits::QUEUE_LABELS {
             let message = format!(
                 "tasks of queue {queue:?} already use {task_selectors} different label sets; reuse one or use \
@@ -218,7 +217,7 @@ impl Apply<'_> {
 
     /// Adds a run that is neither queued nor leased to its queue, as waiting since `since`. The caller writes the run.
     pub fn enqueue(&mut self, run: &mut Run, since: Timestamp) {
-        let id = run.id;
+        let id = run.turn();
         let work = run.work.as_mut().expect("only runs for workers wait in queues");
         work.stage = QueueStage::Waiting { since };
         let route = work.route.clone();
@@ -268,19 +267,25 @@ impl Apply<'_> {
         if matches!(work.stage, QueueStage::Waiting { .. }) {
             let key = self.queue_key(namespace, &work.route.queue_name());
             let rank = self.queue_mut(key.clone()).rank_of(&work.route);
-            self.dequeue(key.clone(), QueuePosition { rank, run: run.id })?;
+            self.dequeue(key.clone(), QueuePosition { rank, run: run.turn() })?;
             self.delete_private_queue_if_empty(key);
         } else if run.lease().is_some() {
-            let cached = self.queue_mut(self.queue_key(namespace, queue));
-            cached.row.leased -= 1;
-            if cached.row.settings.concurrency.is_some() {
-                if cached.row.waiting > 0 {
-                    self.emit_queue_ready(namespace, queue);
-                }
-                self.emit_private_queues_ready(namespace, queue);
-            }
+            self.free_lease_slot(namespace, queue);
+            self.forget_suspect(run)?;
         }
         Ok(())
+    }
+
+    /// Frees the slot that a dequeued run has taken in its queue.
+    pub fn free_lease_slot(&mut self, namespace: &str, queue: &str) {
+        let cached = self.queue_mut(self.queue_key(namespace, queue));
+        cached.row.leased -= 1;
+        if cached.row.settings.concurrency.is_some() {
+            if cached.row.waiting > 0 {
+                self.emit_queue_ready(namespace, queue);
+            }
+            self.emit_private_queues_ready(namespace, queue);
+        }
     }
 
     /// Returns the names of the private queues that belong to a queue.

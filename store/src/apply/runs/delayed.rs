@@ -1,0 +1,190 @@
+//! Delayed jobs. Until it is due, a job is only a row with a timer: no policy of its task applies to it. It then becomes
+//! a run under the task's version of that time, and keeps its id.
+//!
+//! A job was acknowledged, so nothing may reject it later. If it cannot start, its run ends and says why.
+
+use campanile_model::{
+    Code, DELAYED_STEP, DelayTimer, DelayedJob, Due, JobOptions, Millis, Origin, Overlap, Reply, RunContext, RunId,
+    RunState, TaskId, TaskState, Timestamp, limits,
+};
+use campanile_seam::sometimes;
+
+use super::{OverlapDecision, RunInput};
+use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
+use crate::effect::Effect;
+use crate::error::StoreResult;
+use crate::schema::{self, RunBlob};
+
+/// How often due jobs look for room in a full buffer.
+const BUFFER_POLL: Millis = Millis::from_secs(1);
+
+impl Apply<'_> {
+    /// Stores a job that is due at `due_at`.
+    pub(super) fn delay_job(
+        &mut self,
+        mut task: TaskState,
+        input: &RunInput,
+        options: &JobOptions,
+        due_at: Timestamp,
+    ) -> ApplyResult {
+        let namespace = &task.namespace;
+        self.check_namespace_open(namespace)?;
+        let allowed = self.cached.namespaces[namespace].row.quota().delayed_runs.unwrap_or(limits::DELAYED_RUNS);
+        if self.job_counts(namespace)?.delayed >= allowed {
+            let message = format!("namespace {namespace:?} has reached its quota of {allowed} delayed runs");
+            return reject(Code::QuotaExceeded, message);
+        }
+        task.triggers = task.triggers.wrapping_add(1);
+        let job = DelayedJob {
+            id: RunId::at(self.next_log_position()),
+            task: task.id,
+            number: task.triggers,
+            submitted_at: self.time,
+            due_at,
+            priority: options.priority,
+            labels: options.labels.clone(),
+            own_payload: input.payload.is_some(),
+            trace: input.carried.as_ref().and_then(|context| context.trace.clone()),
+            caller: self.caller.clone(),
+        };
+        if let Some(payload) = &input.payload {
+            schema::put_run_blob(self.overlay, job.id, RunBlob::Payload, payload);
+        }
+        schema::put_run_labels(self.overlay, namespace, job.id, &job.labels);
+        schema::put_delayed_job(self.overlay, &job);
+        self.update_job_counts(namespace, |counts| counts.delayed += 1)?;
+        self.update_task_counts(task.id, |counts| counts.delayed += 1)?;
+        self.save_task(&task);
+        self.emit(Effect::JobDelayed);
+        Ok(Reply::Delayed(job.reply(), due_at))
+    }
+
+    /// Returns the delayed job with this id, if the namespace has one.
+    pub fn find_delayed_job(&self, namespace: &str, id: RunId) -> StoreResult<Option<DelayedJob>> {
+        let Some(job) = schema::delayed_job(&self.read(), id)? else { return Ok(None) };
+        Ok((schema::required_task(&self.read(), job.task)?.namespace == namespace).then_some(job))
+    }
+
+    pub fn reschedule_run(&mut self, namespace: &str, id: RunId, due: Due) -> ApplyResult {
+        let Some(mut job) = self.find_delayed_job(namespace, id)? else {
+            self.unfinished_run(namespace, id)?;
+            return reject(Code::RunLive, format!("run {id} is already due; only a delayed job can be rescheduled"));
+        };
+        schema::delete_delayed_job(self.overlay, &job);
+        job.due_at = due.resolve(self.time);
+        schema::put_delayed_job(self.overlay, &job);
+        self.emit(Effect::JobDelayed);
+        Ok(Reply::Run(job.reply()))
+    }
+
+    /// Applies `StartDelayed`, and replies with the number of timers that were due.
+    pub fn start_delayed(&mut self, timers: &[DelayTimer]) -> ApplyResult {
+        let (mut done, mut budget) = (0, DELAYED_STEP);
+        for &timer in timers {
+            if timer.at > self.time || !schema::has_delay_timer(&self.read(), timer)? {
+                continue;
+            }
+            done += 1;
+            schema::delete_delay_timer(self.overlay, timer);
+            let Some(task) = schema::task(&self.read(), timer.task)? else { continue };
+            match timer.job.filter(|_| task.overlap != Overlap::BufferAll) {
+                Some(id) => self.start_job(task, &schema::required_delayed_job(&self.read(), id)?)?,
+                None => self.start_in_order(task, &mut budget)?,
+            }
+        }
+        Ok(Reply::Lines { done })
+    }
+
+    /// Starts a task's due jobs, soonest first, while its buffer and the budget allow. A timer stands for the rest.
+    fn start_in_order(&mut self, mut task: TaskState, budget: &mut usize) -> ApplyResult<()> {
+        let id = task.id;
+        while *budget > 0 && !(task.overlap == Overlap::BufferAll && self.buffer_is_full(&task)?) {
+            let first = schema::delayed_jobs_of(&self.read(), id, (None, None), false).next().transpose()?;
+            let Some(job) = first.filter(|job| job.due_at <= self.time) else { return Ok(()) };
+            *budget -= 1;
+            self.start_job(task, &job)?;
+            task = schema::required_task(&self.read(), id)?;
+        }
+        // The times are aligned, so that a task has one such timer however many of its jobs wait.
+        let passed = self.time.as_millis().unsigned_abs() % BUFFER_POLL.0;
+        let at = self.time.saturating_add(Millis(BUFFER_POLL.0 - passed));
+        schema::put_delay_timer(self.overlay, DelayTimer { at, task: id, job: None });
+        Ok(())
+    }
+
+    fn start_job(&mut self, mut task: TaskState, job: &DelayedJob) -> ApplyResult<()> {
+        sometimes!(DelayedJobStarted);
+        let mut input = self.take_job(job, &task.namespace)?;
+        match self.resolve_run_keys(&task, input.payload.as_ref()) {
+            Ok(keys) => input.carried = Some(RunContext { trace: job.trace.clone(), ..keys }),
+            Err(ApplyError::Rejected(rejection)) => {
+                let field = rejection.field.unwrap_or_default();
+                input.details.error = Some(format!("the task has changed: {field}: {}", rejection.message));
+                return self.end_job(task, job, input, RunState::Failed);
+            }
+            Err(failed) => return Err(failed),
+        }
+        let (origin, dedup) = (Origin::Manual(job.number), input.policy_for(&task).and_then(|flow| flow.dedup));
+        if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), origin, job.due_at)? {
+            input.details.error = Some(format!("run {} had the same dedup key when this one was due", holder.run));
+            return self.end_job(task, job, input, RunState::Cancelled);
+        }
+        let is_buffered = self.apply_overlap(&mut task, origin)? != OverlapDecision::StartNow;
+        self.start_run(&mut task, job.due_at, job.due_at, origin, is_buffered, &input)?;
+        self.save_task(&task);
+        Ok(())
+    }
+
+    pub fn cancel_job(&mut self, job: &DelayedJob) -> ApplyResult {
+        let task = schema::required_task(&self.read(), job.task)?;
+        let input = self.take_job(job, &task.namespace)?;
+        self.end_job(task, job, input, RunState::Cancelled)?;
+        Ok(Reply::Run(job.reply()))
+    }
+
+    /// Cancels the jobs of a task that is being deleted. Rejects the deletion unless it asks for that.
+    pub fn cancel_jobs_of(&mut self, task: TaskId, may_cancel: bool) -> ApplyResult<bool> {
+        let count = schema::task_counts(&self.read(), task)?.delayed;
+        if count == 0 {
+            return Ok(false);
+        }
+        if !may_cancel {
+            let message = format!(
+                "the task has {count} delayed jobs; to cancel them, delete it with runs=cancel (--cancel-runs)"
+            );
+            return reject(Code::RunLive, message);
+        }
+        if count > DELAYED_STEP as u64 {
+            return reject(
+                Code::Overloaded,
+                format!("{count} delayed jobs are still to be cancelled; try again shortly"),
+            );
+        }
+        let jobs = schema::delayed_jobs_of(&self.read(), task, (None, None), false).collect::<StoreResult<Vec<_>>>()?;
+        jobs.iter().try_for_each(|job| self.cancel_job(job).map(drop))?;
+        Ok(true)
+    }
+
+    /// Removes a job's row, and returns the input of its run.
+    fn take_job(&mut self, job: &DelayedJob, namespace: &str) -> StoreResult<RunInput> {
+        schema::delete_delayed_job(self.overlay, job);
+        self.update_job_counts(namespace, |counts| counts.delayed -= 1)?;
+        self.update_task_counts(job.task, |counts| counts.delayed -= 1)?;
+        let payload = if job.own_payload { schema::run_blob(&self.read(), job.id, RunBlob::Payload)? } else { None };
+        let carried = Some(RunContext { trace: job.trace.clone(), ..RunContext::default() });
+        let mut input = RunInput { id: Some(job.id), payload, carried, details: job.details(), ..RunInput::default() };
+        input.workflow.starters.extend(job.caller.clone());
+        Ok(input)
+    }
+
+    /// Makes a run of a job, and ends it before it has started.
+    fn end_job(&mut self, mut task: TaskState, job: &DelayedJob, input: RunInput, state: RunState) -> ApplyResult<()> {
+        let input = RunInput { takes_no_dedup_key: true, ..input };
+        // A ledger entry is never in the future.
+        let scheduled_at = job.due_at.min(self.time);
+        self.start_run(&mut task, scheduled_at, job.due_at, Origin::Manual(job.number), true, &input)?;
+        self.save_task(&task);
+        let run = self.end_run(schema::required_live_run(&self.read(), job.id)?, state, &task.namespace)?;
+        self.on_run_ended(task, &run, false)
+    }
+}

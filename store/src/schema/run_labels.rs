@@ -1,0 +1,47 @@
+//! The `run_labels` family (level 17): runs and delayed jobs by their own labels.
+//!
+//! | Key | Value |
+//! |---|---|
+//! | hash of namespace, key and value; `RunId` | empty |
+
+use std::ops::Bound;
+
+use campanile_model::{Labels, Partition, RunId};
+
+use super::keys::with_partition;
+use super::runs::{parse_run_suffix, run_key};
+use crate::engine::{Family, Read};
+use crate::error::StoreResult;
+use crate::overlay::Overlay;
+
+pub const RUN_LABELS: Family = Family::lazy("run_labels");
+
+fn label_key(partition: Partition, namespace: &str, (key, value): (&str, &str), run: RunId) -> Vec<u8> {
+    // This hash must never change. Readers compare the labels themselves, so a collision is harmless.
+    let hash = xxhash_rust::xxh3::xxh3_64(format!("{namespace}={key}={value}").as_bytes());
+    with_partition(partition, &[hash.to_be_bytes(), run_key(run)].concat())
+}
+
+pub(crate) fn put_run_labels(overlay: &mut Overlay, namespace: &str, run: RunId, labels: &Labels) {
+    for (key, value) in labels {
+        overlay.put(RUN_LABELS, label_key(run.place().partition(), namespace, (key, value), run), Vec::new());
+    }
+}
+
+pub(crate) fn delete_run_labels(overlay: &mut Overlay, namespace: &str, run: RunId, labels: &Labels) {
+    for (key, value) in labels {
+        overlay.delete(RUN_LABELS, label_key(run.place().partition(), namespace, (key, value), run));
+    }
+}
+
+/// Iterates over the runs below `before` that may have a label, newest first.
+pub(crate) fn labelled_runs<'a>(
+    read: &'a dyn Read,
+    (partition, namespace): (Partition, &str),
+    label: (&str, &str),
+    before: RunId,
+) -> impl Iterator<Item = StoreResult<RunId>> + use<'a> {
+    let [lower, upper] = [RunId(0), before].map(|run| label_key(partition, namespace, label, run));
+    read.scan(RUN_LABELS, Bound::Included(&lower), Bound::Excluded(&upper), true)
+        .map(|row| parse_run_suffix(RUN_LABELS, &row?.0))
+}

@@ -1,0 +1,110 @@
+//! Finds the ledger entries that a task's retention no longer keeps, from level 17 on.
+//!
+//! An entry goes if it is old and not among the last `retention.runs`, or if the task has more than
+//! [`limits::LEDGER_LINES`] entries. The entries of live runs and of failed work neither go nor count towards that
+//! limit. The search continues from a cursor, so its cost does not depend on how many of those there are.
+
+use campanile_model::{LedgerRow, Millis, Origin, Run, TaskId, TaskState, Timestamp, limits};
+use campanile_seam::knob;
+
+use super::View;
+use crate::dead_letters;
+use crate::error::StoreResult;
+use crate::schema::{self, LedgerKey};
+
+/// Where a search continues, and what it has left behind. The default is the start of the ledger.
+///
+/// What was left behind may have become removable since. A search that goes on from here then removes too little, and
+/// so a caller must start again now and then.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TrimCursor {
+    after: Option<LedgerKey>,
+    /// The entries that were passed and that [`campanile_model::TaskCounts::failed`] counted, and the other ones.
+    failed: u64,
+    others: u64,
+}
+
+impl TrimCursor {
+    /// Returns how many entries lie behind the cursor.
+    pub fn passed(&self) -> u64 {
+        self.failed + self.others
+    }
+}
+
+/// One step of a search.
+#[derive(Debug, Default)]
+pub struct LedgerExcess {
+    /// The entries to remove, oldest first.
+    pub entries: Vec<(Timestamp, Origin)>,
+    /// They all end before this instant.
+    pub before: Timestamp,
+    /// Where to continue if they are all removed, and where if not.
+    pub next: TrimCursor,
+    pub again: TrimCursor,
+    /// Whether the step ended at its own limit.
+    pub has_more: bool,
+}
+
+impl View {
+    /// Finds at most `max` entries to remove.
+    pub fn ledger_excess(&self, id: TaskId, from: TrimCursor, now: Timestamp, max: usize) -> StoreResult<LedgerExcess> {
+        let mut found = LedgerExcess { next: from, again: from, ..LedgerExcess::default() };
+        let Some(task) = self.task(id)? else { return Ok(found) };
+        let (counts, kept) = (self.task_counts(&task)?, u64::from(task.retention.runs));
+        let limit = u64::from(knob!(LedgerEntries, limits::LEDGER_LINES));
+        // What lies behind the cursor and may no longer be counted must not push out newer entries.
+        let exempt = counts.live + counts.failed.max(from.failed) + from.others;
+        let mut over_limit = u64::from(task.lines).saturating_sub(exempt + limit);
+        let mut over_retention = u64::from(task.lines).saturating_sub(from.passed() + kept);
+        // The last `retention.runs` runs are kept, however many entries of skipped occurrences lie between them.
+        let fired = task.tally.fired.saturating_sub(task.folded.fired + u64::from(task.one_shot_run.is_some()));
+        let mut older_runs = fired.saturating_sub(from.passed() + kept);
+        for (scanned, row) in schema::ledger_rows_after(self.read(), id, from.after).enumerate() {
+            found.has_more = found.entries.len() == max || scanned == knob!(ScanRows, limits::SCAN_ROWS);
+            if found.has_more || (over_limit, over_retention) == (0, 0) {
+                break;
+            }
+            let (key, row) = row?;
+            let run = row.run().map(|run| self.required_run(run)).transpose()?;
+            let last = if let LedgerRow::Range { last, .. } = row { last } else { key.scheduled_at };
+            let is_fired = matches!(row, LedgerRow::Fired { .. });
+            // A job may have waited for long, and a backfill's run is for a past occurrence.
+            let ended = run.as_ref().filter(|_| key.origin != Origin::Schedule).and_then(|run| run.finished_at);
+            let is_old = ended.unwrap_or(last) < now.saturating_sub(task.retention.age);
+            if over_limit == 0 && (!is_old || (is_fired && older_runs == 0)) {
+                break;
+            }
+            over_retention = over_retention.saturating_sub(1);
+            older_runs = older_runs.saturating_sub(is_fired.into());
+            let is_live = run.as_ref().is_some_and(|run| !run.state.is_finished());
+            let is_kept = run.as_ref().map_or(Ok(false), |run| self.is_kept_failure(run, &task, now))?;
+            let is_counted = match run.as_ref().filter(|run| run.details.is_counted) {
+                Some(run) => is_live || self.is_open_failure(run, &task)?,
+                None => false,
+            };
+            over_limit = over_limit.saturating_sub((!is_counted).into());
+            found.next.after = Some(key);
+            if is_kept && is_counted {
+                found.next.failed += 1;
+            } else if is_kept || is_live {
+                found.next.others += 1;
+            } else {
+                found.entries.push((key.scheduled_at, key.origin));
+                found.before = found.before.max(last.saturating_add(Millis(1)));
+            }
+            if found.entries.is_empty() {
+                found.again = found.next;
+            }
+        }
+        Ok(found)
+    }
+
+    fn is_kept_failure(&self, run: &Run, task: &TaskState, now: Timestamp) -> StoreResult<bool> {
+        let retention_of = |queue: &[u8]| Ok(schema::queue(self.read(), queue)?.and_then(|row| row.settings.retention));
+        dead_letters::is_kept(self.read(), (run, task), now, retention_of)
+    }
+
+    fn is_open_failure(&self, run: &Run, task: &TaskState) -> StoreResult<bool> {
+        Ok(dead_letters::is_failure(run, self.level()) && schema::failure(self.read(), &task.namespace, run)?.is_some())
+    }
+}
