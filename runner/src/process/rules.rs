@@ -7,18 +7,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use campanile_model::ExecTarget;
+use campanile_model::variables::is_unsafe_variable;
 use glob::{MatchOptions, Pattern};
 use nix::unistd::{Uid, User};
 
 use crate::program::Rules;
 
 const SHELL: &str = "/bin/sh";
-/// Environment variables that can make a program load or run other code: those of the loader, libraries, shells,
-/// interpreters and programs that call others. `*` matches any suffix. The guide has the same list.
-const UNSAFE_VARIABLES: &str = "LD_* DYLD_* GCONV_PATH OPENSSL_* HOME XDG_* \
-    PATH SHELL IFS PS4 ENV BASH_ENV BASH_FUNC_* BASHOPTS SHELLOPTS ZDOTDIR FPATH \
-    PERL* PYTHON* RUBY* LUA_* PHP* NODE_OPTIONS NODE_PATH JAVA_* _JAVA_OPTIONS JDK_JAVA_OPTIONS CLASSPATH \
-    GIT_* RSYNC_* SSH_* TAR_OPTIONS EDITOR VISUAL PAGER LESS*";
 
 /// A command that passed the checks: what to execute, and as which user.
 #[derive(Debug)]
@@ -92,13 +87,6 @@ fn allowed_link_path(program: &Path, rules: &Rules) -> Option<PathBuf> {
     rules.programs.iter().any(is_allowed).then(|| parent.join(name))
 }
 
-fn is_unsafe_variable(variable: &str) -> bool {
-    UNSAFE_VARIABLES.split(' ').any(|pattern| match pattern.strip_suffix('*') {
-        Some(prefix) => variable.starts_with(prefix),
-        None => variable == pattern,
-    })
-}
-
 /// Returns whether a resolved path matches a pattern. The pattern's literal prefix is resolved too, so `/bin/*` works
 /// where `/bin` is a link.
 fn matches_pattern(program: &Path, allowed: &str) -> bool {
@@ -140,6 +128,8 @@ fn resolve_user(exec: &ExecTarget, rules: &Rules) -> Result<Option<User>, String
 
 #[cfg(test)]
 mod tests {
+    use campanile_model::variables::UNSAFE_VARIABLES;
+
     use super::*;
 
     #[test]

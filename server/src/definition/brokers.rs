@@ -55,6 +55,12 @@ pub fn check_source(name: &str, source: &SourceSpec) -> Result<(), Rejection> {
 pub(super) fn check_publish(target: &PublishTarget) -> Result<(), Rejection> {
     check_name_in("target.publish.broker", &target.broker)?;
     check_text("target.publish.topic", &target.topic)?;
+    if target.templates {
+        super::placeholders::check_text("target.publish.topic", &target.topic)?;
+        if target.exchange.as_ref().is_some_and(|exchange| exchange.contains("{{")) {
+            return Err(invalid("target.publish.exchange", "only the topic can have placeholders"));
+        }
+    }
     target.exchange.as_deref().map_or(Ok(()), |exchange| check_text("target.publish.exchange", exchange))
 }
 

@@ -5,9 +5,11 @@ mod ancestors;
 mod brokers;
 mod calendar_cache;
 pub(crate) mod json_errors;
+mod placeholders;
 pub(crate) mod plan_cache;
 mod plugins;
 mod policies;
+mod scripts;
 pub(crate) mod spec_cache;
 mod triggers;
 mod warnings;
@@ -96,6 +98,7 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     let schedules = fields.get("schedules").copied();
     let mut spec = parse(fields)?;
     check_limits(&spec)?;
+    placeholders::check_scheduled_values(&spec, now)?;
     if let Some((field, _)) = spec.secrets_mut(Level::NEWEST).into_iter().find(|(_, text)| is_sealed(text)) {
         // A node without keys would store the text unchanged, and other nodes would then decrypt a ciphertext copied
         // from a backup.
@@ -105,6 +108,7 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     Plan::compile_existing(&spec, Anchors::new(now, 0))?;
     let mut warnings = warnings(&spec);
     warnings.extend(warnings::overridden_zones(schedules));
+    warnings.extend(placeholders::warnings(&mut spec));
     Ok(Definition { name, id, spec, bytes: body.len(), initial_status, decided_until, warnings })
 }
 
@@ -229,6 +233,7 @@ fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
         }
         Target::Exec(exec) => {
             check_exec(exec)?;
+            placeholders::check_exec(exec)?;
             check_labels("target.exec.labels", &exec.labels)?;
             limits::WORK_TIMEOUT_MAX
         }

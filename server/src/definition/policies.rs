@@ -10,6 +10,9 @@ pub(super) fn check_policies(spec: &TaskSpec) -> Result<(), Rejection> {
     if let Some(versions) = spec.keep_versions.filter(|versions| !(1..=limits::VERSIONS_MAX).contains(versions)) {
         return Err(limit("keep_versions", format!("{versions} is not between 1 and {}", limits::VERSIONS_MAX)));
     }
+    if let Some(bytes) = spec.description.as_ref().map(String::len).filter(|bytes| *bytes > limits::DESCRIPTION_BYTES) {
+        return Err(limit("description", format!("it has {bytes} bytes, the limit is {}", limits::DESCRIPTION_BYTES)));
+    }
     let retry = &spec.retry;
     if !(1..=limits::MAX_ATTEMPTS).contains(&retry.max_attempts) {
         let message = format!("{} is not between 1 and {}", retry.max_attempts, limits::MAX_ATTEMPTS);
@@ -46,9 +49,6 @@ pub(super) fn check_policies(spec: &TaskSpec) -> Result<(), Rejection> {
 /// Validates the limits that hold runs back, fan-out, successors and the callback.
 fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
     check_templates(spec)?;
-    if spec.concurrency.as_ref().is_some_and(|concurrency| concurrency.limit == 0) {
-        return Err(invalid("concurrency.limit", "the limit must be at least 1; to hold a task back, pause it"));
-    }
     if let Some(dedup) = &spec.dedup {
         check_range("dedup.ttl", dedup.ttl, Millis(1), limits::DEDUP_TTL_MAX)?;
     }

@@ -3,9 +3,10 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use campanile_model::secrets::reference;
-use campanile_model::{HttpTarget, Rejection, TaskSpec, limits};
+use campanile_model::templates::parse_url;
+use campanile_model::{BodyFormat, EventFormat, HttpTarget, OAuth2, Rejection, TaskSpec, limits};
 
-use super::{check_max, check_secret_placeholders, invalid};
+use super::{check_max, check_secret_placeholders, invalid, placeholders};
 use crate::secrets::redact;
 
 const INVALID_HEADER_NAME: &str = "invalid header name: use letters, digits and -, without spaces";
@@ -13,7 +14,14 @@ const INVALID_HEADER_VALUE: &str = "a header value must be one line, without con
 
 pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection> {
     check_max(&format!("{path}.url"), "the URL's length in bytes", http.url.len(), limits::URL_BYTES)?;
-    check_url(&http.url).map_err(|why| invalid(format!("{path}.url"), why))?;
+    let url = placeholders::sample_url(http).map_err(|why| invalid(format!("{path}.url"), why))?;
+    check_url(&url).map_err(|why| invalid(format!("{path}.url"), why))?;
+    if http.body != BodyFormat::Json && http.format == EventFormat::Cloudevents {
+        return Err(invalid(format!("{path}.body"), "a CloudEvent is sent as JSON: leave out `body` or `format`"));
+    }
+    if let Some(oauth2) = &http.oauth2 {
+        check_oauth2(&format!("{path}.oauth2"), oauth2)?;
+    }
     if http.reach_denied && http.follow_redirects {
         let why = "a webhook that may reach denied networks cannot follow redirects";
         return Err(invalid(format!("{path}.reach_denied"), why));
@@ -28,6 +36,12 @@ pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection>
         let parsed: http::HeaderName = name.parse().map_err(|_| invalid(&field, INVALID_HEADER_NAME))?;
         value.parse::<http::HeaderValue>().map_err(|_| invalid(&field, INVALID_HEADER_VALUE))?;
         check_secret_placeholders(&field, value)?;
+        if http.templates {
+            placeholders::check_text(&field, value)?;
+        }
+        if parsed == http::header::AUTHORIZATION && http.oauth2.is_some() {
+            return Err(invalid(field, "`oauth2` sets this header: leave out one of them"));
+        }
         let reserved = parsed.as_str().starts_with("campanile-") || parsed.as_str().starts_with("webhook-");
         let framing = matches!(parsed.as_str(), "host" | "content-length" | "transfer-encoding" | "connection");
         if reserved || framing {
@@ -41,11 +55,44 @@ pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection>
     Ok(())
 }
 
+fn check_oauth2(path: &str, oauth2: &OAuth2) -> Result<(), Rejection> {
+    let OAuth2 { token_url, client_id, client_secret, scope, params, .. } = oauth2;
+    let field = |name: &str| format!("{path}.{name}");
+    let texts =
+        [token_url, client_id, client_secret].into_iter().chain(scope).chain(params.keys()).chain(params.values());
+    check_max(path, "the total length in bytes", texts.map(String::len).sum(), limits::OAUTH2_BYTES)?;
+    check_max(&field("params"), "the number of parameters", params.len(), limits::HEADERS)?;
+    let mut fixed = [("token_url", token_url), ("client_id", client_id)]
+        .into_iter()
+        .chain(scope.iter().map(|text| ("scope", text)))
+        .chain(params.values().map(|text| ("params", text)));
+    if let Some((name, _)) = fixed.find(|(_, text)| text.contains("{{")) {
+        return Err(invalid(field(name), "this cannot have placeholders or refer to secrets"));
+    }
+    check_url(token_url).map_err(|why| invalid(field("token_url"), why))?;
+    for (name, text) in [("client_id", client_id), ("client_secret", client_secret)] {
+        if text.is_empty() {
+            return Err(invalid(field(name), "this must not be empty"));
+        }
+    }
+    check_secret_placeholders(&field("client_secret"), client_secret)?;
+    let is_reserved = |name: &&String| ["grant_type", "scope", "client_id", "client_secret"].contains(&name.as_str());
+    match params.keys().find(is_reserved) {
+        Some(name) => Err(invalid(field(&format!("params.{name}")), "this parameter is set from the other fields")),
+        None => Ok(()),
+    }
+}
+
 /// Normalizes a definition's URLs, so that per-host limits and rules apply to every spelling of a host.
 pub fn unify_urls(spec: &mut TaskSpec) {
     let unify = |http: &mut HttpTarget| {
         if let Some(url) = normalize_url(&http.url) {
             http.url = url;
+        }
+        if let Some(oauth2) = &mut http.oauth2
+            && let Some(url) = normalize_url(&oauth2.token_url)
+        {
+            oauth2.token_url = url;
         }
     };
     spec.callback.iter_mut().for_each(unify);
@@ -59,7 +106,7 @@ pub fn unify_urls(spec: &mut TaskSpec) {
 /// Returns the normal form of a URL: lower-case host, canonical IPv6 address, and no default port. Returns `None` for
 /// an invalid URL.
 fn normalize_url(url: &str) -> Option<String> {
-    let uri: http::Uri = url.parse().ok()?;
+    let uri = parse_url(url)?;
     let (scheme, authority) = (uri.scheme_str()?, uri.authority()?);
     let rest = url.split_once("://")?.1.strip_prefix(authority.as_str())?;
     let default_port: u16 = if scheme == "https" { 443 } else { 80 };

@@ -12,16 +12,7 @@ use proptest::prelude::*;
 
 fn attempt(number: u64) -> Attempt {
     let position = LogPosition::new(Partition::FIRST, number, 0);
-    let target = HttpTarget {
-        url: "http://a/".into(),
-        method: Default::default(),
-        headers: Default::default(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-        capture: false,
-        format: Default::default(),
-    };
+    let target = HttpTarget::new("http://a/");
     Attempt {
         ends_by: None,
         starts_by: None,

@@ -221,7 +221,7 @@ async fn attempt_has_the_runs_payload_and_remaining_deadline() {
     node.put("a", TaskSpec { deadline: Some(Millis::from_secs(30)), ..webhook(Vec::new()) }).await;
     let payload = Some(Json::from_value(&"given".into()));
     let (namespace, what, carried) = ("default".into(), RunSource::Task("a".into()), RunContext::default());
-    let start = StartRun { namespace, what, payload: payload.clone(), carried, idempotency: None };
+    let start = StartRun { namespace, what, payload: payload.clone(), carried, idempotency: None, options: None };
     let reply = node.write(Command::StartRun(Box::new(start))).await;
     let Reply::Run(started) = reply else { panic!("{reply:?}") };
     node.clock.shift(10_000);

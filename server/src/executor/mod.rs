@@ -11,6 +11,7 @@ mod handlers;
 pub(crate) mod output;
 pub(crate) mod plugins;
 mod registration;
+mod target;
 mod unrunnable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,10 +20,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
-use campanile_model::secrets::is_secret_variable;
 use campanile_model::{
-    Claim, CompleteItem, Completion, EXEC_QUEUE, ExecTarget, Labels, Millis, NodeId, PLUGIN_QUEUE, RunId, Target,
-    Token, labels_match, limits, node_labels, private_queue,
+    Claim, CompleteItem, Completion, EXEC_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE, RunId, Target, Token,
+    labels_match, limits, node_labels, private_queue,
 };
 use campanile_raft::{EffectEvent, EffectStream};
 use campanile_runner as runner;
@@ -35,12 +35,14 @@ use rand::Rng;
 use tokio::sync::{mpsc, watch};
 
 use crate::drain::Drain;
+use crate::secrets::vault::FillError;
 use crate::service::{LocalRun, Principal, Service, ServiceError, ServiceResult};
 use crate::telemetry::metrics::Metrics;
 pub use attempts::CommandsConfig;
 use attempts::{AttemptDeadline, Backends};
 use calls::{CALL_TIMEOUT, RETRY_DELAY, retry_if_unknown, with_timeout};
 pub use handlers::{HandlerContext, HandlerError, Handlers};
+use target::filled_target;
 use unrunnable::Unrunnable;
 
 /// Batches of effects that may be buffered. On overflow the executor scans all queues.
@@ -432,7 +434,7 @@ impl Executor {
             if let Some(completion) = running.completion.clone().filter(|_| !self.reporting.contains(run)) {
                 let items = by_namespace.entry(&running.namespace).or_default();
                 if items.len() < limits::CLAIM_RUNS as usize {
-                    items.push(CompleteItem { run: *run, token: running.token, result: completion });
+                    items.push(CompleteItem::new(*run, running.token, completion));
                 }
             }
         }
@@ -541,18 +543,17 @@ impl Executor {
         let (backends, results_tx) = (self.backends.clone(), self.results_tx.clone());
         let service = self.service.clone();
         seam::spawn(async move {
-            let secrets = &service.secrets;
             let work = async {
-                match &claimed.spec.target {
-                    Target::Exec(exec) => match secrets.fill_in_variables(&secret_namespace, &exec.env) {
-                        Ok(env) => {
-                            let hidden = secrets.values_to_redact(&secret_namespace, &exec.env, is_secret_variable);
-                            let exec = ExecTarget { env: env.into_owned(), ..exec.clone() };
-                            backends.exec(&claimed, &exec, hidden, deadline_rx).await
-                        }
-                        // Allow a retry: the secret, or its decryption key, may still be added.
-                        Err(error) => Some(Completion::Failed { error, retry: RetryAsked::Auto, prepared: None }),
-                    },
+                let (target, hidden) = match filled_target(&service.secrets, &secret_namespace, &claimed) {
+                    Ok(filled) => filled,
+                    Err(error) => {
+                        let is_permanent = matches!(error, FillError::Value(_));
+                        let retry = if is_permanent { RetryAsked::Never } else { RetryAsked::Auto };
+                        return Some(Completion::Failed { error: error.to_string(), retry, prepared: None });
+                    }
+                };
+                match &target {
+                    Target::Exec(exec) => backends.exec(&claimed, exec, hidden, deadline_rx).await,
                     Target::Handler(handler) => backends.call_handler(&claimed, handler, deadline_rx).await,
                     Target::Publish(target) => backends.publish(&secret_namespace, &claimed, target, deadline_rx).await,
                     Target::Backup(target) => backends.back_up(&service, &claimed, target, deadline_rx).await,

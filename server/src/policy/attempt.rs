@@ -167,7 +167,6 @@ fn next_attempt(run: &Run, spec: &TaskSpec, now: Timestamp, delay: Millis) -> Ne
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use campanile_model::*;
 
@@ -175,16 +174,7 @@ mod tests {
     use crate::testing::running_run;
 
     fn spec() -> TaskSpec {
-        let http = HttpTarget {
-            url: "http://127.0.0.1:9/".into(),
-            method: HttpMethod::Post,
-            headers: BTreeMap::new(),
-            signing_secret: None,
-            follow_redirects: false,
-            reach_denied: false,
-            capture: false,
-            format: Default::default(),
-        };
+        let http = HttpTarget::new("http://127.0.0.1:9/");
         TaskSpec {
             retry: Retry { max_attempts: 2, jitter: Ratio(0), ..Retry::default() },
             ..TaskSpec::new(Vec::new(), Target::Http(http))

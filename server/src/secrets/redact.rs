@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use campanile_model::secrets::has_only_references;
-use campanile_model::{Code, ExecTarget, Level, Rejection, Target, TaskSpec};
-use http::Uri;
+use campanile_model::templates::parse_url;
+use campanile_model::{Code, ExecTarget, HttpTarget, Level, Rejection, Target, TaskSpec};
 
 /// The text shown in place of a secret.
 pub const REDACTED: &str = "whsec_***";
@@ -52,7 +52,8 @@ pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Re
     };
     match restored.into_iter().find(is_redirected) {
         Some(field) => {
-            let why = "whsec_*** cannot be reused when the scheme, host, port or command changes: send the full secret";
+            let why = "whsec_*** cannot be reused when the scheme, host, port, token URL or command changes: send the \
+                       full secret";
             reject(field, why)
         }
         _ => Ok(()),
@@ -61,28 +62,45 @@ pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Re
 
 /// Returns where a definition's secrets go, by the path of each target and of the callback.
 fn destinations(spec: &mut TaskSpec) -> BTreeMap<String, Option<String>> {
-    let callback = spec.callback.as_ref().map(|http| ("callback".to_owned(), origin(&http.url)));
+    let callback = spec.callback.as_ref().map(|http| ("callback".to_owned(), receivers(http)));
     let destination = |target: &Target| match target {
-        Target::Http(http) => origin(&http.url),
+        Target::Http(http) => receivers(http),
         Target::Exec(exec) => {
-            let ExecTarget { argv, shell, env, cwd, user, umask, labels, limits: _, success: _, retry: _, capture: _ } =
-                exec;
-            Some(format!("{:?}", (argv, shell, env, cwd, user, umask, labels)))
+            let ExecTarget {
+                argv,
+                shell,
+                env,
+                cwd,
+                user,
+                umask,
+                labels,
+                templates,
+                limits: _,
+                success: _,
+                retry: _,
+                capture: _,
+            } = exec;
+            Some(format!("{:?}", (argv, shell, env, cwd, user, umask, labels, templates)))
         }
         _ => None,
     };
     spec.targets_mut().map(|(path, target)| (path.into_owned(), destination(target))).chain(callback).collect()
 }
 
+/// Returns who gets a webhook's secrets. One host may serve the token endpoints of many owners, so their paths count.
+fn receivers(http: &HttpTarget) -> Option<String> {
+    Some(format!("{} {:?}", origin(&http.url)?, http.oauth2.as_ref().map(|oauth2| &oauth2.token_url)))
+}
+
 /// Returns a URL's normalized scheme, host and port. Earlier builds stored URLs without normalizing them.
 fn origin(url: &str) -> Option<String> {
     let (host, port) = host_and_port(url)?;
-    Some(format!("{}://{host}:{port}", url.parse::<Uri>().ok()?.scheme_str()?))
+    Some(format!("{}://{host}:{port}", parse_url(url)?.scheme_str()?))
 }
 
 /// Returns the host of a URL in lower case, and its port.
 pub fn host_and_port(url: &str) -> Option<(String, u16)> {
-    let uri: Uri = url.parse().ok()?;
+    let uri = parse_url(url)?;
     let port = uri.port_u16().unwrap_or(if uri.scheme_str()? == "https" { 443 } else { 80 });
     Some((uri.host()?.to_ascii_lowercase(), port))
 }

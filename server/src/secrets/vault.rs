@@ -15,13 +15,14 @@ use aes_gcm_siv::{Aes256GcmSiv, Nonce};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use campanile_model::secrets::{has_only_references, is_secret_header, is_secret_variable, parts, reference};
-use campanile_model::{BrokerSpec, Command, DEFAULT_NAMESPACE, HttpTarget, Level, Secret, TaskSpec, Timestamp};
+use campanile_model::{BrokerSpec, Command, DEFAULT_NAMESPACE, HttpTarget, Level, OAuth2, Secret, TaskSpec, Timestamp};
 use campanile_raft::Replica;
 use campanile_seam::planted;
 use campanile_store::View;
 use serde::{Deserialize, Serialize};
 
 use super::redact::{REDACTED, host_and_port};
+use crate::policy::placeholders::{Values, percent_encode};
 
 /// The prefix of a sealed text. The key id, a `:` and base64 follow.
 const SEALED_PREFIX: &str = "sealed:";
@@ -250,6 +251,17 @@ fn literal_secrets(spec: &mut TaskSpec, level: Level) -> impl Iterator<Item = &m
     secrets.filter(|text| *text != REDACTED && !has_only_references(text))
 }
 
+/// Why a header or a variable cannot be filled in.
+#[derive(Debug, thiserror::Error)]
+pub enum FillError {
+    /// A secret or its key is missing, and may still be added.
+    #[error("{0}")]
+    Secret(String),
+    /// A value of the run is missing or not allowed, so every attempt would fail.
+    #[error("{0}")]
+    Value(String),
+}
+
 /// Resolves a definition's secrets: opens sealed texts and fills in placeholders. Cheap to clone.
 #[derive(Clone)]
 pub struct Secrets {
@@ -262,43 +274,61 @@ impl Secrets {
         Self { vault, replica }
     }
 
-    /// Returns a webhook's headers with their secrets resolved.
+    /// Returns a webhook's headers with their secrets resolved, and with a run's `values` filled in.
     pub fn fill_in_headers<'t>(
         &self,
         namespace: &str,
         http: &'t HttpTarget,
-    ) -> Result<Cow<'t, BTreeMap<String, String>>, String> {
-        self.fill_in(namespace, Some(&http.url), &http.headers, |name| is_secret_header(name, Level::NEWEST))
+        values: Option<&Values>,
+    ) -> Result<Cow<'t, BTreeMap<String, String>>, FillError> {
+        let is_secret = |name: &str| is_secret_header(name, Level::NEWEST);
+        let fill = |name: &str, text: &str| values.map_or(Ok(text.to_owned()), |values| values.header(name, text));
+        self.fill_in(namespace, Some(&http.url), &http.headers, is_secret, fill)
     }
 
-    /// Returns a command's variables with their secrets resolved.
+    /// Returns a command's variables with their secrets resolved, and with a run's `values` filled in.
     pub fn fill_in_variables<'t>(
         &self,
         namespace: &str,
         variables: &'t BTreeMap<String, String>,
-    ) -> Result<Cow<'t, BTreeMap<String, String>>, String> {
-        self.fill_in(namespace, None, variables, is_secret_variable)
+        values: Option<&Values>,
+    ) -> Result<Cow<'t, BTreeMap<String, String>>, FillError> {
+        let fill = |name: &str, text: &str| values.map_or(Ok(text.to_owned()), |values| values.variable(name, text));
+        self.fill_in(namespace, None, variables, is_secret_variable, fill)
     }
 
-    /// Opens the values whose names satisfy `is_secret`, and fills in the `{{ secrets.NAME }}` placeholders of all
-    /// values.
+    /// Opens the texts whose names satisfy `is_secret`, and fills in the `{{ secrets.NAME }}` placeholders of all
+    /// texts. Their other parts pass through `fill_values`, so a value can neither name a secret nor be named by one.
     fn fill_in<'t>(
         &self,
         namespace: &str,
         url: Option<&str>,
         texts: &'t BTreeMap<String, String>,
         is_secret: fn(&str) -> bool,
-    ) -> Result<Cow<'t, BTreeMap<String, String>>, String> {
+        fill_values: impl Fn(&str, &str) -> Result<String, String>,
+    ) -> Result<Cow<'t, BTreeMap<String, String>>, FillError> {
         if !texts.values().any(|text| text.contains("{{") || is_sealed(text)) {
             return Ok(Cow::Borrowed(texts));
         }
         let view = self.replica.store().view();
-        let fill = |name: &str, text: &str| {
-            let text = if is_secret(name) { self.vault.open(text)? } else { text.to_owned() };
-            self.fill(&view, namespace, url, &text, |secret| secret)
+        let fill = |name: &str, text: &str| -> Result<String, FillError> {
+            let text =
+                if is_secret(name) { self.vault.open(text).map_err(FillError::Secret)? } else { text.to_owned() };
+            let filled = parts(&text).into_iter().map(|(part, secret)| match secret {
+                Some(_) => self.fill(&view, namespace, url, part, |secret| secret).map_err(FillError::Secret),
+                None => fill_values(name, part).map_err(FillError::Value),
+            });
+            filled.collect()
         };
         let filled = texts.iter().map(|(name, text)| Ok((name.clone(), fill(name, text)?)));
-        filled.collect::<Result<_, String>>().map(Cow::Owned)
+        filled.collect::<Result<_, FillError>>().map(Cow::Owned)
+    }
+
+    /// Returns a webhook's client secret. A named secret must allow the receiver's host too, which gets the token.
+    pub fn client_secret(&self, namespace: &str, url: &str, oauth2: &OAuth2) -> Result<String, String> {
+        let (view, text) = (self.replica.store().view(), self.vault.open(&oauth2.client_secret)?);
+        self.fill(&view, namespace, Some(url), &text, |secret| secret)?;
+        self.fill(&view, namespace, Some(&oauth2.token_url), &text, |secret| secret)
     }
 
     /// Returns the strings to redact from output: the existing secrets that `texts` refer to, and the literal parts of
@@ -410,15 +440,6 @@ fn find_secret_for(view: &View, namespace: &str, name: &str, url: Option<&str>) 
 fn is_common_word(text: &str) -> bool {
     let is_plain = |is: fn(&u8) -> bool| text.as_bytes().iter().all(is);
     text.len() < MIN_PASSWORD_BYTES && (is_plain(u8::is_ascii_alphabetic) || is_plain(u8::is_ascii_digit))
-}
-
-/// Percent-encodes everything but unreserved characters (RFC 3986, section 2.3).
-fn percent_encode(text: &str) -> String {
-    let write = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(write).collect()
 }
 
 #[cfg(test)]
@@ -537,7 +558,7 @@ mod tests {
         let Target::Exec(exec) = &spec.target else { unreachable!("it is a command") };
         assert!(is_sealed(&exec.env["DB"]));
         let secrets = Secrets::new(vault, node.replica.clone());
-        assert_eq!(secrets.fill_in_variables("default", &exec.env).unwrap()["DB"], "pg://app:hush@db/");
+        assert_eq!(secrets.fill_in_variables("default", &exec.env, None).unwrap()["DB"], "pg://app:hush@db/");
         let hidden = |env: &BTreeMap<String, String>| secrets.values_to_redact("default", env, is_secret_variable);
         assert_eq!(hidden(&exec.env), ["pg://app:hush@", "db", "/"]);
         let plain = [("A", "debug"), ("B", "8080"), ("C", "Bearer {{ secrets.host }}"), ("PATH", "/usr/bin")];

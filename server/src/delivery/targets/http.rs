@@ -1,12 +1,11 @@
-//! Webhooks: builds the request for an attempt, and classifies the response.
-//!
-//! Headers follow Standard Webhooks (`webhook-id`, `-timestamp`, `-signature`). The `campanile-` headers carry what a
-//! receiver needs for an exactly-once effect: run, attempt and fencing token.
+//! Webhooks: sends the request for an attempt, and classifies the response.
 
+mod body;
+mod oauth2;
 mod post;
+mod request;
 
 use http_body_util::BodyExt;
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 use std::num::NonZeroUsize;
@@ -14,14 +13,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use campanile_model::{Delivery, EventFormat, HttpTarget, Millis, NetworkRules, Target, Timestamp};
+use campanile_model::templates::parse_url;
+use campanile_model::{Delivery, HttpTarget, Millis, NetworkRules, Target, Timestamp};
 use campanile_raft::Replica;
 use campanile_seam::{self as seam, Clock};
 use futures::future::BoxFuture;
-use http::header::{
-    CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT,
-};
-use http::{Extensions, HeaderMap, Method, Request, StatusCode};
+use http::header::{HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER};
+use http::{Extensions, HeaderMap, Request, StatusCode};
 use http_body_util::{Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
@@ -32,10 +30,8 @@ use super::{Attempt, Deliver, redirect};
 use crate::egress::config::{Egress, Proxies};
 use crate::egress::connect::{Connector, RawStatus, ReuseState, root_cause};
 use crate::egress::network_policy::{Denied, NetworkPolicy};
-use crate::events::cloudevents;
 use crate::executor::output::capture::Captured;
 use crate::policy::attempt::{ResultKind, SendResult};
-use crate::secrets::signature::sign;
 use crate::secrets::vault::Secrets;
 
 /// How much of a response body is read so that the connection can be reused. A longer body closes the connection.
@@ -67,6 +63,7 @@ pub(super) struct Http {
     clock: Clock,
     default_secret: Option<String>,
     secrets: Secrets,
+    tokens: oauth2::Tokens,
     replica: Replica,
 }
 
@@ -97,6 +94,27 @@ impl Clients {
         };
         Self { pooled: client(IDLE_PER_HOST), fresh: client(0), connector }
     }
+
+    fn authorize_proxy(&self, request: &mut Request<Full<Bytes>>) {
+        if let Some(authorization) = self.connector.proxy_authorization(request.uri()) {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, authorization);
+        }
+    }
+}
+
+/// What the requests of one attempt share.
+struct Call<'a> {
+    attempt: &'a Attempt,
+    target: &'a HttpTarget,
+    clients: &'a Clients,
+    started_at: Instant,
+    timeout: Duration,
+}
+
+impl Call<'_> {
+    fn remaining(&self, clock: &Clock) -> Duration {
+        self.timeout.saturating_sub(clock.instant().saturating_duration_since(self.started_at))
+    }
 }
 
 /// A response's status and headers, or the failure that prevented one.
@@ -125,12 +143,12 @@ impl ResponseBody {
 impl Deliver for Http {
     fn host(&self, target: &Target) -> String {
         let Target::Http(http) = target else { unreachable!("only webhooks come here") };
-        http.url.parse::<http::Uri>().ok().and_then(|uri| uri.authority().map(ToString::to_string)).unwrap_or_default()
+        parse_url(&http.url).and_then(|uri| uri.authority().map(ToString::to_string)).unwrap_or_default()
     }
 
     fn deliver<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, SendResult> {
         let Target::Http(target) = &attempt.spec.target else { unreachable!("only webhooks come here") };
-        Box::pin(self.send(attempt, target))
+        Box::pin(async move { self.send(attempt, target).await.unwrap_or_else(|failure| failure) })
     }
 }
 
@@ -145,7 +163,8 @@ impl Http {
     ) -> Self {
         let clients = Clients::new(Connector::restricted(policy.clone(), egress.clone()));
         let clients_by_rules = Mutex::new(LruCache::new(NonZeroUsize::new(MAX_RULE_POOLS).expect("it is not zero")));
-        Self { clients, clients_by_rules, policy, egress, max_open, clock, default_secret, secrets, replica }
+        let tokens = oauth2::Tokens::default();
+        Self { clients, clients_by_rules, policy, egress, max_open, clock, default_secret, secrets, tokens, replica }
     }
 
     /// Returns separate clients if the namespace has network rules or the task may reach denied networks.
@@ -171,22 +190,32 @@ impl Http {
         Ok(Some(clients))
     }
 
-    async fn send(&self, attempt: &Attempt, target: &HttpTarget) -> SendResult {
-        let (custom, mut request) = match self.request(attempt, target) {
-            Ok(request) => request,
-            Err(ended) => return ended,
-        };
+    async fn send(&self, attempt: &Attempt, target: &HttpTarget) -> Result<SendResult, SendResult> {
+        let request = self.request(attempt, target)?;
+        let custom = self.clients_for(&attempt.namespace, target.reach_denied).map_err(retryable)?;
+        let started_at = self.clock.instant();
         let clients = custom.as_ref().unwrap_or(&self.clients);
+        let call = Call { attempt, target, clients, started_at, timeout: attempt_timeout(attempt, started_at) };
+        match &target.oauth2 {
+            Some(oauth2) => self.send_with_token(&call, oauth2, request).await,
+            None => Ok(self.send_and_follow(&call, request, Vec::new()).await),
+        }
+    }
+
+    /// Sends a request and follows its redirects. `hidden` is masked in a captured body, like the target's secrets.
+    async fn send_and_follow(
+        &self,
+        call: &Call<'_>,
+        mut request: Request<Full<Bytes>>,
+        hidden: Vec<String>,
+    ) -> SendResult {
+        let Call { attempt, target, clients, timeout, .. } = *call;
         let use_pool = may_use_pool(attempt) && clients.connector.open_connections() < self.max_open;
         let client = if use_pool { &clients.pooled } else { &clients.fresh };
-        let started_at = self.clock.instant();
-        let timeout = attempt_timeout(attempt, started_at);
         let mut followed = 0;
         loop {
-            if let Some(authorization) = clients.connector.proxy_authorization(request.uri()) {
-                request.headers_mut().insert(PROXY_AUTHORIZATION, authorization);
-            }
-            let remaining = timeout.saturating_sub(self.clock.instant().saturating_duration_since(started_at));
+            clients.authorize_proxy(&mut request);
+            let remaining = call.remaining(&self.clock);
             let follows = target.follow_redirects && followed < MAX_REDIRECTS;
             let sent = if follows { request.clone() } else { std::mem::take(&mut request) };
             let (status, headers, body) = match self.exchange(client, sent, remaining, target.capture).await {
@@ -203,11 +232,7 @@ impl Http {
             match redirect_to {
                 None => {
                     let result = self.classify(status, &headers, attempt.run.owned_step().is_some());
-                    return if target.capture {
-                        self.capture(result, &body, &attempt.namespace, target)
-                    } else {
-                        result
-                    };
+                    return if target.capture { self.capture(result, &body, call, hidden) } else { result };
                 }
                 Some(Err(error)) => {
                     return SendResult {
@@ -269,9 +294,9 @@ impl Http {
     }
 
     /// Adds the body of a response to its result: as the output of a success, or to the error of a failure.
-    fn capture(&self, result: SendResult, body: &ResponseBody, namespace: &str, target: &HttpTarget) -> SendResult {
+    fn capture(&self, result: SendResult, body: &ResponseBody, call: &Call, mut secrets: Vec<String>) -> SendResult {
         let is_secret = |name: &str| campanile_model::secrets::is_secret_header(name, campanile_model::Level::NEWEST);
-        let secrets = self.secrets.values_to_redact(namespace, &target.headers, is_secret);
+        secrets.extend(self.secrets.values_to_redact(&call.attempt.namespace, &call.target.headers, is_secret));
         if result.kind != ResultKind::Succeeded {
             let excerpt = body.captured.excerpt(secrets);
             return if excerpt.is_empty() {
@@ -290,94 +315,6 @@ impl Http {
         }
     }
 
-    fn request(
-        &self,
-        attempt: &Attempt,
-        target: &HttpTarget,
-    ) -> Result<(Option<Clients>, Request<Full<Bytes>>), SendResult> {
-        // Retryable: a missing secret or encryption key may still be added.
-        let retryable = |error| SendResult::without_response(ResultKind::Failed { wait: None }, error);
-        let task_headers = self.secrets.fill_in_headers(&attempt.namespace, target).map_err(retryable)?;
-        let signing = self.secrets.signing_secrets(&attempt.namespace, target, self.clock.now()).map_err(retryable)?;
-        let clients = self.clients_for(&attempt.namespace, target.reach_denied).map_err(retryable)?;
-        let permanent = |error| SendResult::without_response(ResultKind::Permanent, error);
-        Ok((clients, self.build_request(attempt, target, &task_headers, signing).map_err(permanent)?))
-    }
-
-    fn build_request(
-        &self,
-        attempt: &Attempt,
-        target: &HttpTarget,
-        task_headers: &BTreeMap<String, String>,
-        mut signing: Vec<String>,
-    ) -> Result<Request<Full<Bytes>>, String> {
-        let run = &attempt.run;
-        let payload = attempt.spec.payload.as_ref();
-        let cluster = self.replica.cluster_id().ok_or("this node is not in a cluster yet")?;
-        let id = cluster.webhook_id(run.occurrence());
-        let (body, content_type) = if target.format == EventFormat::Cloudevents {
-            let event = cloudevents::of_run(run, (&attempt.namespace, &attempt.task_name), &id, payload);
-            (Bytes::from(event), Some(cloudevents::STRUCTURED))
-        } else {
-            (
-                payload.map_or_else(Bytes::new, |json| json.as_str().to_owned().into()),
-                payload.and(Some("application/json")),
-            )
-        };
-        let mut request = Request::builder()
-            .method(target.method.as_str())
-            .uri(&target.url)
-            .body(Full::new(body.clone()))
-            .map_err(|error| format!("target cannot be called: {error}"))?;
-        let expects_body = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
-        let headers = request.headers_mut();
-        if expects_body {
-            // hyper omits this header for an empty body, and many front ends then respond with 411.
-            headers.insert(CONTENT_LENGTH, body.len().into());
-        }
-        headers.insert(USER_AGENT, HeaderValue::from_static(concat!("campanile/", env!("CARGO_PKG_VERSION"))));
-        if let Some(content_type) = content_type {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-        }
-        for (name, value) in task_headers {
-            let name: HeaderName = name.parse().map_err(|_| format!("header name {name:?} cannot be sent"))?;
-            let value: HeaderValue = value.parse().map_err(|_| format!("header {name} cannot be sent"))?;
-            headers.insert(name, value);
-        }
-        let timestamp = self.clock.now().as_millis().div_euclid(1000).to_string();
-        if signing.is_empty() {
-            signing.extend(self.default_secret.clone());
-        }
-        if !signing.is_empty() {
-            let signatures = signing.iter().map(|secret| sign(secret, &id, &timestamp, &body));
-            set(headers, SIGNATURE, &signatures.collect::<Result<Vec<_>, _>>()?.join(" "));
-        }
-        if let Some((parent, state)) = run.trace() {
-            set(headers, "traceparent", parent);
-            state.into_iter().for_each(|state| set(headers, "tracestate", state));
-        }
-        set(headers, "webhook-id", &id);
-        set(headers, "webhook-timestamp", &timestamp);
-        set(headers, "campanile-cluster-id", &cluster.to_string());
-        set(headers, "campanile-occurrence-id", &run.occurrence().to_string());
-        set(headers, "campanile-run-id", &run.id.to_string());
-        set(headers, "campanile-task", run.task_name(&attempt.task_name));
-        set(headers, "campanile-task-id", &run.task.to_string());
-        set(headers, "campanile-attempt", &run.attempt.to_string());
-        set(headers, "campanile-fencing-token", &run.token.to_string());
-        set(headers, "campanile-scheduled-at", &run.scheduled_for().to_string());
-        if let Some(part) = run.part() {
-            set(headers, "campanile-part-index", &part.index.to_string());
-            set(headers, "campanile-part-total", &part.total.to_string());
-        }
-        run.step()
-            .into_iter()
-            .flat_map(campanile_model::StepLink::fields)
-            .chain(run.event().into_iter().flat_map(campanile_model::CloudEvent::fields))
-            .for_each(|(name, value)| set(headers, name, &value));
-        Ok(request)
-    }
-
     fn classify(&self, status: StatusCode, headers: &HeaderMap, is_step: bool) -> SendResult {
         let (how, error) = if status.is_success() {
             (ResultKind::Succeeded, String::new())
@@ -393,6 +330,15 @@ impl Http {
         };
         SendResult { kind: how, status: Some(status.as_u16().into()), error, output: None }
     }
+}
+
+/// Returns a failure that a later attempt may not have: a missing secret or encryption key may still be added.
+fn retryable(error: String) -> SendResult {
+    SendResult::without_response(ResultKind::Failed { wait: None }, error)
+}
+
+fn permanent(error: String) -> SendResult {
+    SendResult::without_response(ResultKind::Permanent, error)
 }
 
 /// Returns a value that the connector attached to a request's connection.
@@ -452,13 +398,6 @@ fn retry_after(value: &HeaderValue, now: Timestamp) -> Option<Millis> {
     Some(Timestamp::from_millis(i64::try_from(date.as_millis()).ok()?).since(now))
 }
 
-fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
-    // Ids, numbers and validated names are always legal header values.
-    if let Ok(value) = HeaderValue::from_str(value) {
-        headers.insert(HeaderName::from_static(name), value);
-    }
-}
-
 /// Returns whether this node's network policy caused the error.
 fn is_denied(error: &(dyn std::error::Error + 'static)) -> bool {
     let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
@@ -483,6 +422,7 @@ mod tests {
     use campanile_model::{Retry, Run, TaskSpec};
 
     use super::*;
+    use crate::secrets::signature::sign;
     use crate::testing::{running_run, webhook};
 
     #[test]

@@ -1,10 +1,10 @@
 //! HTTP redirects, for tasks that set `follow_redirects`.
 //!
 //! The method and body are kept, because a webhook turned into a GET would deliver nothing. A request to another origin
-//! loses the task's headers, which may contain secrets, and the signature, which that origin could replay.
+//! loses the task's headers, which may contain secrets, and the token and signature, which that origin could replay.
 
 use campanile_model::HttpTarget;
-use http::header::{CONTENT_TYPE, LOCATION, PROXY_AUTHORIZATION};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, PROXY_AUTHORIZATION};
 use http::{HeaderMap, HeaderName, Request, StatusCode, Uri};
 
 use crate::definition::check_url;
@@ -79,6 +79,7 @@ pub fn retarget<B: Default>(request: &mut Request<B>, to: Uri, target: &HttpTarg
         let task_headers = target.headers.keys().filter_map(|name| name.parse::<HeaderName>().ok());
         task_headers.filter(|name| name != CONTENT_TYPE).for_each(|name| drop(headers.remove(name)));
         headers.remove(SIGNATURE);
+        headers.remove(AUTHORIZATION);
     }
     *request.uri_mut() = to;
 }

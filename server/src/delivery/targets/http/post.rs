@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use campanile_model::{AlertFormat, AlertReceiver, HttpTarget};
 use http::Request;
-use http::header::{CONTENT_TYPE, PROXY_AUTHORIZATION, USER_AGENT};
+use http::header::{CONTENT_TYPE, USER_AGENT};
 use http_body_util::Full;
 
+use super::request::AGENT;
 use super::{Http, SIGNATURE, describe_status};
 use crate::secrets::signature::sign;
 
@@ -22,21 +23,18 @@ impl Http {
         if let Some(secret) = &self.default_secret {
             request = request.header(SIGNATURE, sign(secret, id, &timestamp, body.as_bytes())?);
         }
-        for (name, value) in self.secrets.fill_in_headers(namespace, &target)?.iter() {
+        for (name, value) in
+            self.secrets.fill_in_headers(namespace, &target, None).map_err(|error| error.to_string())?.iter()
+        {
             request = request.header(name, value);
         }
         let mut request =
             request.body(Full::new(body.into())).map_err(|error| format!("cannot build the request: {error}"))?;
-        for (name, value) in
-            [(CONTENT_TYPE, "application/json"), (USER_AGENT, concat!("campanile/", env!("CARGO_PKG_VERSION")))]
-        {
-            request.headers_mut().entry(name).or_insert(http::HeaderValue::from_static(value));
-        }
+        request.headers_mut().entry(CONTENT_TYPE).or_insert(http::HeaderValue::from_static("application/json"));
+        request.headers_mut().entry(USER_AGENT).or_insert(AGENT);
         let custom = self.clients_for(namespace, false)?;
         let clients = custom.as_ref().unwrap_or(&self.clients);
-        if let Some(authorization) = clients.connector.proxy_authorization(request.uri()) {
-            request.headers_mut().insert(PROXY_AUTHORIZATION, authorization);
-        }
+        clients.authorize_proxy(&mut request);
         let is_dingtalk = receiver.format == AlertFormat::Dingtalk;
         let response = self.exchange(&clients.fresh, request, TIMEOUT, is_dingtalk).await;
         let response = response.ok_or_else(|| format!("no answer within {} s", TIMEOUT.as_secs()))?;
