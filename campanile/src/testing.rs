@@ -23,6 +23,7 @@
 //!
 //! The functions in this module panic on errors.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,6 +60,8 @@ pub struct Cluster {
     now: Timestamp,
     /// The last run that has been returned to the test.
     last_reported: RunId,
+    /// Jobs that were delayed when runs were last returned. They keep their ids, which may be lower than that.
+    delayed: BTreeSet<RunId>,
 }
 
 /// The context and cancellation signal for a handler that a test calls directly.
@@ -117,7 +120,7 @@ pub async fn cluster(nodes: usize) -> Cluster {
     for node in &nodes {
         node.ready().await.expect("the node is ready");
     }
-    Cluster { nodes, clock, now: BEGINNING, last_reported: RunId(0) }
+    Cluster { nodes, clock, now: BEGINNING, last_reported: RunId(0), delayed: BTreeSet::new() }
 }
 
 async fn start(nodes: usize, clock: &Clock) -> Result<Vec<Node>, StartError> {
@@ -217,7 +220,8 @@ impl Cluster {
         let after = TimerKey::before(Partition::FIRST, self.now.saturating_add(Millis(1)));
         let view = self.view()?;
         let rows = view.timers(Some(after), to.saturating_add(Millis(1)), 1).expect("the time index");
-        rows.first().map(|row| row.key.wake_at)
+        let jobs = view.delay_timers(after.wake_at, 1).expect("the delayed jobs").into_iter().map(|timer| timer.at);
+        rows.iter().map(|row| row.key.wake_at).chain(jobs.filter(|at| *at <= to)).min()
     }
 
     /// Waits until all due work is done, or `SETTLE_TIMEOUT` has passed. Returns the new runs.
@@ -240,6 +244,7 @@ impl Cluster {
         self.nodes_are_registered(&view)
             && view.runs_to_evaluate(RunId(0), 1).expect("the evaluations").is_empty()
             && !timers.iter().any(is_pending)
+            && view.delay_timers(Timestamp::MIN, 1).expect("the delayed jobs").iter().all(|timer| timer.at > self.now)
             && !view.live_runs(None, usize::MAX).expect("the live runs").iter().any(|run| self.is_active(run))
     }
 
@@ -272,8 +277,16 @@ impl Cluster {
     fn take_new_runs(&mut self) -> Vec<RunView> {
         // While there is no leader, leave them for the next call.
         let Some(view) = self.view() else { return Vec::new() };
-        let new = view.runs_after(self.last_reported).expect("the runs");
-        self.last_reported = new.last().map_or(self.last_reported, |run| run.id);
+        let mut new = view.runs_after(self.last_reported).expect("the runs");
+        let started: Vec<Run> = self.delayed.iter().filter_map(|id| view.run(*id).expect("the run")).collect();
+        for run in started {
+            self.delayed.remove(&run.id);
+            new.extend((run.id <= self.last_reported).then_some(run));
+        }
+        let timers = view.delay_timers(Timestamp::MIN, usize::MAX).expect("the delayed jobs");
+        self.delayed.extend(timers.iter().filter_map(|timer| timer.job));
+        self.last_reported = new.iter().map(|run| run.id).fold(self.last_reported, RunId::max);
+        new.sort_by_key(Run::turn);
         let views = new.iter().filter_map(|run| {
             let task = view.task(run.task).expect("the task")?;
             // The run may have been deleted with its namespace.

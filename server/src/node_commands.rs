@@ -28,6 +28,8 @@ macro_rules! node_commands {
             | Command::RearmTasks { .. }
             | Command::AdvanceBackfill { .. }
             | Command::IndexRuns { .. }
+            | Command::CompactLedger { .. }
+            | Command::StartDelayed { .. }
             | Command::EventStep { .. }
             | Command::ClusterStep(_)
     };

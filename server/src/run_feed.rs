@@ -3,14 +3,15 @@
 //! Every node has the same events under the same ids, as far back as its buffer goes. Events are kept in memory only: a
 //! subscriber that needs older ones must list the runs, and subscribe from there.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use campanile_model::api::EventId;
+use campanile_model::{RunId, limits};
 use campanile_raft::{Cursor, EffectEvent, EffectStream};
 use campanile_seam::{knob, probe_fill};
 use campanile_store::{Effect, RunChange};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 /// Batches of effects that may be queued. An overflow causes a gap in the events.
 pub const EFFECTS: usize = 4096;
@@ -38,6 +39,29 @@ struct Buffer {
     /// The position of the effect subscription in the log.
     cursor: Cursor,
     closed: bool,
+    /// Those who wait for a run to end, by run and number. Dropping a sender wakes its waiter.
+    waiters: BTreeMap<(RunId, u64), oneshot::Sender<()>>,
+    waiters_added: u64,
+}
+
+/// A place among those who wait for a run to end. Dropping it frees the place.
+pub struct EndWaiter {
+    events: RunEvents,
+    key: (RunId, u64),
+    woken: oneshot::Receiver<()>,
+}
+
+impl EndWaiter {
+    /// Completes when the run has ended, events were missed, or the buffer is closed.
+    pub async fn woken(mut self) {
+        let _ = (&mut self.woken).await;
+    }
+}
+
+impl Drop for EndWaiter {
+    fn drop(&mut self) {
+        self.events.buffer().waiters.remove(&self.key);
+    }
 }
 
 /// The error for a request for events that are no longer buffered.
@@ -51,7 +75,14 @@ impl RunEvents {
     /// Creates an empty buffer that starts after the log index `index`.
     pub fn new(index: u64) -> Self {
         let complete_after = EventId::last_of(index);
-        let buffer = Buffer { events: VecDeque::new(), complete_after, cursor: Cursor::default(), closed: false };
+        let buffer = Buffer {
+            events: VecDeque::new(),
+            complete_after,
+            cursor: Cursor::default(),
+            closed: false,
+            waiters: BTreeMap::new(),
+            waiters_added: 0,
+        };
         Self { buffer: Arc::new(Mutex::new(buffer)), processed_index: Arc::new(watch::Sender::new(index)) }
     }
 
@@ -107,9 +138,22 @@ impl RunEvents {
         let _ = processed.wait_for(|index| self.current_index(*index) > since || self.is_closed()).await;
     }
 
+    /// Begins to wait for a run to end. Returns `None` if too many wait already, or the buffer is closed.
+    pub fn await_end(&self, run: RunId) -> Option<EndWaiter> {
+        let mut buffer = self.buffer();
+        if buffer.closed || buffer.waiters.len() >= limits::RUNS_AWAITED {
+            return None;
+        }
+        buffer.waiters_added += 1;
+        let (key, (sender, woken)) = ((run, buffer.waiters_added), oneshot::channel());
+        buffer.waiters.insert(key, sender);
+        Some(EndWaiter { events: self.clone(), key, woken })
+    }
+
     /// Closes the buffer permanently, and wakes all subscribers.
     pub fn close(&self) {
         self.buffer().closed = true;
+        self.buffer().waiters.clear();
         self.processed_index.send_modify(|_| {});
     }
 
@@ -122,11 +166,15 @@ impl Buffer {
     /// Clears the buffer after events up to this index were missed.
     fn reset(&mut self, until: u64) {
         self.events.clear();
+        self.waiters.clear();
         self.complete_after = EventId::last_of(until);
     }
 
     fn add(&mut self, changes: impl Iterator<Item = RunChange>) {
         for change in changes {
+            if change.state.is_finished() {
+                self.waiters.extract_if((change.run, 0)..=(change.run, u64::MAX), |_, _| true).for_each(drop);
+            }
             let number = match self.events.back() {
                 Some((last, _)) if last.index == change.index => last.number + 1,
                 _ => 0,

@@ -60,6 +60,7 @@ pub fn running_run() -> Run {
         attempts: Vec::new(),
         work: None,
         retry_of: None,
+        details: Default::default(),
         own_payload: false,
         flow: Default::default(),
     }
@@ -74,7 +75,12 @@ pub struct OneNode {
 impl OneNode {
     /// Starts a leader at the newest feature level that owns all shards.
     pub async fn start() -> Self {
-        let node = Self::unregistered().await;
+        Self::start_at(Level::NEWEST).await
+    }
+
+    /// Like [`Self::start`], but at the given feature level.
+    pub async fn start_at(level: Level) -> Self {
+        let node = Self::at_level(level).await;
         node.write(Command::NodeUp { node: NodeId(1), incarnation: 1, shards: Vec::new() }).await;
         node
     }

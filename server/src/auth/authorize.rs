@@ -89,6 +89,7 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         | Command::StartRun(_)
         | Command::StopRun { .. }
         | Command::PrioritizeRun { .. }
+        | Command::RescheduleRun { .. }
         | Command::By(_)
         | Command::RevokeToken { .. }
         | Command::PutSecret { .. }

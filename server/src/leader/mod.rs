@@ -3,6 +3,7 @@
 
 pub(crate) mod alerts;
 pub(crate) mod background;
+pub(crate) mod delayed;
 pub(crate) mod leading;
 pub(crate) mod observer;
 pub(crate) mod prepare;

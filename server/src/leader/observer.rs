@@ -36,6 +36,9 @@ async fn observe(replica: &Replica, metrics: &Metrics, tracer: &Tracer) -> Store
             match (effect, &tracer.exporter) {
                 (Effect::Activity { namespace, activity }, _) => {
                     metrics.runs.count(namespace, activity);
+                    if let evicted @ 1.. = activity.evicted {
+                        tracing::warn!(namespace, evicted, "the oldest dead letters were evicted: the quota is full");
+                    }
                     let has_failed = |state| matches!(state, RunState::Failed | RunState::TimedOut | RunState::Missed);
                     for ended in activity.ended.iter().filter(|ended| ended.is_listed && has_failed(ended.state)) {
                         log_failure(&replica.store().view(), tracer, namespace, ended.run)?;

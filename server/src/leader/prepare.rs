@@ -167,6 +167,7 @@ impl Preparer {
             | Command::OrderWorker { .. }
             | Command::StopRun { .. }
             | Command::PrioritizeRun { .. }
+            | Command::RescheduleRun { .. }
             | Command::CreateToken { .. }
             | Command::RevokeToken { .. }
             | Command::DeleteSecret { .. }
@@ -250,7 +251,7 @@ impl Preparer {
 
     /// Computes the outcome, retry or final, of each attempt that a worker reports as failed.
     fn prepare_complete(&self, proposal: &Preparation<'_>, complete: &mut Complete) -> Result<(), Rejection> {
-        for CompleteItem { run, token, result } in &mut complete.lines {
+        for CompleteItem { run, token, result, .. } in &mut complete.lines {
             let Completion::Failed { error, retry, prepared } = result else { continue };
             let run = proposal
                 .view
@@ -458,7 +459,8 @@ pub(crate) fn spread_of(task: &TaskName) -> u64 {
 /// Reads the stored definition if it may contain secrets. A cached plan can outlive the key that sealed its copy of
 /// them.
 fn reload_if_has_secrets(view: &View, current: &TaskState, spec: &TaskSpec) -> Result<Option<TaskSpec>, Rejection> {
-    let may_hold_secret = |http: &HttpTarget| http.signing_secret.is_some() || !http.headers.is_empty();
+    let may_hold_secret =
+        |http: &HttpTarget| http.signing_secret.is_some() || http.oauth2.is_some() || !http.headers.is_empty();
     let has_variables = matches!(&spec.target, Target::Exec(exec) if !exec.env.is_empty());
     let may_have_secrets = has_variables
         || spec.target.workflow().is_some()

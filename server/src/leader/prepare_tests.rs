@@ -1,8 +1,6 @@
 //! Tests of how the leader prepares commands before it writes them to the log.
 
-use std::collections::BTreeMap;
-
-use campanile_model::{HttpMethod, Next};
+use campanile_model::Next;
 use campanile_store::{Store, engine::MemDisk};
 use rand::SeedableRng;
 
@@ -11,16 +9,7 @@ use crate::definition::PastInstants;
 use crate::testing::vault_keys;
 
 fn create(name: &str, schedule: Schedule) -> Command {
-    let target = HttpTarget {
-        url: "http://127.0.0.1:9000/".into(),
-        method: HttpMethod::Post,
-        headers: BTreeMap::new(),
-        signing_secret: None,
-        follow_redirects: false,
-        reach_denied: false,
-        capture: false,
-        format: Default::default(),
-    };
+    let target = HttpTarget::new("http://127.0.0.1:9000/");
     Command::PutTask(Box::new(PutTask {
         task: TaskName { namespace: "default".into(), name: name.into() },
         spec: TaskSpec::new(vec![schedule], Target::Http(target)),

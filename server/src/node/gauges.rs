@@ -63,6 +63,8 @@ pub async fn watch(
         namespaces.sort_by_key(|(_, counts)| Reverse((counts.tasks, counts.live_runs)));
         metrics.runs.set_namespaces(&namespaces);
         namespaces.truncate(MAX_NAMESPACES);
+        let jobs = namespaces.iter().map(|(name, _)| Ok((name, view.job_counts(name)?)));
+        metrics.runs.set_jobs(jobs.collect::<Result<_, StoreError>>()?);
         let inboxes = namespaces.iter().map(|(name, _)| Ok((name.clone(), view.inbox(name)?)));
         let mut inboxes = inboxes.collect::<Result<Vec<_>, StoreError>>()?;
         inboxes.retain(|(_, inbox)| inbox.next + inbox.indexed > 0);

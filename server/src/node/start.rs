@@ -158,6 +158,7 @@ impl Node {
             "background",
             crate::leader::background::run(replica.clone(), clock.clone(), plans.clone()),
         );
+        start(&consensus, supervisor, "delayed-jobs", crate::leader::delayed::run(replica.clone(), clock.clone()));
         start(&consensus, supervisor, "evaluator", crate::leader::workflows::run(replica.clone(), clock.clone()));
         start(&consensus, supervisor, "inboxes", crate::events::inbox::run(replica.clone(), clock.clone()));
         start(&scans, supervisor, "alerts", crate::leader::alerts::evaluate(replica.clone(), metrics.clone()));

@@ -11,7 +11,7 @@ use super::admission::check_page_size;
 use super::definitions::undecided_after;
 use super::runs::summary;
 use super::tasks::Listed;
-use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_count, check_namespace, op};
 use crate::definition::plan_cache::PlanCache;
 
 /// Tasks that a forecast reads at a time.
@@ -29,7 +29,7 @@ impl Service {
         check_page_size(filter.max)?;
         self.barrier(consistency).await?;
         self.read(&filter.namespace.clone(), move |view| {
-            check_has_index(view, &filter.namespace)?;
+            check_run_filter(view, &filter)?;
             let page = view.list_runs(&filter)?;
             let items = page.items.into_iter().map(|(run, task)| summary(view, run, task));
             Ok((items.collect::<ServiceResult<_>>()?, page.next))
@@ -90,6 +90,11 @@ impl Service {
         check_namespace(&view, namespace)?;
         Ok(view.outages()?.0.into_iter().rev().map(Outage::from).collect())
     }
+}
+
+pub(super) fn check_run_filter(view: &View, filter: &RunFilter) -> ServiceResult<()> {
+    check_count("labels", filter.labels.len().max(filter.run_labels.len()), limits::LABELS)?;
+    check_has_index(view, &filter.namespace)
 }
 
 /// Fails instead of reporting that no run has finished.

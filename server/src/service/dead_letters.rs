@@ -48,7 +48,14 @@ impl Service {
         // A new payload may produce different keys, which the leader must resolve.
         let RetryRun { namespace, run, payload, idempotency } = retry;
         let (source, context) = (RunSource::Again(run), RunContext::default());
-        Command::StartRun(Box::new(StartRun { namespace, what: source, payload, carried: context, idempotency }))
+        Command::StartRun(Box::new(StartRun {
+            namespace,
+            what: source,
+            payload,
+            carried: context,
+            idempotency,
+            options: None,
+        }))
     }
 
     /// Builds the command that replays a dead letter. It starts nothing if another request replays or purges the letter
@@ -56,7 +63,14 @@ impl Service {
     fn replay_command(&self, retry: RetryRun) -> Command {
         let RetryRun { namespace, run, payload, idempotency } = retry;
         let (source, context) = (RunSource::Letter(run), RunContext::default());
-        Command::StartRun(Box::new(StartRun { namespace, what: source, payload, carried: context, idempotency }))
+        Command::StartRun(Box::new(StartRun {
+            namespace,
+            what: source,
+            payload,
+            carried: context,
+            idempotency,
+            options: None,
+        }))
     }
 
     /// Lists the dead letters of a queue, oldest first.

@@ -15,9 +15,9 @@ use crate::definition::{self, Definition, PastInstants};
 use crate::error::unexpected_reply;
 use crate::policy::occurrence::rearm_item;
 
-/// The most tasks of a batch in one proposal, and the approximate limit on the size of their definitions.
-const CHUNK_TASKS: usize = 500;
-const CHUNK_BYTES: usize = 1 << 20;
+/// The most tasks or jobs of a batch in one proposal, and the approximate limit on their size.
+pub(super) const CHUNK_ITEMS: usize = 500;
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
 /// A request to store a definition. Only validation can build a [`Definition`].
 pub struct PutRequest {
@@ -162,7 +162,7 @@ impl Service {
             let size = item.as_ref().map_or(0, |(definition, _)| definition.bytes);
             bytes += size;
             match chunks.last_mut() {
-                Some(chunk) if chunk.len() < CHUNK_TASKS && bytes <= CHUNK_BYTES => chunk.push(item.and_then(to_put)),
+                Some(chunk) if chunk.len() < CHUNK_ITEMS && bytes <= CHUNK_BYTES => chunk.push(item.and_then(to_put)),
                 _ => {
                     bytes = size;
                     chunks.push(vec![item.and_then(to_put)]);
@@ -259,7 +259,7 @@ pub(super) fn undecided_after(task: &TaskState, plan: &Plan) -> Timestamp {
 }
 
 pub fn batch_too_long() -> ServiceError {
-    ServiceError::new(Code::LimitExceeded, format!("the batch has more than {} tasks", limits::BATCH_TASKS))
+    ServiceError::new(Code::LimitExceeded, format!("the batch has more than {} lines", limits::BATCH_TASKS))
 }
 
 pub(super) fn write_response(task: &TaskName, reply: TaskReply) -> TaskWritten {

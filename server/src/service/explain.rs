@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 
 use campanile_model::api::{EndedRun, Why, WhyView};
 use campanile_model::{
-    Admission, AttemptResult, BlockedOn, Code, Concurrency, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels,
-    NodeId, OnEndState, QueueBinding, QueueStage, Run, RunId, RunPolicyState, RunState, TaskName, TaskSpec, Timestamp,
-    WorkerOrder, effective_wait_start, excluded_nodes, labels_match, limits, templates,
+    Admission, AttemptResult, BlockedOn, Code, Concurrency, EXCLUDED_HANDLERS_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE,
+    HANDLER_QUEUE, Labels, NodeId, OnEndState, QueueBinding, QueueStage, Run, RunId, RunPolicyState, RunState,
+    TaskName, TaskSpec, Timestamp, WorkerOrder, effective_wait_start, excluded_nodes, labels_match, limits, templates,
 };
 use campanile_raft::RunQuery;
 use campanile_store::{RunBlob, View, WorkerQuery};
@@ -41,12 +41,17 @@ impl Service {
         let now = self.clock.now();
         let reason = self.read(namespace, move |view| {
             let missing = || ServiceError::new(Code::RunNotFound, format!("there is no run {run}"));
-            let row = view.run(run)?.ok_or_else(missing)?;
+            let row = view.run_or_delayed(run)?.ok_or_else(missing)?;
             let (why, mut detail, until) = Self::reason(view, &row, now)?;
-if let returns @ 1.. = row.returns() {
-let times = if returns == 1 { "once".to_owned() } else { format!("{returns} times") };
-let _ = write!(detail, "; it was returned to its queue {times}, because the worker that claimed it sent no first heartbeat within {}", limits::CONFIRM_WITHIN);
-}
+            if let returns @ 1.. = row.returns() {
+                let times = if returns == 1 { "once".to_owned() } else { format!("{returns} times") };
+                let within = limits::CONFIRM_WITHIN;
+                let _ = write!(
+                    detail,
+                    "; it was returned to its queue {times}, because the worker that claimed it sent no first \
+                     heartbeat within {within}"
+                );
+            }
             let is_webhook = row.state == RunState::Running && row.work.is_none() && !row.is_parent();
             Ok((WhyView { state: row.state, why, detail, until }, is_webhook.then_some(row.owner)))
         });
@@ -120,6 +125,19 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                     format!("an attempt failed{error}; the next one is due later, or can be started with retry-now");
                 (Why::Retrying, detail, run.retry_at)
             }
+            RunState::Pending if run.is_delayed() && run.due_at > now => {
+                (Why::InLine, format!("it is delayed until {}", run.due_at), Some(run.due_at))
+            }
+            RunState::Pending if run.is_delayed() && view.is_held() => {
+                (Why::InLine, "it is due, but the cluster is held after a restore".into(), None)
+            }
+            RunState::Pending if run.is_delayed() => {
+                (Why::InLine, "it is due, and starts after the jobs that were due before it".into(), None)
+            }
+            RunState::Pending if run.may_kill_workers() && run.retry_at.is_some() => {
+                let detail = "its worker was lost twice, so it waits for a worker that holds no other such run";
+                (Why::Retrying, detail.into(), run.retry_at)
+            }
             RunState::Pending if run.retry_at.is_some() && has_come_back(run) => {
                 (Why::Retrying, "it can be claimed again after a delay".into(), run.retry_at)
             }
@@ -147,7 +165,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                 let Some(work) = work else {
                     // A task whose runs wait for each other keeps a list of its live runs.
                     let live = view.task(run.task)?.map(|task| task.live).unwrap_or_default();
-                    let before = list_runs(live.into_iter().filter(|other| *other < run.id));
+                    let before = list_runs(live.into_iter().take_while(|other| *other != run.id));
                     return Ok((Why::EarlierRun, format!("an earlier run of its task is live{before}"), None));
                 };
                 let (namespace, name) = (&work.route.namespace, &work.route.queue);
@@ -175,6 +193,8 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                     (Why::InLine, detail, None)
                 } else if let Some(missing) = describe_no_workers(view, namespace, name, &work.route.labels, now)? {
                     (Why::NoWorkers, missing, None)
+                } else if work.route.labels.contains_key(EXCLUDED_HANDLERS_LABEL) {
+                    (Why::InLine, "some workers have no handler for it, so it waits for one of the others".into(), None)
                 } else {
                     (
                         Why::InLine,
@@ -291,8 +311,11 @@ fn describe_concurrency_wait(view: &View, run: &Run) -> ServiceResult<String> {
     };
     let behind = behind
         .map_or_else(String::new, |next| format!(", behind runs whose tasks have a lower limit{}", list_runs([next])));
+    let order =
+        if concurrency.is_ordered() { "; the key is ordered, so a run stays active between its attempts" } else { "" };
     Ok(format!(
-        "{} runs with key {:?} are active{holders}, and the limit is {}; {} are waiting, including this one{behind}",
+        "{} runs with key {:?} are active{holders}, and the limit is {}; {} are waiting, \
+         including this one{behind}{order}",
         wait_queue.under_way, concurrency.key, limit, wait_queue.waiting
     ))
 }
@@ -322,7 +345,7 @@ fn is_ahead_of(run: &Run, other: &Run) -> bool {
         return false;
     };
     if priority == other_priority {
-        return run.id < other.id;
+        return run.turn() < other.turn();
     }
     effective_wait_start(priority, since) < effective_wait_start(other_priority, other_since)
 }
@@ -367,7 +390,7 @@ fn describe_rate_wait(view: &View, run: &Run) -> ServiceResult<(Why, String, Opt
 }
 
 fn concurrency_limit(view: &View, run: &Run, own: &Concurrency) -> ServiceResult<u32> {
-    current_limit(view, run, own.limit, |spec| spec.concurrency.map(|limit| (limit.key, limit.limit)))
+    current_limit(view, run, own.permits(), |spec| spec.concurrency.map(|limit| (limit.key.clone(), limit.permits())))
 }
 
 /// Returns the limit from the task's current version. Returns the run's `own` limit if the task is unchanged or now
@@ -433,6 +456,9 @@ fn describe_no_workers(
         let others = if inactive.len() > MAX_LISTED { " and others" } else { "" };
         inactive.truncate(MAX_LISTED);
         return Ok(Some(format!("the matching workers are paused or drained: {}{others}", inactive.join(", "))));
+    }
+    if labels.contains_key(EXCLUDED_HANDLERS_LABEL) {
+        return Ok(Some("the workers of its queue have no handler for it; it waits for one that has".into()));
     }
     let labels = labels.iter().filter(|(key, _)| *key != EXCLUDED_NODES_LABEL);
     let labels: Vec<_> = labels.map(|(key, value)| format!("{key}={value}")).collect();

@@ -4,11 +4,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, BeatenRun, CompleteRun, Completed, CompletedRun, Holding, RetryAsked, WorkResult,
+    BeatRequest, BeatRun, Beaten, BeatenRun, Completed, CompletedRun, Holding, RetryAsked, RunReport, WorkResult,
 };
 use campanile_model::{
-    Beat, Code, Command, Complete, CompleteItem, CompleteReply, Completion, HeartbeatItem, HeartbeatReply, Json,
-    Millis, Ratio, Reply, Run, RunId, RunState, Token, WorkerName, limits, parse_node_worker,
+    Beat, Code, Command, Complete, CompleteItem, CompleteReply, Completion, HeartbeatItem, HeartbeatReply, Json, Level,
+    Millis, Ratio, Reply, Run, RunId, RunState, Token, WorkerName, limits, parse_node_worker, text,
 };
 use campanile_seam::planted;
 use campanile_store::View;
@@ -197,7 +197,7 @@ impl Service {
         by: &Principal,
         namespace: String,
         worker: String,
-        runs: Vec<Result<CompleteRun, CompletedRun>>,
+        runs: Vec<Result<RunReport, CompletedRun>>,
     ) -> ServiceResult<Completed> {
         self.authorize(&op::COMPLETE, by, Some(&namespace)).await?;
         check_worker(&worker)?;
@@ -215,7 +215,7 @@ impl Service {
             let error = self.forbidden(by, &namespace, run.run)?.or_else(|| check_completion(&run).err());
             responses.push(error.map(|error| rejected_completion(run.run, error)));
             if matches!(responses.last(), Some(None)) {
-                lines.push(completion_item(run));
+                lines.push(completion_item(run, self.replica.levels().current()));
             }
         }
         let local = self.local_completion_replies((&namespace, &worker), &lines).await?;
@@ -350,7 +350,9 @@ fn completed_run(run: RunId, reply: CompleteReply) -> CompletedRun {
     }
 }
 
-fn completion_item(run: CompleteRun) -> CompleteItem {
+/// Converts a report to what the log can hold at this level.
+fn completion_item(run: RunReport, level: Level) -> CompleteItem {
+    let stack = run.stack.filter(|_| level >= Level::V17).map(|stack| text::shorten(stack, limits::STACK_BYTES));
     let result = match run.result {
         WorkResult::Succeed => Completion::Succeeded { output: run.output },
         WorkResult::Fail => Completion::Failed {
@@ -358,13 +360,15 @@ fn completion_item(run: CompleteRun) -> CompleteItem {
             retry: run.retry.unwrap_or_default(),
             prepared: None,
         },
+        WorkResult::Decline if run.unhandled && level >= Level::V17 => Completion::Unhandled,
+        WorkResult::Decline if run.unhandled && level >= Level::V16 => Completion::Postponed(limits::UNHANDLED_DELAY),
         WorkResult::Decline => Completion::Declined,
         WorkResult::Release => match run.retry {
             Some(RetryAsked::After(delay)) if delay > Millis(0) => Completion::Postponed(delay),
             _ => Completion::Released,
         },
     };
-    CompleteItem { run: run.run, token: run.token, result }
+    CompleteItem { run: run.run, token: run.token, result, stack }
 }
 
 fn check_blob_size(field: &str, json: Option<&Json>) -> ServiceResult<()> {
@@ -376,7 +380,7 @@ fn check_blob_size(field: &str, json: Option<&Json>) -> ServiceResult<()> {
     Ok(())
 }
 
-fn check_completion(run: &CompleteRun) -> ServiceResult<()> {
+fn check_completion(run: &RunReport) -> ServiceResult<()> {
     check_blob_size("output", run.output.as_ref())?;
     let invalid = |field, message: &str| Err(ServiceError::field(Code::InvalidField, field, message));
     let is_delayed_release = run.result == WorkResult::Release && matches!(run.retry, Some(RetryAsked::After(_)));
@@ -385,6 +389,8 @@ fn check_completion(run: &CompleteRun) -> ServiceResult<()> {
         result if result != WorkResult::Fail && run.retry.is_some() && !is_delayed_release => {
             invalid("retry", "only with `fail`, or as a delay with `release`")
         }
+        result if result != WorkResult::Fail && run.stack.is_some() => invalid("stack", "only with `fail`"),
+        result if result != WorkResult::Decline && run.unhandled => invalid("unhandled", "only with `decline`"),
         result if result != WorkResult::Succeed && run.output.is_some() => invalid("output", "only with `succeed`"),
         _ => match run.retry {
             Some(RetryAsked::After(after)) if after > MAX_RETRY_DELAY => Err(ServiceError::field(

@@ -8,7 +8,7 @@ use campanile_model::{
     Code, Command, DeleteTask, Millis, Namespace, NamespaceChange, NetworkRules, Quota, Reply, RunId, TaskName, limits,
 };
 use campanile_seam::knob;
-use campanile_store::{StoreError, TaskQuery};
+use campanile_store::{StoreError, TaskQuery, View};
 
 use futures::{StreamExt, TryStreamExt, future, stream};
 
@@ -29,8 +29,11 @@ impl Service {
     pub async fn list_namespaces(&self, by: &Principal, consistency: Consistency) -> ServiceResult<Namespaces> {
         self.authorize(&op::LIST_NAMESPACES, by, None).await?;
         self.barrier(consistency).await?;
-        let namespaces = self.view().namespaces()?.into_iter().filter(|(name, _)| by.may_read(name));
-        Ok(Namespaces { items: namespaces.map(|(name, row)| namespace_view(name, &row)).collect() })
+        let view = self.view();
+        let namespaces = view.namespaces()?.into_iter().filter(|(name, _)| by.may_read(name));
+        Ok(Namespaces {
+            items: namespaces.map(|(name, row)| namespace_view(&view, name, &row)).collect::<Result<_, _>>()?,
+        })
     }
 
     pub async fn get_namespace(
@@ -42,7 +45,7 @@ impl Service {
         self.authorize(&op::GET_NAMESPACE, by, Some(name)).await?;
         self.barrier(consistency).await?;
         match self.view().namespace(name)? {
-            Some(row) => Ok(namespace_view(name.to_owned(), &row)),
+            Some(row) => namespace_view(&self.view(), name.to_owned(), &row),
             None => Err(ServiceError::new(Code::NamespaceNotFound, format!("there is no namespace {name:?}"))),
         }
     }
@@ -195,8 +198,9 @@ fn deletion_in_progress(error: ServiceError) -> ServiceError {
     ServiceError::new(Code::OutcomeUnknown, message)
 }
 
-fn namespace_view(name: String, row: &Namespace) -> NamespaceView {
-    NamespaceView {
+fn namespace_view(view: &View, name: String, row: &Namespace) -> ServiceResult<NamespaceView> {
+    let jobs = view.job_counts(&name)?;
+    Ok(NamespaceView {
         name,
         state: if row.closing { NamespaceState::Deleting } else { NamespaceState::Active },
         created_at: (row.created_at.as_millis() > 0).then_some(row.created_at),
@@ -205,7 +209,13 @@ fn namespace_view(name: String, row: &Namespace) -> NamespaceView {
         idempotency_keys: row.counts.idempotency_keys,
         quota: Some(row.quota()).filter(|quota| *quota != Quota::default()),
         networks: row.networks.as_deref().cloned(),
-    }
+        delayed_runs: jobs.delayed,
+        long_idempotency_keys: jobs.long_keys,
+        dead_letters: jobs.failed,
+        dead_letter_bytes: jobs.failed_bytes,
+        dead_letters_evicted: jobs.evicted,
+        dead_letters_expired: jobs.expired,
+    })
 }
 
 /// Validates a namespace's network rules and proxy.

@@ -90,6 +90,8 @@ operations! {
         .class(Control);
     RESUME_TASK = new("resume_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/resume", Permission(Write));
     TRIGGER_TASK = new("trigger_task", "POST", "/v1/namespaces/{ns}/tasks/{name}/trigger", Permission(Run));
+    TRIGGER_BATCH = new("trigger_batch", "POST", "/v1/namespaces/{ns}/tasks/{name}/trigger:batch", Permission(Run))
+        .body_bytes(limits::BATCH_BODY_BYTES);
     PREVIEW_TASK = new("preview_task", "GET", "/v1/namespaces/{ns}/tasks/{name}/preview", Permission(Read));
     LIST_VERSIONS = new("list_versions", "GET", "/v1/namespaces/{ns}/tasks/{name}/versions", Permission(Read));
     GET_VERSION = new("get_version", "GET", "/v1/namespaces/{ns}/tasks/{name}/versions/{version}", Permission(Read));
@@ -154,6 +156,9 @@ operations! {
     WHY = new("why", "GET", "/v1/namespaces/{ns}/runs/{id}/why", Permission(Read));
     CANCEL_RUN = new("cancel_run", "POST", "/v1/namespaces/{ns}/runs/{id}/cancel", Permission(Run)).class(Control);
     PRIORITIZE_RUN = new("prioritize_run", "POST", "/v1/namespaces/{ns}/runs/{id}/priority", Permission(Run));
+    RESCHEDULE_RUN = new("reschedule_run", "POST", "/v1/namespaces/{ns}/runs/{id}/reschedule", Permission(Run));
+    CANCEL_RUNS = new("cancel_runs", "POST", "/v1/namespaces/{ns}/runs:cancel", Permission(Run)).class(Control);
+    RETRY_RUNS = new("retry_runs", "POST", "/v1/namespaces/{ns}/runs:retry", Permission(Run));
     RETRY_RUN = new("retry_run", "POST", "/v1/namespaces/{ns}/runs/{id}/retry", Permission(Run));
     RETRY_RUN_NOW = new("retry_run_now", "POST", "/v1/namespaces/{ns}/runs/{id}/retry-now", Permission(Run));
     LIST_STEPS = new("list_steps", "GET", "/v1/namespaces/{ns}/runs/{id}/steps", Permission(Read));

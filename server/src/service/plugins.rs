@@ -2,8 +2,8 @@
 
 use campanile_model::api::{PluginView, Warning, Written};
 use campanile_model::{
-    Code, Command, DeleteTask, EventAction, Plugin, PluginSpec, PutMode, Right, Target, TaskName, TaskSpec, Trigger,
-    hook_task_name,
+    Code, Command, DeleteTask, EventAction, Plugin, PluginLimits, PluginSpec, PutMode, Right, Target, TaskName,
+    TaskSpec, Trigger, hook_task_name,
 };
 use campanile_store::View;
 
@@ -12,6 +12,8 @@ use crate::definition::{Definition, hook_task, read_plugin};
 
 /// How often the task of a plug-in's hooks is written while other requests keep replacing the plug-in.
 const HOOK_WRITES: usize = 5;
+/// The default fuel up to release 0.3. A version never changes, so installing its manifest again keeps this.
+const EARLIER_DEFAULT_FUEL: u64 = 1_000_000_000;
 
 fn command(namespace: &str, action: EventAction) -> Command {
     Command::EventAction { namespace: namespace.to_owned(), action: Box::new(action) }
@@ -41,8 +43,17 @@ impl Service {
         spec: PluginSpec,
     ) -> ServiceResult<Written> {
         self.authorize(&op::PUT_PLUGIN, by, Some(namespace)).await?;
-        let own_name = name.clone();
-        let (version, module) = self.read(namespace, move |_| Ok(read_plugin(&own_name, spec)?)).await?;
+        let (own_namespace, own_name) = (namespace.to_owned(), name.clone());
+        let read = move |view: &View| {
+            let (mut version, module) = read_plugin(&own_name, spec)?;
+            let plugin: Plugin = view.named(&own_namespace, &own_name)?.unwrap_or_default();
+            let installed_fuel = plugin.version(Some(&version.name)).map(|installed| installed.limits.fuel);
+            if (installed_fuel, version.limits.fuel) == (Some(EARLIER_DEFAULT_FUEL), PluginLimits::default().fuel) {
+                version.limits.fuel = EARLIER_DEFAULT_FUEL;
+            }
+            Ok((version, module))
+        };
+        let (version, module) = self.read(namespace, read).await?;
         self.check_may_set_hooks(by, namespace, &name, &version.hooks).await?;
         let install = command(namespace, EventAction::InstallPlugin { name: name.clone(), version, module });
         let written = self.store(by, install, name).await?;

@@ -2,8 +2,8 @@
 
 use campanile_model::api::{LedgerLineView, LedgerView, RunView};
 use campanile_model::{
-    CloudEvent, Code, Command, Millis, OccurrenceId, Origin, Reason, Run, RunId, RunState, TaskId, TaskName, TaskState,
-    Timestamp, limits,
+    CloudEvent, Code, Command, Json, Millis, OccurrenceId, Origin, Reason, Run, RunId, RunState, TaskId, TaskName,
+    TaskState, Timestamp, limits,
 };
 use campanile_seam::knob;
 use campanile_store::{LedgerQuery, LedgerRecord, RunBlob, RunQuery, View};
@@ -27,24 +27,12 @@ impl Service {
         let namespace = task.namespace.clone();
         let page = self.read(&namespace, move |view| {
             let task = find_task(view, &task)?;
-            let page = view.runs_of(task.id, &query)?;
+            let page = view.runs_and_jobs_of(&task, &query)?;
             let name = task.display_name();
             let items = page.items.into_iter().map(|run| summary(view, run, name.clone()));
             Ok((items.collect::<ServiceResult<_>>()?, page.next))
         });
         page.await
-    }
-
-    pub async fn get_run(
-        &self,
-        by: &Principal,
-        namespace: &str,
-        run: RunId,
-        consistency: Consistency,
-    ) -> ServiceResult<RunView> {
-        self.authorize(&op::GET_RUN, by, Some(namespace)).await?;
-        self.barrier(consistency).await?;
-        run_view(&self.view(), namespace, run)
     }
 
     /// Lists one page of a fan-out's child runs, in order, with their outputs.
@@ -105,10 +93,7 @@ impl Service {
         priority: i8,
     ) -> ServiceResult<RunView> {
         self.authorize(&op::PRIORITIZE_RUN, by, Some(namespace)).await?;
-        if !(-100..=100).contains(&priority) {
-            let message = format!("{priority} is not between -100 and 100");
-            return Err(ServiceError::field(Code::LimitExceeded, "priority", message));
-        }
+        check_priority(priority)?;
         self.write(by, Command::PrioritizeRun { namespace: namespace.to_owned(), run, priority }).await?;
         self.changed_run(by, namespace, run).await
     }
@@ -133,7 +118,7 @@ impl Service {
         if by.may_read(namespace) {
             return Ok(view);
         }
-        Ok(RunView { payload: None, output: None, attempts: Vec::new(), ..view })
+        Ok(RunView { payload: None, output: None, stack: None, error: None, attempts: Vec::new(), ..view })
     }
 
     /// Returns a page of a task's ledger, oldest first, and the cursor of the next page.
@@ -151,6 +136,13 @@ impl Service {
     }
 }
 
+pub(super) fn check_priority(priority: i8) -> ServiceResult<()> {
+    if (-100..=100).contains(&priority) {
+        return Ok(());
+    }
+    Err(ServiceError::field(Code::LimitExceeded, "priority", format!("{priority} is not between -100 and 100")))
+}
+
 /// Returns a run of this namespace, with its payload and output.
 pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunView> {
     let (run, task) = find_run(view, namespace, id)?;
@@ -160,14 +152,16 @@ pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunVie
         (None, Some(workflow)) => view.workflow_payload(&workflow)?,
         (None, None) => view.run_spec(&run)?.and_then(|spec| spec.payload),
     };
-    Ok(RunView { payload, ..with_output(view, run, task)? })
+    let stack = if run.details.has_stack { view.run_blob(id, RunBlob::Stack)? } else { None };
+    let stack = stack.and_then(|stack| serde_json::from_str(stack.as_str()).ok());
+    Ok(RunView { payload, stack, ..with_output(view, run, task)? })
 }
 
 /// Returns a run of this namespace, and the name of its task.
 pub fn find_run(view: &View, namespace: &str, id: RunId) -> ServiceResult<(Run, String)> {
     check_namespace(view, namespace)?;
     let missing = || ServiceError::new(Code::RunNotFound, format!("there is no run {id}"));
-    let run = view.run(id)?.ok_or_else(missing)?;
+    let run = view.run_or_delayed(id)?.ok_or_else(missing)?;
     // A leftover task may belong to an earlier namespace of the same name.
     let current = view.namespace(namespace)?;
     let is_current = |task: &TaskState| current.as_ref().is_none_or(|current| current.owns(task));
@@ -176,10 +170,12 @@ pub fn find_run(view: &View, namespace: &str, id: RunId) -> ServiceResult<(Run, 
     Ok((run, task.ok_or_else(missing)?.display_name()))
 }
 
+pub(super) fn output_of(view: &View, run: &Run) -> ServiceResult<Option<Json>> {
+    Ok(if run.may_have_output() { view.run_blob(run.id, RunBlob::Output)? } else { None })
+}
+
 fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
-    // Only runs from a queue have an output.
-    let output = if run.may_have_output() { view.run_blob(run.id, RunBlob::Output)? } else { None };
-    Ok(RunView { output, ..summary(view, run, task)? })
+    Ok(RunView { output: output_of(view, &run)?, ..summary(view, run, task)? })
 }
 
 /// Builds a run's view without its payload and output.
@@ -235,11 +231,12 @@ fn ledger_entry_view(view: &View, task: TaskId, entry: LedgerRecord) -> ServiceR
         None => None,
     };
     let id = OccurrenceId { task, scheduled_at: entry.scheduled_at, origin: entry.origin.in_id() };
+    let id = run.as_ref().map_or(id, Run::occurrence);
     let (event, detail) = entry.unfired.map(|unfired| (unfired.event, unfired.detail)).unzip();
     let fired_by = run.as_ref().and_then(Run::event).filter(|_| matches!(entry.origin, Origin::Event(_)));
     let event = event.or_else(|| fired_by.map(|event| CloudEvent::new(&event.kind, &event.source, &event.id)));
     let reason = match &run {
-        Some(run) if run.state == RunState::Missed => Some(Reason::NotStarted),
+        Some(run) if run.state == RunState::Missed && !run.is_unfired() => Some(Reason::NotStarted),
         Some(run) if run.replaced_by().is_some() => Some(Reason::Replaced),
         _ => entry.reason,
     };
@@ -251,7 +248,7 @@ fn ledger_entry_view(view: &View, task: TaskId, entry: LedgerRecord) -> ServiceR
         scheduled_at: entry.scheduled_at,
         last: entry.last,
         count: entry.count,
-        version: entry.version,
+        version: entry.version.or(run.as_ref().filter(|run| run.is_unfired()).map(|run| run.version)),
         occurrence_id: (entry.count == 1).then_some(id),
         run: entry.run,
         run_state: run.map(|run| run.state),

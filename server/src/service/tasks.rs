@@ -1,9 +1,9 @@
-//! Operations on tasks: write, read, list, delete, pause, resume, trigger and preview.
+//! Operations on tasks: write, read, list, delete, pause, resume and preview.
 
 use campanile_model::api::{NextView, Preview, ResultsView, TaskView, TaskWritten, Triggered};
 use campanile_model::{
-    Code, Command, DeleteTask, Idempotency, Json, Millis, Overlap, PauseTask, Reply, ResumeTask, Run, RunContext,
-    RunSource, RunState, StartRun, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, TriggerTask, limits,
+    Code, Command, DELAYED_STEP, DeleteTask, Json, Millis, Overlap, PauseTask, Reply, ResumeTask, Run, RunId, RunReply,
+    RunState, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_raft::Lane;
 use campanile_seam::{knob, planted, sometimes};
@@ -95,6 +95,23 @@ impl Service {
         // This is all one request: permission to delete the task covers it, and it gets one audit row.
         let delete_command = Command::DeleteTask(delete.clone());
         let mut audit = self.audit_command(by, "cancel_runs", &delete.task);
+        let mut cancel_all = |runs: Vec<RunId>| {
+            let cancel = |run| Command::CancelRun { namespace: delete.task.namespace.clone(), run };
+            let (commands, delete) =
+                (audit.take().into_iter().chain(runs.into_iter().map(cancel)).collect(), &delete_command);
+            async move {
+                self.reauthorize(by, delete).await?;
+                self.write_all(&Principal::cluster(), commands).await
+            }
+        };
+        let (mut after, mut lines) = (None, task.lines);
+        // The deletion itself cancels the last few delayed jobs.
+        while self.view().task_counts(&task)?.delayed > DELAYED_STEP as u64 {
+            let jobs = self.view().delayed_jobs_of(&task, after, CANCEL_BATCH)?;
+            let Some(last) = jobs.last() else { break };
+            (after, lines) = (Some((last.due_at, last.id)), lines + jobs.len() as u32);
+            cancel_all(jobs.iter().map(|job| job.id).collect()).await?;
+        }
         // Every run has a ledger entry, and the other overlap policies bound the number of live runs.
         let may_be_many = task.lines as usize > batch_size && matches!(task.overlap, Overlap::Allow | Overlap::Skip);
         let states = [RunState::Pending, RunState::Retrying, RunState::Running];
@@ -112,14 +129,10 @@ impl Service {
                     continue;
                 }
                 sometimes!(CancelledInParts);
-                self.reauthorize(by, &delete_command).await?;
-                let namespace = || delete.task.namespace.clone();
-                let cancel = |run: &Run| Command::CancelRun { namespace: namespace(), run: run.id };
-                let commands = audit.take().into_iter().chain(page.items.iter().map(cancel)).collect();
-                self.write_all(&Principal::cluster(), commands).await?;
+                cancel_all(page.items.iter().map(|run: &Run| run.id).collect()).await?;
             }
         }
-        let is_long = task.lines > knob!(LedgerEntries, limits::LEDGER_LINES);
+        let is_long = lines > knob!(LedgerEntries, limits::LEDGER_LINES);
         if is_long { self.shorten_ledger(&task).await } else { Ok(()) }
     }
 
@@ -154,29 +167,6 @@ impl Service {
         let task = resume.task.clone();
         let command = if skip { Command::ResumeSkipping(resume) } else { Command::ResumeTask(resume) };
         Ok(self.with_next_firing(write_response(&task, expect_task(self.write(by, command).await?)?)).await)
-    }
-
-    /// Fires a task now, regardless of its schedules and even if it is paused, with an optional payload and trace
-    /// context.
-    pub async fn trigger_task(
-        &self,
-        by: &Principal,
-        task: TaskName,
-        payload: Option<Json>,
-        trace: Option<String>,
-        idempotency: Option<Idempotency>,
-    ) -> ServiceResult<Triggered> {
-        self.authorize(&op::TRIGGER_TASK, by, Some(&task.namespace)).await?;
-        check_payload(payload.as_ref())?;
-
-        let command = if payload.is_none() && trace.is_none() {
-            Command::TriggerTask(TriggerTask { task, idempotency })
-        } else {
-            let TaskName { namespace, name } = task;
-            let (source, context) = (RunSource::Task(name), RunContext { trace, ..RunContext::default() });
-            Command::StartRun(Box::new(StartRun { namespace, what: source, payload, carried: context, idempotency }))
-        };
-        triggered(self.write(by, command).await?, "a trigger")
     }
 
     /// Returns a task's next occurrences after `after`, or after now. Runs as a scan, because a thousand occurrences
@@ -243,11 +233,12 @@ fn check_preview_count(count: usize) -> ServiceResult<()> {
 
 /// Converts the reply to a command that starts a run. `operation` names the request in an error.
 pub(super) fn triggered(reply: Reply, operation: &str) -> ServiceResult<Triggered> {
-    let deduplicated = matches!(reply, Reply::Deduplicated(_));
+    let started = |reply: RunReply| Triggered::new(reply.run, reply.occurrence);
     match reply {
-        Reply::Run(run_reply) | Reply::Deduplicated(run_reply) => {
-            Ok(Triggered { run: run_reply.run, occurrence_id: run_reply.occurrence, deduplicated, kept: None })
-        }
+        Reply::Run(reply) => Ok(started(reply)),
+        Reply::Deduplicated(reply) => Ok(Triggered { deduplicated: true, ..started(reply) }),
+        Reply::Delayed(reply, due_at) => Ok(Triggered { due_at: Some(due_at), ..started(reply) }),
+        Reply::Rejected(rejection) => Err(rejection.into()),
         other => Err(unexpected_reply(&other, operation)),
     }
 }
@@ -377,7 +368,7 @@ mod tests {
             }
             after = next;
         }
-        assert_eq!(pages, [17, 3], "of {} bytes each", spec.bytes());
+        assert_eq!(pages, [13, 7], "of {} bytes each", spec.bytes());
         node.stop().await;
     }
 }

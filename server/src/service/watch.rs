@@ -99,8 +99,7 @@ impl Service {
         let (namespace, max, local) = (namespace.to_owned(), limits::WATCHED_RUNS, Consistency::Stale);
         let (runs, _) = match subject {
             Subject::Namespace => {
-                let (states, labels) = (vec![RunState::Running], Vec::new());
-                let filter = RunFilter { namespace, states, since: None, until: None, labels, after: None, max };
+                let filter = RunFilter { namespace, states: vec![RunState::Running], max, ..RunFilter::default() };
                 self.find_runs(by, filter, local).await?
             }
             Subject::Task(name) => {

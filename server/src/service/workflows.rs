@@ -27,23 +27,22 @@ impl Service {
     pub async fn start_workflow(
         &self,
         by: &Principal,
-        task: campanile_model::TaskName,
-        payload: Option<Json>,
-        trace: Option<String>,
-        idempotency: Option<campanile_model::Idempotency>,
+        context: super::JobContext,
+        job: super::Job,
     ) -> ServiceResult<campanile_model::api::Triggered> {
+        let task = &context.task;
         self.authorize(&op::TRIGGER_TASK, by, Some(&task.namespace)).await?;
         self.barrier(Consistency::Linearizable).await?;
         {
             // A missing task is left to the trigger, which may be a repeat of an accepted request.
             let view = self.view();
-            let spec = view.find_task(&task)?.map(|found| view.spec(found.id, found.version)).transpose()?.flatten();
+            let spec = view.find_task(task)?.map(|found| view.spec(found.id, found.version)).transpose()?.flatten();
             if spec.is_some_and(|spec| spec.target.workflow().is_none()) {
                 let message = format!("the task {:?} is not a workflow; trigger it instead", task.name);
                 return Err(super::ServiceError::new(campanile_model::Code::NotAWorkflow, message));
             }
         }
-        self.trigger_task(by, task, payload, trace, idempotency).await
+        self.trigger_task(by, context, job, None).await
     }
 
     /// Lists the steps of a workflow run in the order of their definition, or the items of one step.

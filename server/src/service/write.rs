@@ -145,6 +145,7 @@ fn adds_data(command: &Command) -> bool {
         | Command::OrderWorker { .. }
         | Command::StopRun { .. }
         | Command::PrioritizeRun { .. }
+        | Command::RescheduleRun { .. }
         | Command::By(_)
         | Command::RevokeToken { .. }
         | Command::DeleteSecret { .. }

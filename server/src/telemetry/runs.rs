@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use campanile_model::{Counts, Run, RunState};
+use campanile_model::{Counts, JobCounts, Run, RunState};
 use campanile_store::Activity;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -29,6 +29,12 @@ struct RunLabels {
     result: &'static str,
 }
 
+type Namespace = [(&'static str, String); 1];
+
+fn only(namespace: &str) -> Namespace {
+    [("namespace", namespace.to_owned())]
+}
+
 /// A namespace and one other label.
 type Pair = [(&'static str, String); 2];
 
@@ -43,6 +49,9 @@ pub struct RunMetrics {
     durations: Family<RunLabels, Histogram, fn() -> Histogram>,
     steps: Family<Pair, Counter>,
     occurrences: Family<Pair, Counter>,
+    evicted: Family<Namespace, Counter>,
+    dead_letters: Family<Namespace, Gauge>,
+    delayed_runs: Family<Namespace, Gauge>,
     pub alerts_firing: Gauge,
     pub notifications_unsent: Gauge,
 }
@@ -57,6 +66,13 @@ impl RunMetrics {
             durations,
             steps: register(registry, "workflow_steps", "Runs of workflow steps that ended while this node led"),
             occurrences: register(registry, "occurrences", "Occurrences that entered the ledger while this node led"),
+            evicted: register(
+                registry,
+                "dead_letters_evicted",
+                "Dead letters that a quota dropped while this node led",
+            ),
+            dead_letters: register(registry, "namespace_dead_letters", "Failed runs that nobody has retried or purged"),
+            delayed_runs: register(registry, "namespace_delayed_runs", "Jobs of a namespace that are not due yet"),
             alerts_firing: register(registry, "alerts_firing", "Alerts that are firing; 0 unless this node leads"),
             notifications_unsent: register(
                 registry,
@@ -85,6 +101,7 @@ impl RunMetrics {
                 }
             }
         }
+        set(&self.evicted, &only(namespace), exist);
         OUTCOMES.into_iter().for_each(|outcome| set(&self.occurrences, &pair(namespace, "outcome", outcome), exist));
     }
 
@@ -110,8 +127,21 @@ impl RunMetrics {
         }
     }
 
+    /// Replaces the gauges of jobs, dropping those of namespaces that are not given.
+    pub fn set_jobs(&self, namespaces: Vec<(&String, JobCounts)>) {
+        self.dead_letters.clear();
+        self.delayed_runs.clear();
+        for (namespace, counts) in namespaces {
+            self.dead_letters.get_or_create(&only(namespace)).set(counts.failed as i64);
+            self.delayed_runs.get_or_create(&only(namespace)).set(counts.delayed as i64);
+        }
+    }
+
     pub fn count(&self, namespace: &str, activity: &Activity) {
         let namespace = self.label(namespace);
+        if activity.evicted > 0 {
+            self.evicted.get_or_create(&only(namespace)).inc_by(activity.evicted);
+        }
         for (outcome, count) in OUTCOMES.into_iter().zip(activity.decided).filter(|(_, count)| *count > 0) {
             self.occurrences.get_or_create(&pair(namespace, "outcome", outcome)).inc_by(count);
         }

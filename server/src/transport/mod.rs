@@ -14,6 +14,6 @@ pub(crate) fn router(state: common::ApiState) -> axum::Router {
     let router = http::router(&api);
     // `merge` keeps the fallback of its argument.
     #[cfg(feature = "grpc")]
-    let router = grpc::router(&api).merge(router);
+    let router = grpc::router(&api).merge(router).layer(axum::middleware::from_fn(grpc::reject_unknown_method));
     router
 }

@@ -2,16 +2,17 @@
 //! idempotency keys. Every removal goes through the log, in ranges, in the backlog lane. One job runs at a time,
 //! outside the scheduler's loop.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use campanile_model::{Command, HTTP_QUEUE, Millis, Reply, TaskId, Timer, Timestamp, limits};
+use campanile_model::{Command, Level, Millis, Reply, TaskId, Timer, Timestamp, limits};
 use campanile_raft::Lane;
 use campanile_seam::{self as seam, knob, planted, probe_fill, sometimes};
-use campanile_store::{StoreResult, TimerKey, View};
+use campanile_store::{LedgerExcess, StoreResult, TimerKey, TrimCursor, View};
+use tokio::sync::Mutex;
 
 use super::Context;
+use super::legacy_retention::ledger_excess;
 use super::window::task_of_row;
 use crate::definition::plan_cache::PlanCache;
 
@@ -37,8 +38,12 @@ pub(crate) struct GarbageCollector {
     /// Tasks whose ledgers need trimming.
     tasks: BTreeSet<TaskId>,
     scanned_at: Option<Timestamp>,
-    busy: Arc<AtomicBool>,
+    /// The job that is running holds the lock.
+    cursors: Arc<Mutex<Cursors>>,
 }
+
+/// For each task that was trimmed lately: where the next trim continues, and when a trim last began at the start.
+type Cursors = BTreeMap<TaskId, (TrimCursor, Timestamp)>;
 
 impl GarbageCollector {
     /// Queues a task whose ledger exceeds its retention.
@@ -60,9 +65,15 @@ impl GarbageCollector {
         let now = context.clock.now();
         let every = knob!(GcInterval, SCAN_INTERVAL);
         let due = self.scanned_at.is_none_or(|scanned_at| now.since(scanned_at) >= every || now < scanned_at);
-        if (!due && self.tasks.is_empty()) || self.busy.swap(true, Ordering::AcqRel) {
+        if !due && self.tasks.is_empty() {
             return;
         }
+        let Ok(mut cursors) = self.cursors.clone().try_lock_owned() else { return };
+        // A trim begins at the start again once that costs little: the more entries it has to pass, the later.
+        let passes_per_interval = u64::from(limits::LEDGER_LINES);
+        cursors.retain(|_, (cursor, since)| {
+            *since <= now && now.since(*since).0 < every.0 * (1 + cursor.passed() / passes_per_interval)
+        });
         let mut tasks = std::mem::take(&mut self.tasks);
         if let Some(&first_left) = tasks.iter().nth(knob!(TrimBatch, TRIM_BATCH)) {
             self.tasks = tasks.split_off(&first_left);
@@ -70,12 +81,11 @@ impl GarbageCollector {
         if due {
             self.scanned_at = Some(now);
         }
-        let (context, busy) = (context.clone(), self.busy.clone());
+        let context = context.clone();
         context.replica.supervisor().clone().spawn("gc", async move {
-            if let Err(error) = collect_garbage(&context, tasks, due.then_some(undecided_since)).await {
+            if let Err(error) = collect_garbage(&context, tasks, &mut cursors, due.then_some(undecided_since)).await {
                 context.replica.supervisor().raise(format!("garbage collection failed: {error}"));
             }
-            busy.store(false, Ordering::Release);
         });
     }
 }
@@ -84,10 +94,15 @@ impl GarbageCollector {
 async fn collect_garbage(
     context: &Arc<Context>,
     tasks: BTreeSet<TaskId>,
+    cursors: &mut Cursors,
     undecided_since: Option<Timestamp>,
 ) -> StoreResult<()> {
     let max_removed = knob!(RemovedPerEntry, REMOVED_PER_ENTRY);
     for task in tasks {
+        if context.replica.store().view().level() >= Level::V17 {
+            trim_ledger(context, task, cursors).await?;
+            continue;
+        }
         while let Some((before, lines)) = ledger_excess(&context.replica.store().view(), task, context.clock.now())? {
             let max_lines = lines.min(max_removed);
             let done = propose(context, Command::TrimLedger { task, before, max_lines }).await;
@@ -119,6 +134,29 @@ async fn collect_garbage(
     Ok(())
 }
 
+/// Removes the entries of a task's ledger that its retention no longer keeps.
+async fn trim_ledger(context: &Context, task: TaskId, cursors: &mut Cursors) -> StoreResult<()> {
+    let (mut cursor, since) = cursors.remove(&task).unwrap_or((TrimCursor::default(), context.clock.now()));
+    loop {
+        let (view, now) = (context.replica.store().view(), context.clock.now());
+        let max = knob!(RemovedPerEntry, REMOVED_PER_ENTRY) as usize;
+        let found = seam::run_blocking(move || view.ledger_excess(task, cursor, now, max)).await??;
+        let LedgerExcess { entries, before, next, again, has_more } = found;
+        let count = entries.len() as u32;
+        let is_done = count == 0 || propose(context, Command::CompactLedger { task, entries, before }).await == count;
+        cursor = if is_done { next } else { again };
+        if !(is_done && has_more) {
+            break;
+        }
+    }
+    // A running backfill adds entries behind the cursor.
+    let is_backfilled = context.replica.store().view().backfill_timers()?.iter().any(|timer| timer.task == task);
+    if cursor != TrimCursor::default() && !is_backfilled && cursors.len() < TRIM_QUEUE {
+        cursors.insert(task, (cursor, since));
+    }
+    Ok(())
+}
+
 /// Proposes a command repeatedly, until it removes less than a full batch or fails.
 async fn propose_until_done(context: &Context, command: Command) {
     while propose(context, command.clone()).await >= knob!(RemovedPerEntry, REMOVED_PER_ENTRY) {}
@@ -134,58 +172,6 @@ async fn propose(context: &Context, command: Command) -> u32 {
             0
         }
     }
-}
-
-/// Computes which of the task's oldest ledger entries exceed its retention: an instant that they all precede, and their
-/// count. Both are needed: a range of skipped occurrences may extend past runs triggered in the meantime, which are
-/// kept.
-fn ledger_excess(view: &View, task: TaskId, now: Timestamp) -> StoreResult<Option<(Timestamp, u32)>> {
-    let Some(state) = view.task(task)? else { return Ok(None) };
-    let retention = state.retention;
-    let max_entries = knob!(LedgerEntries, limits::LEDGER_LINES);
-    let beyond_retention = state.lines.saturating_sub(retention.runs.min(max_entries));
-    let beyond_limit = state.lines.saturating_sub(max_entries);
-    if beyond_retention == 0 {
-        return Ok(None);
-    }
-    let too_old = now.saturating_sub(retention.age);
-    // Entries past this limit are left for a later pass.
-    let oldest = view.oldest_ledger_rows(task, beyond_retention.min(limits::LEDGER_LINES) as usize)?;
-    // The last `retention.runs` runs are kept, however many entries of skipped occurrences lie between them.
-    let fired = state.tally.fired.saturating_sub(state.folded.fired + u64::from(state.one_shot_run.is_some()));
-    let mut removable_runs = fired.saturating_sub(u64::from(retention.runs));
-    // Dead letters of a queue that the task targeted earlier may be counted as removable here. `apply` keeps them.
-    let queue = state.route.as_ref().map_or(HTTP_QUEUE, |route| route.queue.as_str());
-    let keeps_dead_letters =
-        view.queue(&state.namespace, queue)?.is_some_and(|queue| queue.settings.retention.is_some());
-    let (mut excess, mut dead_letters): (Option<(Timestamp, u32)>, u32) = (None, 0);
-    for entry in oldest {
-        let (last, count) = excess.unwrap_or((Timestamp::MIN, 0));
-        let is_kept = entry.run.is_some() && removable_runs == 0;
-        removable_runs = removable_runs.saturating_sub(u64::from(entry.run.is_some()));
-        if !is_kept && entry.run.is_some_and(|run| state.live.contains(&run)) {
-            // A live run stays, and later entries are removed. If it ends meanwhile, it may be removed instead of one.
-            continue;
-        }
-        // The age of a backfill's run counts from its fire, not from its occurrence.
-        let may_be_backfill = state.history.backfills > 0 && entry.origin != campanile_model::Origin::Schedule;
-        let run = entry.run.filter(|_| may_be_backfill).map(|run| view.run(run)).transpose()?.flatten();
-        let is_young = run.map_or(entry.last, |run| run.fired_at) >= too_old;
-        if count >= beyond_limit && (is_young || is_kept) {
-            break;
-        }
-        if let Some(run) = entry.run.filter(|_| keeps_dead_letters)
-            && view.is_retained_dead_letter(&state, run, now)?
-        {
-            dead_letters += 1;
-            // A retained dead letter stays too. Beyond the limit it is counted, and the oldest is removed instead.
-            if dead_letters <= limits::DEAD_KEPT {
-                continue;
-            }
-        }
-        excess = Some((last.max(entry.last), count + 1));
-    }
-    Ok(excess.map(|(last, count)| (last.saturating_add(Millis(1)), count)))
 }
 
 /// How far the time index can be trimmed.
@@ -244,155 +230,14 @@ fn find_trim_point(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use campanile_model::{
-        DELETED_KEPT, Decision, DeleteTask, FireItem, Idempotency, Next, Outcome, OutcomeItem, Overlap, PauseTask,
-        QueueSettings, Reason, Retention, Schedule, TaskSpec, TriggerTask,
+        DELETED_KEPT, Decision, DeleteTask, FireItem, Idempotency, Next, Outcome, OutcomeItem, PauseTask, Retention,
+        RunId, Schedule, TaskSpec, TriggerTask,
     };
 
     use super::super::testing::leader_context;
     use super::*;
     use crate::testing::{OneNode, at, named, webhook};
-
-    /// Returns the expected excess: `lines` entries, all at or before second `secs`.
-    fn until(secs: i64, lines: u32) -> Option<(Timestamp, u32)> {
-        Some((at(secs).saturating_add(Millis(1)), lines))
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn trim_keeps_the_last_runs_and_recent_entries() {
-        let node = OneNode::start().await;
-        let retention = Retention { runs: 2, age: Millis::from_hours(1) };
-        let spec = TaskSpec { retention, ..webhook(Vec::new()) };
-        let task = node.put("a", spec.clone()).await;
-        let tracked = node.put("b", TaskSpec { overlap: Overlap::Skip, ..spec }).await;
-        for secs in [0, 10, 20, 30, 40] {
-            node.clock.shift(secs * 1000);
-            let (run, tracked_run) = (node.trigger("a").await, node.trigger("b").await);
-            node.end(run, Outcome::Succeeded).await;
-            if secs != 10 {
-                node.end(tracked_run, Outcome::Succeeded).await;
-            }
-        }
-        let view = node.replica.store().view();
-        let cases = [(0, None), (1, until(0, 1)), (15, until(10, 2)), (25, until(20, 3)), (999, until(20, 3))];
-        for (secs, expected) in cases {
-            assert_eq!(ledger_excess(&view, task, at(3600 + secs)).unwrap(), expected, "after an hour and {secs} s");
-        }
-        assert_eq!(ledger_excess(&view, tracked, at(9999)).unwrap(), until(20, 2), "one of the runs is live");
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn trimming_a_long_pause_keeps_retained_runs() {
-        let node = OneNode::start().await;
-        let retention = Retention { runs: 1, age: Millis(0) };
-        let spec = TaskSpec { retention, ..webhook(vec![Schedule::Every(Millis::from_secs(60))]) };
-        let task = node.put("a", spec).await;
-        node.write(Command::PauseTask(PauseTask { task: named("a"), if_version: None, author: None })).await;
-        for secs in [70, 130] {
-            node.clock.shift(secs * 1000);
-            let run = node.trigger("a").await;
-            node.end(run, Outcome::Succeeded).await;
-        }
-        node.clock.shift(180_000);
-        let decision = Decision::Lapse { last: at(180), count: 3, reason: Reason::Paused };
-        let next = Some(Next { scheduled_at: at(240), due_at: at(240) });
-        let lines =
-            vec![FireItem { task, version: 1, scheduled_at: at(60), decision, next, calendars: Default::default() }];
-        assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
-        let view = node.replica.store().view();
-        assert_eq!(ledger_excess(&view, task, at(9999)).unwrap(), until(180, 2), "the pause, and the first run");
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn trim_keeps_the_last_runs_and_all_later_entries() {
-        let node = OneNode::start().await;
-        let retention = Retention { runs: 1, age: Millis(0) };
-        let spec = TaskSpec { retention, ..webhook(vec![Schedule::Every(Millis::from_secs(60))]) };
-        let task = node.put("a", spec).await;
-        for secs in [10, 20] {
-            node.clock.shift(secs * 1000);
-            let run = node.trigger("a").await;
-            node.end(run, Outcome::Succeeded).await;
-        }
-        node.clock.shift(120_000);
-        for (secs, reason) in [(60, Reason::PolicySkip), (120, Reason::BeyondWindow)] {
-            let (scheduled_at, decision) = (at(secs), Decision::Lapse { last: at(secs), count: 1, reason });
-            let next = Some(Next { scheduled_at: at(secs + 60), due_at: at(secs + 60) });
-            let lines =
-                vec![FireItem { task, version: 1, scheduled_at, decision, next, calendars: Default::default() }];
-            assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
-        }
-        let excess = || ledger_excess(&node.replica.store().view(), task, at(9999)).unwrap();
-        assert_eq!(excess(), until(10, 1), "three entries exceed retention, but the second is a retained run");
-        let before = at(11);
-        assert_eq!(node.write(Command::TrimLedger { task, before, max_lines: 1 }).await, Reply::Lines { done: 1 });
-        assert_eq!(excess(), None);
-        node.stop().await;
-    }
-
-    /// Creates a task that retains one run, and whose dead letters are retained for 100 seconds.
-    async fn put_task_with_dead_letters(node: &OneNode) -> TaskId {
-        let retention = Retention { runs: 1, age: Millis(0) };
-        let task = node.put("a", TaskSpec { retention, ..webhook(Vec::new()) }).await;
-        let settings = QueueSettings { retention: Some(Millis::from_secs(100)), ..QueueSettings::default() };
-        node.write(Command::PutQueue { namespace: "default".into(), queue: HTTP_QUEUE.into(), settings }).await;
-        task
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn trim_keeps_dead_letters_for_their_queues_retention() {
-        let node = OneNode::start().await;
-        let task = put_task_with_dead_letters(&node).await;
-        for (secs, outcome) in [(0, Outcome::Failed), (10, Outcome::Succeeded), (20, Outcome::Succeeded)] {
-            node.clock.shift(secs * 1000);
-            let run = node.trigger("a").await;
-            node.end(run, outcome).await;
-        }
-        let excess = |now| ledger_excess(&node.replica.store().view(), task, at(now)).unwrap();
-        assert_eq!((excess(90), excess(110)), (until(10, 1), until(10, 2)));
-        let (before, max_lines) = excess(90).unwrap();
-        let trimmed = node.write(Command::TrimLedger { task, before, max_lines }).await;
-        assert_eq!((trimmed, excess(90)), (Reply::Lines { done: 1 }, None));
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn dead_letters_kept_per_task_are_bounded() {
-        let node = OneNode::start().await;
-        let task = put_task_with_dead_letters(&node).await;
-        let mut excess = Vec::new();
-        for number in 1..=limits::DEAD_KEPT + 2 {
-            let run = node.trigger("a").await;
-            node.end(run, Outcome::Failed).await;
-            // The last run is kept in any case.
-            if number > limits::DEAD_KEPT {
-                excess.push(ledger_excess(&node.replica.store().view(), task, at(50)).unwrap());
-            }
-        }
-        assert_eq!(excess, [None, until(0, 1)]);
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn ledger_limit_applies_to_recent_entries_too() {
-        let node = OneNode::start().await;
-        let retention = Retention { runs: 5, age: Millis::from_hours(1) };
-        let task = node.put("a", TaskSpec { retention, ..webhook(Vec::new()) }).await;
-        let trigger = Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None });
-        let mut excess = Vec::new();
-        for counts in [vec![1000; limits::LEDGER_LINES as usize / 1000], vec![3]] {
-            for count in counts {
-                node.replica.propose(Lane::Api, vec![trigger.clone(); count]).await.unwrap();
-            }
-            excess.push(ledger_excess(&node.replica.store().view(), task, at(50)).unwrap());
-        }
-        assert_eq!(excess, [None, until(0, 3)]);
-        node.stop().await;
-    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn job_removes_more_than_one_entry_can() {
@@ -411,10 +256,75 @@ mod tests {
         });
         node.write(Command::Outcomes { lines: lines.collect() }).await;
         node.clock.shift(3_600_000);
-        collect_garbage(&Arc::new(leader_context(&node)), [task].into(), Some(at(3600))).await.unwrap();
+        collect_garbage(&Arc::new(leader_context(&node)), [task].into(), &mut Cursors::new(), Some(at(3600)))
+            .await
+            .unwrap();
         let view = node.replica.store().view();
         let left = (view.task(task).unwrap().map(|state| state.lines), view.counts().unwrap().idempotency_keys);
         assert_eq!(left, (Some(1), 0));
+        node.stop().await;
+    }
+
+    /// Triggers the task `a` many times, and returns the runs.
+    async fn trigger_many(node: &OneNode, count: usize) -> Vec<RunId> {
+        let mut runs = Vec::new();
+        for first in (0..count).step_by(1000) {
+            let trigger = Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None });
+            let replies = node.replica.propose(Lane::Api, vec![trigger; 1000.min(count - first)]).await.unwrap();
+            runs.extend(replies.into_iter().map(|reply| match reply {
+                Reply::Run(started) => started.run,
+                reply => panic!("{reply:?}"),
+            }));
+        }
+        runs
+    }
+
+    async fn end_all(node: &OneNode, runs: &[RunId], result: Outcome) {
+        for runs in runs.chunks(1000) {
+            let item = |&run| {
+                let token = node.run(run).token;
+                OutcomeItem { run, token, result, status: None, error: String::new(), output: None }
+            };
+            node.write(Command::Outcomes { lines: runs.iter().map(item).collect() }).await;
+        }
+    }
+
+    /// Trims a task's ledger, and returns how many runs of each group are left.
+    async fn trim<const N: usize>(node: &OneNode, cursors: &mut Cursors, groups: [&[RunId]; N]) -> [usize; N] {
+        let task = node.replica.store().view().find_task(&named("a")).unwrap().unwrap().id;
+        trim_ledger(&leader_context(node), task, cursors).await.unwrap();
+        let view = node.replica.store().view();
+        groups.map(|runs| runs.iter().filter(|run| view.run(**run).unwrap().is_some()).count())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn live_and_succeeded_runs_evict_no_dead_letter_and_stop_no_trim() {
+        let (node, mut cursors) = (OneNode::start().await, Cursors::new());
+        node.put("a", webhook(Vec::new())).await;
+        let runs = trigger_many(&node, 12_400).await;
+        let (stuck, failed, early, backlog) = (&runs[..1100], &runs[1100..1400], &runs[1400..1410], &runs[1410..]);
+        end_all(&node, failed, Outcome::Failed).await;
+        end_all(&node, early, Outcome::Succeeded).await;
+        assert_eq!(trim(&node, &mut cursors, [failed, early]).await, [300, 10], "live runs do not count");
+        end_all(&node, backlog, Outcome::Succeeded).await;
+        let left = trim(&node, &mut cursors, [stuck, failed, early, backlog]).await;
+        assert_eq!(left, [1100, 300, 0, limits::LEDGER_LINES as usize]);
+        assert_eq!(cursors.values().map(|(cursor, _)| cursor.passed()).sum::<u64>(), 1400, "they are not read again");
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn dead_letters_have_their_own_age_and_their_end_is_counted() {
+        let node = OneNode::start().await;
+        node.put("a", TaskSpec { retention: Retention { runs: 1, age: Millis(0) }, ..webhook(Vec::new()) }).await;
+        let runs = trigger_many(&node, 4).await;
+        end_all(&node, &runs[..2], Outcome::Failed).await;
+        end_all(&node, &runs[2..], Outcome::Succeeded).await;
+        for (days, failed, expired) in [(13, 2, 0), (15, 0, 2)] {
+            node.clock.shift(days * 86_400_000);
+            assert_eq!(trim(&node, &mut Cursors::new(), [&runs[..2], &runs[2..]]).await, [failed, 1]);
+            assert_eq!(node.replica.store().view().job_counts("default").unwrap().expired, expired);
+        }
         node.stop().await;
     }
 
@@ -460,7 +370,7 @@ mod tests {
             node.clock.shift(secs * 1000);
             node.put(&format!("by-hand-{secs}"), webhook(Vec::new())).await;
             let index_before = node.replica.store().view().index();
-            collect_garbage(&context, BTreeSet::new(), Some(at(secs))).await.unwrap();
+            collect_garbage(&context, BTreeSet::new(), &mut Cursors::new(), Some(at(secs))).await.unwrap();
             let view = node.replica.store().view();
             (view.index() - index_before, view.timers_trimmed_until())
         };
@@ -564,12 +474,10 @@ mod tests {
         for (millis, scanned_at) in [(0, 0), (9999, 0), (10_000, 10_000), (19_999, 10_000), (9999, 9999)] {
             node.clock.shift(millis);
             gc.tick(&context, at(0));
-            while gc.busy.load(Ordering::Acquire) {
-                node.clock.sleep(Duration::from_millis(1)).await;
-            }
+            drop(gc.cursors.lock().await);
             assert_eq!(gc.scanned_at, Some(at(0).saturating_add(Millis(scanned_at))), "{millis} ms later");
             gc.tick(&context, at(0));
-            assert!(!gc.busy.load(Ordering::Acquire), "a scan has just run");
+            assert!(gc.cursors.try_lock().is_ok(), "a scan has just run");
         }
         node.stop().await;
     }
@@ -579,10 +487,10 @@ mod tests {
         let node = OneNode::start().await;
         let (context, mut gc) = (Arc::new(leader_context(&node)), GarbageCollector::default());
         (0..=TRIM_BATCH as u64).for_each(|task| gc.queue_trim(TaskId(task)));
-        gc.busy.store(true, Ordering::Release);
+        let running_job = gc.cursors.clone().lock_owned().await;
         gc.tick(&context, at(0));
         assert_eq!((gc.tasks.len(), gc.scanned_at), (TRIM_BATCH + 1, None));
-        gc.busy.store(false, Ordering::Release);
+        drop(running_job);
         gc.tick(&context, at(0));
         assert_eq!(gc.tasks, BTreeSet::from([TaskId(TRIM_BATCH as u64)]));
         node.stop().await;
@@ -607,11 +515,11 @@ mod tests {
         };
         let (context, trimmed_until) = (Arc::new(leader_context(&node)), stored().2);
         node.clock.shift(9000);
-        collect_garbage(&context, [task].into(), None).await.unwrap();
+        collect_garbage(&context, [task].into(), &mut Cursors::new(), None).await.unwrap();
         assert_eq!(stored(), (Some(2), 5, trimmed_until));
         // The idempotency keys have expired by then.
         node.clock.shift(3_600_000);
-        collect_garbage(&context, BTreeSet::new(), Some(at(3600))).await.unwrap();
+        collect_garbage(&context, BTreeSet::new(), &mut Cursors::new(), Some(at(3600))).await.unwrap();
         assert_eq!(stored(), (Some(2), 0, trimmed_until), "there are no timers");
         node.stop().await;
     }

@@ -17,6 +17,7 @@ mod decide;
 pub(crate) mod deregistration;
 mod due_queue;
 mod gc;
+mod legacy_retention;
 mod placement;
 mod proposals;
 mod recovery;
@@ -372,6 +373,7 @@ impl LeaderTerm {
                 | Effect::WorkerModeChanged { .. }
                 | Effect::EvaluationNeeded { .. }
                 | Effect::BackgroundWork
+                | Effect::JobDelayed
                 | Effect::InboxChanged { .. }
                 | Effect::SourcesChanged
                 | Effect::AlertsChanged

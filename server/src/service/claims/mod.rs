@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use campanile_model::api::{ClaimRequest, Claimed, ClaimedRun, Held, RefusedQueue};
+use campanile_model::codec::encoded_len;
 use campanile_model::{
-    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey, Json, Labels,
-    Millis, Rejection, Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits, private_queue,
+    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey, HANDLERS_LABEL,
+    Json, Labels, Level, Millis, Rejection, Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits,
+    private_queue,
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
@@ -45,6 +47,9 @@ impl Service {
     pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> ServiceResult<Claimed> {
         self.authorize(&op::CLAIM, by, Some(&namespace)).await?;
         check_claim(&request)?;
+        if let Some(handlers) = request.handlers.take().filter(|_| self.replica.levels().current() >= Level::V17) {
+            request.labels.insert(HANDLERS_LABEL.to_owned(), handlers);
+        }
         let started = self.clock.instant();
         let deadline = started + wait_timeout(request.wait, self.clock.now());
         let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
@@ -326,7 +331,7 @@ impl Service {
                     continue;
                 }
                 if bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
-                    surplus.push(CompleteItem { run: run.id, token: run.token, result: Completion::Released });
+                    surplus.push(CompleteItem::new(run.id, run.token, Completion::Released));
                     continue;
                 }
                 let definition = &definitions[&run.definition_key()];
@@ -335,7 +340,9 @@ impl Service {
                 let run =
                     claimed_run(&view, self.tracer.with_attempt_context(run), definition, self.clock.now(), waited)?;
                 let length = |json: &Option<Json>| json.as_ref().map_or(0, |json| json.len());
-                bytes += length(&run.payload) + length(&run.checkpoint);
+                bytes += length(&run.payload)
+                    + length(&run.checkpoint)
+                    + run.event.as_ref().map_or(0, |event| encoded_len(&[event]));
                 runs.push(run);
             }
         }
@@ -467,6 +474,16 @@ fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
     }
     if request.capacity == Some(0) {
         return Err(ServiceError::field(Code::InvalidField, "capacity", "capacity must be at least 1"));
+    }
+    if let Some(handlers) = &request.handlers {
+        check_bytes("handlers", handlers, limits::HANDLERS_BYTES)?;
+        if handlers.is_empty() || !handlers.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            return Err(ServiceError::field(
+                Code::InvalidField,
+                "handlers",
+                "the id must consist of letters and digits",
+            ));
+        }
     }
     // Apply the same rules as for a task's labels: no task could select any others.
     check_labels("labels", &request.labels)?;

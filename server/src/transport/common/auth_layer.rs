@@ -79,7 +79,7 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         return too_large(max_bytes).into_response();
     }
     // Batches have their own admission control.
-    let is_batch = operation.name == op::CREATE_BATCH.name;
+    let is_batch = [op::CREATE_BATCH.name, op::TRIGGER_BATCH.name].contains(&operation.name);
     let permit = if is_batch { Ok(None) } else { api.bodies.admit(&api.service.caller_key(&caller), &body) };
     let body = match permit {
         Ok(None) => body,

@@ -1,7 +1,7 @@
 //! Handles heartbeat and completion requests item by item, so that one invalid item does not fail the others.
 
 use axum::body::Body;
-use campanile_model::api::{BeatRequest, BeatRun, Beaten, BeatenRun, CompleteRun, Completed};
+use campanile_model::api::{BeatRequest, BeatRun, Beaten, BeatenRun, Completed, RunReport};
 use campanile_model::json::{MAX_DEPTH, Text, check};
 use campanile_model::{Rejection, RunId, Token, limits};
 use serde::Deserialize;
@@ -62,7 +62,7 @@ impl WorkerReport<Result<BeatRun, InvalidItem>> {
     }
 }
 
-impl WorkerReport<Result<CompleteRun, InvalidItem>> {
+impl WorkerReport<Result<RunReport, InvalidItem>> {
     /// Completes the valid items, and rejects the others.
     pub async fn complete(self, api: &Api, caller: &Principal, namespace: String) -> ServiceResult<Completed> {
         let reject = |item: InvalidItem| rejected_completion(item.run.unwrap_or(RunId(0)), ServiceError(item.error));

@@ -1,17 +1,24 @@
 //! Admits a call as the HTTP API admits a request, and gives its handler the caller and the namespace.
 
+use std::time::{Duration, Instant};
+
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
-use campanile_model::{Code, Idempotency, TaskName};
+use campanile_model::{Code, Idempotency, Millis, TaskName, limits};
+use campanile_seam as seam;
+use futures::StreamExt;
+use http::HeaderMap;
 use http::request::Parts;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
 use prost::Message;
 use tonic::Status;
 
+use super::fields::read_duration;
 use super::status;
 use crate::auth::hide_tokens;
 use crate::service::operations::Operation;
@@ -22,6 +29,8 @@ use crate::transport::common::{Api, requests};
 
 /// A message starts with a byte that says whether it is compressed, and four bytes of length.
 const PREFIX_BYTES: usize = 5;
+/// A wait for a run ends this long before the call's deadline, so that the caller still learns of the run.
+const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
 
 /// The fields that every request starts with.
 #[derive(Message)]
@@ -40,6 +49,7 @@ pub struct Call {
     pub namespace: String,
     /// The trace context.
     pub trace: Option<String>,
+    deadline: Option<Instant>,
     info: RequestInfo,
 }
 
@@ -63,6 +73,19 @@ impl Call {
         let parts: Vec<&[u8]> = [kind, &self.namespace].iter().chain(fields).map(|part| part.as_bytes()).collect();
         let key = check_idempotency_key("idempotency_key", key.as_bytes())?;
         Ok(Some(Idempotency { key, fingerprint: fingerprint(&parts) }))
+    }
+
+    /// Reads how long to wait for a run, and shortens that to fit the call's deadline.
+    pub fn wait(&self, wait: Option<prost_types::Duration>) -> ServiceResult<Option<Millis>> {
+        let fit = |wait: Millis| match self.time_left().filter(|_| wait <= limits::RUN_WAIT) {
+            Some(left) => wait.min((left - DEADLINE_MARGIN.min(left / 2)).into()),
+            None => wait,
+        };
+        Ok(read_duration("wait", wait)?.map(fit))
+    }
+
+    fn time_left(&self) -> Option<Duration> {
+        self.deadline.map(|deadline| deadline.saturating_duration_since(self.api.service.clock.instant()))
     }
 
     /// Admits one message of a stream as a call of its own.
@@ -96,7 +119,13 @@ impl Call {
 
     async fn run(self, mut parts: Parts, body: Body, next: Next) -> Response {
         parts.extensions.insert(self.clone());
-        let response = status::label(next.run(Request::from_parts(parts, body)).await);
+        let handling = next.run(Request::from_parts(parts, body));
+        let response = match self.time_left() {
+            None => Some(handling.await),
+            Some(Duration::ZERO) => None,
+            Some(left) => seam::timeout(left, handling).await,
+        };
+        let response = status::label(response.unwrap_or_else(|| status::deadline_exceeded().into_http()));
         if let Some(code @ (Code::Unauthenticated | Code::Forbidden)) = response.extensions().get().copied() {
             // The service or the leader denied the call, or one of its items.
             self.record_denial(code);
@@ -108,7 +137,7 @@ impl Call {
 /// Notes what a request is about, for its authorization and the audit log. Returns its namespace.
 fn address(info: &mut RequestInfo, namespace: String, resource: &str) -> String {
     // A message is far larger than a path can be.
-    let for_log = |text: &str| hide_tokens(&text[..text.floor_char_boundary(campanile_model::limits::NAME_BYTES)]);
+    let for_log = |text: &str| hide_tokens(&text[..text.floor_char_boundary(limits::NAME_BYTES)]);
     let namespace = if namespace.is_empty() { campanile_model::DEFAULT_NAMESPACE.to_owned() } else { namespace };
     (info.namespace, info.resource) = (Some(for_log(&namespace)), for_log(resource));
     namespace
@@ -120,9 +149,26 @@ async fn admit(
     info: RequestInfo,
     caller: Principal,
     namespace: String,
+    deadline: Option<Instant>,
 ) -> ServiceResult<Call> {
     let caller = info.annotate(&info.admit(&api, parts, caller).await?, &parts.headers);
-    Ok(Call { trace: requests::trace(&api, &parts.headers), api, caller, namespace, info })
+    Ok(Call { trace: requests::trace(&api, &parts.headers), api, caller, namespace, deadline, info })
+}
+
+/// Returns when a call that arrives now ends, by its `grpc-timeout`. A malformed one counts as absent.
+fn deadline_of(api: &Api, headers: &HeaderMap) -> Option<Instant> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let units = [
+        ("H", 3_600_000_000_000),
+        ("M", 60_000_000_000),
+        ("S", 1_000_000_000),
+        ("m", 1_000_000),
+        ("u", 1000),
+        ("n", 1),
+    ];
+    let (_, nanos) = units.into_iter().find(|(name, _)| *name == unit)?;
+    api.service.clock.instant().checked_add(Duration::from_nanos(digits.parse::<u64>().ok()?.checked_mul(nanos)?))
 }
 
 fn describe(api: &Api, parts: &Parts, operation: &'static Operation) -> RequestInfo {
@@ -137,13 +183,14 @@ pub async fn admit_unary(
     next: Next,
 ) -> Response {
     let (parts, mut body) = request.into_parts();
+    let deadline = deadline_of(&api, &parts.headers);
     let admitting = async {
         let mut info = describe(&api, &parts, operation);
         let caller = info.authenticate(&api, &parts).await?;
         let frame = within_read_timeout(read_frame(&api, &caller, &mut body, operation.body_bytes)).await??;
         let head = RequestHead::decode(frame.slice(PREFIX_BYTES..)).map_err(malformed)?;
         let namespace = address(&mut info, head.namespace, &head.resource);
-        Ok::<_, Status>((admit(api, &parts, info, caller, namespace).await?, frame))
+        Ok::<_, Status>((admit(api, &parts, info, caller, namespace, deadline).await?, frame))
     };
     match admitting.await {
         Ok((call, frame)) => call.run(parts, Body::from(frame), next).await,
@@ -157,15 +204,38 @@ pub async fn admit_unary(
 /// Authenticates the caller of a stream. The handler admits each message.
 pub async fn admit_stream(State(api): State<Api>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
+    let deadline = deadline_of(&api, &parts.headers);
     let info = describe(&api, &parts, &crate::service::operations::UNKNOWN);
     let admitting = async {
         let caller = info.authenticate(&api, &parts).await?;
-        admit(api, &parts, info, caller, String::new()).await
+        admit(api, &parts, info, caller, String::new(), deadline).await
     };
     match admitting.await {
-        Ok(call) => call.run(parts, body, next).await,
+        Ok(call) => {
+            let (left, clock) = (call.time_left(), call.api.service.clock.clone());
+            let response = call.run(parts, body, next).await;
+            let Some(left) = left else { return response };
+            response.map(|body| end_at_deadline(body, async move { clock.sleep(left).await }))
+        }
         Err(error) => status::label(Status::from(error).into_http()),
     }
+}
+
+/// Ends a response with the status `DEADLINE_EXCEEDED` if `expired` completes first.
+fn end_at_deadline(body: Body, expired: impl Future<Output = ()> + Send + 'static) -> Body {
+    let frames = futures::stream::unfold(Some((body, Box::pin(expired))), async |state| {
+        let (mut body, mut expired) = state?;
+        tokio::select! {
+            biased;
+            () = &mut expired => {
+                let mut trailers = HeaderMap::new();
+                status::deadline_exceeded().add_header(&mut trailers).ok()?;
+                Some((Ok(Frame::trailers(trailers)), None))
+            }
+            frame = body.frame() => frame.map(|frame| (frame, Some((body, expired)))),
+        }
+    });
+    Body::new(StreamBody::new(frames.fuse()))
 }
 
 /// Reads the only message of a request, with its prefix. A large message counts against the caller's budget meanwhile.

@@ -53,6 +53,16 @@ pub fn timestamp(at: Timestamp) -> prost_types::Timestamp {
     prost_types::Timestamp { seconds: millis.div_euclid(1000), nanos: millis.rem_euclid(1000) as i32 * 1_000_000 }
 }
 
+/// Reads an instant, rounded down to milliseconds.
+pub fn read_timestamp(field: &str, at: Option<prost_types::Timestamp>) -> ServiceResult<Option<Timestamp>> {
+    let Some(prost_types::Timestamp { seconds, nanos }) = at else { return Ok(None) };
+    let at = Timestamp::from_millis(seconds.saturating_mul(1000).saturating_add(i64::from(nanos) / 1_000_000));
+    if at.to_jiff().is_none() || !(0..1_000_000_000).contains(&nanos) {
+        return Err(ServiceError::field(Code::InvalidField, field, "this is not a valid timestamp"));
+    }
+    Ok(Some(at))
+}
+
 /// Reads an enum whose zero means "not set".
 pub fn read_enum<E: TryFrom<i32>>(field: &str, number: i32) -> ServiceResult<E> {
     E::try_from(number).map_err(|_| ServiceError::field(Code::InvalidField, field, format!("{number} is not a value")))
@@ -92,6 +102,7 @@ pub fn started_run(triggered: &Triggered) -> pb::StartedRun {
         id: triggered.run.to_string(),
         occurrence_id: triggered.occurrence_id.to_string(),
         deduplicated: triggered.deduplicated,
+        due_at: triggered.due_at.map(timestamp),
     }
 }
 

@@ -5,6 +5,7 @@ mod call;
 mod events;
 mod fields;
 mod health;
+mod jobs;
 mod progress;
 mod runs;
 mod status;
@@ -16,9 +17,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::middleware::{from_fn_with_state, map_request_with_state};
-use axum::response::IntoResponse;
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_request_with_state};
+use axum::response::{IntoResponse, Response};
 use axum::routing::post_service;
 use axum::{Extension, Router};
 use campanile_proto::v1::events_server::EventsServer;
@@ -28,11 +29,14 @@ use campanile_proto::v1::tasks_server::TasksServer;
 use campanile_proto::v1::workers_server::WorkersServer;
 use campanile_proto::v1::workflows_server::WorkflowsServer;
 use futures::StreamExt;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, StatusCode};
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::Builder;
 
+use super::common::auth_layer::{DISCARD_BYTES, discard_body};
 use super::common::{Api, measure};
 use crate::service::operations::{self as op, Operation};
 
@@ -41,6 +45,9 @@ const SMALL_MESSAGE_BYTES: usize = campanile_model::limits::STREAM_MESSAGE_BYTES
 /// How long a reflection stream lasts. Clients leave it open and idle, and the listener closes a connection whose
 /// response is silent for long.
 const REFLECTION_LIFETIME: Duration = Duration::from_secs(10);
+
+/// A batch is read like any other message, so it is as large as the largest of those.
+const TRIGGER_BATCH: Operation = Operation { body_bytes: op::PUT_TASK.body_bytes, ..op::TRIGGER_BATCH };
 
 /// Implements every service of `campanile.v1`. Its state comes with each request.
 struct Handlers;
@@ -63,11 +70,20 @@ pub fn router(api: &Api) -> Router {
                 ("Pause", &op::PAUSE_TASK),
                 ("Resume", &op::RESUME_TASK),
                 ("Trigger", &op::TRIGGER_TASK),
+                ("TriggerBatch", &TRIGGER_BATCH),
             ],
         )
         .unary(
             &RunsServer::new(Handlers),
-            &[("Get", &op::GET_RUN), ("List", &op::FIND_RUNS), ("Cancel", &op::CANCEL_RUN), ("Retry", &op::RETRY_RUN)],
+            &[
+                ("Get", &op::GET_RUN),
+                ("List", &op::FIND_RUNS),
+                ("Cancel", &op::CANCEL_RUN),
+                ("Retry", &op::RETRY_RUN),
+                ("Reschedule", &op::RESCHEDULE_RUN),
+                ("CancelMatching", &op::CANCEL_RUNS),
+                ("RetryMatching", &op::RETRY_RUNS),
+            ],
         )
         .unary(
             &EventsServer::new(Handlers).max_decoding_message_size(unlimited),
@@ -97,7 +113,33 @@ pub fn router(api: &Api) -> Router {
             .public(&v1.max_decoding_message_size(SMALL_MESSAGE_BYTES), "ServerReflectionInfo")
             .public(&v1alpha.max_decoding_message_size(SMALL_MESSAGE_BYTES), "ServerReflectionInfo");
     }
-    routes.router.route("/campanile.v1.Progress/Watch", progress)
+    routes.router.route("/campanile.v1.Progress/Watch", progress).route_layer(from_fn(check_content_type))
+}
+
+/// Gives a request that is not gRPC an HTTP error. It would take the 200 of a failed call for a success.
+async fn check_content_type(request: Request, next: Next) -> Response {
+    if !is_grpc(&request) {
+        return (StatusCode::UNSUPPORTED_MEDIA_TYPE, "this path takes application/grpc\n").into_response();
+    }
+    let mut response = next.run(request).await;
+    response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+    response
+}
+
+fn is_grpc(request: &Request) -> bool {
+    let kind = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+    let kind = kind.split(';').next().unwrap_or_default().trim();
+    ["application/grpc", "application/grpc+proto"].iter().any(|known| kind.eq_ignore_ascii_case(known))
+}
+
+/// Answers a call of a method that the node does not have. Passes other requests on.
+pub async fn reject_unknown_method(request: Request, next: Next) -> Response {
+    if !is_grpc(&request) || request.extensions().get::<MatchedPath>().is_some() {
+        return next.run(request).await;
+    }
+    let (parts, mut body) = request.into_parts();
+    discard_body(&parts, &mut body, DISCARD_BYTES).await;
+    tonic::Status::unimplemented("this node has no such method").into_http()
 }
 
 /// A service that tonic has generated.

@@ -1,6 +1,6 @@
 //! The service `Runs`.
 
-use campanile_model::api::{RetryRequest, RunView};
+use campanile_model::api::{RescheduleRequest, RetryRequest, RunSelection, RunView};
 use campanile_model::{AttemptRecord, AttemptResult, RunState};
 use campanile_proto::v1::{self as pb, runs_server::Runs};
 use campanile_store::{RunFilter, RunQuery};
@@ -9,12 +9,13 @@ use tonic::{Request, Response};
 use super::call::Call;
 use super::events::event;
 use super::fields::{
-    Paging, json_text, part, read_duration, read_enum, read_json, rename_field, same_variant, started_run,
-    step_context, text, timestamp,
+    Paging, json_text, optional, part, read_duration, read_enum, read_json, read_timestamp, rename_field, same_variant,
+    started_run, step_context, text, timestamp,
 };
+use super::status::item_error;
 use super::{Answer, Handlers};
-use crate::service::{Consistency, ServiceResult};
-use crate::transport::common::requests::parse_run;
+use crate::service::{Consistency, RunAction, ServiceResult};
+use crate::transport::common::requests::{change_runs, parse_run};
 
 pub const STATES: [(RunState, pb::RunState); 8] = [
     (RunState::Pending, pb::RunState::Pending),
@@ -30,21 +31,32 @@ pub const STATES: [(RunState, pb::RunState); 8] = [
 #[tonic::async_trait]
 impl Runs for Handlers {
     async fn get(&self, request: Request<pb::RunsGetRequest>) -> Answer<pb::RunsGetResponse> {
-        let (Call { api, caller, namespace, .. }, message) = Call::of(request)?;
-        let view =
-            api.service.get_run(&caller, &namespace, parse_run(&message.run)?, Consistency::Linearizable).await?;
+        let (call, message) = Call::of(request)?;
+        let (id, wait) = (parse_run(&message.run)?, call.wait(message.wait)?);
+        let view = call.api.service.get_run(&call.caller, &call.namespace, id, wait, Consistency::Linearizable).await?;
+        wait.map_or(Ok(()), |_| call.recheck())?;
         Ok(Response::new(pb::RunsGetResponse { run: Some(run(view)) }))
     }
 
     async fn list(&self, request: Request<pb::RunsListRequest>) -> Answer<pb::RunsListResponse> {
-        let (call, pb::RunsListRequest { task, state, page_size, page_token, .. }) = Call::of(request)?;
-        let paging = Paging::new(format!("runs/{}/{task}?{state}", call.namespace), page_size, page_token)?;
-        let wanted: pb::RunState = read_enum("state", state)?;
-        let state = STATES.iter().find(|(_, message)| *message == wanted).map(|(state, _)| *state);
+        let (call, pb::RunsListRequest { task, state, page_size, page_token, run_labels, delayed, .. }) =
+            Call::of(request)?;
+        let is_filtered = !run_labels.is_empty() || delayed.is_some();
+        let filters = if is_filtered { format!("{run_labels:?}{delayed:?}") } else { String::new() };
+        let paging = Paging::new(format!("runs/{}/{task}?{state}{filters}", call.namespace), page_size, page_token)?;
+        let state = read_state("state", state)?;
         let (service, after, max) = (&call.api.service, paging.after.clone(), paging.max);
-        let (runs, next) = if task.is_empty() {
-            let (namespace, states) = (call.namespace, state.into_iter().collect());
-            let filter = RunFilter { namespace, states, since: None, until: None, labels: Vec::new(), after, max };
+        let (runs, next) = if task.is_empty() || is_filtered {
+            let filter = RunFilter {
+                namespace: call.namespace,
+                states: state.into_iter().collect(),
+                run_labels: run_labels.into_iter().collect(),
+                task: optional(task),
+                delayed,
+                after,
+                max,
+                ..RunFilter::default()
+            };
             service.find_runs(&call.caller, filter, Consistency::Linearizable).await?
         } else {
             let query = RunQuery { state, max, after };
@@ -68,6 +80,64 @@ impl Runs for Handlers {
         let started = started.map_err(rename_field("payload", "payload_json"))?;
         Ok(Response::new(pb::RunsRetryResponse { run: Some(started_run(&started)) }))
     }
+
+    async fn reschedule(&self, request: Request<pb::RunsRescheduleRequest>) -> Answer<pb::RunsRescheduleResponse> {
+        let (Call { api, caller, namespace, .. }, message) = Call::of(request)?;
+        let request = RescheduleRequest::new(read_duration("delay", message.delay)?, read_timestamp("at", message.at)?);
+        let view = api.service.reschedule_run(&caller, &namespace, parse_run(&message.run)?, request).await?;
+        Ok(Response::new(pb::RunsRescheduleResponse { run: Some(run(view)) }))
+    }
+
+    async fn cancel_matching(
+        &self,
+        request: Request<pb::RunsCancelMatchingRequest>,
+    ) -> Answer<pb::RunsCancelMatchingResponse> {
+        let (call, message) = Call::of(request)?;
+        let (runs, next_page_token) = change_matching(call, message.selection, RunAction::Cancel).await?;
+        Ok(Response::new(pb::RunsCancelMatchingResponse { runs, next_page_token }))
+    }
+
+    async fn retry_matching(
+        &self,
+        request: Request<pb::RunsRetryMatchingRequest>,
+    ) -> Answer<pb::RunsRetryMatchingResponse> {
+        let (call, message) = Call::of(request)?;
+        let (runs, next_page_token) = change_matching(call, message.selection, RunAction::Retry).await?;
+        Ok(Response::new(pb::RunsRetryMatchingResponse { runs, next_page_token }))
+    }
+}
+
+/// Returns the runs of one page, and the token of the next.
+async fn change_matching(
+    Call { api, caller, namespace, .. }: Call,
+    message: Option<pb::RunSelection>,
+    action: RunAction,
+) -> ServiceResult<(Vec<pb::SelectedRun>, String)> {
+    let message = message.unwrap_or_default();
+    let mut selection = RunSelection::default();
+    for state in message.states {
+        selection.states.extend(read_state("states", state)?);
+    }
+    (selection.task, selection.delayed) = (optional(message.task), message.delayed);
+    (selection.run_labels, selection.labels) = (message.run_labels, message.labels);
+    (selection.since, selection.until) =
+        (read_timestamp("since", message.since)?, read_timestamp("until", message.until)?);
+    (selection.all, selection.dry_run) = (message.all, message.dry_run);
+    (selection.max, selection.page_token) =
+        ((message.page_size > 0).then_some(message.page_size), optional(message.page_token));
+    let page =
+        change_runs(&api, &caller, namespace, action, selection).await.map_err(rename_field("max", "page_size"))?;
+    let runs = page.runs.into_iter().map(|item| pb::SelectedRun {
+        run: item.run.to_string(),
+        retried_as: text(item.retried_as),
+        error: item_error(item.code, item.detail, None),
+    });
+    Ok((runs.collect(), text(page.next_page_token)))
+}
+
+fn read_state(field: &str, state: i32) -> ServiceResult<Option<RunState>> {
+    let wanted: pb::RunState = read_enum(field, state)?;
+    Ok(STATES.iter().find(|(_, message)| *message == wanted).map(|(state, _)| *state))
 }
 
 pub async fn cancel(call: &Call, id: &str, grace: Option<prost_types::Duration>) -> ServiceResult<pb::Run> {
@@ -103,6 +173,11 @@ fn run(view: RunView) -> pb::Run {
         workflow: view.workflow.map(step_context),
         part: view.part.map(part),
         event: view.event.map(event),
+        due_at: Some(timestamp(view.due_at)),
+        delayed: view.delayed,
+        labels: view.labels,
+        stack: text(view.stack),
+        error: text(view.error),
     }
 }
 

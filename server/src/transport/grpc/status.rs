@@ -40,6 +40,15 @@ impl From<ServiceError> for Status {
     }
 }
 
+/// Returns the status of a call whose deadline has passed. Its write may still be applied.
+pub fn deadline_exceeded() -> Status {
+    let unknown = Status::from(ServiceError::new(Code::OutcomeUnknown, "the call's deadline has passed"));
+    let mut status =
+        Status::with_metadata(tonic::Code::DeadlineExceeded, unknown.message(), unknown.metadata().clone());
+    status.set_source(Arc::new(Cause(Code::RequestTimeout)));
+    status
+}
+
 impl From<ServiceError> for pb::Error {
     fn from(error: ServiceError) -> Self {
         let problem = error.problem();

@@ -7,9 +7,9 @@ use campanile_store::TaskQuery;
 use tonic::{Request, Response};
 
 use super::call::Call;
-use super::fields::{
-    Paging, json_text, optional, read_enum, read_json, rename_field, same_variant, started_run, timestamp,
-};
+use super::fields::{Paging, json_text, optional, read_enum, same_variant, started_run, timestamp};
+use super::jobs::{read_context, read_job, read_single, rename_fields};
+use super::status::{any_forbidden, partial_response};
 use super::{Answer, Handlers};
 use crate::definition;
 use crate::service::{Consistency, PutRequest, ServiceError, check_count};
@@ -102,12 +102,36 @@ impl Tasks for Handlers {
     }
 
     async fn trigger(&self, request: Request<pb::TasksTriggerRequest>) -> Answer<pb::TasksTriggerResponse> {
-        let (call, pb::TasksTriggerRequest { name, payload_json, idempotency_key, .. }) = Call::of(request)?;
-        let idempotency = call.idempotency(&idempotency_key, "trigger", &[&name, &payload_json])?;
-        let (task, payload) = (call.task(name), read_json("payload_json", &payload_json, 1)?);
-        let triggered = call.api.service.trigger_task(&call.caller, task, payload, call.trace, idempotency).await;
-        let triggered = triggered.map_err(rename_field("payload", "payload_json"))?;
-        Ok(Response::new(pb::TasksTriggerResponse { run: Some(started_run(&triggered)) }))
+        let (call, message) = Call::of(request)?;
+        let pb::TasksTriggerRequest { payload_json, idempotency_key, delay, at, priority, labels, .. } = message;
+        let context = read_context(&call, message.name, message.idempotency_ttl)?;
+        let job = read_single(&context, pb::Job { payload_json, idempotency_key, delay, at, priority, labels })?;
+        let triggered = call.api.service.trigger_task(&call.caller, context, job, call.wait(message.wait)?).await;
+        let triggered = triggered.map_err(rename_fields)?;
+        Ok(Response::new(pb::TasksTriggerResponse {
+            run: Some(started_run(&triggered)),
+            state: triggered.state.map_or(0, super::runs::state),
+            output_json: json_text(triggered.output),
+            error: triggered.error.unwrap_or_default(),
+        }))
+    }
+
+    async fn trigger_batch(
+        &self,
+        request: Request<pb::TasksTriggerBatchRequest>,
+    ) -> Answer<pb::TasksTriggerBatchResponse> {
+        let (call, pb::TasksTriggerBatchRequest { name, jobs, idempotency_ttl, .. }) = Call::of(request)?;
+        check_count("jobs", jobs.len(), limits::BATCH_TASKS)?;
+        let context = read_context(&call, name, idempotency_ttl)?;
+        let jobs = jobs.into_iter().map(|job| read_job(job).map_err(|error| error.0)).collect();
+        let results = call.api.service.trigger_batch(&call.caller, context, jobs).await.map_err(rename_fields)?;
+        let results = results.into_iter().map(|result| pb::JobResult {
+            run: result.as_ref().ok().map(started_run),
+            error: result.err().map(|rejection| rename_fields(rejection).into()),
+        });
+        let response = pb::TasksTriggerBatchResponse { results: results.collect() };
+        let is_forbidden = any_forbidden(response.results.iter().flat_map(|result| &result.error));
+        Ok(partial_response(response, is_forbidden))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The service `Workers`.
 
 use campanile_model::api::{
-    BeatRun, BeatenRun, ClaimRequest, ClaimedRun, CompleteRun, CompletedRun, Holding, RetryAsked, WorkResult,
+    BeatRun, BeatenRun, ClaimRequest, ClaimedRun, CompleteRun, CompletedRun, Holding, RetryAsked, RunReport, WorkResult,
 };
 use campanile_model::{Code, Ratio, RunId, Token, WorkerOrder, limits};
 use campanile_proto::v1::{self as pb, completion::Retry, workers_server::Workers};
@@ -35,6 +35,7 @@ impl Workers for Handlers {
             labels: message.labels,
             zone: optional(message.zone),
             version: optional(message.version),
+            handlers: optional(message.handlers),
             ..defaults
         };
         let claimed = call.api.service.claim(&call.caller, call.namespace, request).await?;
@@ -101,7 +102,7 @@ fn read_heartbeat(run: RunId, item: &pb::Heartbeat) -> ServiceResult<BeatRun> {
     Ok(BeatRun { run, token: Token(item.fencing_token), progress, checkpoint })
 }
 
-fn read_completion(run: RunId, item: &pb::Completion) -> ServiceResult<CompleteRun> {
+fn read_completion(run: RunId, item: &pb::Completion) -> ServiceResult<RunReport> {
     let result = match read_enum("result", item.result)? {
         pb::WorkResult::Unspecified => return Err(ServiceError::field(Code::InvalidField, "result", "it is required")),
         pb::WorkResult::Succeed => WorkResult::Succeed,
@@ -115,14 +116,10 @@ fn read_completion(run: RunId, item: &pb::Completion) -> ServiceResult<CompleteR
         Some(Retry::RetryAfter(after)) => read_duration("retry_after", Some(after))?.map(RetryAsked::After),
     };
     let output = read_json("output_json", &item.output_json, LEVELS_AROUND)?;
-    Ok(CompleteRun {
-        run,
-        token: Token(item.fencing_token),
-        result,
-        output,
-        error: optional(item.error.clone()),
-        retry,
-    })
+    let (token, error) = (Token(item.fencing_token), optional(item.error.clone()));
+    let mut report = RunReport::from(CompleteRun { run, token, result, output, error, retry });
+    (report.stack, report.unhandled) = (optional(item.stack.clone()), item.unhandled);
+    Ok(report)
 }
 
 fn claimed_run(run: ClaimedRun) -> pb::ClaimedRun {

@@ -7,6 +7,7 @@ use tonic::{Request, Response};
 
 use super::call::Call;
 use super::fields::{Paging, json_text, optional, read_json, rename_field, same_variant, started_run, text, timestamp};
+use super::jobs::{read_context, read_single, rename_fields};
 use super::{Answer, Handlers};
 use crate::service::{Consistency, StepQuery};
 use crate::transport::common::requests::parse_run;
@@ -15,10 +16,9 @@ use crate::transport::common::requests::parse_run;
 impl Workflows for Handlers {
     async fn start(&self, request: Request<pb::WorkflowsStartRequest>) -> Answer<pb::WorkflowsStartResponse> {
         let (call, pb::WorkflowsStartRequest { name, payload_json, idempotency_key, .. }) = Call::of(request)?;
-        let idempotency = call.idempotency(&idempotency_key, "trigger", &[&name, &payload_json])?;
-        let (task, payload) = (call.task(name), read_json("payload_json", &payload_json, 1)?);
-        let started = call.api.service.start_workflow(&call.caller, task, payload, call.trace, idempotency).await;
-        let started = started.map_err(rename_field("payload", "payload_json"))?;
+        let context = read_context(&call, name, None)?;
+        let job = read_single(&context, pb::Job { payload_json, idempotency_key, ..pb::Job::default() })?;
+        let started = call.api.service.start_workflow(&call.caller, context, job).await.map_err(rename_fields)?;
         Ok(Response::new(pb::WorkflowsStartResponse { run: Some(started_run(&started)) }))
     }
 

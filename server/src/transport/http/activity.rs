@@ -7,7 +7,7 @@ use campanile_model::api::{Forecast, Outage, Page, RunCounts, RunView};
 use campanile_store::RunFilter;
 use serde::Deserialize;
 
-use super::filters::{Labelled, PastTime, States};
+use super::filters::{Labelled, PastTime, RunLabelled, States};
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal};
@@ -21,6 +21,8 @@ const FORECAST_WITHIN: Millis = Millis::from_hours(6);
 pub struct RunsParams {
     #[serde(default)]
     state: States,
+    task: Option<String>,
+    delayed: Option<bool>,
     since: Option<PastTime>,
     until: Option<PastTime>,
     limit: Option<usize>,
@@ -29,14 +31,17 @@ pub struct RunsParams {
     consistency: Consistency,
 }
 
-/// Lists the runs of all tasks, newest first: by when they ended or, while they are live, when they fired. Steps and
-/// parts are left out.
+/// Lists the runs of all tasks, newest first: by when they ended or, while they are live, when they were created.
+/// With `run_label`, always by the latter. Steps and parts are left out.
 #[utoipa::path(get, path = op::FIND_RUNS.route, operation_id = op::FIND_RUNS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"),
         ("state" = Option<String>, Query, description = "One or more states, separated by commas"),
         ("since" = Option<String>, Query, description = "At or after this time, or within this duration before now"),
         ("until" = Option<String>, Query, description = "Before this time, or more than this duration before now"),
         ("label" = Option<String>, Query, description = "key=value, a label of the run's task. If it is repeated, all must match"),
+        ("run_label" = Option<String>, Query, description = "key=value, a label of the run itself. If it is repeated, all must match"),
+        ("task" = Option<String>, Query, description = "The name or id of the run's task"),
+        ("delayed" = Option<bool>, Query, description = "Only jobs that are not due yet, or only other runs"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
         ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
     responses((status = 200, body = Page<RunView>)))]
@@ -44,10 +49,14 @@ pub async fn runs(
     State(api): State<Api>,
     caller: Principal,
     Segments(ns): Segments<String>,
-    Labelled(params, labels): Labelled<RunsParams>,
+    RunLabelled(Labelled(params, labels), run_labels): RunLabelled<RunsParams>,
 ) -> ServiceResult<Json<Page<RunView>>> {
     // The times are no part of a page token, because a client may compute them anew for each page.
     let list = format!("all-runs/{ns}?{:?}{labels:?}", params.state);
+    let list = match (&run_labels[..], &params.task, params.delayed) {
+        ([], None, None) => list,
+        further => format!("{list}{further:?}"),
+    };
     let now = api.service.clock.now();
     let filter = RunFilter {
         namespace: ns,
@@ -55,6 +64,9 @@ pub async fn runs(
         since: params.since.map(|since| since.resolve(now)),
         until: params.until.map(|until| until.resolve(now)),
         labels,
+        run_labels,
+        task: params.task,
+        delayed: params.delayed,
         after: page_position(&list, params.page_token.as_deref())?,
         max: page_size(params.limit),
     };

@@ -1,5 +1,5 @@
-//! Creates many tasks in one request. The request and the response are NDJSON, with one result per input line, in
-//! order. An invalid line never fails the other lines.
+//! Creates many tasks in one request, and has what other batches share with that. The request and the response are
+//! NDJSON, with one result per input line, in order. An invalid line never fails the other lines.
 
 use axum::body::Body;
 use axum::extract::State;
@@ -11,8 +11,7 @@ use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue};
 
 use super::{Api, ServiceResult};
-use crate::definition::Definition;
-use crate::definition::{self};
+use crate::definition;
 use crate::service::operations as op;
 use crate::service::{BatchItem, Principal, ServiceError, batch_too_long};
 use crate::transport::common::admission;
@@ -55,13 +54,24 @@ pub async fn post(
     let namespace = ns.clone();
     let (numbers, items) = api.batches.compute(move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
     let results = api.service.create_tasks(&caller, &ns, items, mode, trace(&api, &headers)).await?;
-    let results: Vec<_> = numbers.into_iter().zip(results).collect();
+    respond(&api, numbers.into_iter().zip(results).collect(), result_line).await
+}
+
+/// Builds the response to a batch from each line's number and result.
+pub(super) async fn respond<T: Send + 'static, L: serde::Serialize + 'static>(
+    api: &Api,
+    results: Vec<(usize, Result<T, Rejection>)>,
+    result_line: fn(usize, Result<T, Rejection>) -> L,
+) -> ServiceResult<Response> {
     if let Some(rejection) = common_server_error(&results) {
         return Err(ServiceError(rejection.clone()));
     }
     let is_forbidden = |code: &Code| matches!(code, Code::Unauthenticated | Code::Forbidden);
     let forbidden = results.iter().filter_map(|(_, result)| Some(result.as_ref().err()?.code)).find(is_forbidden);
-    let text = api.batches.compute(move || encode_results(results)).await?;
+    let text = api
+        .batches
+        .compute(move || encode_lines(results.into_iter().map(|(line, result)| result_line(line, result))))
+        .await?;
     let mut response = text.map_err(encoding_error)?.into_response();
     // Lets the auth layer audit the denial, as it does when a whole request is denied.
     if let Some(code) = forbidden {
@@ -71,10 +81,10 @@ pub async fn post(
     Ok(response)
 }
 
-fn encode_results(results: Vec<(usize, Result<TaskWritten, Rejection>)>) -> serde_json::Result<Vec<u8>> {
-    let mut text = Vec::with_capacity(results.len() * RESULT_LINE_BYTES);
-    for (line, result) in results {
-        serde_json::to_writer(&mut text, &result_line(line, result))?;
+fn encode_lines(lines: impl ExactSizeIterator<Item: serde::Serialize>) -> serde_json::Result<Vec<u8>> {
+    let mut text = Vec::with_capacity(lines.len() * RESULT_LINE_BYTES);
+    for line in lines {
+        serde_json::to_writer(&mut text, &line)?;
         text.push(b'\n');
     }
     Ok(text)
@@ -86,10 +96,10 @@ fn encoding_error(error: serde_json::Error) -> ServiceError {
 
 /// Returns the server error with which every line failed, if all have the same code. That error then becomes the
 /// response, so that a client that only checks the status backs off before it retries.
-fn common_server_error(results: &[(usize, Result<TaskWritten, Rejection>)]) -> Option<&Rejection> {
+fn common_server_error<T>(results: &[(usize, Result<T, Rejection>)]) -> Option<&Rejection> {
     let (_, first) = results.first()?;
     let first = first.as_ref().err().filter(|rejection| problem::status(rejection.code).is_server_error())?;
-    let same = |result: &Result<TaskWritten, Rejection>| result.as_ref().is_err_and(|other| other.code == first.code);
+    let same = |result: &Result<T, Rejection>| result.as_ref().is_err_and(|other| other.code == first.code);
     results.iter().all(|(_, result)| same(result)).then_some(first)
 }
 
@@ -106,39 +116,53 @@ fn result_line(line: usize, result: Result<TaskWritten, Rejection>) -> BatchLine
     }
 }
 
-/// Parses the lines that are not blank. Returns their line numbers too.
-fn parse_batch(
-    bytes: &Bytes,
-    ns: &str,
-    key: Option<&str>,
-    now: Timestamp,
-) -> ServiceResult<(Vec<usize>, Vec<BatchItem>)> {
+/// The numbers of the lines that are not blank, and their content.
+type NumberedLines<T> = (Vec<usize>, Vec<Result<T, Rejection>>);
+
+/// Parses the lines that are not blank. `what` names the content of a line.
+pub(super) fn parse_lines<T>(
+    bytes: &[u8],
+    what: &str,
+    parse: impl Fn(usize, &[u8]) -> Result<T, Rejection>,
+) -> ServiceResult<NumberedLines<T>> {
     let (mut numbers, mut items) = (Vec::new(), Vec::new());
-    for (position, text) in bytes.split(|byte| *byte == b'\n').enumerate() {
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    for (text, number) in bytes.split(|byte| *byte == b'\n').zip(1..) {
         if text.trim_ascii().is_empty() {
             continue;
         }
         if items.len() == limits::BATCH_TASKS {
             return Err(batch_too_long());
         }
-        // A header cannot contain a newline, so these keys cannot collide with the key of a single request.
-        let line_idempotency = |key: &str| Idempotency {
-            key: format!("{key}\n{}", position + 1),
-            fingerprint: fingerprint(&[b"create", ns.as_bytes(), text]),
-        };
-        numbers.push(position + 1);
-        items.push(parse_line(text, now).map(|definition| (definition, key.map(line_idempotency))));
+        numbers.push(number);
+        items.push(if text.len() > limits::BATCH_LINE_BYTES {
+            let message = format!("the line has {} bytes, the limit is {}", text.len(), limits::BATCH_LINE_BYTES);
+            Err(Rejection::new(Code::LimitExceeded, message))
+        } else {
+            parse(number, text)
+        });
     }
     if items.is_empty() {
-        return Err(ServiceError::new(Code::MalformedJson, "the batch is empty; send one task definition per line"));
+        return Err(ServiceError::new(Code::MalformedJson, format!("the batch is empty; send one {what} per line")));
     }
     Ok((numbers, items))
 }
 
-fn parse_line(text: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
-    if text.len() > limits::BATCH_LINE_BYTES {
-        let message = format!("the line has {} bytes, the limit is {}", text.len(), limits::BATCH_LINE_BYTES);
-        return Err(Rejection::new(Code::LimitExceeded, message));
-    }
-    definition::read(text, now)
+/// Returns the idempotency key that a line gets from the key of its batch. A header cannot contain a newline, so it
+/// cannot collide with the key of a single request.
+pub(super) fn line_key(key: &str, number: usize) -> String {
+    format!("{key}\n{number}")
+}
+
+fn parse_batch(
+    bytes: &Bytes,
+    ns: &str,
+    key: Option<&str>,
+    now: Timestamp,
+) -> ServiceResult<(Vec<usize>, Vec<BatchItem>)> {
+    parse_lines(bytes, "task definition", |number, text| {
+        let fingerprint = || fingerprint(&[b"create", ns.as_bytes(), text]);
+        let idempotency = key.map(|key| Idempotency { key: line_key(key, number), fingerprint: fingerprint() });
+        Ok((definition::read(text, now)?, idempotency))
+    })
 }

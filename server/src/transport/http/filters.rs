@@ -1,5 +1,7 @@
 //! Extracts the filters of lists: labels, states, and times that may be relative to now.
 
+use std::collections::BTreeMap;
+
 use axum::extract::FromRequestParts;
 use campanile_model::{Code, Millis, RunState, Timestamp, limits};
 use http::request::Parts;
@@ -12,31 +14,46 @@ use crate::transport::common::extract::Params;
 /// Like [`Params`], for a query that may also have several `label` parameters.
 pub struct Labelled<T>(pub T, pub Vec<(String, String)>);
 
-#[derive(Deserialize)]
-struct LabelParam {
-    label: String,
+/// Like [`Labelled`], for a query that may also have several `run_label` parameters.
+pub struct RunLabelled<T>(pub Labelled<T>, pub Vec<(String, String)>);
+
+impl<T: DeserializeOwned> Labelled<T> {
+    fn parse(query: &str) -> Result<Self, ServiceError> {
+        let (labels, others) = take_labels(query, "label")?;
+        Ok(Self(Params::parse(&others)?.0, labels))
+    }
+}
+
+/// Returns the keys and values of the parameters called `name`, and the rest of the query.
+fn take_labels(query: &str, name: &str) -> Result<(Vec<(String, String)>, String), ServiceError> {
+    let (labels, others): (Vec<_>, Vec<_>) = query.split('&').partition(|pair| pair.split('=').next() == Some(name));
+    let invalid = |code, message: &str| ServiceError::field(code, name, message);
+    if labels.len() > limits::LABELS {
+        return Err(invalid(Code::LimitExceeded, &format!("a filter may have at most {} labels", limits::LABELS)));
+    }
+    let parse = |pair| {
+        let label: String = Params::<BTreeMap<String, String>>::parse(pair)?.0.into_values().collect();
+        let (key, value) =
+            label.split_once('=').ok_or_else(|| invalid(Code::InvalidField, "a label filter must be key=value"))?;
+        Ok((key.to_owned(), value.to_owned()))
+    };
+    Ok((labels.into_iter().map(parse).collect::<Result<_, ServiceError>>()?, others.join("&")))
 }
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Labelled<T> {
     type Rejection = ServiceError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
-        let pairs = parts.uri.query().unwrap_or_default().split('&');
-        let (labels, others): (Vec<_>, Vec<_>) = pairs.partition(|pair| pair.split('=').next() == Some("label"));
-        let invalid = |code, message: &str| ServiceError::field(code, "label", message);
-        if labels.len() > limits::LABELS {
-            return Err(invalid(Code::LimitExceeded, &format!("a filter may have at most {} labels", limits::LABELS)));
-        }
-        let parse = |pair| {
-            let Params(LabelParam { label }) = Params::parse(pair)?;
-            let (key, value) =
-                label.split_once('=').ok_or_else(|| invalid(Code::InvalidField, "a label filter must be key=value"))?;
-            Ok((key.to_owned(), value.to_owned()))
-        };
-        Ok(Self(
-            Params::parse(&others.join("&"))?.0,
-            labels.into_iter().map(parse).collect::<Result<_, ServiceError>>()?,
-        ))
+        Self::parse(parts.uri.query().unwrap_or_default())
+    }
+}
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for RunLabelled<T> {
+    type Rejection = ServiceError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
+        let (labels, others) = take_labels(parts.uri.query().unwrap_or_default(), "run_label")?;
+        Ok(Self(Labelled::parse(&others)?, labels))
     }
 }
 

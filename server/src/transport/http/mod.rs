@@ -19,6 +19,7 @@ mod filters;
 mod health;
 mod history;
 mod hooks;
+mod jobs;
 mod logs;
 mod namespaces;
 pub mod openapi;

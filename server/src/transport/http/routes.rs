@@ -8,7 +8,7 @@ use http::Method;
 
 use super::{
     Api, access, activity, alerts, backfills, batch, brokers, calendars, cloudevents, cluster, dumps, events, health,
-    history, hooks, logs, namespaces, plugins, runs, secrets, session, tasks, work, workflows,
+    history, hooks, jobs, logs, namespaces, plugins, runs, secrets, session, tasks, work, workflows,
 };
 use crate::service::operations::{self as op, Operation};
 
@@ -45,7 +45,8 @@ handlers! {
         DELETE_TASK => tasks::delete,
         PAUSE_TASK => tasks::pause,
         RESUME_TASK => tasks::resume,
-        TRIGGER_TASK => tasks::trigger,
+        TRIGGER_TASK => jobs::trigger,
+        TRIGGER_BATCH => jobs::trigger_batch,
         PREVIEW_TASK => tasks::preview,
         LIST_VERSIONS => history::versions,
         GET_VERSION => history::version,
@@ -98,6 +99,9 @@ handlers! {
         WHY => work::why,
         CANCEL_RUN => runs::cancel,
         PRIORITIZE_RUN => runs::prioritize,
+        RESCHEDULE_RUN => jobs::reschedule,
+        CANCEL_RUNS => jobs::cancel_runs,
+        RETRY_RUNS => jobs::retry_runs,
         RETRY_RUN => work::retry,
         RETRY_RUN_NOW => runs::retry_now,
         LIST_STEPS => workflows::steps,

@@ -12,7 +12,7 @@ use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal, ServiceError};
 use crate::transport::common::extract::{
-    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json, page_position, page_size, page_token,
+    Empty, NoBody, Params, ResourcePath, Segments, json, page_position, page_size, page_token,
 };
 use crate::transport::common::requests::parse_run;
 
@@ -62,17 +62,26 @@ impl RunPath {
     }
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RunParams {
+    wait: Option<Millis>,
+    #[serde(default)]
+    consistency: Consistency,
+}
+
 /// Reads a run.
 #[utoipa::path(get, path = op::GET_RUN.route, operation_id = op::GET_RUN.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
+    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
+        ("wait" = Option<String>, Query, description = "How long to wait for the run to end, at most 60s")),
     responses((status = 200, body = RunView), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<RunPath>,
-    Params(params): Params<ReadParams>,
+    Params(params): Params<RunParams>,
 ) -> ServiceResult<Json<RunView>> {
-    api.service.get_run(&caller, &path.ns, path.run()?, params.consistency).await.map(Json)
+    api.service.get_run(&caller, &path.ns, path.run()?, params.wait, params.consistency).await.map(Json)
 }
 
 #[derive(Deserialize)]

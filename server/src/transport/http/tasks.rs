@@ -4,8 +4,8 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use campanile_model::api::{Change, Page, Preview, TaskView, TaskWritten, TriggerRequest, Triggered};
-use campanile_model::{DeleteTask, PauseTask, PutMode, ResumeTask, TaskName, TaskStatus, Timestamp, limits};
+use campanile_model::api::{Change, Page, Preview, TaskView, TaskWritten};
+use campanile_model::{DeleteTask, PauseTask, PutMode, ResumeTask, TaskName, TaskStatus, Timestamp};
 use campanile_store::TaskQuery;
 use http::header::{ETAG, LOCATION};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -18,7 +18,7 @@ use crate::service::operations as op;
 use crate::service::{Consistency, Principal, PutRequest, TaskExtra};
 use crate::transport::common::extract::{
     Empty, NoBody, Params, ResourcePath, Segments, body, idempotency, if_match, page_position, page_size, page_token,
-    put_mode, read_json, reject_conditions,
+    put_mode, reject_conditions,
 };
 use crate::transport::common::requests::{read_definition, trace};
 
@@ -303,33 +303,6 @@ pub async fn resume(
     let task = path.task();
     let resume = ResumeTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await?, author: None };
     api.service.resume_task(&caller, resume, skip).await.map(Json)
-}
-
-/// Fires a task now, regardless of its schedules and even if it is paused. A payload in the request replaces the
-/// task's.
-#[utoipa::path(post, path = op::TRIGGER_TASK.route, operation_id = op::TRIGGER_TASK.name, tag = "tasks", request_body = Option<TriggerRequest>,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
-    responses((status = 202, body = Triggered)))]
-pub async fn trigger(
-    State(api): State<Api>,
-    caller: Principal,
-    Segments(path): Segments<ResourcePath>,
-    Params(Empty {}): Params<Empty>,
-    headers: HeaderMap,
-    request: Body,
-) -> ServiceResult<Response> {
-    reject_conditions(&headers, &["If-Match", "If-None-Match"])?;
-    let (task, bytes) = (path.task(), body(request, limits::BODY_BYTES).await?);
-    let (namespace, name) = (task.namespace.as_bytes(), task.name.as_bytes());
-    let idempotency = if bytes.is_empty() {
-        idempotency(&headers, &[b"trigger", namespace, name])?
-    } else {
-        idempotency(&headers, &[b"trigger", namespace, name, &bytes])?
-    };
-    let TriggerRequest { payload } = if bytes.is_empty() { TriggerRequest::default() } else { read_json(&bytes, &[])? };
-    let triggered = api.service.trigger_task(&caller, task, payload, trace(&api, &headers), idempotency).await?;
-    Ok((StatusCode::ACCEPTED, Json(triggered)).into_response())
 }
 
 #[derive(Deserialize)]

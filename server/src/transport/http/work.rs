@@ -5,9 +5,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::{Extension, Json};
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, ClaimRequest, Claimed, CompleteRequest, CompleteRun, Completed, DeadAnswer,
-    DeadRequest, Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunView, Triggered, WhyView,
-    WorkerView,
+    BeatRequest, BeatRun, Beaten, ClaimRequest, Claimed, CompleteRequest, Completed, DeadAnswer, DeadRequest, Page,
+    Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{Code, QueueSettings, WorkerName, WorkerOrder, limits};
 use campanile_store::WorkerQuery;
@@ -78,7 +77,7 @@ pub async fn complete(
     Params(Empty {}): Params<Empty>,
     request: Body,
 ) -> ServiceResult<PartialResponse<Completed>> {
-    let report = read_report::<CompleteRun>(request, limits::CLAIM_RUNS as usize).await?;
+    let report = read_report::<RunReport>(request, limits::CLAIM_RUNS as usize).await?;
     let completed = report.complete(&api, &caller, ns).await?;
     let is_forbidden = completed.runs.iter().filter_map(|run| run.code.as_deref()).any(is_forbidden);
     Ok(partial_response(completed, is_forbidden))

@@ -14,14 +14,14 @@ pub(super) fn is_unblocked(view: &View, run: &Run) -> StoreResult<bool> {
     };
     let Some((task, _)) = view.updated_task_of(run)? else { return Ok(false) };
     let Some(limit) =
-        task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|concurrency| concurrency.limit)
+        task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|concurrency| concurrency.permits())
     else {
         return Ok(true);
     };
     if run.blocked_on() == Some(BlockedOn::Turn) {
         return Ok(task.flow.as_ref().is_some_and(|flow| flow.rate.is_none()));
     }
-    Ok(limit > run_limit.limit
+    Ok(limit > run_limit.permits()
         && view.concurrency_wait_queue(&flow.namespace, &run_limit.key)?.under_way < u64::from(limit))
 }
 
@@ -62,7 +62,7 @@ mod tests {
     fn start() -> Command {
         let (namespace, what) = ("default".to_owned(), RunSource::Task("a".into()));
         let (payload, carried) = (Some(Json::from_value(&7.into())), RunContext::default());
-        Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None }))
+        Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None, options: None }))
     }
 
     /// Updates the task `a`, then runs recovery.

@@ -103,6 +103,9 @@ fn integer_pattern(min_digits: usize, max: u64) -> String {
     format!("({})", alternatives.join("|"))
 }
 
+/// A character of a URL's path or query, or a placeholder.
+const URL_TEXT: &str = r"[!#-;=?-Z\[\]_a-z~]|\{\{[^{}]+\}\}";
+
 /// Builds a pattern for a host followed by the `port` pattern, as in a peer address or a webhook URL.
 fn host_and_port(port: &str) -> String {
     let label = "[A-Za-z0-9_-]*[A-Za-z_-][A-Za-z0-9_-]*";
@@ -167,8 +170,7 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
             "target": {"http": {"url": "https://example.com/hook"}}, "payload": {"a": 1}, "labels": {"team": "night"},
         }],
     });
-    let url =
-        format!("^[Hh][Tt][Tt][Pp][Ss]?://{}([/?#][!#-;=?-Z\\[\\]_a-z~]*)?$", host_and_port(&format!("({PORT})?")));
+    let url = format!("^[Hh][Tt][Tt][Pp][Ss]?://{}([/?#]({URL_TEXT})*)?$", host_and_port(&format!("({PORT})?")));
     vec![
         ("Timestamp", "", matching(INSTANT)),
         ("Millis", "", json!({"minLength": 2, "pattern": DURATION})),
@@ -206,6 +208,14 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         ("TaskSpec", "on_end", task),
         ("Concurrency", "key", key.clone()),
         ("Concurrency", "limit", at_least(1)),
+        ("TaskSpec", "description", json!({"maxLength": limits::DESCRIPTION_BYTES})),
+        ("TriggerRequest", "delay", duration_between(Millis(0), limits::JOB_DELAY_MAX)),
+        ("TriggerRequest", "priority", json!({"minimum": -100, "maximum": 100})),
+        ("TriggerRequest", "labels", max_labels.clone()),
+        ("TriggerRequest", "key", json!({"pattern": "^[ -~]+$", "maxLength": limits::IDEMPOTENCY_KEY_BYTES})),
+        ("RescheduleRequest", "delay", duration_between(Millis(0), limits::JOB_DELAY_MAX)),
+        ("RunSelection", "max", json!({"minimum": 1, "maximum": limits::PAGE_ITEMS})),
+        ("ClaimRequest", "handlers", json!({"pattern": "^[A-Za-z0-9]+$", "maxLength": limits::HANDLERS_BYTES})),
         ("RateLimit", "key", key.clone()),
         ("Dedup", "key", key),
         ("Dedup", "ttl", duration_between(Millis(1), limits::DEDUP_TTL_MAX)),
@@ -218,6 +228,8 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         ("Retry", "jitter", between(0, 1)),
         ("Retention", "runs", between(0, limits::LEDGER_LINES.into())),
         ("HttpTarget", "url", json!({"maxLength": limits::URL_BYTES, "pattern": url})),
+        ("OAuth2", "client_secret", string_or_secret(&["string", "object"])),
+        ("OAuth2", "client_secret", json!({"title": "ClientSecret"})),
         ("AlertReceiver", "headers", texts.clone()),
         ("HttpTarget", "headers", texts),
         ("HttpTarget", "signing_secret", string_or_secret(&["string", "object", "null"])),

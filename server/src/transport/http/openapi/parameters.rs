@@ -44,9 +44,13 @@ fn schema(operation: &str, location: &str, name: &str) -> Option<Value> {
         }
         // The pattern only gives the shape. A token that no list issued is still rejected.
         ("query", "page_token") => matching("^[A-Za-z0-9_-]{6,}$"),
+        ("query", "wait") if matches!(operation, "trigger_task" | "get_run") => {
+            matching(&duration_pattern(Millis(0), limits::RUN_WAIT))
+        }
+        ("header", "Idempotency-TTL") => matching(&duration_pattern(Millis::from_secs(1), limits::IDEMPOTENCY_TTL_MAX)),
         ("query", "wait") => matching(&duration_pattern(Millis(0), limits::CLAIM_WAIT)),
         ("query", "grace") => matching(&duration_pattern(Millis(0), limits::CANCEL_GRACE_MAX)),
-        ("query", "label") => matching("^[^=]*=.*$"),
+        ("query", "label" | "run_label") => matching("^[^=]*=.*$"),
         ("header", "If-Match") => matching("^(\"[0-9]{1,9}\"|[*])$"),
         ("header", "If-None-Match") => one_of(&["*"]),
         ("header", "Idempotency-Key") => {

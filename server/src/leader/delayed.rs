@@ -1,0 +1,56 @@
+//! Starts delayed jobs when they are due. Their timers stay on disk: only the next few are read.
+
+use std::time::Duration;
+
+use campanile_model::{Command, DELAYED_STEP, Millis, Reply, Timestamp};
+use campanile_raft::{Lane, Replica};
+use campanile_seam::{self as seam, Clock};
+use campanile_store::{Effect, StoreResult};
+use futures::FutureExt;
+
+use crate::leader::leading::{wait_for_resume, while_leading};
+
+const EFFECT_BUFFER: usize = 16;
+/// The longest sleep while a job is delayed, because the clock may jump.
+const MAX_SLEEP: Millis = Millis::from_secs(1);
+/// The pause after a step that started nothing: it was not committed, or the log's time is behind the clock.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// Starts jobs whenever this node leads, until the node stops.
+pub async fn run(replica: Replica, clock: Clock) -> StoreResult<()> {
+    while_leading(&replica, || start_due_jobs(&replica, &clock)).await
+}
+
+async fn start_due_jobs(replica: &Replica, clock: &Clock) -> StoreResult<()> {
+    wait_for_resume(replica).await;
+    let mut effects = replica.subscribe("delayed jobs", EFFECT_BUFFER, |effect| *effect == Effect::JobDelayed);
+    // No timer is before this. Reading from here saves passing the keys of those that were deleted.
+    let mut from = Timestamp::MIN;
+    loop {
+        while effects.next().now_or_never().flatten().is_some() {}
+        let (view, now) = (replica.store().view(), clock.now());
+        let first = view.delay_timers(from, 1)?.pop().map(|timer| timer.at);
+        // No entry sets a timer before its own time.
+        from = first.map_or(view.time(), |at| at.min(view.time()));
+        let mut timers =
+            if first.is_some_and(|at| at <= now) { view.delay_timers(from, DELAYED_STEP)? } else { Vec::new() };
+        drop(view);
+        timers.retain(|timer| timer.at <= now);
+        if !timers.is_empty() {
+            let replies = replica.propose_as_leader(Lane::Backlog, vec![Command::StartDelayed { timers }]).await;
+            if !matches!(replies.as_deref(), Ok([Reply::Lines { done: 1.. }])) {
+                clock.sleep(RETRY_DELAY).await;
+            }
+            continue;
+        }
+        let is_stopped = match first {
+            Some(at) => {
+                matches!(seam::timeout(at.since(now).min(MAX_SLEEP).to_std(), effects.next()).await, Some(None))
+            }
+            None => effects.next().await.is_none(),
+        };
+        if is_stopped {
+            return Ok(());
+        }
+    }
+}

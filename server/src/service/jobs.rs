@@ -1,0 +1,248 @@
+//! Operations on jobs, which are triggered runs: submit one or many, reschedule one, and wait for one.
+
+use std::time::Duration;
+
+use campanile_model::api::{EndedRun, JobRequest, RescheduleRequest, RunView, Triggered};
+use campanile_model::{
+    Code, Command, Idempotency, JobOptions, Level, Millis, Rejection, Right, RunContext, RunId, RunSource, RunState,
+    StartRun, TaskName, Timestamp, TriggerTask, limits,
+};
+use campanile_seam as seam;
+
+use super::definitions::{CHUNK_BYTES, CHUNK_ITEMS, batch_too_long};
+use super::runs::{check_priority, find_run, output_of, run_view};
+use super::tasks::{check_payload, triggered};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
+use crate::definition::check_labels;
+
+/// How long a wait goes on after its time is up, for this node to catch up with the run.
+const CATCH_UP: Duration = Duration::from_millis(250);
+
+/// A request for one job. Its key, if any, is in the request.
+pub struct Job {
+    pub request: JobRequest,
+    /// The hash of the request's bytes, by which release 0.3 recognises a repeated request.
+    pub released_fingerprint: u128,
+}
+
+/// What the jobs of one request share.
+pub struct JobContext {
+    pub task: TaskName,
+    pub trace: Option<String>,
+    /// How long their idempotency keys are remembered.
+    pub key_ttl: Option<Millis>,
+}
+
+impl JobContext {
+    fn check(&self) -> ServiceResult<()> {
+        match self.key_ttl.filter(|ttl| !(Millis::from_secs(1)..=limits::IDEMPOTENCY_TTL_MAX).contains(ttl)) {
+            Some(ttl) => {
+                let message = format!("{ttl} is not between 1s and {}", limits::IDEMPOTENCY_TTL_MAX);
+                Err(ServiceError::field(Code::LimitExceeded, "Idempotency-TTL", message))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Hashes what a request means, so that a batch's line and a single trigger are the same job.
+    fn fingerprint(&self, request: &JobRequest) -> u128 {
+        let JobRequest { payload, delay, at, priority, labels, .. } = request;
+        let text = serde_json::to_vec(&(&self.task.name, payload, delay, at, priority, labels)).unwrap_or_default();
+        xxhash_rust::xxh3::xxh3_128(&text)
+    }
+
+    /// Validates a request, and builds its command.
+    fn command(&self, request: &JobRequest, fingerprint: u128, now: Timestamp) -> ServiceResult<Command> {
+        let JobRequest { payload, delay, at, priority, labels, key, .. } = request.clone();
+        check_payload(payload.as_ref())?;
+        check_labels("labels", &labels)?;
+        priority.map_or(Ok(()), check_priority)?;
+        if key.is_none() && self.key_ttl.is_some() {
+            return Err(ServiceError::field(
+                Code::InvalidField,
+                "Idempotency-TTL",
+                "there is no idempotency key to keep",
+            ));
+        }
+        let options =
+            JobOptions { due: RescheduleRequest::new(delay, at).due(now)?, priority, labels, key_ttl: self.key_ttl };
+        let options = (options != JobOptions::default()).then(|| Box::new(options));
+        let idempotency = key.map(|key| Idempotency { key, fingerprint });
+        if payload.is_none() && self.trace.is_none() && options.is_none() {
+            return Ok(Command::TriggerTask(TriggerTask { task: self.task.clone(), idempotency }));
+        }
+        Ok(Command::StartRun(Box::new(StartRun {
+            namespace: self.task.namespace.clone(),
+            what: RunSource::Task(self.task.name.clone()),
+            payload,
+            carried: RunContext { trace: self.trace.clone(), ..RunContext::default() },
+            idempotency,
+            options,
+        })))
+    }
+}
+
+impl Service {
+    /// Starts a run of a task, now or later, regardless of its schedules and even if it is paused. With `wait`, waits
+    /// that long for the run to end.
+    ///
+    /// Once the job is stored, this does not fail: an error would invite the caller to submit it again.
+    pub async fn trigger_task(
+        &self,
+        by: &Principal,
+        context: JobContext,
+        job: Job,
+        wait: Option<Millis>,
+    ) -> ServiceResult<Triggered> {
+        let namespace = &context.task.namespace;
+        self.authorize(&op::TRIGGER_TASK, by, Some(namespace)).await?;
+        context.check()?;
+        wait.map_or(Ok(()), check_wait)?;
+        let submit =
+            async |fingerprint| self.write(by, context.command(&job.request, fingerprint, self.clock.now())?).await;
+        // A key may have been stored with either fingerprint: before the upgrade, or after it.
+        let mut fingerprints = [context.fingerprint(&job.request), job.released_fingerprint];
+        if self.replica.levels().current() < Level::V17 {
+            fingerprints.reverse();
+        }
+        let reply = match submit(fingerprints[0]).await {
+            Err(error) if error.0.code == Code::IdempotencyMismatch => submit(fingerprints[1]).await?,
+            reply => reply?,
+        };
+        let mut started = triggered(reply, "a trigger")?;
+        if let Some(wait) = wait {
+            self.wait_for_end(started.run, wait).await;
+            if let Err(ServiceError(rejection)) = self.add_result(by, namespace, &mut started) {
+                tracing::debug!(%rejection, run = %started.run, "cannot read the run that a trigger waited for");
+            }
+        }
+        Ok(started)
+    }
+
+    /// Adds the run's state to the response to its trigger, and its result if the caller may read that.
+    fn add_result(&self, by: &Principal, namespace: &str, started: &mut Triggered) -> ServiceResult<()> {
+        let view = self.view();
+        let (run, task) = find_run(&view, namespace, started.run)?;
+        started.state = Some(run.state);
+        // The caller may have lost the permission during the wait.
+        let may_read = self.auth.reauthorize(&view, self.clock.now(), by, Right::Read, Some(namespace)).is_ok();
+        if run.state.is_finished() && by.may_read(namespace) && (may_read || by.is_cluster()) {
+            started.output = output_of(&view, &run)?;
+            started.error = EndedRun::new(&run, task, None).error.filter(|_| run.state != RunState::Succeeded);
+        }
+        Ok(())
+    }
+
+    /// Waits until this node's state shows that a run has ended or is gone, for at most `wait`. Returns early if too
+    /// many callers wait, or the node shuts down.
+    async fn wait_for_end(&self, id: RunId, wait: Millis) {
+        let deadline = self.clock.instant() + wait.to_std();
+        if !self.replica.wait_applied(id.place().index(), wait.to_std().min(CATCH_UP) + CATCH_UP).await {
+            // The run is not here yet, but its end will be reported like any other.
+            tracing::debug!(run = %id, "this node is behind the run that a caller waits for");
+        }
+        while let Some(waiter) = self.events.await_end(id) {
+            let view = self.view();
+            let is_known = view.index() >= id.place().index();
+            let is_live =
+                view.run_or_delayed(id).is_ok_and(|run| run.map_or(!is_known, |run| !run.state.is_finished()));
+            drop(view);
+            let left = deadline.saturating_duration_since(self.clock.instant());
+            if !is_live || seam::timeout(left, waiter.woken()).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Reads a run. With `wait`, first waits that long for it to end.
+    pub async fn get_run(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        wait: Option<Millis>,
+        consistency: Consistency,
+    ) -> ServiceResult<RunView> {
+        self.authorize(&op::GET_RUN, by, Some(namespace)).await?;
+        wait.map_or(Ok(()), check_wait)?;
+        self.barrier(consistency).await?;
+        if let Some(wait) = wait {
+            find_run(&self.view(), namespace, run)?;
+            self.wait_for_end(run, wait).await;
+        }
+        run_view(&self.view(), namespace, run)
+    }
+
+    /// Submits many jobs of one task, in order, and returns a result for each. An invalid one never fails the others.
+    pub async fn trigger_batch(
+        &self,
+        by: &Principal,
+        context: JobContext,
+        jobs: Vec<Result<JobRequest, Rejection>>,
+    ) -> ServiceResult<Vec<Result<Triggered, Rejection>>> {
+        self.authorize(&op::TRIGGER_BATCH, by, Some(&context.task.namespace)).await?;
+        context.check()?;
+        if jobs.len() > limits::BATCH_TASKS {
+            return Err(batch_too_long());
+        }
+        let (mut results, mut jobs) = (Vec::with_capacity(jobs.len()), jobs.into_iter().peekable());
+        // The chunks are committed one after the other, so that the runs have the order of the lines.
+        while jobs.peek().is_some() {
+            let (mut commands, mut checked, mut bytes, now) = (Vec::new(), Vec::new(), 0, self.clock.now());
+            while let Some(job) = jobs.next_if(|_| commands.len() < CHUNK_ITEMS && bytes < CHUNK_BYTES) {
+                checked.push(job.and_then(|job| {
+                    bytes += job.payload.as_ref().map_or(0, |payload| payload.len());
+                    bytes += job.labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+                    commands.push(context.command(&job, context.fingerprint(&job), now).map_err(|error| error.0)?);
+                    Ok(())
+                }));
+            }
+            let replies = if commands.is_empty() { Ok(Vec::new()) } else { self.write_all(by, commands).await };
+            let mut replies = replies.map(Vec::into_iter);
+            results.extend(checked.into_iter().map(|checked| {
+                checked?;
+                let reply = replies.as_mut().map_err(|error| error.0.clone())?.next();
+                let reply = reply.ok_or_else(|| Rejection::new(Code::Internal, "the log returned too few replies"))?;
+                triggered(reply, "a trigger").map_err(|error| error.0)
+            }));
+            // After a failure of the cluster, the other lines are not tried: they would overtake these.
+            if let Some(ServiceError(failure)) = replies.err().filter(|error| error.0.code.is_retryable()) {
+                results.extend(jobs.by_ref().map(|job| Err(job.err().unwrap_or_else(|| failure.clone()))));
+            }
+        }
+        let lacks_task =
+            |result: &Result<_, Rejection>| result.as_ref().is_err_and(|error| error.code == Code::TaskNotFound);
+        if results.iter().all(lacks_task) {
+            find_task(&self.view(), &context.task)?;
+        }
+        Ok(results)
+    }
+
+    /// Changes when a delayed job is due.
+    pub async fn reschedule_run(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        request: RescheduleRequest,
+    ) -> ServiceResult<RunView> {
+        self.authorize(&op::RESCHEDULE_RUN, by, Some(namespace)).await?;
+        let missing = || ServiceError::field(Code::InvalidField, "delay", "give a delay, or a time in at");
+        let due = request.due(self.clock.now())?.ok_or_else(missing)?;
+        self.write(by, Command::RescheduleRun { namespace: namespace.to_owned(), run, due }).await?;
+        let outcome_unknown =
+            |_| ServiceError::new(Code::OutcomeUnknown, "the job was rescheduled, but cannot be read");
+        self.changed_run(by, namespace, run).await.map_err(outcome_unknown)
+    }
+}
+
+fn check_wait(wait: Millis) -> ServiceResult<()> {
+    if wait > limits::RUN_WAIT {
+        return Err(ServiceError::field(
+            Code::LimitExceeded,
+            "wait",
+            format!("{wait} is more than {}", limits::RUN_WAIT),
+        ));
+    }
+    Ok(())
+}

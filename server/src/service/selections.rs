@@ -1,0 +1,156 @@
+//! Cancels or retries the runs that match a filter, a page at a time.
+//!
+//! Repeating a request is safe: a cancelled run no longer matches, and a run is retried only while nobody has done so.
+
+use campanile_model::api::{RunSelection, SelectedRun};
+use campanile_model::{
+    Code, Command, Rejection, Reply, Run, RunContext, RunSource, RunState, StartRun, TaskName, limits,
+};
+use campanile_store::{RunFilter, View};
+
+use super::activity::check_run_filter;
+use super::tasks::Listed;
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
+use crate::error::unexpected_reply;
+
+/// What is done with the selected runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunAction {
+    Cancel,
+    Retry,
+}
+
+impl RunAction {
+    /// Returns the states to select, after checking those that were asked for.
+    fn states(self, asked: &[RunState]) -> ServiceResult<Vec<RunState>> {
+        use RunState::{Cancelled, Failed, Missed, Pending, Retrying, Running, TimedOut};
+        let (default, verb) = match self {
+            Self::Cancel => ([Pending, Running, Retrying], "cancelled"),
+            Self::Retry => ([Failed, TimedOut, Missed], "retried by a filter"),
+        };
+        match asked.iter().find(|state| !default.contains(state) && (self, **state) != (Self::Retry, Cancelled)) {
+            Some(state) => {
+                let message = format!("a run in the state {} cannot be {verb}", state.as_str());
+                Err(ServiceError::field(Code::InvalidField, "states", message))
+            }
+            None => Ok(if asked.is_empty() { &default } else { asked }.to_vec()),
+        }
+    }
+
+    fn command(self, namespace: &str, item: &SelectedRun) -> Command {
+        let (namespace, run) = (namespace.to_owned(), item.run);
+        match self {
+            Self::Cancel => Command::CancelRun { namespace, run },
+            Self::Retry => Command::StartRun(Box::new(StartRun {
+                namespace,
+                what: RunSource::Letter(run),
+                payload: None,
+                carried: RunContext::default(),
+                idempotency: None,
+                options: None,
+            })),
+        }
+    }
+}
+
+impl Service {
+    /// Cancels or retries one page of the selected runs, from the cursor `after`.
+    pub async fn change_runs(
+        &self,
+        by: &Principal,
+        namespace: String,
+        action: RunAction,
+        selection: RunSelection,
+        after: Option<Vec<u8>>,
+    ) -> ServiceResult<Listed<SelectedRun>> {
+        let operation = if action == RunAction::Cancel { &op::CANCEL_RUNS } else { &op::RETRY_RUNS };
+        self.authorize(operation, by, Some(&namespace)).await?;
+        let dry_run = selection.dry_run;
+        let filter = filter_of(namespace.clone(), action, selection, after)?;
+        self.barrier(Consistency::Linearizable).await?;
+        let (mut items, next) = self.read(&namespace, move |view| select(view, action, &filter)).await?;
+        // The oldest go first, so that retries keep the order of their runs within a page.
+        items.sort_by_key(|item| item.run);
+        let commands: Vec<_> =
+            items.iter().filter(|item| item.code.is_none()).map(|item| action.command(&namespace, item)).collect();
+        if dry_run || commands.is_empty() {
+            return Ok((items, next));
+        }
+        let replies = match self.write_all(by, commands).await {
+            // The leader rejects a proposal of a single command as a whole.
+            Err(ServiceError(rejection)) if rejection.code == Code::InvalidField => vec![Reply::Rejected(rejection)],
+            replies => replies?,
+        };
+        for (item, reply) in items.iter_mut().filter(|item| item.code.is_none()).zip(replies) {
+            match reply {
+                Reply::Run(started) => item.retried_as = (action == RunAction::Retry).then_some(started.run),
+                Reply::Deduplicated(holder) => {
+                    leave(item, Rejection::new(Code::Deduplicated, format!("run {} holds its dedup key", holder.run)));
+                }
+                Reply::Rejected(rejection) => leave(item, rejection),
+                other => return Err(unexpected_reply(&other, "a change of a run")),
+            }
+        }
+        Ok((items, next))
+    }
+}
+
+/// Validates a selection, and converts it.
+fn filter_of(
+    namespace: String,
+    action: RunAction,
+    selection: RunSelection,
+    after: Option<Vec<u8>>,
+) -> ServiceResult<RunFilter> {
+    let RunSelection { task, states, run_labels, labels, delayed, since, until, all, max, .. } = selection;
+    let has_labels = !run_labels.is_empty() || !labels.is_empty();
+    if !(all || has_labels || task.is_some() || !states.is_empty() || delayed.is_some() || since.or(until).is_some()) {
+        let message = "the selection has no condition; give one, or set all to true to mean every run of the namespace";
+        return Err(ServiceError::field(Code::InvalidField, "all", message));
+    }
+    let max = max.map_or(limits::PAGE_ITEMS, |max| max as usize);
+    if !(1..=limits::PAGE_ITEMS).contains(&max) {
+        let message = format!("{max} is not between 1 and {}", limits::PAGE_ITEMS);
+        return Err(ServiceError::field(Code::LimitExceeded, "max", message));
+    }
+    let (labels, run_labels) = (labels.into_iter().collect(), run_labels.into_iter().collect());
+    Ok(RunFilter {
+        namespace,
+        states: action.states(&states)?,
+        since,
+        until,
+        labels,
+        run_labels,
+        task,
+        delayed,
+        after,
+        max,
+    })
+}
+
+fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<Listed<SelectedRun>> {
+    check_run_filter(view, filter)?;
+    // A misspelt name must not look like a task without such runs.
+    if let Some(name) = filter.task.clone() {
+        find_task(view, &TaskName { namespace: filter.namespace.clone(), name })?;
+    }
+    let (page, mut items) = (view.list_runs(filter)?, Vec::new());
+    for (run, _) in page.items {
+        if action == RunAction::Cancel || view.awaits_retry(&filter.namespace, &run)? {
+            let mut item = SelectedRun::new(run.id);
+            refusal(action, &run).into_iter().for_each(|rejection| leave(&mut item, rejection));
+            items.push(item);
+        }
+    }
+    Ok((items, page.next))
+}
+
+/// Returns why a selected run is left as it is, if it is.
+fn refusal(action: RunAction, run: &Run) -> Option<Rejection> {
+    let message = "running it again would repeat its steps or parts that succeeded; retry it by its id";
+    (action == RunAction::Retry && run.is_parent()).then(|| Rejection::new(Code::NoDeadLetter, message))
+}
+
+fn leave(item: &mut SelectedRun, rejection: Rejection) {
+    (item.code, item.detail) = (Some(rejection.code.as_str().to_owned()), Some(rejection.message));
+}

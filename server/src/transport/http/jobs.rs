@@ -1,0 +1,150 @@
+//! Handlers for jobs: triggers, batches of them, rescheduling, and changes of the runs that match a filter.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use campanile_model::api::{JobLine, JobRequest, RescheduleRequest, RunSelection, RunView, SelectedRuns, Triggered};
+use campanile_model::{Code, Millis, Rejection, TaskName, limits};
+use http::{HeaderMap, StatusCode};
+use serde::Deserialize;
+
+use super::batch::{line_key, parse_lines, respond};
+use super::runs::RunPath;
+use super::{Api, ServiceResult};
+use crate::service::operations as op;
+use crate::service::{Job, JobContext, Principal, RunAction, ServiceError};
+use crate::transport::common::admission;
+use crate::transport::common::extract::{
+    Empty, Params, ResourcePath, Segments, body, check_idempotency_key, fingerprint, idempotency_key, json, read_json,
+    reject_conditions,
+};
+use crate::transport::common::requests::{change_runs, trace};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TriggerParams {
+    wait: Option<Millis>,
+}
+
+/// Starts a run of a task, now or after a delay, even if the task is paused.
+#[utoipa::path(post, path = op::TRIGGER_TASK.route, operation_id = op::TRIGGER_TASK.name, tag = "tasks", request_body = Option<JobRequest>,
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
+        ("wait" = Option<String>, Query, description = "How long to wait for the run to end, at most 60s"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes"),
+        ("Idempotency-TTL" = Option<String>, Header, description = "How long the key is remembered instead, at most 30d")),
+    responses((status = 202, body = Triggered)))]
+pub async fn trigger(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(TriggerParams { wait }): Params<TriggerParams>,
+    headers: HeaderMap,
+    request: Body,
+) -> ServiceResult<Response> {
+    let (context, key) = (context_of(&api, path.task(), &headers)?, idempotency_key(&headers)?);
+    let bytes = body(request, limits::BODY_BYTES).await?;
+    let parts = [b"trigger", context.task.namespace.as_bytes(), context.task.name.as_bytes(), &bytes];
+    let released_fingerprint = fingerprint(&parts[..parts.len() - usize::from(bytes.is_empty())]);
+    let mut request = if bytes.is_empty() { JobRequest::default() } else { read_job(&bytes)? };
+    drop(bytes);
+    // The body goes first, because clients add a random header by themselves.
+    request.key = request.key.or(key);
+    let triggered = api.service.trigger_task(&caller, context, Job { request, released_fingerprint }, wait).await?;
+    Ok((StatusCode::ACCEPTED, Json(triggered)).into_response())
+}
+
+/// Submits one job per line, in order. A line that is rejected does not affect the others.
+#[utoipa::path(post, path = op::TRIGGER_BATCH.route, operation_id = op::TRIGGER_BATCH.name, tag = "tasks",
+    request_body(content = String, content_type = "application/x-ndjson", description = "One body of a trigger per line, each with its own `key`"),
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Gives each line without a `key` one, from its line number"),
+        ("Idempotency-TTL" = Option<String>, Header, description = "How long the keys are remembered: 10m by default, at most 30d")),
+    responses((status = 200, body = JobLine, content_type = "application/x-ndjson", description = "One result per line, in order")))]
+pub async fn trigger_batch(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    headers: HeaderMap,
+    request: Body,
+) -> ServiceResult<Response> {
+    let (context, key) = (context_of(&api, path.task(), &headers)?, idempotency_key(&headers)?);
+    let namespace = context.task.namespace.clone();
+    let Some(_permit) = api.batches.admit(&namespace, &request) else { return Err(admission::reject(request).await) };
+    let bytes = body(request, limits::BATCH_BODY_BYTES).await?;
+    api.service.check_namespace(&namespace).await?;
+    let parse = move |number, text: &[u8]| {
+        let mut job = read_job(text).map_err(|error| error.0)?;
+        job.key = job.key.or_else(|| key.as_deref().map(|key| line_key(key, number)));
+        Ok(job)
+    };
+    let (numbers, jobs) = api.batches.compute(move || parse_lines(&bytes, "job", parse)).await??;
+    let results = api.service.trigger_batch(&caller, context, jobs).await?;
+    respond(&api, numbers.into_iter().zip(results).collect(), result_line).await
+}
+
+fn context_of(api: &Api, task: TaskName, headers: &HeaderMap) -> ServiceResult<JobContext> {
+    reject_conditions(headers, &["If-Match", "If-None-Match"])?;
+    let key_ttl = headers.get("idempotency-ttl").map(|ttl| String::from_utf8_lossy(ttl.as_bytes()).parse::<Millis>());
+    let key_ttl = key_ttl.transpose();
+    let key_ttl =
+        key_ttl.map_err(|error| ServiceError::field(Code::InvalidField, "Idempotency-TTL", error.to_string()))?;
+    Ok(JobContext { task, trace: trace(api, headers), key_ttl })
+}
+
+fn read_job(text: &[u8]) -> ServiceResult<JobRequest> {
+    let job: JobRequest = read_json(text, &[])?;
+    job.key.as_ref().map(|key| check_idempotency_key("key", key.as_bytes())).transpose()?;
+    Ok(job)
+}
+
+fn result_line(line: usize, result: Result<Triggered, Rejection>) -> JobLine {
+    match result.map_err(ServiceError) {
+        Ok(job) => JobLine::Accepted { line, status: StatusCode::ACCEPTED.as_u16(), job },
+        Err(error) => JobLine::Refused { line, status: error.status().as_u16(), error: error.problem() },
+    }
+}
+
+/// Changes when a delayed job is due.
+#[utoipa::path(post, path = op::RESCHEDULE_RUN.route, operation_id = op::RESCHEDULE_RUN.name, tag = "runs", request_body = RescheduleRequest,
+    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
+    responses((status = 200, body = RunView),
+        (status = 409, description = "The run is already due, or has finished", body = campanile_model::api::Problem)))]
+pub async fn reschedule(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<RunPath>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<RunView>> {
+    api.service.reschedule_run(&caller, &path.ns, path.run()?, json(request, &[]).await?).await.map(Json)
+}
+
+/// Cancels the runs that match a filter, a page at a time.
+#[utoipa::path(post, path = op::CANCEL_RUNS.route, operation_id = op::CANCEL_RUNS.name, tag = "runs", request_body = RunSelection,
+    params(("ns" = String, Path, description = "Namespace")),
+    responses((status = 200, body = SelectedRuns)))]
+pub async fn cancel_runs(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<SelectedRuns>> {
+    change_runs(&api, &caller, ns, RunAction::Cancel, json(request, &[]).await?).await.map(Json)
+}
+
+/// Retries the runs that match a filter, a page at a time. Those that were already retried or purged are left out.
+#[utoipa::path(post, path = op::RETRY_RUNS.route, operation_id = op::RETRY_RUNS.name, tag = "runs", request_body = RunSelection,
+    params(("ns" = String, Path, description = "Namespace")),
+    responses((status = 200, body = SelectedRuns)))]
+pub async fn retry_runs(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<SelectedRuns>> {
+    change_runs(&api, &caller, ns, RunAction::Retry, json(request, &[]).await?).await.map(Json)
+}
