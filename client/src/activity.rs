@@ -19,6 +19,12 @@ pub struct RunFilter {
     pub until: Option<Timestamp>,
     /// Only runs of tasks with all these labels, given as keys and values.
     pub labels: Vec<(String, String)>,
+    /// Only runs that have all these labels themselves.
+    pub run_labels: Vec<(String, String)>,
+    /// Only runs of the task with this name or id.
+    pub task: Option<String>,
+    /// Only jobs that are not due yet, or only other runs.
+    pub delayed: Option<bool>,
     /// The maximum number of runs in a page.
     pub limit: Option<usize>,
     /// The `next_page_token` of the previous page.
@@ -48,6 +54,9 @@ impl Client {
             .query("since", filter.since)
             .query("until", filter.until)
             .labels(&filter.labels)
+            .pairs("run_label", &filter.run_labels)
+            .query("task", filter.task.as_ref())
+            .query("delayed", filter.delayed)
             .query("limit", filter.limit)
             .query("page_token", filter.page_token.as_ref());
         self.send(Call::get(target.finish())).await?.json()

@@ -58,6 +58,18 @@ impl Call {
         Ok(self.raw("application/json", body.into()))
     }
 
+    /// Sets a body of one JSON value per line.
+    pub fn json_lines(self, items: &[impl Serialize]) -> Result<Self> {
+        let mut body = Vec::new();
+        for item in items {
+            serde_json::to_writer(&mut body, item).map_err(|error| {
+                Error::new(ErrorKind::InvalidRequest, "cannot serialize a line of the batch as JSON").with_source(error)
+            })?;
+            body.push(b'\n');
+        }
+        Ok(self.raw("application/x-ndjson", body.into()))
+    }
+
     pub fn raw(mut self, content_type: &'static str, body: Bytes) -> Self {
         self.headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         self.body = body;
@@ -107,6 +119,14 @@ impl Reply {
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.body).map_err(|error| {
             Error::new(ErrorKind::InvalidAnswer, format!("cannot parse the response: {error}")).with_source(error)
+        })
+    }
+
+    pub fn json_lines<T: DeserializeOwned>(&self) -> Result<Vec<T>> {
+        let lines = serde_json::Deserializer::from_slice(&self.body).into_iter().collect::<serde_json::Result<_>>();
+        lines.map_err(|error| {
+            let message = format!("cannot parse a line of the batch response: {error}");
+            Error::new(ErrorKind::InvalidAnswer, message).with_source(error)
         })
     }
 

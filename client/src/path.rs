@@ -41,7 +41,12 @@ impl PathBuilder {
 
     /// Appends a `label` parameter for each key and value.
     pub fn labels(self, labels: &[(String, String)]) -> Self {
-        labels.iter().fold(self, |path, (key, value)| path.query("label", Some(format!("{key}={value}"))))
+        self.pairs("label", labels)
+    }
+
+    /// Appends the parameter `name` for each key and value.
+    pub fn pairs(self, name: &str, pairs: &[(String, String)]) -> Self {
+        pairs.iter().fold(self, |path, (key, value)| path.query(name, Some(format!("{key}={value}"))))
     }
 
     pub fn finish(self) -> String {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use campanile_model::api::{
     BeatRequest, Beaten, ClaimRequest, Claimed, CompleteRequest, Completed, DeadAnswer, DeadRequest, Page, QueueView,
-    RetryRequest, RunView, Triggered, WhyView, WorkerView,
+    RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{QueueSettings, RunId, WorkerOrder};
 use http::Method;
@@ -50,6 +50,17 @@ impl Client {
 
     /// Reports the results of runs. Safe to repeat: a duplicate gets the same response.
     pub async fn complete(&self, request: &CompleteRequest) -> Result<Completed> {
+        self.report(&request.worker, &request.runs.iter().cloned().map(Into::into).collect::<Vec<_>>()).await
+    }
+
+    /// Like [`complete`](Self::complete), with all fields of a report, such as a failure's stack trace.
+    pub async fn report(&self, worker: &str, runs: &[RunReport]) -> Result<Completed> {
+        #[derive(serde::Serialize)]
+        struct Request<'a> {
+            worker: &'a str,
+            runs: &'a [RunReport],
+        }
+        let request = &Request { worker, runs };
         let target = self.namespace_path().literal("/completions").finish();
         self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?).await?.json()
     }

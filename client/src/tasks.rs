@@ -173,14 +173,9 @@ impl Client {
     /// With an idempotency key, the same batch can be sent again after a lost response, or to retry tasks that were
     /// rejected temporarily. Tasks that were already created stay unchanged, and their results are returned again.
     pub async fn create_batch(&self, tasks: &[NamedTask], idempotency_key: Option<&str>) -> Result<Vec<BatchLine>> {
-        let mut body = Vec::new();
-        for task in tasks {
-            serde_json::to_writer(&mut body, task).map_err(|error| {
-                Error::new(ErrorKind::InvalidRequest, "cannot serialize a task definition as JSON").with_source(error)
-            })?;
-            body.push(b'\n');
-        }
-        self.create_batch_raw(body.into(), idempotency_key).await
+        let call =
+            Call::new(Method::POST, self.namespace_path().literal("/tasks:batch").finish(), Idempotency::NonIdempotent);
+        self.send(call.json_lines(tasks)?.idempotency_key(idempotency_key)?).await?.json_lines()
     }
 
     /// Like [`create_batch`](Self::create_batch), for tasks that are already serialized: one JSON object on each line,
@@ -188,7 +183,7 @@ impl Client {
     pub async fn create_batch_raw(&self, lines: Bytes, idempotency_key: Option<&str>) -> Result<Vec<BatchLine>> {
         let target = self.namespace_path().literal("/tasks:batch").finish();
         let call = Call::new(Method::POST, target, Idempotency::NonIdempotent).raw("application/x-ndjson", lines);
-        self.send_batch(call.idempotency_key(idempotency_key)?).await
+        self.send(call.idempotency_key(idempotency_key)?).await?.json_lines()
     }
 
     /// Like [`create_batch_raw`](Self::create_batch_raw), but existing tasks are updated. Every task needs a name, so
@@ -199,17 +194,7 @@ impl Client {
             BatchMode::DryRun => ("dry_run", Idempotency::ReadOnly),
         };
         let target = self.namespace_path().literal("/tasks:batch").query("mode", Some(mode)).finish();
-        self.send_batch(Call::new(Method::POST, target, idempotency).raw("application/x-ndjson", lines)).await
-    }
-
-    async fn send_batch(&self, call: Call) -> Result<Vec<BatchLine>> {
-        let reply = self.send(call).await?;
-        serde_json::Deserializer::from_slice(&reply.body).into_iter().collect::<serde_json::Result<_>>().map_err(
-            |error| {
-                Error::new(ErrorKind::InvalidAnswer, format!("cannot parse a line of the batch response: {error}"))
-                    .with_source(error)
-            },
-        )
+        self.send(Call::new(Method::POST, target, idempotency).raw("application/x-ndjson", lines)).await?.json_lines()
     }
 
     /// Returns a task, by name or id.

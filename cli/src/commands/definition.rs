@@ -130,10 +130,14 @@ struct Flags {
     /// How many versions the task's history keeps, from 1 to 100 [default: 20]
     #[arg(long, value_name = "COUNT")]
     keep_versions: Option<u32>,
-    /// Remove a field: cron, at, delay, every, repeat, only-in, except-in, shift, on, if, payload, label.KEY, header.NAME,
-    /// signing-secret, follow-redirects, allow-denied-networks, capture, fair-key, worker-label.KEY, arg, env.NAME,
-    /// cwd, user, deadline, start-at, end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by,
-    /// shards, broadcast, success-ratio, on-success, on-failure, on-end, callback or keep-versions; repeatable
+    /// What the task is for
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// Remove a field: cron, at, delay, every, repeat, only-in, except-in, shift, on, if, payload, label.KEY,
+    /// header.NAME, signing-secret, oauth2, templates, follow-redirects, allow-denied-networks, capture, fair-key,
+    /// worker-label.KEY, arg, env.NAME, cwd, user, deadline, start-at, end-at, remaining, pause-on-failure,
+    /// concurrency, rate-limit, dedup, start-by, shards, broadcast, success-ratio, on-success, on-failure, on-end,
+    /// callback, keep-versions or description; repeatable
     #[arg(long, value_name = "FIELD")]
     remove: Vec<String>,
     /// What to do with the task after its last occurrence [default: keep]
@@ -266,6 +270,7 @@ impl Flags {
         set_optional(&mut spec.pause_on_failure, self.pause_on_failure);
         set(&mut spec.on_finish, self.on_finish);
         set_optional(&mut spec.keep_versions, self.keep_versions);
+        set_optional(&mut spec.description, self.description);
         self.flow.apply_to(&mut spec)?;
         Ok(spec)
     }
@@ -357,6 +362,7 @@ fn remove_optional(field: &str, spec: &mut TaskSpec) -> bool {
         "end-at" => spec.end_at.take().is_some(),
         "remaining" => spec.remaining.take().is_some(),
         "pause-on-failure" => spec.pause_on_failure.take().is_some(),
+        "description" => spec.description.take().is_some(),
         "keep-versions" => spec.keep_versions.take().is_some(),
         _ => false,
     }

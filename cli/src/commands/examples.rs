@@ -58,7 +58,9 @@ pub const TASK_PAUSE: &str = "Examples:
 
 pub const TASK_TRIGGER: &str = r#"Examples:
   campanile task trigger report
-  campanile task trigger report --payload '{"customer": 42}'"#;
+  campanile task trigger report --payload '{"customer": 42}' --wait 30s
+  campanile task trigger mail --payload '{"order": 8812}' --delay 15m --run-label order=8812
+  campanile task trigger mail --file jobs.ndjson"#;
 
 pub const TASK_RUNS: &str = "Examples:
   campanile task runs report --state failed --limit 10";
@@ -79,11 +81,13 @@ pub const RUN_LOGS: &str = "Examples:
 
 pub const RUN_RETRY: &str = "Examples:
   campanile run retry r81923
-  campanile run retry r81923 --from failed";
+  campanile run retry r81923 --from failed
+  campanile run retry --task mail --since 2h --dry-run";
 
 pub const RUN_CANCEL: &str = "Examples:
   campanile run cancel r81923 --grace 30s
-  campanile run cancel r81923 --force";
+  campanile run cancel r81923 --force
+  campanile run cancel --run-label order=8812 --yes";
 
 pub const WORKFLOW_VALIDATE: &str = "Examples:
   campanile workflow validate order.yaml etl.yaml";

@@ -55,6 +55,18 @@ pub enum Namespace {
         /// Maximum number of delayed matches, and of events that are kept for workflow steps [default: 1000000]
         #[arg(long, value_name = "COUNT", value_parser = limit::<u64>)]
         pending_events: Option<Limit<u64>>,
+        /// Maximum number of jobs that are not due yet [default: 10000000]
+        #[arg(long, value_name = "COUNT", value_parser = limit::<u64>)]
+        delayed_runs: Option<Limit<u64>>,
+        /// Maximum number of idempotency keys that live longer than ten minutes [default: 10000000]
+        #[arg(long, value_name = "COUNT", value_parser = limit::<u64>)]
+        long_idempotency_keys: Option<Limit<u64>>,
+        /// Maximum number of dead letters; beyond it, the oldest are evicted [default: 1000000]
+        #[arg(long, value_name = "COUNT", value_parser = limit::<u64>)]
+        dead_letters: Option<Limit<u64>>,
+        /// Maximum size of all dead letters; beyond it, the oldest are evicted [default: 4294967296]
+        #[arg(long, value_name = "BYTES", value_parser = limit::<u64>)]
+        dead_letter_bytes: Option<Limit<u64>>,
     },
     /// Show or change the networks that a namespace's webhooks may reach, on top of the nodes' configuration. Networks
     /// are added to the current lists, and `none` clears a list
@@ -101,6 +113,10 @@ impl Namespace {
                 event_window,
                 events,
                 pending_events,
+                delayed_runs,
+                long_idempotency_keys,
+                dead_letters,
+                dead_letter_bytes,
             } => {
                 let current = client.get_namespace(&name).await?;
                 let old_quota = current.quota.unwrap_or_default();
@@ -113,6 +129,10 @@ impl Namespace {
                     event_window: event_window.unwrap_or(old_quota.event_window),
                     events: events.unwrap_or(old_quota.events),
                     pending_events: pending_events.unwrap_or(old_quota.pending_events),
+                    delayed_runs: delayed_runs.unwrap_or(old_quota.delayed_runs),
+                    long_idempotency_keys: long_idempotency_keys.unwrap_or(old_quota.long_idempotency_keys),
+                    dead_letters: dead_letters.unwrap_or(old_quota.dead_letters),
+                    dead_letter_bytes: dead_letter_bytes.unwrap_or(old_quota.dead_letter_bytes),
                 };
                 let put = PutNamespace { quota: Some(quota), ..PutNamespace::default() };
                 update_and_print(client, output, current, (quota != old_quota).then_some(put)).await
@@ -180,11 +200,18 @@ fn show(namespace: &NamespaceView) -> String {
     let quota = namespace.quota.unwrap_or_default();
     let networks = namespace.networks.clone().unwrap_or_default();
     let text = |value: Option<u32>| value.map(|value| value.to_string()).unwrap_or_default();
+    let if_any = |used, allowed| if (used, allowed) == (0, None) { String::new() } else { format_usage(used, allowed) };
     key_values(vec![
         ("name", namespace.name.clone()),
         ("state", json_name(namespace.state)),
         ("tasks", format_usage(namespace.tasks, quota.tasks)),
         ("live runs", format_usage(namespace.live_runs, quota.live_runs)),
+        ("delayed runs", if_any(namespace.delayed_runs, quota.delayed_runs)),
+        ("dead letters", if_any(namespace.dead_letters, quota.dead_letters)),
+        ("dead letter bytes", if_any(namespace.dead_letter_bytes, quota.dead_letter_bytes)),
+        ("dead letters evicted", if_any(namespace.dead_letters_evicted, None)),
+        ("dead letters expired", if_any(namespace.dead_letters_expired, None)),
+        ("long idempotency keys", if_any(namespace.long_idempotency_keys, quota.long_idempotency_keys)),
         ("max payload bytes", text(quota.payload_bytes)),
         ("requests per second", text(quota.requests_per_second)),
         ("webhooks in flight", text(quota.webhooks_in_flight)),

@@ -1,8 +1,9 @@
-//! The `run` command, which lists the runs of all tasks and acts on single runs.
+//! The `run` command, which lists the runs of all tasks and acts on runs.
 
 use campanile_client::{Client, EventQuery};
 use campanile_model::api::{
-    EventId, Page, PartsView, RetryFrom, RetryRequest, RetryVersion, RunView, StepContext, Triggered, WhyView,
+    EventId, Page, PartsView, RescheduleRequest, RetryFrom, RetryRequest, RetryVersion, RunView, StepContext,
+    Triggered, WhyView,
 };
 use campanile_model::{Millis, RunId, RunState, Timestamp};
 use clap::Subcommand;
@@ -10,14 +11,17 @@ use clap::Subcommand;
 use super::definition;
 use super::examples;
 use super::failure::Failure;
-use super::output::{Output, excerpt, json_name, key_values, or_dash, table};
+use super::output::{Output, excerpt, json_name, key_values, or_dash, pairs, table};
 use super::steps::{self, describe_state};
 use super::task::logs::{self, LONG_POLL_WAIT};
+use super::task::trigger::{delay_or_time, wait_for_end};
 use super::task::{executed_by, origin, print_triggered, random_key};
-use super::times::Clock;
+use super::times::{Clock, When};
 use super::words::{self, words};
+use selection::{Action, Selection};
 
 mod list;
+mod selection;
 
 /// The value of `--from` that names no step besides those that did not succeed.
 pub const FROM_FAILED: &str = "failed";
@@ -34,6 +38,9 @@ pub enum Run {
     Get {
         /// The run's id, such as r81923
         id: RunId,
+        /// First wait this long for the run to end
+        #[arg(long, value_name = "SPAN")]
+        wait: Option<Millis>,
     },
     /// List the parts of a run (--shards, --broadcast), with the output or error of each
     Parts {
@@ -73,38 +80,55 @@ pub enum Run {
         #[arg(long, value_name = "ID")]
         after: Option<EventId>,
     },
-    /// Retry a finished run, as a new run of the task's current definition
+    /// Retry a finished run, or all failed runs that match a filter, as new runs of the task's current definition
     #[command(after_help = examples::RUN_RETRY)]
     Retry {
         /// The run's id, such as r81923
-        id: RunId,
+        #[arg(required_unless_present = "filter", conflicts_with = "filter")]
+        id: Option<RunId>,
         /// Use this JSON instead of the original payload
-        #[arg(long, value_name = "JSON")]
+        #[arg(long, value_name = "JSON", conflicts_with = "filter")]
         payload: Option<String>,
         /// For a workflow run: keep the results of steps that succeeded, except this step and its descendants; `failed`
         /// keeps them all; repeatable
-        #[arg(long, value_name = "STEP")]
+        #[arg(long, value_name = "STEP", conflicts_with = "filter")]
         from: Vec<String>,
         /// With --from, use the workflow's current version instead of the run's
         #[arg(long, requires = "from")]
         latest: bool,
+        #[command(flatten)]
+        runs: Selection,
     },
     /// Start the next attempt of a retrying run now, skipping its backoff
     RetryNow {
         /// The run's id, such as r81923
         id: RunId,
     },
-    /// Cancel a live run; an attempt that was already sent cannot be recalled
+    /// Cancel a live run, or all that match a filter; an attempt that was already sent cannot be recalled
     #[command(after_help = examples::RUN_CANCEL)]
     Cancel {
         /// The run's id, such as r81923
-        id: RunId,
+        #[arg(required_unless_present = "filter", conflicts_with = "filter")]
+        id: Option<RunId>,
         /// Give the run's worker this long to stop by itself
-        #[arg(long, value_name = "SPAN", default_value = "0s")]
+        #[arg(long, value_name = "SPAN", default_value = "0s", conflicts_with = "filter")]
         grace: Millis,
         /// End a workflow run at once, without its undos and `finally` steps
-        #[arg(long, conflicts_with = "grace")]
+        #[arg(long, conflicts_with_all = ["grace", "filter"])]
         force: bool,
+        #[command(flatten)]
+        runs: Selection,
+    },
+    /// Change when a delayed job is due
+    Reschedule {
+        /// The run's id, such as r81923
+        id: RunId,
+        /// Start it this long from now
+        #[arg(long, value_name = "SPAN", required_unless_present = "at")]
+        delay: Option<Millis>,
+        /// Start it at this time: a date or a time in UTC, an instant, or `now`
+        #[arg(long, value_name = "TIME", conflicts_with = "delay")]
+        at: Option<When>,
     },
     /// Set the priority of a waiting run
     Prioritize {
@@ -123,7 +147,9 @@ impl Run {
             Self::Counts(counts) => return counts.run(client, output).await,
             Self::Why { id, step: None } => return output.print(&client.why(id).await?, describe_why),
             Self::Why { id, step: Some(step) } => return steps::explain(client, id, &step, output).await,
-            Self::Retry { id, payload, from, latest } => {
+            Self::Retry { id: None, runs, .. } => return runs.apply(Action::Retry, client, output).await,
+            Self::Cancel { id: None, runs, .. } => return runs.apply(Action::Cancel, client, output).await,
+            Self::Retry { id: Some(id), payload, from, latest, .. } => {
                 return print_triggered(output, &retry(client, id, payload, from, latest).await?);
             }
             Self::Follow { task, state, after } => {
@@ -154,14 +180,18 @@ impl Run {
             Self::Logs { id, follow: true, attempt } => return logs::follow(client, id, attempt, output).await,
             Self::Logs { id, follow: false, attempt } => return logs::print_attempt(client, id, attempt, output).await,
             Self::Parts { id } => return print_parts(client, id, output).await,
-            Self::Get { id } => {
-                let run = client.get_run(id).await?;
+            Self::Get { id, wait } => {
+                let run = wait_for_end(client, id, wait.unwrap_or_default()).await?;
                 let clock = Clock::of_task(client, &run.task_id.to_string()).await?;
                 return output.print(&run, |run| describe_in(run, &clock));
             }
             Self::RetryNow { id } => client.retry_run_now(id).await?,
-            Self::Cancel { id, force: true, .. } => client.force_cancel_run(id).await?,
-            Self::Cancel { id, grace, force: false } => client.cancel_run_within(id, grace).await?,
+            Self::Cancel { id: Some(id), force: true, .. } => client.force_cancel_run(id).await?,
+            Self::Cancel { id: Some(id), grace, force: false, .. } => client.cancel_run_within(id, grace).await?,
+            Self::Reschedule { id, delay, at } => {
+                let (delay, at) = delay_or_time(delay, at);
+                client.reschedule_run(id, &RescheduleRequest::new(delay, at)).await?
+            }
             Self::Prioritize { id, priority } => client.prioritize_run(id, priority).await?,
         };
         output.print(&run, describe)
@@ -252,6 +282,8 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("version", run.version.to_string()),
         ("origin", origin(run)),
         ("state", describe_state(run)),
+        ("error", run.error.clone().unwrap_or_default()),
+        ("labels", pairs(&run.labels, "=")),
         ("steps", run.steps.map(steps::describe_counts).unwrap_or_default()),
         (
             "event",
@@ -263,7 +295,7 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("workflow", run.workflow.as_ref().map(describe_step).unwrap_or_default()),
         ("scheduled at", clock.show(run.scheduled_at)),
         ("due at", clock.show(run.due_at)),
-        ("fired at", clock.show(run.fired_at)),
+        (if run.delayed { "accepted at" } else { "fired at" }, clock.show(run.fired_at)),
         ("retry at", optional(run.retry_at)),
         ("finished at", optional(run.finished_at)),
         ("ends by", optional(run.cancelled_by)),
@@ -298,6 +330,9 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         });
         text.push('\n');
         text.push_str(&table(&["ATTEMPT", "RESULT", "STATUS", "NODE", "ENDED", "ERROR"], rows));
+    }
+    if let Some(stack) = &run.stack {
+        text.push_str(&format!("\n{stack}"));
     }
     text
 }

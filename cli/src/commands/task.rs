@@ -22,6 +22,7 @@ mod history;
 mod list;
 pub mod logs;
 pub mod show;
+pub mod trigger;
 mod why;
 
 #[derive(Debug, Subcommand)]
@@ -66,7 +67,7 @@ pub enum Task {
     Delete {
         #[command(flatten)]
         tasks: Selection,
-        /// Cancel its live runs
+        /// Cancel its live runs and delayed jobs
         #[arg(long)]
         cancel_runs: bool,
         /// Only if the task is at this version
@@ -87,18 +88,9 @@ pub enum Task {
         #[arg(long)]
         skip: bool,
     },
-    /// Start a run of a task now, in addition to its schedules
+    /// Submit a job: start a run of a task, now or later, in addition to its schedules
     #[command(after_help = examples::TASK_TRIGGER)]
-    Trigger {
-        #[command(flatten)]
-        tasks: Selection,
-        /// Use this JSON instead of the task's payload
-        #[arg(long, value_name = "JSON")]
-        payload: Option<String>,
-        /// Key that makes it safe to repeat this command [default: a random key, used for internal retries]
-        #[arg(long, value_name = "KEY")]
-        idempotency_key: Option<String>,
-    },
+    Trigger(trigger::Trigger),
     /// Show the upcoming occurrences of a task, or of a definition that is not saved yet
     Preview(Preview),
     /// List a task's runs, newest first
@@ -235,11 +227,7 @@ impl Task {
             }
             Self::Pause { tasks } => tasks.apply(Action::Pause, client, output).await,
             Self::Resume { tasks, skip } => tasks.apply(Action::Resume { skip }, client, output).await,
-            Self::Trigger { tasks, payload, idempotency_key } => {
-                let key = idempotency_key.unwrap_or_else(random_key);
-                let payload = payload.as_deref().map(definition::parse_payload).transpose()?;
-                tasks.apply(Action::Trigger { payload, key }, client, output).await
-            }
+            Self::Trigger(trigger) => trigger.run(client, output).await,
             Self::History { name, version: None } => history::list(client, &name, output).await,
             Self::History { name, version: Some(version) } => history::show(client, &name, version, output).await,
             Self::Diff { name, from, to } => history::diff(client, &name, from, to, output).await,

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use campanile_client::{Client, Condition, NamedTask};
 use campanile_model::api::{TriggerRequest, Triggered};
-use campanile_model::{Code, Millis, RunId, Timestamp, limits};
+use campanile_model::{Code, RunId, Timestamp, limits};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -288,7 +288,10 @@ impl Runs {
             }
             Self::Pause { id } => output.print(&client.pause_run(id).await?, run::describe),
             Self::Resume { id } => output.print(&client.resume_run(id).await?, run::describe),
-            Self::Cancel { id, force } => run::Run::Cancel { id, grace: Millis(0), force }.run(client, output).await,
+            Self::Cancel { id, force } => {
+                let run = if force { client.force_cancel_run(id).await? } else { client.cancel_run(id).await? };
+                output.print(&run, run::describe)
+            }
         }
     }
 }

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimedRun, CompleteRequest, CompleteRun, Completed, Held, Holding,
-    RefusedQueue, WorkResult,
+    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimedRun, CompleteRun, Completed, Held, Holding, RefusedQueue,
+    RetryAsked, RunReport, WorkResult,
 };
-use campanile_model::{Json, Millis, WorkerOrder, limits};
+use campanile_model::{Code, Json, Millis, WorkerOrder, limits};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
@@ -29,6 +29,8 @@ use crate::error::{Error, ErrorKind, Result};
 const CLAIM_WAIT: Millis = Millis::from_secs(20);
 /// The delay after a failed call (on top of the client's own back-off), and the minimum interval between empty claims.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a worker uses only the fields of release 0.3 after it has met such a node.
+const OLD_NODE_RECHECK: Duration = Duration::from_secs(300);
 /// The maximum number of completions in one call.
 const MAX_COMPLETION_BATCH: usize = 250;
 /// The maximum bytes of checkpoints or outputs in one call. The other half of the body limit is for the remaining
@@ -39,7 +41,7 @@ const MAX_ATTACHED_BYTES: usize = limits::BODY_BYTES / 2;
 type InFlight<T> = Option<Pin<Box<dyn Future<Output = T> + Send>>>;
 /// A finished heartbeat call: when it was sent, the request, and the response.
 type HeartbeatExchange = (Instant, BeatRequest, Result<Beaten>);
-type CompletionExchange = (CompleteRequest, Result<Completed>);
+type CompletionExchange = (Vec<RunReport>, Result<Completed>);
 
 pub(super) struct EventLoop {
     worker: Worker,
@@ -58,6 +60,8 @@ pub(super) struct EventLoop {
     /// The maximum number of completions in the next call. Reduced while a call is rejected as too large.
     completion_batch: usize,
     claim_at: Instant,
+    /// When claims may name the set of handlers again, after a node of release 0.3 has rejected that field.
+    names_handlers_at: Instant,
     /// When the next heartbeat is due. `None` while there is no lease to renew, or a heartbeat is in flight.
     heartbeat_at: Option<Instant>,
     complete_at: Instant,
@@ -82,7 +86,7 @@ struct Attempt {
     update: Arc<PendingUpdate>,
     ownership: Ownership,
     /// The result to report, once the handler has ended.
-    completion: Option<CompleteRun>,
+    completion: Option<RunReport>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +110,7 @@ impl Attempt {
 
     /// Returns the completion if it can be sent now. Unless the run succeeded, a pending checkpoint must be sent first,
     /// because the cluster rejects it after the completion.
-    fn ready_completion(&self) -> Option<&CompleteRun> {
+    fn ready_completion(&self) -> Option<&RunReport> {
         self.completion
             .as_ref()
             .filter(|completion| completion.result == WorkResult::Succeed || !self.update.has_checkpoint())
@@ -129,6 +133,7 @@ impl EventLoop {
             completion_call: None,
             completion_batch: MAX_COMPLETION_BATCH,
             claim_at: now,
+            names_handlers_at: now,
             heartbeat_at: None,
             complete_at: now,
         }
@@ -176,7 +181,8 @@ impl EventLoop {
         }
         self.claim_at = now + RETRY_DELAY;
         let claim_id = Some(self.claim_id.current());
-        let request = ClaimRequest { claim_id, max: free, wait: CLAIM_WAIT, ..self.worker.claim.clone() };
+        let handlers = self.worker.handlers_id().filter(|_| now >= self.names_handlers_at);
+        let request = ClaimRequest { claim_id, handlers, max: free, wait: CLAIM_WAIT, ..self.worker.claim.clone() };
         let (client, drain) = (self.worker.client.clone(), self.worker.drain.subscribe());
         self.claim_call = Some(Box::pin(claim_and_confirm(client, request, drain, self.worker.on_error.clone())));
     }
@@ -185,6 +191,10 @@ impl EventLoop {
         let now = Instant::now();
         let ConfirmedClaim { runs, cancelled, order, refused } = match claimed {
             Ok(claimed) => claimed,
+            Err(error) if error.code() == Some(Code::UnknownField.as_str()) && now >= self.names_handlers_at => {
+                (self.claim_at, self.names_handlers_at) = (now, now + OLD_NODE_RECHECK);
+                return;
+            }
             Err(error) => {
                 self.claim_at = now + RETRY_DELAY;
                 return (self.worker.on_error)(&error);
@@ -223,7 +233,7 @@ impl EventLoop {
         let update = Arc::new(PendingUpdate::new(self.checkpoint_saved.clone()));
         let mut attempt = Attempt { lease, update: update.clone(), ownership: Ownership::Leased, completion: None };
         if self.worker.drain.borrow().is_some() {
-            attempt.completion = Some(CompleteRun { result: WorkResult::Decline, ..release_completion(held) });
+            attempt.completion = Some(decline_completion(held));
         } else if let Some(handler) = self.worker.handler(&run) {
             let job = Job::new(run, lease_receiver.clone(), update);
             // Call the handler inside its task, because it may also panic before its first `await`.
@@ -231,8 +241,12 @@ impl EventLoop {
             tokio::spawn(run_handler(held, work, lease_receiver, self.exits.0.clone()));
         } else {
             let (worker, ClaimedRun { task, queue, .. }) = (&self.worker.claim.worker, run);
-            let error = format!("worker {worker:?} has no handler for task {task:?} of queue {queue:?}");
-            attempt.completion = Some(outcome_completion(held, Err(JobError::new(error))));
+            let error =
+                format!("worker {worker:?} has no handler for task {task:?} of queue {queue:?}; leaving it to others");
+            (self.worker.on_error)(&Error::new(ErrorKind::Refused, error));
+            let mut decline = decline_completion(held);
+            decline.unhandled = true;
+            attempt.completion = Some(decline);
         }
         self.attempts.insert(held, attempt);
     }
@@ -243,7 +257,7 @@ impl EventLoop {
             (Ownership::Leased, Some(outcome)) => Some(outcome_completion(held, outcome)),
             (Ownership::Releasing, Some(Ok(output))) => Some(outcome_completion(held, Ok(output))),
             // A cancelled handler reports that it has stopped by returning an error.
-            (Ownership::Releasing, _) => Some(release_completion(held)),
+            (Ownership::Releasing, _) => Some(release_completion(held).into()),
             // The lease is gone, so the cluster would reject a completion.
             (Ownership::Leased, None) | (Ownership::Lost, _) => None,
         };
@@ -356,7 +370,7 @@ impl EventLoop {
             return;
         }
         let mut budget = MAX_ATTACHED_BYTES;
-        let fits = |completion: &&CompleteRun| {
+        let fits = |completion: &&RunReport| {
             let left = budget.checked_sub(completion.output.as_ref().map_or(0, Json::len));
             budget = left.unwrap_or(budget);
             left.is_some()
@@ -369,13 +383,12 @@ impl EventLoop {
         }
         let (client, worker) = (self.worker.client.clone(), self.worker.claim.worker.clone());
         self.completion_call = Some(Box::pin(async move {
-            let request = CompleteRequest { worker, runs };
-            let response = client.complete(&request).await;
-            (request, response)
+            let response = client.report(&worker, &runs).await;
+            (runs, response)
         }));
     }
 
-    fn on_completion_response(&mut self, request: CompleteRequest, response: Result<Completed>) {
+    fn on_completion_response(&mut self, runs: Vec<RunReport>, response: Result<Completed>) {
         let completed = match response {
             Ok(completed) => completed,
             Err(error) => {
@@ -383,14 +396,22 @@ impl EventLoop {
                 self.drop_expired_completions(now);
                 self.complete_at = now + RETRY_DELAY;
                 if error.is_too_large() {
-                    self.split_oversized_batch(&request.runs, &error);
+                    self.split_oversized_batch(&runs, &error);
                 }
                 return (self.worker.on_error)(&error);
             }
         };
         self.completion_batch = MAX_COMPLETION_BATCH;
-        for (CompleteRun { run, token, result, .. }, item_result) in request.runs.into_iter().zip(completed.runs) {
-            if item_result.status == 403 {
+        for (RunReport { run, token, result, unhandled, .. }, item_result) in runs.into_iter().zip(completed.runs) {
+            if unhandled && item_result.code.as_deref() == Some(Code::UnknownField.as_str()) {
+                // The node is of release 0.3.
+                let held = Held { run, token };
+                let release = RunReport::from(CompleteRun {
+                    retry: Some(RetryAsked::After(limits::UNHANDLED_DELAY)),
+                    ..release_completion(held)
+                });
+                self.attempts.get_mut(&held).into_iter().for_each(|attempt| attempt.completion = Some(release.clone()));
+            } else if item_result.status == 403 {
                 // The permission may take effect in a moment, so resend until the lease expires.
                 let now = Instant::now();
                 self.complete_at = now + RETRY_DELAY;
@@ -412,9 +433,9 @@ impl EventLoop {
     /// Handles a completion call that was too large. Halves the batch until the oversized completion is alone, then
     /// reports that run as failed permanently, because another attempt would repeat its work. If that report is
     /// rejected too, forgets the run.
-    fn split_oversized_batch(&mut self, runs: &[CompleteRun], error: &Error) {
+    fn split_oversized_batch(&mut self, runs: &[RunReport], error: &Error) {
         self.complete_at = Instant::now();
-        let [CompleteRun { run, token, result, .. }] = runs else {
+        let [RunReport { run, token, result, .. }] = runs else {
             self.completion_batch = runs.len() / 2;
             return;
         };
@@ -445,8 +466,12 @@ fn release_completion(Held { run, token }: Held) -> CompleteRun {
     CompleteRun { run, token, result: WorkResult::Release, output: None, error: None, retry: None }
 }
 
-fn outcome_completion(held: Held, outcome: Outcome) -> CompleteRun {
-    match outcome {
+fn decline_completion(held: Held) -> RunReport {
+    CompleteRun { result: WorkResult::Decline, ..release_completion(held) }.into()
+}
+
+fn outcome_completion(held: Held, outcome: Outcome) -> RunReport {
+    RunReport::from(match outcome {
         Ok(output) => CompleteRun { result: WorkResult::Succeed, output, ..release_completion(held) },
         Err(JobError { retry, is_release: true, .. }) => CompleteRun { retry: Some(retry), ..release_completion(held) },
         Err(JobError { mut message, retry, .. }) => {
@@ -458,7 +483,7 @@ fn outcome_completion(held: Held, outcome: Outcome) -> CompleteRun {
                 ..release_completion(held)
             }
         }
-    }
+    })
 }
 
 /// Waits for the call in flight and clears it. Never resolves if there is none.

@@ -11,6 +11,7 @@ mod job;
 mod lease;
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,6 +90,13 @@ impl Worker {
         self.claim.capacity.unwrap_or(1)
     }
 
+    /// Identifies the worker's set of handlers, unless it has one for every run.
+    fn handlers_id(&self) -> Option<String> {
+        let mut hash = DefaultHasher::new();
+        self.by_task.keys().chain(self.by_queue.keys()).for_each(|name| name.hash(&mut hash));
+        (self.by_queue.len() < self.claim.queues.len()).then(|| format!("{:016x}", hash.finish()))
+    }
+
     fn handler(&self, run: &ClaimedRun) -> Option<Handler> {
         self.by_task.get(&run.task).or_else(|| self.by_queue.get(&run.queue)).cloned()
     }
@@ -136,7 +144,7 @@ impl WorkerBuilder {
     }
 
     /// Passes the runs of this task to `handler`. The worker must also claim from the task's queue: see
-    /// [`queues`](Self::queues).
+    /// [`queues`](Self::queues). A run for which the worker has no handler is left to other workers.
     pub fn on_task<F, W, T>(mut self, task: impl Into<String>, handler: F) -> Self
     where
         F: Fn(Job) -> W + Send + Sync + 'static,

@@ -11,7 +11,8 @@ use super::{Target, set, set_optional};
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct FlowFlags {
-    /// Limit the concurrent runs with this key, across all tasks: customer-{{ payload.customer }}=3
+    /// Limit the concurrent runs with this key, across all tasks: customer-{{ payload.customer }}=3. The limit
+    /// `ordered` runs them one at a time in their order, also through retries
     #[arg(long, value_name = "KEY=LIMIT", value_parser = concurrency, help_heading = "Limits")]
     concurrency: Option<Concurrency>,
     /// Limit the rate of attempts with this key, across all tasks: {{ host }}=10/s
@@ -118,7 +119,13 @@ fn ratio(text: &str) -> Result<Ratio, String> {
 }
 
 fn concurrency(text: &str) -> Result<Concurrency, String> {
-    parse_keyed(text).map(|(key, limit)| Concurrency { key, limit })
+    if let Some(key) = text.strip_suffix("=ordered") {
+        return Ok(Concurrency::ordered(key));
+    }
+    match parse_keyed(text)? {
+        (_, 0) => Err("the limit must be at least 1; to hold a task back, pause it".into()),
+        (key, limit) => Ok(Concurrency { key, limit }),
+    }
 }
 
 fn rate_limit(text: &str) -> Result<RateLimit, String> {

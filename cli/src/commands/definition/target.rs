@@ -4,8 +4,8 @@
 use std::mem::discriminant;
 
 use campanile_model::{
-    BackupTarget, EventFormat, ExecTarget, HandlerTarget, HttpMethod, HttpTarget, PluginTarget, PublishTarget,
-    QueueTarget, Target, TaskSpec,
+    BackupTarget, BodyFormat, EventFormat, ExecTarget, HandlerTarget, HttpMethod, HttpTarget, OAuth2, PluginTarget,
+    PublishTarget, QueueTarget, Target, TaskSpec,
 };
 use clap::Args;
 
@@ -27,6 +27,25 @@ pub struct TargetFlags {
     /// Sign webhooks with this Standard Webhooks secret (whsec_ and base64)
     #[arg(long, value_name = "SECRET", help_heading = "Webhook")]
     signing_secret: Option<String>,
+    /// How the webhook's body encodes the payload [default: json]
+    #[arg(long, value_name = "FORMAT", value_parser = words::<BodyFormat>(&["json", "form", "text"]))]
+    #[arg(help_heading = "Webhook")]
+    body: Option<BodyFormat>,
+    /// Authorize the webhook with OAuth2 client credentials, by a token from this URL
+    #[arg(long, value_name = "URL", help_heading = "Webhook")]
+    token_url: Option<String>,
+    /// OAuth2 client id
+    #[arg(long, value_name = "ID", help_heading = "Webhook")]
+    client_id: Option<String>,
+    /// OAuth2 client secret, or `{{ secrets.NAME }}`
+    #[arg(long, value_name = "SECRET", help_heading = "Webhook")]
+    client_secret: Option<String>,
+    /// OAuth2 scopes, separated by spaces
+    #[arg(long, value_name = "SCOPES", help_heading = "Webhook")]
+    scope: Option<String>,
+    /// Fill placeholders such as `{{ payload.id }}` into the URL, headers, arguments, variables or topic
+    #[arg(long, help_heading = "Target")]
+    templates: bool,
     /// Follow HTTP redirects
     #[arg(long, help_heading = "Webhook")]
     follow_redirects: bool,
@@ -129,6 +148,19 @@ impl TargetFlags {
                 http.reach_denied |= self.allow_denied_networks;
                 http.capture |= self.capture;
                 set(&mut http.format, self.send_as);
+                set(&mut http.body, self.body);
+                http.templates |= self.templates;
+                let given = [&self.token_url, &self.client_id, &self.client_secret];
+                if given.into_iter().chain([&self.scope]).any(Option::is_some) {
+                    if http.oauth2.is_none() && given.into_iter().any(Option::is_none) {
+                        return Err(Failure::usage("OAuth2 needs --token-url, --client-id and --client-secret"));
+                    }
+                    let oauth2 = http.oauth2.get_or_insert_with(|| Box::new(OAuth2::new("", "", "")));
+                    set(&mut oauth2.token_url, self.token_url);
+                    set(&mut oauth2.client_id, self.client_id);
+                    set(&mut oauth2.client_secret, self.client_secret);
+                    set_optional(&mut oauth2.scope, self.scope);
+                }
             }
             Target::Queue(queue) => {
                 set(&mut queue.name, self.queue);
@@ -150,6 +182,7 @@ impl TargetFlags {
                 set_optional(&mut exec.cwd, self.cwd);
                 set_optional(&mut exec.user, self.user);
                 exec.capture |= self.capture;
+                exec.templates |= self.templates;
             }
             Target::Workflow(_) => {}
             Target::Plugin(plugin) => {
@@ -166,6 +199,7 @@ impl TargetFlags {
                 set(&mut publish.broker, self.broker);
                 set(&mut publish.topic, self.topic);
                 set(&mut publish.format, self.send_as);
+                publish.templates |= self.templates;
             }
             Target::Handler(handler) => set(&mut handler.name, self.handler),
         }
@@ -182,6 +216,16 @@ impl TargetFlags {
             ("--method", self.method.is_some(), WEBHOOK),
             ("--header", !self.header.is_empty(), WEBHOOK),
             ("--signing-secret", self.signing_secret.is_some(), WEBHOOK),
+            ("--body", self.body.is_some(), WEBHOOK),
+            ("--token-url", self.token_url.is_some(), WEBHOOK),
+            ("--client-id", self.client_id.is_some(), WEBHOOK),
+            ("--client-secret", self.client_secret.is_some(), WEBHOOK),
+            ("--scope", self.scope.is_some(), WEBHOOK),
+            (
+                "--templates",
+                self.templates && !matches!(target, Target::Http(_) | Target::Exec(_) | Target::Publish(_)),
+                "a webhook, a command or a broker",
+            ),
             ("--follow-redirects", self.follow_redirects, WEBHOOK),
             ("--allow-denied-networks", self.allow_denied_networks, WEBHOOK),
             (
@@ -255,6 +299,8 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
                 http.headers.len() < before
             }
             None if field == "capture" => std::mem::take(&mut http.capture),
+            None if field == "templates" => std::mem::take(&mut http.templates),
+            None if field == "oauth2" => http.oauth2.take().is_some(),
             None if field == "signing-secret" => http.signing_secret.take().is_some(),
             None if matches!(field, "allow-denied-networks" | "reach-denied") => std::mem::take(&mut http.reach_denied),
             None => field == "follow-redirects" && std::mem::take(&mut http.follow_redirects),
@@ -268,9 +314,11 @@ pub fn remove(field: &str, target: &mut Target) -> bool {
                 exec.argv.len() < before
             }
             None if field == "capture" => std::mem::take(&mut exec.capture),
+            None if field == "templates" => std::mem::take(&mut exec.templates),
             None if field == "cwd" => exec.cwd.take().is_some(),
             None => field == "user" && exec.user.take().is_some(),
         },
-        Target::Handler(_) | Target::Workflow(_) | Target::Publish(_) | Target::Backup(_) | Target::Plugin(_) => false,
+        Target::Publish(publish) => field == "templates" && std::mem::take(&mut publish.templates),
+        Target::Handler(_) | Target::Workflow(_) | Target::Backup(_) | Target::Plugin(_) => false,
     }
 }

@@ -1,10 +1,11 @@
-//! The checks of `doctor` about sources and alerts.
+//! The checks of `doctor` about the namespaces: their sources, alerts and dead letters.
 
 use campanile_client::Client;
-use campanile_model::api::SourceView;
+use campanile_model::api::{NamespaceView, SourceView};
 use campanile_model::{Millis, Timestamp};
 use futures::{StreamExt, stream};
 
+use super::super::words::plural;
 use super::{Finding, problem, warning};
 
 /// The lag of a source, in messages, above which to warn.
@@ -13,18 +14,27 @@ const MAX_LAG: u64 = 10_000;
 const RECENT: Millis = Millis::from_days(1);
 const CONCURRENT_READS: usize = 8;
 
-/// Checks the sources and the alert rules of every namespace that the caller may read.
+/// Checks every namespace that the caller may read.
 pub async fn check_namespaces(client: &Client, now: Timestamp) -> Vec<Finding> {
-    let read = async |name: String| {
+    let read = async |NamespaceView { name, dead_letters_evicted: evicted, .. }| {
+        let evicted = (evicted > 0).then(|| {
+            let advice = "replay or purge dead letters sooner, or raise the quota";
+            warning(None, format!("namespace {name} has evicted {} so far: {advice}", plural(evicted, "dead letter")))
+        });
         let sources = client.with_namespace(&name).list_sources().await.unwrap_or_default();
         let rules = client.with_namespace(&name).list_alerts().await.unwrap_or_default();
         let unsent = rules.iter().filter_map(|rule| {
             let error = rule.error.as_ref()?;
             Some(warning(None, format!("alert rule {} of namespace {name} cannot notify: {error}", rule.name)))
         });
-        sources.iter().flat_map(|source| check_source(&name, source, now)).chain(unsent).collect::<Vec<_>>()
+        sources
+            .iter()
+            .flat_map(|source| check_source(&name, source, now))
+            .chain(unsent)
+            .chain(evicted)
+            .collect::<Vec<_>>()
     };
-    let namespaces = client.list_namespaces().await.unwrap_or_default().into_iter().map(|namespace| namespace.name);
+    let namespaces = client.list_namespaces().await.unwrap_or_default();
     stream::iter(namespaces).map(read).buffered(CONCURRENT_READS).concat().await
 }
 

@@ -4,29 +4,19 @@ use std::collections::BTreeMap;
 
 use campanile_client::{Client, RunFilter};
 use campanile_model::api::{Page, RunCounts, RunView};
-use campanile_model::{Millis, RunState, Timestamp, limits};
+use campanile_model::{Millis, Timestamp, limits};
 use clap::Args;
 
 use super::super::failure::Failure;
 use super::super::output::{Output, excerpt, table};
 use super::super::task::{note_more, origin};
 use super::super::times::{Clock, Clocks, When};
-use super::super::words::{self, words};
+use super::selection::Filter;
 
 #[derive(Debug, Args)]
 pub struct List {
-    /// Only runs in one of these states, separated by commas
-    #[arg(long, value_delimiter = ',', value_parser = words::<RunState>(words::RUN_STATES))]
-    state: Vec<RunState>,
-    /// Only runs that ended (if live: fired) since this time: a duration before now, a date (UTC) or an instant
-    #[arg(long, value_name = "TIME")]
-    since: Option<When>,
-    /// Only runs that ended before this time; a date includes that whole day
-    #[arg(long, value_name = "TIME")]
-    until: Option<When>,
-    /// Only runs of tasks with this label; repeatable
-    #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
-    label: Vec<(String, String)>,
+    #[command(flatten)]
+    filter: Filter,
     /// Maximum number of runs
     #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
@@ -40,14 +30,11 @@ pub struct List {
 
 impl List {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let clock = Clock::utc();
         let mut filter = RunFilter::default();
-        (filter.states, filter.labels, filter.page_token) = (self.state, self.label, self.page_token);
-        filter.since = self.since.map(|since| clock.past(since));
-        filter.until = self.until.map(|until| clock.past(clock.end_of(until)));
-        if filter.since.zip(filter.until).is_some_and(|(since, until)| since > until) {
-            return Err(Failure::usage("--since is after --until"));
-        }
+        (filter.since, filter.until) = self.filter.times()?;
+        let Filter { task, state, delayed, label, run_label, .. } = self.filter;
+        (filter.task, filter.states, filter.delayed) = (task, state, delayed.then_some(true));
+        (filter.labels, filter.run_labels, filter.page_token) = (label, run_label, self.page_token);
         let wanted = if self.all { usize::MAX } else { self.limit as usize };
         let mut items = Vec::new();
         // A node ends a page after a bounded scan, so a page may be short or empty.
@@ -78,12 +65,16 @@ fn row(run: &RunView, clocks: &Clocks) -> Vec<String> {
     vec![
         run.id.to_string(),
         task,
-        run.state.as_str().into(),
+        if run.delayed { "pending (delayed)" } else { run.state.as_str() }.into(),
         clock.local(run.scheduled_at),
         origin(run),
         run.attempt.to_string(),
         clock.relative(run.finished_at.unwrap_or(run.fired_at)),
-        run.attempts.last().map(|attempt| excerpt(&attempt.error)).unwrap_or_default(),
+        run.attempts
+            .last()
+            .map(|attempt| &attempt.error)
+            .or(run.error.as_ref())
+            .map_or_else(String::new, |error| excerpt(error)),
     ]
 }
 

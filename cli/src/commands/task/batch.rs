@@ -13,8 +13,8 @@ const MAX_BATCH_BYTES: usize = limits::BATCH_BODY_BYTES / 4;
 const MAX_RETRIES: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Splits tasks into batches within the limits on bytes and on the number of tasks.
-pub fn split(tasks: &[NamedTask]) -> Vec<&[NamedTask]> {
+/// Splits tasks or jobs into batches within the limits on their bytes and their number.
+pub fn split<T: serde::Serialize>(tasks: &[T]) -> Vec<&[T]> {
     let (mut batches, mut start, mut bytes) = (Vec::new(), 0, 0);
     for (index, task) in tasks.iter().enumerate() {
         let encoded = serde_json::to_vec(task).map_or(0, |encoded| encoded.len() + 1);

@@ -5,9 +5,9 @@
 use std::cell::Cell;
 use std::io::{self, IsTerminal};
 
-use campanile_client::{Client, DeleteTask, Error, ErrorKind, TaskFilter, TaskQuery};
-use campanile_model::api::{TaskView, TriggerRequest};
-use campanile_model::{Json, RunId, TaskId, TaskStatus, limits};
+use campanile_client::{Client, DeleteTask, Error, ErrorKind, SubmitOptions, TaskFilter, TaskQuery};
+use campanile_model::api::{JobRequest, TaskView};
+use campanile_model::{RunId, TaskId, TaskStatus, limits};
 use clap::Args;
 use futures::{StreamExt, stream};
 use serde::Serialize;
@@ -42,7 +42,7 @@ pub struct Selection {
 pub enum Action {
     Pause,
     Resume { skip: bool },
-    Trigger { payload: Option<Json>, key: String },
+    Trigger { job: JobRequest, options: SubmitOptions },
     Delete(DeleteTask),
 }
 
@@ -75,6 +75,11 @@ struct Report<'a> {
 }
 
 impl Selection {
+    /// Returns the task's name, unless the tasks are selected by labels.
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
     pub async fn apply(self, action: Action, client: &Client, output: &mut Output) -> Result<(), Failure> {
         if let Some(name) = &self.name {
             return action.apply_to_named(client, name, output).await;
@@ -153,12 +158,8 @@ impl Action {
             Self::Resume { skip: false } => client.resume_task(name, None).await?,
             Self::Resume { skip: true } => client.resume_task_skipping(name, None).await?,
             Self::Delete(options) => client.delete_task(name, options).await?,
-            Self::Trigger { payload: None, key } => {
-                return print_triggered(output, &client.trigger_task(name, Some(&key)).await?);
-            }
-            Self::Trigger { payload, key } => {
-                let triggered = client.trigger_task_with(name, &TriggerRequest { payload }, Some(&key)).await?;
-                return print_triggered(output, &triggered);
+            Self::Trigger { job, options } => {
+                return print_triggered(output, &client.submit_job(name, &job, &options).await?);
             }
         };
         print_written(output, &written)
@@ -191,9 +192,10 @@ impl Action {
             Self::Resume { skip: false } => client.resume_task(&id, None).await,
             Self::Resume { skip: true } => client.resume_task_skipping(&id, None).await,
             Self::Delete(options) => client.delete_task(&id, DeleteTask { version: Some(version), ..*options }).await,
-            Self::Trigger { payload, key } => {
-                let request = TriggerRequest { payload: payload.clone() };
-                return Ok(Some(client.trigger_task_with(&id, &request, Some(&format!("{key}-{id}"))).await?.run));
+            Self::Trigger { job, options } => {
+                let mut options = options.clone();
+                options.idempotency_key = options.idempotency_key.map(|key| format!("{key}-{id}"));
+                return Ok(Some(client.submit_job(&id, job, &options).await?.run));
             }
         };
         written.map(|_| None)
@@ -210,8 +212,9 @@ impl Action {
         let failure =
             Failure::failed(format!("could not {} {left} of {total}{}{more}", self.verbs().0, listed.concat()));
         failure.with_hint(match self {
-            Self::Trigger { key, .. } => {
-                let ttl = limits::IDEMPOTENCY_TTL;
+            Self::Trigger { options, .. } => {
+                let ttl = options.idempotency_ttl.unwrap_or(limits::IDEMPOTENCY_TTL);
+                let key = options.idempotency_key.as_deref().unwrap_or_default();
                 format!("within {ttl}, repeat the command with --idempotency-key {key} to trigger only the rest")
             }
             _ => "repeat the command to try the rest again".to_owned(),

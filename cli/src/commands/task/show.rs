@@ -36,7 +36,12 @@ pub fn written(written: &TaskWritten) -> String {
 /// Formats a run that a trigger or a retry started.
 pub fn triggered(triggered: &Triggered) -> String {
     let kept = triggered.kept.map(|kept| format!(", keeping the results of {}", count_steps(kept as usize)));
-    format!("run {} of occurrence {}{}", triggered.run, triggered.occurrence_id, kept.unwrap_or_default())
+    let due = triggered.due_at.map(|at| format!(", due at {at}"));
+    let state = triggered.state.map(|state| format!(": {}", state.as_str()));
+    let result = triggered.output.as_ref().map(|output| output.as_str()).or(triggered.error.as_deref());
+    let details: String =
+        [kept, due, state, result.map(|result| format!("\n{result}"))].into_iter().flatten().collect();
+    format!("run {} of occurrence {}{details}", triggered.run, triggered.occurrence_id)
 }
 
 /// Formats a task, omitting unset fields and most defaults.
@@ -82,6 +87,7 @@ pub fn task(task: &TaskView) -> String {
         ),
         ("last success", optional(status.last_success.map(|at| clock.show(at)))),
         ("failures", unless_default(failures > 0, format!("{failures} in a row"))),
+        ("description", optional(spec.description.clone())),
         ("target", target(spec)),
         ("parallel", optional(workflow.and_then(|workflow| workflow.parallel).map(|max| format!("{max} at a time")))),
         ("fail fast", unless_default(workflow.is_some_and(|workflow| workflow.fail_fast), "yes".into())),
@@ -108,7 +114,10 @@ pub fn task(task: &TaskView) -> String {
         ("pauses after", optional(spec.pause_on_failure.map(|runs| format!("{runs} failed runs in a row")))),
         (
             "concurrency",
-            optional(spec.concurrency.as_ref().map(|policy| format!("{} at a time, key {}", policy.limit, policy.key))),
+            optional(spec.concurrency.as_ref().map(|policy| {
+                let order = if policy.is_ordered() { ", in order" } else { "" };
+                format!("{} at a time{order}, key {}", policy.permits(), policy.key)
+            })),
         ),
         ("rate limit", optional(spec.rate_limit.as_ref().map(|policy| format!("{}, key {}", policy.rate, policy.key)))),
         (

@@ -908,6 +908,9 @@ class ExecTarget(TypedDict):
     shell: NotRequired[bool]
     success: NotRequired[list[int]]
     """Exit codes that mean success."""
+    templates: NotRequired[bool]
+    """Fills placeholders such as `{{ payload.id }}` and `{{ scheduled_at }}` into the arguments and `env`. The
+    program and scripts cannot have any."""
     umask: NotRequired[str | None]
     """In octal digits, such as `027`."""
     user: NotRequired[str | None]
@@ -1023,6 +1026,7 @@ class HookView(TypedDict):
 class HttpTarget(TypedDict):
     """A webhook."""
 
+    body: NotRequired[BodyFormat]
     capture: NotRequired[bool]
     """Stores the response body as the run's output: as JSON if it parses, and otherwise as a string. The error of a
     failed attempt includes the start of the body. Writing such a task requires the `capture` permission."""
@@ -1034,13 +1038,18 @@ class HttpTarget(TypedDict):
     """Headers whose names indicate credentials, such as `Authorization`, are redacted like `signing_secret`. A
     value may also be `{"secret": "NAME"}`."""
     method: NotRequired[HttpMethod]
+    oauth2: NotRequired[OAuth2 | None]
     reach_denied: NotRequired[bool]
     """Allows the webhook to reach denied networks, except the nodes' own addresses and link-local addresses.
     Writing such a task requires the `reach` permission. Redirects are not followed."""
     signing_secret: NotRequired[str | HttpTargetSigningSecret | None]
     """A Standard Webhooks secret (`whsec_` and base64). Reads return `whsec_***`, and writing that back keeps the
     current value. It may also refer to a secret: `{"secret": "NAME"}`, which reads back as `{{ secrets.NAME }}`."""
+    templates: NotRequired[bool]
+    """Fills placeholders such as `{{ payload.id }}` and `{{ scheduled_at }}` into the URL's path and query, and
+    into the headers. A `GET` then has no body."""
     url: str
+    """With `templates`, its path and query may have placeholders."""
 
 
 class HttpTargetHeadersValue(TypedDict):
@@ -1230,6 +1239,26 @@ class NodeView(TypedDict):
     zone: NotRequired[str | None]
 
 
+class OAuth2(TypedDict):
+    """Authorizes a webhook with an access token from the OAuth 2.0 client credentials grant."""
+
+    client_auth: NotRequired[ClientAuth]
+    client_id: str
+    client_secret: str | OAuth2ClientSecret
+    """Hidden like `signing_secret`. It may also be `{"secret": "NAME"}`."""
+    params: NotRequired[Mapping[str, str]]
+    """Further parameters of the token request, such as `audience` or `resource`."""
+    scope: NotRequired[str | None]
+    """Scopes, separated by spaces."""
+    token_url: str
+
+
+class OAuth2ClientSecret(TypedDict):
+    """Hidden like `signing_secret`. It may also be `{"secret": "NAME"}`."""
+
+    secret: str
+
+
 Outage = TypedDict("Outage", {"from": "Timestamp", "until": "Timestamp"})
 """A time in which the cluster decided nothing, although a task was due."""
 
@@ -1412,7 +1441,8 @@ class PluginLimits(TypedDict):
     """What one call of a plug-in may use."""
 
     fuel: NotRequired[int]
-    """About one unit for each instruction. Default: one billion."""
+    """A bound on the work of a call that does not depend on the machine. Default: one trillion, so that the time
+    limit usually comes first."""
     memory_mib: NotRequired[int]
     """Default: 64."""
     timeout: NotRequired[Millis]
@@ -1499,6 +1529,8 @@ class PublishTarget(TypedDict):
     exchange: NotRequired[str | None]
     """For AMQP. Default: the default exchange, which routes to the queue that `topic` names."""
     format: NotRequired[EventFormat]
+    templates: NotRequired[bool]
+    """Fills placeholders such as `{{ payload.region }}` into the topic."""
     topic: str
     """A NATS subject, a Kafka or MQTT topic, or an AMQP routing key."""
 
@@ -2842,6 +2874,9 @@ Json: TypeAlias = Any
 Holding: TypeAlias = Literal["ok", "cancel", "lost", "refused"] | str
 """The status of a worker's lease on a run."""
 
+BodyFormat: TypeAlias = Literal["json", "form", "text"] | str
+"""How a webhook's body encodes the payload."""
+
 BrokerKind: TypeAlias = Literal["nats", "kafka", "amqp", "mqtt"] | str
 
 SaslMechanism: TypeAlias = Literal["plain", "scram-sha-256", "scram-sha-512"] | str
@@ -2853,6 +2888,9 @@ WorkerOrder: TypeAlias = Literal["work", "pause", "drain"] | str
 
 OccurrenceId: TypeAlias = str
 """task, nominal instant and origin"""
+
+ClientAuth: TypeAlias = Literal["basic", "post"] | str
+"""How a token request carries the client's id and secret."""
 
 Level: TypeAlias = int
 """A feature level."""

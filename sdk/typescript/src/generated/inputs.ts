@@ -84,6 +84,7 @@ export type ExecTarget = {
   retry?: number[] | null;
   shell?: boolean;
   success?: number[];
+  templates?: boolean;
   umask?: string | null;
   user?: string | null;
 };

@@ -100,6 +100,7 @@ export type BeatenRun = {
   run: RunId;
   state: Holding;
 };
+export type BodyFormat = 'json' | 'form' | 'text' | (string & {});
 export type Broadcast = { labels?: BTreeMap };
 export type BrokerKind = 'nats' | 'kafka' | 'amqp' | 'mqtt' | (string & {});
 export type BrokerSpec = {
@@ -190,6 +191,7 @@ export type ClaimedRun = {
   tracestate?: string | null;
   workflow?: null | StepContext;
 };
+export type ClientAuth = 'basic' | 'post' | (string & {});
 export type CloudEvent = {
   data?: Json;
   data_base64?: string;
@@ -311,6 +313,7 @@ export type ExecTarget = {
   retry?: number[] | null;
   shell?: boolean;
   success?: number[];
+  templates?: boolean;
   umask?: string | null;
   user?: string | null;
 };
@@ -333,13 +336,16 @@ export type HookSpec = { labels?: BTreeMap; scheme?: SignatureScheme; secret: st
 export type HookView = { labels?: BTreeMap; scheme?: SignatureScheme; secret: string; type: string; name: string };
 export type HttpMethod = 'POST' | 'GET' | 'PUT' | 'PATCH' | 'DELETE' | (string & {});
 export type HttpTarget = {
+  body?: BodyFormat;
   capture?: boolean;
   follow_redirects?: boolean;
   format?: EventFormat;
   headers?: Record<string, string | { secret: string }>;
   method?: HttpMethod;
+  oauth2?: null | OAuth2;
   reach_denied?: boolean;
   signing_secret?: string | { secret: string } | null;
+  templates?: boolean;
   url: string;
 };
 export type InboxView = { backlog: number; dropped: number; pending: number; stored: number };
@@ -421,6 +427,14 @@ export type NodeView = {
   up: boolean;
   zone?: string | null;
 };
+export type OAuth2 = {
+  client_auth?: ClientAuth;
+  client_id: string;
+  client_secret: string | { secret: string };
+  params?: Record<string, string>;
+  scope?: string | null;
+  token_url: string;
+};
 export type OccurrenceId = string;
 export type OnFinish = 'keep' | 'delete' | (string & {});
 export type OriginView = 'schedule' | 'manual' | 'event' | (string & {});
@@ -479,7 +493,13 @@ export type Problem = {
   type: string;
   [field: string]: unknown;
 };
-export type PublishTarget = { broker: string; exchange?: string | null; format?: EventFormat; topic: string };
+export type PublishTarget = {
+  broker: string;
+  exchange?: string | null;
+  format?: EventFormat;
+  templates?: boolean;
+  topic: string;
+};
 export type PutNamespace = { networks?: null | NetworkRules; quota?: null | Quota };
 export type PutRole = { more_rights?: Right[]; rights: Right[]; tokens_expire_with_maker?: boolean | null };
 export type PutSecret = { hosts?: string[] | null; keep_old?: null | Millis; value: string };
