@@ -60,7 +60,8 @@ fn check_attempt_count(facts: &Facts, t: u64, row: &RunRow, report: &mut Report)
 fn check_wait(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Report) {
     let (Some(retry_at), Some(entry)) = (row.value.retry_at, facts.entry(row.value.index)) else { return };
     let Some(spec) = facts.spec(row.value.occurrence.task, row.value.version) else { return };
-    if row.value.last.as_ref().is_some_and(|record| run.hit_stale_connection(record)) {
+    // A run without an attempt waits for its start, not for a retry.
+    if row.value.last.as_ref().map_or(row.value.attempt == 0, |record| run.hit_stale_connection(record)) {
         return;
     }
     let (shortest, mut longest) = delay(&spec.retry, row.value.attempt);

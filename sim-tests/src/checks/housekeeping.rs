@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use campanile_model::{
-    DELETED_KEPT, FINISHED_KEPT, Millis, NodeId, OnFinish, RunId, TaskId, TaskStatus, Timestamp, limits,
+    DELETED_KEPT, FINISHED_KEPT, Kind, Millis, NodeId, OnFinish, RunId, RunState, TaskId, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::sim::Bound;
 
@@ -240,12 +240,18 @@ impl<'f> Expectations<'f> {
         };
         // A live run keeps its task. The retention period starts again with the last change of any run.
         let mut since = last.t;
+        let mut has_failed = self.tables.skips(id, index).any(|skip| skip.reason.kind() == Kind::Missed);
         for (_, rows) in self.runs.get(&id).into_iter().flatten() {
             let run = rows.iter().rev().find(|row| row.value.index <= index);
             if run.is_some_and(|run| !run.value.state.is_finished()) {
                 return None;
             }
             since = run.map_or(since, |run| since.max(run.t));
+            has_failed |= run.is_some_and(|run| is_failure(run.value));
+        }
+        // Failed work keeps a finished task for its own age. The task is checked once in each period.
+        if has_failed && last.value.status == TaskStatus::Finished {
+            since += header.time(Bound::DeadLetterAge, limits::DEAD_LETTER_AGE).0 * 1000;
         }
         Some(since.saturating_add(kept.0 * 1000))
     }
@@ -310,24 +316,34 @@ impl<'f> Expectations<'f> {
         if !(quiet || in_final_phase) || latest.saturating_add(REMOVED_WITHIN.0 * 1000) > t {
             return None;
         }
+        // Failed work neither goes nor counts.
         let mut before: Vec<_> = fires[..then].to_vec();
+        before.retain(|(_, _, rows)| !rows.last().is_some_and(|row| is_failure(row.value)));
         before.sort_by_key(|(_, scheduled_at, _)| *scheduled_at);
-        // A run that was live then keeps its ledger entry and all later ones. So may a manual run: the skips before and
-        // after it form one entry, whose age is that of its end.
-        let live = |rows: &[At<&RunRow>]| {
-            rows.iter().rev().find(|row| row.t <= requested_at).is_some_and(|row| !row.value.state.is_finished())
+        let kept = limit.min(u64::from(spec.retention.runs));
+        // A trim passes over a run that is live, and comes back to it only after an interval of garbage collection.
+        let interval = header.time(Bound::GcInterval, GC_INTERVAL).0 * 1000;
+        let was_passed = |rows: &[At<&RunRow>]| {
+            let ended = rows.iter().find(|row| row.value.state.is_finished()).map_or(u64::MAX, |row| row.t);
+            let later = fires.iter().filter(|(fired, ..)| (rows[0].t..=ended).contains(fired)).count() as u64;
+            ended > requested_at || (ended + interval > requested_at && later > kept)
         };
-        let held =
-            before.iter().position(|(_, _, rows)| live(rows) || !rows[0].value.is_scheduled()).unwrap_or(before.len());
+        // The count is not known from such a run on, nor from a manual run on: the skips before and after that form one
+        // entry, whose age is that of its end.
+        let held = before.iter().position(|(_, _, rows)| was_passed(rows) || !rows[0].value.is_scheduled());
+        let held = held.unwrap_or(before.len());
         let clock = Timestamp::from_millis(self.facts.history.wall_ms(requested_at) - header.clock_error_ms);
         let old = clock.saturating_sub(spec.retention.age);
-        let kept = limit.min(u64::from(spec.retention.runs));
         let beyond = |position: u64, most: u64| position + most < before.len() as u64;
         let expired = before.iter().zip(0..).take(held).take_while(|((_, scheduled_at, _), position)| {
             beyond(*position, limit) || (beyond(*position, kept) && *scheduled_at < old)
         });
         Some(expired.count() as u64)
     }
+}
+
+fn is_failure(row: &RunRow) -> bool {
+    matches!(row.state, RunState::Failed | RunState::TimedOut | RunState::Missed)
 }
 
 /// Returns the task's row after the entries up to `index`.

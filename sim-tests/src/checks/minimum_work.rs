@@ -129,7 +129,7 @@ mod tests {
     use crate::checks::{ALL, ORACLES};
 
     /// Checkers that the final phase alone does not exercise.
-    const WITHOUT_MINIMUM: [&str; 36] = [
+    const WITHOUT_MINIMUM: [&str; 37] = [
         // Applies only after the cluster has reached its feature level.
         "postconditions",
         "caught_up_first",
@@ -166,6 +166,7 @@ mod tests {
         "backfills",
         "rollbacks",
         "triggers",
+        "jobs",
         "idle_log",
     ];
 

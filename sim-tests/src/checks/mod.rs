@@ -47,6 +47,7 @@ mod idempotency;
 mod idle_log;
 mod index;
 mod integrity;
+mod jobs;
 mod leader_completeness;
 mod leader_lease;
 mod leases;
@@ -201,6 +202,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("backfills", calendars::backfills::check),
     ("rollbacks", calendars::rollbacks::check),
     ("triggers", triggers::check),
+    ("jobs", jobs::check),
 ];
 
 /// The checkers that follow each task or client through the whole history, with their own indexes.
@@ -237,7 +239,8 @@ mod tests {
     use super::*;
 
     /// Checkers that have nothing to check in a short, calm history.
-    const IDLE_WHEN_CALM: [&str; 32] = [
+    const IDLE_WHEN_CALM: [&str; 33] = [
+        "jobs",
         "triggers",
         "workflows",
         "calendars",

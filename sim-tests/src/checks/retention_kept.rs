@@ -1,7 +1,7 @@
 //! Checks that retention does not remove runs too early, by comparing the runs in the log with the final ledgers.
 //!
-//! A run must remain in the ledger and in the run list if it is live, follows a live run, is among its task's last
-//! `runs`, or is younger than `age`. The `housekeeping` checker verifies that other runs are removed.
+//! A run must remain in the ledger and in the run list if it is live, is among its task's last `runs`, or is younger
+//! than `age`. The `housekeeping` checker verifies that other runs are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,9 +78,8 @@ fn check_task(
     let ledger_limit = header.bound(Bound::LedgerEntries, limits::LEDGER_LINES.into());
     // A lowered limit can also be reached by entries that are not runs.
     let is_full = ledger.value.items.len() as u64 >= ledger_limit || ledger_limit < u64::from(limits::LEDGER_LINES);
-    let mut after_live_run = false;
     for (nth, (id, run)) in runs.iter().enumerate() {
-        after_live_run |= run.rows.last().is_some_and(|row| !row.value.state.is_finished());
+        let is_live = run.rows.last().is_some_and(|row| !row.value.state.is_finished());
         // A run that fired while the final state was being read may be missing from it, but may still have displaced
         // older runs.
         if run.rows[0].t >= ledger.t {
@@ -89,7 +88,7 @@ fn check_task(
         let (newer_runs, scheduled_at) = (runs.len() - nth - 1, ledger_key(run).0);
         let is_among_newest = newer_runs < retention.runs as usize;
         let is_young = scheduled_at.saturating_add(retention.age) > now;
-        if !after_live_run && (is_full || !(is_among_newest || is_young)) {
+        if !is_live && (is_full || !(is_among_newest || is_young)) {
             continue;
         }
         let is_in_ledger = in_ledger.contains(id);

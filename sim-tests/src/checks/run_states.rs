@@ -69,7 +69,10 @@ pub fn check(facts: &Facts) -> Finding {
 
 fn check_timestamps(facts: &Facts, row: &At<&RunRow>, report: &mut Report) {
     let RunRow { run, index, state, retry_at, finished_at, .. } = row.value;
-    let fits = finished_at.is_some() == state.is_finished() && retry_at.is_some() == (*state == RunState::Retrying);
+    // A buffered run whose task has stopped buffering is started by a timer, at once.
+    let is_released = *state == RunState::Pending && retry_at.is_some() && *retry_at == facts.entry_time(*index);
+    let has_timer = *state == RunState::Retrying || is_released;
+    let fits = finished_at.is_some() == state.is_finished() && retry_at.is_some() == has_timer;
     report.check(fits, row.t, || {
         format!("run {run} is {} with retry_at {retry_at:?} and finished_at {finished_at:?}", state.as_str())
     });

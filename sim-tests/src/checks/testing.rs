@@ -164,6 +164,10 @@ pub fn view(row: &RunRow) -> RunView {
     };
     RunView {
         returns: 0,
+        delayed: false,
+        labels: Default::default(),
+        stack: None,
+        error: None,
         id: row.run,
         occurrence_id: row.occurrence,
         task_id: row.occurrence.task,
@@ -538,12 +542,7 @@ impl Script {
     }
 
     pub fn triggered(self, op: u64, row: &RunRow) -> Self {
-        self.returned(
-            op,
-            Outcome::Triggered {
-                triggered: Triggered { run: row.run, occurrence_id: row.occurrence, deduplicated: false, kept: None },
-            },
-        )
+        self.returned(op, Outcome::Triggered { triggered: Triggered::new(row.run, row.occurrence) })
     }
 
     pub fn read_run(self, op: u64, row: &RunRow) -> Self {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::{LedgerView, RunView, TaskView};
-use campanile_model::{Millis, NodeId, OccurrenceId, Reason, RunId, TaskId, Timestamp, Token};
+use campanile_model::{Level, Millis, NodeId, OccurrenceId, Reason, RunId, TaskId, Timestamp, Token};
 use campanile_seam::sim::Bound;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,7 @@ use super::access::AuthEvent;
 use super::action::{Action, Outcome};
 use super::calendar::CalendarEvent;
 use super::inbox::InboxEvent;
+use super::job::JobEvent;
 use super::operator::{ChangeOutcome, ClusterChange, Members};
 use super::rows::{RaftState, Rows, RunRow, TaskRow};
 use super::work::WorkEvent;
@@ -293,6 +294,12 @@ pub enum Event {
     Calendar(CalendarEvent),
     /// An event of the event workload.
     Inbox(InboxEvent),
+    /// An event of the job workload.
+    Job(JobEvent),
+    /// The log raised the feature level. Histories of release 0.3 and earlier do not record this.
+    LevelRaised {
+        level: Level,
+    },
     /// The entry wrote rows of another workload's tasks, or removed a task's rows. The history has neither.
     #[serde(rename = "neighbour")]
     UnrecordedRows {

@@ -20,7 +20,9 @@ pub(super) fn check(step: &Step) {
     };
     let Some(flow) = run.flow.as_deref().filter(|_| run.shards().is_none()) else { return };
     let is_admitted = run.state == RunState::Running || run.is_in_queue();
-    let has_arrived = step.before.runs.get(&run.id).is_none_or(|before| before.state == RunState::Retrying);
+    // An ordered run keeps its permit between attempts.
+    let asks_again = |before: &Run| before.state == RunState::Retrying && !flow.flow.is_ordered();
+    let has_arrived = step.before.runs.get(&run.id).is_none_or(asks_again);
     // For an older version, the limits may differ from those that the run fired under.
     let is_current = step.task(run.task).is_some_and(|task| task.version == run.version);
     if has_arrived && is_current && (is_admitted || run.waits_for_limit()) {
@@ -32,7 +34,7 @@ fn check_admission(step: &Step, run: &Run, flow: &RunPolicyState, is_admitted: b
     let wait_queue = |key: Vec<u8>| step.old_rows().get::<WaitQueue>(NAMES, &key).unwrap_or_default();
     let (namespace, concurrency, rate) = (&flow.namespace, flow.flow.concurrency.as_ref(), flow.flow.rate.as_ref());
     let permits = concurrency
-        .map(|policy| (wait_queue(key_of(Subspace::WaitQueue, namespace, &policy.key)), u64::from(policy.limit)));
+        .map(|policy| (wait_queue(key_of(Subspace::WaitQueue, namespace, &policy.key)), u64::from(policy.permits())));
     let has_permit = permits.as_ref().is_none_or(|(wait_queue, limit)| wait_queue.under_way < *limit);
     let now = step.time.as_millis().max(0) as u128 * NANOS_PER_MILLI;
     let next = rate.map(|rate| (next_rate_slot(step.old_rows(), namespace, rate), rate.rate.interval_nanos()));

@@ -103,7 +103,7 @@ fn check_task_effects(step: &Step, before: Option<&TaskState>, task: &TaskState)
         format!("the timer of task {} is armed for {armed:?}, but the task is {:?}", task.id, timer_state(task))
     });
     let limit = |task: &TaskState| {
-        task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|concurrency| concurrency.limit)
+        task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|concurrency| concurrency.permits())
     };
     if before.and_then(limit).is_some_and(|old| limit(task).is_none_or(|new| new > old)) {
         step.require(effects.contains(&Hint::LimitRaised), || {

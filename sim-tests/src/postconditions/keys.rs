@@ -2,7 +2,7 @@
 //! belongs to its run, and no key is removed early.
 
 use campanile_model::{
-    Command, Dedup, DedupMode, Idempotency, IdempotencyRow, Reply, Run, RunReply, WorkflowAction, limits,
+    Command, Dedup, DedupMode, Idempotency, IdempotencyRow, Millis, Reply, Run, RunReply, WorkflowAction, limits,
 };
 use campanile_seam::knob;
 use campanile_store::schema::{self, IDEM, TtlKeyKind};
@@ -13,7 +13,8 @@ use super::stored::PARTITION;
 pub(super) fn check(step: &Step) {
     if let Some((namespace, Idempotency { key, fingerprint })) = idempotency_of(step.command) {
         let key = schema::namespaced_key(PARTITION, namespace, key);
-        let expires_at = step.time.saturating_add(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
+        let ttl = ttl_of(step.command).unwrap_or(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
+        let expires_at = step.time.saturating_add(ttl);
         let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: step.reply.clone() };
         step.require_all([
             ("the reply is stored under the idempotency key", step.new_rows().get(IDEM, &key) == Some(row)),
@@ -73,6 +74,11 @@ pub(super) fn idempotency_of(command: &Command) -> Option<(&str, &Idempotency)> 
     Some((namespace, idempotency.as_ref()?))
 }
 
+/// Returns the life that a command asks for its `Idempotency-Key`.
+pub(super) fn ttl_of(command: &Command) -> Option<Millis> {
+    if let Command::StartRun(start) = command { start.options.as_ref()?.key_ttl } else { None }
+}
+
 /// Returns the unexpired row stored under the command's idempotency key.
 pub(super) fn stored_reply(step: &Step) -> Option<IdempotencyRow> {
     let (namespace, idempotency) = idempotency_of(step.command)?;
@@ -90,7 +96,8 @@ pub(super) fn is_full(step: &Step, namespace: &str, kind: Option<TtlKeyKind>) ->
         Some(_) => knob!(RunKeys, limits::RUN_KEYS),
         None => knob!(IdempotencyKeys, limits::IDEMPOTENCY_KEYS),
     };
-    all.into_iter().filter(|key| schema::ttl_key_kind(key) == kind).count() as u64 >= limit
+    let counts = |key: &&[u8]| schema::ttl_key_kind(key) == kind && !step.before.long_keys.contains(*key);
+    all.into_iter().filter(counts).count() as u64 >= limit
 }
 
 fn check_dedup_key(step: &Step, run: &Run) {

@@ -12,6 +12,7 @@ mod attempts;
 mod audit;
 mod calendars;
 mod effects;
+mod jobs;
 mod keys;
 mod manual;
 mod namespaces;
@@ -64,6 +65,10 @@ pub struct Tracker {
     backfills: BTreeMap<TaskId, (u32, usize)>,
     /// When each run that was released with a delay may be claimed again.
     postponed: BTreeMap<RunId, Timestamp>,
+    /// When each delayed job is due.
+    delayed: BTreeMap<RunId, Timestamp>,
+    /// The stored idempotency keys that asked for a long life.
+    long_keys: BTreeSet<Vec<u8>>,
 }
 
 /// The result of checking one log entry.
@@ -130,6 +135,7 @@ impl Tracker {
             self.signalled.extend(accepted_signal(command, reply));
             self.track_background_work(index, command, reply, &written);
             self.track_postponed(command, &written);
+            self.track_jobs(entry.time, command, reply, &written);
             self.merge(written);
         }
         result.into_inner()
@@ -227,6 +233,7 @@ impl Step<'_> {
         effects::check(self);
         attempts::check(self);
         manual::check(self);
+        jobs::check(self);
         work::check(self);
         queues::check(self);
         admission::check(self);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    Claim, ClaimReply, ClaimRow, Command, Labels, Millis, Queue, QueueBinding, Reply, RunId, TaskChange, Token,
+    Claim, ClaimReply, ClaimRow, Command, Labels, Millis, Queue, QueueBinding, Reply, Run, RunId, TaskChange, Token,
     WorkerOrder, WorkerState, labels_match, limits, parse_private_queue,
 };
 use campanile_seam::knob;
@@ -125,7 +125,15 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
         "the reply lists every run that the claim takes",
         taken.values().sum::<u64>() == returned.len() as u64,
     )]);
-    for (queue, count) in &taken {
+    // A run that may kill workers leaves its queue for a while if this worker holds another such run.
+    let mut dequeued = taken;
+    for run in step.written.runs.values().filter_map(|rows| rows.last()) {
+        let was_queued = step.before.runs.get(&run.id).is_some_and(Run::is_in_queue);
+        let Some(work) = run.work.as_ref().filter(|_| was_queued && run.retry_at.is_some()) else { continue };
+        step.require_of_run(run, [("only a run that was lost twice is put off", run.may_kill_workers())]);
+        *dequeued.entry(&work.route.queue).or_default() += 1;
+    }
+    for (queue, count) in &dequeued {
         let is_charged = old.queue(namespace, queue).zip(new.queue(namespace, queue)).is_some_and(|(old, new)| {
             let charged = old.settings.rate.map_or(old.bucket, |rate| old.bucket.filled(rate, step.time).take(*count));
             *count <= old.allows(step.time) && new.bucket == charged
@@ -150,7 +158,7 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     let is_overdue = is_suspect && claims(old, claim).any(|(_, row)| row.runs.into_iter().any(holds));
     let max_runs = if is_overdue { claim.max.min(1) } else { claim.max } as usize;
     step.require_all([("a suspect worker that holds runs gets at most one more", returned.len() <= max_runs)]);
-    if returned.len() < max_runs {
+    if dequeued.values().sum::<u64>() < max_runs as u64 {
         let is_accessible =
             |name: &&String| parse_private_queue(name).is_none_or(|(_, worker)| worker == claim.worker.name);
         let rows = claim.queues.iter().filter(is_accessible).filter_map(|name| effective_queue(new, namespace, name));

@@ -22,17 +22,19 @@ fn run_cause(step: &Step, code: Code) -> Option<bool> {
     let (namespace, run) = target_run(step.command)?;
     let live = step.before.runs.get(&run).filter(|run| !run.state.is_finished());
     let ended = step.old_rows().ended_run(run);
+    let is_delayed = step.before.delayed.contains_key(&run);
     Some(match (code, step.command) {
-        (Code::RunFinished, _) => live.is_none(),
+        (Code::RunFinished, _) => live.is_none() && !is_delayed,
+        (Code::RunLive, Command::RescheduleRun { .. }) => live.is_some(),
         (Code::RunNotFound, _) => {
             let task = live.or(ended.as_ref()).and_then(|run| step.task(run.task));
-            task.is_none_or(|task| task.namespace != namespace || task.status == TaskStatus::Deleted)
+            !is_delayed && task.is_none_or(|task| task.namespace != namespace || task.status == TaskStatus::Deleted)
         }
         (Code::RunLive, Command::RetryNow { .. }) => live.is_some_and(|run| run.state != RunState::Retrying),
         (Code::RunLive, Command::PrioritizeRun { .. }) => {
             live.is_some_and(|run| run.state == RunState::Running && run.work.is_none())
         }
-        (Code::RunLive, _) => live.is_some(),
+        (Code::RunLive, _) => live.is_some() || is_delayed,
         (Code::NoDeadLetter, _) => {
             ended.is_some_and(|run| !retention::is_dead_letter(step.old_rows(), namespace, &run))
         }
@@ -155,6 +157,7 @@ fn target_run(command: &Command) -> Option<(&str, RunId)> {
         Command::CancelRun { namespace, run }
         | Command::StopRun { namespace, run, .. }
         | Command::PrioritizeRun { namespace, run, .. }
+        | Command::RescheduleRun { namespace, run, .. }
         | Command::RetryNow { namespace, run } => Some((namespace, *run)),
         Command::RetryRun(retry) => Some((&retry.namespace, retry.run)),
         Command::StartRun(start) => match start.what {

@@ -2,8 +2,8 @@
 //! and no earlier.
 
 use campanile_model::{
-    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Reply, Run, RunId, RunSource,
-    RunState, TaskId, TaskState, TaskStatus, Timestamp, limits,
+    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, Level, OnFinish, Origin, Reply, Run, RunId,
+    RunSource, RunState, TaskId, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::knob;
 use campanile_seam::sim::Hint;
@@ -21,6 +21,10 @@ pub(super) fn check(step: &Step) {
     match step.command {
         Command::TrimLedger { task, before, max_lines } => {
             let done = step.before.tasks.get(task).map_or(0, |task| check_trim(step, task, *before, *max_lines));
+            step.require_all([("the reply counts the removed ledger entries", step.reply_counts(done))]);
+        }
+        Command::CompactLedger { task, entries, before } => {
+            let done = step.before.tasks.get(task).map_or(0, |task| check_compaction(step, task, entries, *before));
             step.require_all([("the reply counts the removed ledger entries", step.reply_counts(done))]);
         }
         Command::ExpireTask { task, max_lines } => check_expiry(step, *task, *max_lines),
@@ -46,7 +50,13 @@ fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
         let is_announced = effects.contains(&Hint::TrimDue(task.id));
         // A trim is also requested when the steps of a workflow run are gone.
         let is_workflow = task.flow.as_ref().is_some_and(|flow| flow.is_workflow);
-        step.require(is_announced == is_due || (is_announced && is_workflow), || {
+        // So it is when a run ends or stops being a dead letter, because retention then applies to it.
+        let has_freed_run = step.written.runs.values().flatten().any(|run| run.state.is_finished())
+            || !step.written.stored.removed(NAMES, &prefix_of(Subspace::DeadLetter)).is_empty()
+            || !step.written.stored.removed(LEDGER, &[]).is_empty()
+            || step.new_runs().any(|run| run.retry_of.is_some());
+        let may_announce = is_workflow || (step.level >= Level::V17 && has_freed_run);
+        step.require(is_announced == is_due || (is_announced && may_announce), || {
             format!(
                 "task {} retains {retained} of {} ledger entries; trim announced: {is_announced}",
                 task.id, task.lines
@@ -96,6 +106,9 @@ fn check_expiry(step: &Step, id: TaskId, max_lines: u32) {
     let holds = match (step.written.removed_tasks == [id], is_needed) {
         (false, true) if has_entries && done == max_lines as usize => step.reply_counts(done),
         (false, true) => is_armed(next_expiry_check(step, task)),
+        (false, false) if task.one_shot_run.is_some_and(|(_, run)| may_be_kept(step, run)) => {
+            is_armed(next_expiry_check(step, task))
+        }
         (is_removed, is_needed) => is_removed && !is_needed,
     };
     step.require_all([("the task is removed if nothing of it is needed, and otherwise checked again later", holds)]);
@@ -107,33 +120,69 @@ fn is_needed(step: &Step, task: &TaskState, run: RunId) -> bool {
 }
 
 fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
+    let has_default_age = step.level >= Level::V17 && !matches!(step.command, Command::TrimLedger { .. });
     let retention = step.old_rows().queue(&task.namespace, queue_of(run)).and_then(|row| row.settings.retention);
+    let retention = retention.or(has_default_age.then_some(knob!(DeadLetterAge, limits::DEAD_LETTER_AGE)));
     let is_young = retention.zip(run.finished_at).is_some_and(|(period, ended)| step.time.since(ended) < period);
     is_young && task.status != TaskStatus::Deleted && is_dead_letter(step.old_rows(), &task.namespace, run)
+}
+
+/// Returns whether a run is a workflow run or a fan-out that may have to stay: until its steps are removed, or as
+/// failed work. The rows that decide this are not tracked here.
+fn may_be_kept(step: &Step, run: RunId) -> bool {
+    let is_failed_parent = |run: &Run| run.is_parent() && has_failed(step, run) && step.level >= Level::V17;
+    step.old_rows().ended_run(run).is_some_and(|run| run.is_workflow() || is_failed_parent(&run))
+}
+
+/// Returns whether a run has ended so that a person must deal with it.
+fn has_failed(step: &Step, run: &Run) -> bool {
+    let is_made_up_for = run.origin == Origin::Schedule && run.details.is_counted;
+    matches!(run.state, RunState::Failed | RunState::TimedOut)
+        || (run.state == RunState::Missed && step.level >= Level::V17 && !is_made_up_for)
+}
+
+fn ends_before(key: &[u8], row: &LedgerRow, before: Timestamp) -> bool {
+    match row {
+        LedgerRow::Range { last, .. } => *last < before,
+        _ => schema::parse_ledger_key(key).is_some_and(|entry| entry.scheduled_at < before),
+    }
+}
+
+/// Checks that a compaction removes those of the named entries that are not needed. Returns how many it removed.
+fn check_compaction(step: &Step, task: &TaskState, entries: &[(Timestamp, Origin)], before: Timestamp) -> usize {
+    let (removed, mut expected) = (step.written.stored.removed(LEDGER, &[]), Vec::new());
+    let is_named = |key: &[u8]| {
+        schema::parse_ledger_key(key).is_some_and(|entry| entries.contains(&(entry.scheduled_at, entry.origin)))
+    };
+    let rows = step.old_rows().rows::<LedgerRow>(LEDGER, &schema::task_key(task.id)).into_iter();
+    for (key, row) in rows.filter(|(key, _)| is_named(key)).take_while(|(key, row)| ends_before(key, row, before)) {
+        let stays = |run| is_needed(step, task, run) || (may_be_kept(step, run) && !removed.contains(&key));
+        if !row.run().is_some_and(stays) {
+            expected.push(key);
+        }
+    }
+    step.require_all([("exactly the named entries that are not needed are removed", removed == expected)]);
+    removed.len()
 }
 
 /// Checks that a trim removes the oldest ledger entries that end before `before` and are not needed. Returns how many
 /// it removed.
 fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) -> usize {
     let entries = step.old_rows().rows::<LedgerRow>(LEDGER, &schema::task_key(task.id));
-    let is_old = |(key, row): &(&[u8], LedgerRow)| match row {
-        LedgerRow::Fired { .. } | LedgerRow::Unfired { .. } => {
-            schema::parse_ledger_key(key).is_some_and(|entry| entry.scheduled_at < before)
-        }
-        LedgerRow::Range { last, .. } => *last < before,
-    };
-    let run_of = |row: &LedgerRow| if let LedgerRow::Fired { run } = row { Some(*run) } else { None };
-    let runs = || entries.iter().filter_map(|(_, row)| step.old_rows().ended_run(run_of(row)?));
+    let is_old = |(key, row): &(&[u8], LedgerRow)| ends_before(key, row, before);
+    let runs = || entries.iter().filter_map(|(_, row)| step.old_rows().ended_run(row.run()?));
     let removed = step.written.stored.removed(LEDGER, &[]);
-    // With too many dead letters the oldest are removed too, which is not checked here.
-    if runs().filter(|run| is_retained_dead_letter(step, task, run)).nth(limits::DEAD_KEPT as usize).is_some() {
+    // Where level 16's rule applies, too many dead letters evict the oldest, which is not checked here.
+    let may_evict = step.level < Level::V17 || matches!(step.command, Command::TrimLedger { .. });
+    if may_evict
+        && runs().filter(|run| is_retained_dead_letter(step, task, run)).nth(limits::DEAD_KEPT as usize).is_some()
+    {
         return removed.len();
     }
     let is_removable =
-        |(_, (_, row)): &(usize, &(&[u8], LedgerRow))| run_of(row).is_none_or(|run| !is_needed(step, task, run));
+        |(_, (_, row)): &(usize, &(&[u8], LedgerRow))| row.run().is_none_or(|run| !is_needed(step, task, run));
     let removable: Vec<_> = entries.iter().take_while(|entry| is_old(entry)).enumerate().filter(is_removable).collect();
-    // A workflow run stays until its steps are removed, and their rows are not tracked here.
-    if runs().any(|run| run.is_workflow()) {
+    if runs().any(|run| may_be_kept(step, run.id)) {
         let are_removable = removed.iter().all(|removed| removable.iter().any(|(_, (key, _))| key == removed));
         step.require_all([("only unneeded ledger entries are removed", are_removable)]);
         return removed.len();
@@ -158,16 +207,23 @@ pub(super) fn is_dead_letter(state: RowView, namespace: &str, run: &Run) -> bool
 fn check_dead_letters(step: &Step) {
     let (old_rows, new_rows) = (step.old_rows(), step.new_rows());
     let namespace = |run: &Run| step.task(run.task).map_or("", |task| &task.namespace);
-    for run in step.written.runs.values().filter_map(|rows| rows.last()).filter(|run| run.state.is_finished()) {
-        let has_failed = matches!(run.state, RunState::Failed | RunState::TimedOut)
-            && !run.is_parent()
-            && run.owned_step().is_none();
+    let ended = step.written.runs.values().filter_map(|rows| rows.last()).filter(|run| run.state.is_finished());
+    let never_fired = step.written.ended.iter().filter(|run| old_rows.ended_run(run.id).is_none());
+    let ended: Vec<&Run> = ended.chain(never_fired).collect();
+    // Only a failure evicts, and the default bounds are out of a simulation's reach.
+    let may_evict = |name: &str| {
+        let has_quota = old_rows.namespace(name).is_some_and(|row| row.quota().dead_letters.is_some());
+        has_quota && ended.iter().any(|run| namespace(run) == name && (has_failed(step, run) || run.retry_of.is_some()))
+    };
+    for run in &ended {
+        let has_failed = has_failed(step, run) && !run.is_parent() && run.owned_step().is_none();
+        let is_listed = is_dead_letter(new_rows, namespace(run), run);
         step.require_of_run(
             run,
             [
                 (
                     "the run is a dead letter exactly when it failed permanently",
-                    is_dead_letter(new_rows, namespace(run), run) == has_failed,
+                    is_listed == has_failed || (has_failed && ended.len() > 1 && may_evict(namespace(run))),
                 ),
                 ("the checkpoint is removed", new_rows.run_blob(run.id, RunBlob::Checkpoint).is_none()),
             ],
@@ -177,8 +233,7 @@ fn check_dead_letters(step: &Step) {
     if let Command::ForgetDead { namespace: purged_namespace, runs } = step.command {
         let own =
             runs.iter().filter_map(|run| old_rows.ended_run(*run)).filter(|run| namespace(run) == purged_namespace);
-        let failed =
-            own.filter(|run| matches!(run.state, RunState::Failed | RunState::TimedOut) && run.shards().is_none());
+        let failed = own.filter(|run| has_failed(step, run) && run.shards().is_none());
         resolved = failed.map(|run| run.id).collect();
         step.require_all([("the reply counts the permanently failed runs", step.reply_counts(resolved.len()))]);
     } else if let Reply::Run(reply) = step.reply
@@ -186,20 +241,22 @@ fn check_dead_letters(step: &Step) {
         && let Some(old) = new.retry_of.and_then(|run| old_rows.ended_run(run))
     {
         let was_dead_letter = is_dead_letter(old_rows, namespace(&old), &old);
+        let was_cancelled = old.state == RunState::Cancelled && step.level >= Level::V17;
         let is_replayed =
             matches!(step.command, Command::StartRun(start) if matches!(start.what, RunSource::Letter(_)));
         let links_to_retry =
             new_rows.has_run_blob(old.id, RunBlob::Replay, &Json::from_value(&new.id.to_string().into()));
         step.require_all([
-            ("only a dead letter is replayed", was_dead_letter || !is_replayed),
+            ("only a dead letter or a cancelled run is replayed", was_dead_letter || was_cancelled || !is_replayed),
             ("the dead letter names the run that retries it", links_to_retry || !was_dead_letter),
         ]);
         resolved.push(old.id);
     }
     let removed = step.written.stored.removed(NAMES, &prefix_of(Subspace::DeadLetter));
-    let had_cause = |run: RunId| resolved.contains(&run) || new_rows.ended_run(run).is_none();
+    let had_cause =
+        |run: RunId| resolved.contains(&run) || new_rows.ended_run(run).is_none_or(|run| may_evict(namespace(&run)));
     let is_unlisted = |run: Run| !is_dead_letter(new_rows, namespace(&run), &run);
     let holds = removed.into_iter().filter_map(schema::parse_dead_letter_key).all(had_cause)
         && resolved.iter().filter_map(|run| old_rows.ended_run(*run)).all(is_unlisted);
-    step.require_all([("exactly the resolved or removed runs stop being dead letters", holds)]);
+    step.require_all([("exactly the resolved, evicted or removed runs stop being dead letters", holds)]);
 }

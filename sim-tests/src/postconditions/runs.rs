@@ -93,7 +93,7 @@ fn check_new_run(step: &Step, run: &Run) {
     step.require_of_run(
         run,
         [
-            ("the run's id has the index of its log entry", run.id.place().index() == step.index),
+            ("the run's turn has the index of its log entry", run.turn().place().index() == step.index),
             ("the run fired at the entry's time", run.fired_at == step.time),
             ("the run has its task's current version, or that of its workflow run", has_version),
         ],
@@ -109,7 +109,10 @@ fn check_against_spec(step: &Step, run: &Run, spec: &TaskSpec) {
     let route = run.work.as_ref().map(|work| &work.route);
     let flow = run.flow.as_deref().map(|flow| flow.flow.clone()).unwrap_or_default();
     let keys = [flow.concurrency.is_some(), flow.rate.is_some(), flow.dedup.is_some()];
-    let expected_keys = [spec.concurrency.is_some(), spec.rate_limit.is_some(), spec.dedup.is_some()];
+    // A delayed job that ends as soon as it has a run takes no `dedup` key.
+    let is_dropped = run.details.submitted_at.is_some() && step.run(run.id).is_some_and(|run| run.state.is_finished());
+    let expected_keys = [spec.concurrency.is_some(), spec.rate_limit.is_some(), spec.dedup.is_some() && !is_dropped];
+    let priority = run.details.priority.unwrap_or(spec.priority);
     step.require_of_run(
         run,
         [
@@ -118,7 +121,10 @@ fn check_against_spec(step: &Step, run: &Run, spec: &TaskSpec) {
                 "the run has its task's queue",
                 route.map(|route| route.queue.clone()) == spec.target.queue().filter(|_| !is_fan_out),
             ),
-            ("the run has its task's priority", run.priority().is_none_or(|priority| priority == spec.priority)),
+            (
+                "the run has its trigger's or its task's priority",
+                run.priority().is_none_or(|actual| actual == priority),
+            ),
             ("the run has its task's deadline", route.is_none_or(|route| route.deadline == spec.deadline)),
             ("the run is assigned to its task's worker", route.is_none_or(|route| route.worker == spec.for_worker)),
             ("the run has its task's `start_by`", flow.start_by == spec.start_by),

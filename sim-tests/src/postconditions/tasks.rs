@@ -41,7 +41,9 @@ pub(super) fn check(step: &Step) {
 fn check_results(step: &Step, before: &TaskState, task: &TaskState) {
     let last = task.history.results.last;
     let Some((run, state, at)) = last.filter(|_| last != before.history.results.last) else { return };
-    let has_ended = step.written.runs.get(&run).and_then(|rows| rows.last()).is_some_and(|run| run.state == state);
+    let unfired = step.written.ended.iter().find(|ended| ended.id == run && ended.is_unfired());
+    let has_ended =
+        step.written.runs.get(&run).and_then(|rows| rows.last()).or(unfired).is_some_and(|run| run.state == state);
     step.require(has_ended && state.is_finished() && at == step.time, || {
         format!("the last result of task {} is {last:?}, but the command did not end that run so", task.id)
     });

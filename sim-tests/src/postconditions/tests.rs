@@ -85,6 +85,7 @@ fn waiting() -> Run {
         attempts: Vec::new(),
         work: Some(Box::new(work)),
         retry_of: None,
+        details: Default::default(),
         own_payload: false,
         flow: Trailing(None),
     }
@@ -149,7 +150,7 @@ fn heartbeat(token: Token, reply: HeartbeatReply) -> Applied {
 
 fn complete(token: Token) -> Applied {
     let run = succeeded();
-    let lines = vec![CompleteItem { run: run.id, token, result: Completion::Succeeded { output: None } }];
+    let lines = vec![CompleteItem::new(run.id, token, Completion::Succeeded { output: None })];
     Applied {
         command: Command::Complete(Box::new(Complete { worker: worker(), lines })),
         reply: Reply::Completed { lines: vec![CompleteReply::Taken(RunState::Succeeded)] },

@@ -251,14 +251,20 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
         Completion::Failed { error, prepared, .. } => {
             check_attempt_ended(step, before, prepared.unwrap_or(Outcome::Failed), (None, error));
         }
-        Completion::Released | Completion::Declined | Completion::Postponed(_) => {
-            let has_begun = item.result != Completion::Declined && lease.confirmed && before.node().is_none();
+        Completion::Released | Completion::Declined | Completion::Unhandled | Completion::Postponed(_) => {
+            let has_begun = !matches!(item.result, Completion::Declined | Completion::Unhandled)
+                && lease.confirmed
+                && before.node().is_none();
             let is_once = step.spec(run.task, run.version).is_some_and(|spec| spec.delivery == Delivery::AtMostOnce);
             let condition = match (cancel_deadline(before), has_begun && is_once) {
                 (Some(_), _) => {
                     ("a released run with a pending cancellation is cancelled", run.state == RunState::Cancelled)
                 }
                 (None, true) => ("a started at-most-once run is not started again", run.state == RunState::Failed),
+                (None, false) if item.result == Completion::Unhandled => (
+                    "the run waits for another worker, and the attempt does not count",
+                    run.state == RunState::Pending && run.attempt + 1 == before.attempt,
+                ),
                 (None, false) if let Some(delay) = item.result.delay() => {
                     let until = step.time.saturating_add(delay);
                     let until = run.ends_by().map_or(until, |deadline| until.min(deadline.saturating_add(Millis(1))));

@@ -148,13 +148,15 @@ fn check_workload(scenario: &Scenario) -> Result {
     let workload = &scenario.workload;
     let path = |key| ["workload", key];
     let has_workflows = !workload.workflows.is_empty() || workload.random_workflows > 0;
+    let shares =
+        [("calendars", workload.random_calendars), ("events", workload.random_events), ("jobs", workload.random_jobs)];
     let is_empty = workload.tasks.is_empty()
         && workload.clients == 0
         && workload.operations.is_empty()
         && !workload.workers
         && !workload.auth
         && !has_workflows
-        && (workload.random_calendars, workload.random_events) == (0, 0);
+        && shares.iter().all(|(_, percentage)| *percentage == 0);
     require(!is_empty, &["workload"], || {
         "the workload is empty; set `tasks`, `clients`, `operations`, `workers`, `auth` or `workflows`".into()
     })?;
@@ -164,7 +166,7 @@ fn check_workload(scenario: &Scenario) -> Result {
     require(workload.random_workflows <= 100, &path("random_workflows"), || {
         "`random_workflows` is a percentage of the seeds; use 0 to 100".into()
     })?;
-    for (what, percentage) in [("calendars", workload.random_calendars), ("events", workload.random_events)] {
+    for (what, percentage) in shares {
         let field = format!("random_{what}");
         require(percentage <= 100, &["workload", &field], || {
             format!("`{field}` is a percentage of the seeds; use 0 to 100")

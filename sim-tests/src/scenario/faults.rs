@@ -89,7 +89,7 @@ pub const KINDS: &[Kind] = &[
 
 /// The names of the node components that the `panic` fault can target. A random component is chosen by its position
 /// here, so a different order changes what a seed does.
-pub const COMPONENTS: [&str; 37] = [
+pub const COMPONENTS: [&str; 38] = [
     "heartbeats",
     "log-compaction",
     "bootstrap",
@@ -127,6 +127,7 @@ pub const COMPONENTS: [&str; 37] = [
     "notifications",
     "observer",
     "zones",
+    "delayed-jobs",
 ];
 
 /// The fields that every fault has.

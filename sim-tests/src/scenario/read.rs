@@ -56,6 +56,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         random_workflows,
         random_calendars,
         random_events,
+        random_jobs,
         operations,
     } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
@@ -95,6 +96,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             random_workflows,
             random_calendars,
             random_events,
+            random_jobs,
             operations,
         },
         faults,
@@ -151,6 +153,7 @@ struct FileWorkload {
     random_workflows: u32,
     random_calendars: u32,
     random_events: u32,
+    random_jobs: u32,
     operations: Vec<PlannedOperation>,
 }
 

@@ -9,6 +9,7 @@ use campanile_model::api::{LedgerView, NamespaceView};
 
 use super::clients::{RATE_LIMITED, RETRY_AFTER};
 use super::recorder::Recorder;
+use super::unfired::{is_unfired, without_unfired_runs};
 use crate::history::{Event, FinalRead, NamespaceDeletion};
 
 /// How many times a namespace deletion is retried after it got no response.
@@ -97,7 +98,8 @@ async fn read_runs(client: &Client, task: &str, limit: Option<usize>, events: &m
     let mut query = RunQuery { limit, ..RunQuery::default() };
     loop {
         let page = retry_rate_limited(|| client.list_runs(task, &query)).await?;
-        events.extend(page.items.into_iter().map(|run| Event::FinalRun { run: Box::new(run) }));
+        let fired = page.items.into_iter().filter(|run| !is_unfired(run));
+        events.extend(fired.map(|run| Event::FinalRun { run: Box::new(run) }));
         let Some(token) = page.next_page_token else { return Ok(()) };
         query.page_token = Some(token);
     }
@@ -124,7 +126,7 @@ async fn read_ledger(client: &Client, task: &str, limit: Option<usize>) -> Resul
             ledger = LedgerView { items, ..page };
         }
         if adds_up(&ledger) || tries == 0 {
-            return Ok(ledger);
+            return Ok(without_unfired_runs(ledger));
         }
     }
 }

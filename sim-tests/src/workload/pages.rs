@@ -3,6 +3,7 @@
 use campanile_client::{Client, Error, LedgerQuery, RunQuery, TaskQuery};
 use campanile_model::RunState;
 
+use super::unfired::without_unfired_runs;
 use crate::history::{LedgerFilter, Outcome, Paging, TaskFilter};
 
 fn limit(page: &Paging) -> Option<usize> {
@@ -42,5 +43,5 @@ pub async fn ledger(
 ) -> Result<Outcome, Error> {
     let LedgerFilter { after, before } = *filter;
     let query = LedgerQuery { after, before, limit: limit(page), page_token: token };
-    Ok(Outcome::Ledger { ledger: Box::new(client.ledger(task, &query).await?) })
+    Ok(Outcome::Ledger { ledger: Box::new(without_unfired_runs(client.ledger(task, &query).await?)) })
 }

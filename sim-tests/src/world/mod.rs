@@ -207,7 +207,8 @@ impl World {
         let workflows = WorkflowMachine::start(&scenario, seed, &recorder);
         let calendars = WorkloadMachine::calendars(&scenario, seed, &recorder);
         let events = WorkloadMachine::events(&scenario, seed, broker, &recorder);
-        let others: Vec<_> = calendars.into_iter().chain(events).collect();
+        let jobs = WorkloadMachine::jobs(&scenario, seed, &recorder);
+        let others: Vec<_> = calendars.into_iter().chain(events).chain(jobs).collect();
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use campanile_model::Level;
 use campanile_model::codec::{self, Versioned};
-use campanile_model::{Command, Entry, NodeId, TaskId, TaskState};
+use campanile_model::{Command, Entry, NodeId, Reply, TaskId, TaskState};
 use campanile_seam::links;
 use campanile_seam::sim::{self, Applied, Execution, Grant, Row};
 use xxhash_rust::xxh3::Xxh3;
@@ -20,7 +20,7 @@ use super::workflow_log::WorkflowLog;
 use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, WorkEvent};
 use crate::postconditions::{CheckResult, Tracker};
 use crate::workload::recorder::Recorder;
-use crate::workload::{auth, calendars, events, namespace_churn, workers, workflows};
+use crate::workload::{auth, calendars, events, jobs, namespace_churn, workers, workflows};
 
 /// A leader's own lease is recorded again only after it has been extended by this many microseconds.
 const MIN_LEASE_EXTENSION_US: u64 = 500;
@@ -177,7 +177,7 @@ fn watch_messages(recorder: Recorder, node_ids: NodeIds) {
 }
 
 /// Records an entry and its rows. Omits the rows of `ignored_tasks`, which belong to the namespace churn, worker,
-/// auth, workflow, calendar and event workloads.
+/// auth, workflow, calendar, event and job workloads.
 fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut BTreeSet<TaskId>) {
     let index = applied.index;
     ignored_tasks.extend(applied.rows.iter().filter_map(|row| {
@@ -190,6 +190,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
                     workflows::NAMESPACE,
                     calendars::NAMESPACE,
                     events::NAMESPACE,
+                    jobs::NAMESPACE,
                 ]
                 .contains(&task.namespace.as_str()) =>
             {
@@ -206,6 +207,13 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
         Row::Node(_) | Row::Detail(_) => false,
     };
     recorder.record(Event::Entry { index, term: applied.term, time: applied.entry.time });
+    for (command, reply) in applied.entry.commands.iter().zip(applied.replies) {
+        if let Command::RaiseLevel { to } = command.inner()
+            && !matches!(reply, Reply::Rejected(_))
+        {
+            recorder.record(Event::LevelRaised { level: *to });
+        }
+    }
     if applied.rows.iter().any(is_ignored) || applied.entry.commands.iter().any(writes_unrecorded_rows) {
         recorder.record(Event::UnrecordedRows { index });
     }
@@ -270,6 +278,8 @@ fn writes_unrecorded_rows(command: &Command) -> bool {
             | Command::EventStep { .. }
             | Command::SetBroker { .. }
             | Command::ClusterStep(_)
+            | Command::StartDelayed { .. }
+            | Command::RescheduleRun { .. }
     )
 }
 

@@ -116,6 +116,8 @@ impl<'h> Facts<'h> {
             | Event::Workflow(_)
             | Event::Calendar(_)
             | Event::Inbox(_)
+            | Event::Job(_)
+            | Event::LevelRaised { .. }
             | Event::Links { .. }
             | Event::Rows(_)
             | Event::Skipped { .. }

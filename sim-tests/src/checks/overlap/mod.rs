@@ -15,7 +15,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::Change;
-use campanile_model::{Overlap, Reason, RunId, RunState, TaskId, TaskSpec, TaskStatus, limits};
+use campanile_model::{Level, Overlap, Reason, RunId, RunState, TaskId, TaskSpec, TaskStatus, limits};
 use campanile_seam::sim::Bound;
 
 use super::index::Facts;
@@ -24,7 +24,7 @@ use super::report::Report;
 use super::support::task_timeline::Specs;
 use crate::history::{Action, Event, Header, Outcome, RunRow, TaskRow};
 use crate::verdict::Finding;
-use task::{Decision, Model};
+use task::{Decision, Live, Model};
 
 pub fn check(facts: &Facts) -> Finding {
     // A task applies its policy only to the live runs that it tracks. If the simulation lowers that limit, the policy
@@ -53,6 +53,8 @@ struct Replay<'h> {
     specs: Specs<'h>,
     requests: CancelRequests<'h>,
     buffer_limit: usize,
+    /// From level 17 on, a change of a task cancels only the waiting runs of its schedules.
+    keeps_jobs: bool,
     report: Report,
     models: BTreeMap<TaskId, Model>,
     names: BTreeMap<TaskId, String>,
@@ -71,6 +73,7 @@ impl<'h> Replay<'h> {
             specs: Specs::gather(facts.history),
             requests: CancelRequests::gather(operations(facts.history)),
             buffer_limit: buffer_limit(&facts.history.header),
+            keeps_jobs: false,
             report: Report::new("overlap"),
             models: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -87,6 +90,7 @@ impl<'h> Replay<'h> {
             Event::Run(row) => (row.index, row.occurrence.task),
             Event::Task(row) => (row.index, row.task),
             Event::Skipped { index, task, .. } => (*index, *task),
+            Event::LevelRaised { level } => return self.keeps_jobs |= *level >= Level::V17,
             _ => return,
         };
         if index != self.index {
@@ -115,6 +119,11 @@ impl<'h> Replay<'h> {
         match row.state {
             RunState::Cancelled => model.cancel(row.run),
             state if state.is_finished() => model.end(row.run),
+            // An update has ended the buffering, and a timer starts the run.
+            RunState::Pending if row.retry_at.is_some() => {
+                self.exclusive.remove(&row.run);
+                model.set(row.run, RunState::Retrying);
+            }
             state => {
                 let first = model.live.first().map(|live| live.run);
                 model.set(row.run, state);
@@ -157,7 +166,7 @@ impl<'h> Replay<'h> {
         } else {
             model.cancelled.clear();
         }
-        model.start(run, row.state);
+        model.start(Live { run, state: row.state, is_scheduled: row.is_scheduled() });
     }
 
     fn on_skip(&mut self, task: TaskId, version: u32, count: u64, reason: Reason) {
@@ -183,7 +192,8 @@ impl<'h> Replay<'h> {
         let updated = model.version > 0 && row.version > model.version;
         let deleted = row.status == TaskStatus::Deleted && model.status != Some(TaskStatus::Deleted);
         let paused = row.status == TaskStatus::Paused && model.status == Some(TaskStatus::Active);
-        let waiting = model.waiting();
+        let waiting =
+            model.waiting().filter(|live| live.is_scheduled || !self.keeps_jobs).map(|live| live.run).collect();
         let required = if deleted && self.requests.delete_cancels_runs(row, model, t) {
             model.before.iter().map(|live| live.run).collect()
         } else if deleted || updated || paused {

@@ -8,6 +8,7 @@ use campanile_model::{Overlap, Reason, RunId, RunState, TaskStatus};
 pub struct Live {
     pub run: RunId,
     pub state: RunState,
+    pub is_scheduled: bool,
 }
 
 /// What the overlap policy does with an occurrence.
@@ -43,8 +44,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn start(&mut self, run: RunId, state: RunState) {
-        let live = Live { run, state };
+    pub fn start(&mut self, live: Live) {
         self.live.push(live);
         self.before.clone_from(&self.live);
     }
@@ -66,8 +66,8 @@ impl Model {
     }
 
     /// Returns the runs that were waiting when the step began.
-    pub fn waiting(&self) -> Vec<RunId> {
-        self.before.iter().filter(|live| live.state == RunState::Pending).map(|live| live.run).collect()
+    pub fn waiting(&self) -> impl Iterator<Item = &Live> {
+        self.before.iter().filter(|live| live.state == RunState::Pending)
     }
 
     pub fn next_step(&mut self) {

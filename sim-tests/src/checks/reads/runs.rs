@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use campanile_model::api::RunView;
-use campanile_model::{OccurrenceId, Origin, RunId, RunState, Timestamp, limits};
+use campanile_model::{Kind, OccurrenceId, Origin, RunId, RunState, TaskId, TaskSpec, Timestamp, limits};
 use campanile_seam::sim::Bound;
 
 use super::page::{ListModel, Membership, Page, Pages};
@@ -12,6 +12,7 @@ use crate::checks::index::RunFacts;
 use crate::checks::retention_kept::min_retention;
 use crate::checks::tables::{NameBinding, Tables};
 use crate::history::{Paging, RunRow};
+use crate::workload::unfired::is_unfired;
 
 /// The sort key of a run in its task's ledger: the scheduled time, then 0 or the number of the manual trigger.
 pub type LedgerKey = (Timestamp, u32);
@@ -44,6 +45,10 @@ pub fn check_cancelled(read: &CompletedRead, id: RunId, view: &RunView) -> Check
 
 /// Checks a run against the state after log entry `index`.
 fn check_view(tables: &Tables, view: &RunView, index: u64) -> CheckResult {
+    if is_unfired(view) {
+        let mut missed = missed_times(tables, view.task_id, index);
+        return check_equal("the missed time", &Some(view.scheduled_at), &missed.find(|at| *at == view.scheduled_at));
+    }
     let run = tables.facts.runs.get(&view.id);
     let Some((run, row)) = run.and_then(|run| Some((run, row_at(run, index)?))) else {
         return Err(format!("there is no run {}", view.id));
@@ -116,12 +121,21 @@ pub fn check_page(
             let rows = runs.len() + task.map_or(0, |task| tables.skips(task.task, index).count());
             let matching = runs.into_iter().filter(|run| state.is_none_or(|state| run.row.state == state));
             let mut list: Vec<_> = matching.map(|run| (Reverse(run.key), run.membership)).collect();
-            list.reverse();
+            let missed = task.into_iter().flat_map(|task| missed_times(tables, task.task, index));
+            list.extend(missed.map(|at| (Reverse((at, 0)), Membership::Optional)));
+            list.sort_by_key(|(key, _)| *key);
             (list, rows as u64)
         },
         scan_limit: header.bound(Bound::ScanRows, limits::SCAN_ROWS as u64),
     };
     pages.check(page, model)
+}
+
+/// Returns the times that a task has missed by log entry `index`, if it may have been a one-time task then.
+fn missed_times<'t>(tables: &'t Tables, task: TaskId, index: u64) -> impl Iterator<Item = Timestamp> + 't {
+    let is_one_shot = move |version| tables.facts.spec(task, version).is_none_or(TaskSpec::is_one_shot);
+    let missed = tables.skips(task, index).filter(|skip| skip.reason.kind() == Kind::Missed);
+    missed.filter(move |skip| is_one_shot(skip.version)).map(|skip| skip.first)
 }
 
 /// A run in its task's ledger.

@@ -374,9 +374,7 @@ pub fn written(task: u64, version: u32, change: Change) -> Outcome {
 
 pub fn triggered(task: u64, n: u32) -> Outcome {
     let occurrence_id = OccurrenceId { task: TaskId(task), scheduled_at: at_ms(0), origin: Origin::Manual(n) };
-    Outcome::Triggered {
-        triggered: Triggered { run: RunId(u64::from(n)), occurrence_id, deduplicated: false, kept: None },
-    }
+    Outcome::Triggered { triggered: Triggered::new(RunId(u64::from(n)), occurrence_id) }
 }
 
 pub fn refused(status: u16, code: &str) -> Outcome {

@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 98] = [
+const UNPLANNED_ROUTES: [(&str, &str); 102] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -115,10 +115,14 @@ const UNPLANNED_ROUTES: [(&str, &str); 98] = [
     ("get /v1/namespaces/{ns}/outages", "tested with real processes"),
     ("get /v1/namespaces/{ns}/runs", "the `integrity` checker examines the index that it reads"),
     ("get /v1/namespaces/{ns}/run-counts", "tested with real processes"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/trigger:batch", "job workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/reschedule", "job workload"),
+    ("post /v1/namespaces/{ns}/runs:cancel", "job workload"),
+    ("post /v1/namespaces/{ns}/runs:retry", "job workload"),
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 68] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 73] = [
     ("get /v1/cluster/dumps/{id}", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "type", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "source", "route not planned"),
@@ -171,6 +175,11 @@ const UNPLANNED_PARAMETERS: [(&str, &str, &str); 68] = [
     ("get /v1/namespaces/{ns}/runs", "since", "route not planned"),
     ("get /v1/namespaces/{ns}/runs", "until", "route not planned"),
     ("get /v1/namespaces/{ns}/runs", "label", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs", "run_label", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs", "task", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs", "delayed", "route not planned"),
+    ("get /v1/namespaces/{ns}/runs/{id}", "wait", "a trigger of the job workload waits in the same way"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/trigger", "wait", "job workload"),
     ("get /v1/namespaces/{ns}/runs", "limit", "route not planned"),
     ("get /v1/namespaces/{ns}/runs", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/run-counts", "since", "route not planned"),
@@ -218,9 +227,11 @@ const CALENDAR_WORKLOAD_FIELDS: [&str; 4] =
 const EVENT_WORKLOAD_FIELDS: [&str; 2] = ["triggers", "target.publish"];
 
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
-const UNUSED_FIELDS: [(&str, &str); 13] = [
+const UNUSED_FIELDS: [(&str, &str); 15] = [
     ("target.backup", "a backup needs real files"),
     ("target.plugin", "the simulated build has no sandbox"),
+    ("concurrency.ordered", "the job workload sets it"),
+    ("target.exec.templates", "it changes only the arguments of a real process"),
     ("target.exec.capture", "simulated programs print nothing"),
     ("callback.", "a callback is a webhook, and plans generate those"),
     ("target.exec.shell", "simulated programs are not processes; the runner's tests cover real ones"),
@@ -503,6 +514,7 @@ fn event_workload_uses_every_field_of_triggers() {
     let (mut all, mut used) = (all_fields(&campanile_server::openapi().unwrap()), BTreeSet::new());
     all.retain(|field| EVENT_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     for (field, why) in [
+        ("target.publish.templates", "it changes only the topic, which real brokers test"),
         ("target.publish.exchange", "only RabbitMQ has exchanges"),
         ("target.publish.format=payload", "the default is not written"),
     ] {
@@ -526,11 +538,14 @@ fn plans_cover_every_route_parameter_and_field() {
     all.retain(|field| !WORKER_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     all.retain(|field| !CALENDAR_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     all.retain(|field| !EVENT_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
-    // It changes only the body of a request, which real processes test.
-    all.retain(|field| !field.starts_with("target.http.format"));
+    // These change only what a request contains, which real processes test.
+    for name in ["format", "body", "templates", "oauth2"] {
+        all.retain(|field| !field.starts_with(&format!("target.http.{name}")));
+    }
     // Another test covers the fields of workflows.
     all.retain(|field| !field.starts_with("target.workflow"));
     for (field, why) in [
+        ("description", "the job workload sets it"),
         ("target.http.capture", "the workflow workload sets it"),
         ("target.http.signing_secret.secret", "it is another way to write a string"),
         ("target.http.reach_denied", "the auth workload sets it without the permission"),

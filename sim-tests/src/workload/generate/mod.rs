@@ -127,7 +127,7 @@ pub fn workflow_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     is_selected.then(|| faults::variant_stream(seed, *b"graphs--"))
 }
 
-/// The queue of the calendar and event workloads.
+/// The queue of the calendar, event and job workloads.
 pub const QUEUE: &str = "work";
 
 /// Returns the random stream of the event workload, for the share of the seeds that the scenario asks for.
@@ -135,6 +135,13 @@ pub fn event_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     // This factor spreads the seeds evenly, and leaves out those of the corpus.
     let is_selected = world_seed(seed) * 17 % 100 < u64::from(scenario.workload.random_events);
     is_selected.then(|| faults::variant_stream(seed, *b"events--"))
+}
+
+/// Returns the random stream of the job workload, for the share of the seeds that the scenario asks for.
+pub fn job_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
+    // This factor spreads the seeds evenly.
+    let is_selected = world_seed(seed) * 37 % 100 < u64::from(scenario.workload.random_jobs);
+    is_selected.then(|| faults::variant_stream(seed, *b"jobs----"))
 }
 
 /// Returns the random stream of the calendar workload, for the share of the seeds that the scenario asks for.

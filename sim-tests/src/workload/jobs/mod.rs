@@ -1,0 +1,266 @@
+//! The job workload. In a namespace of its own, one client submits jobs, alone and in batches, at once and with delays.
+//! It reschedules, cancels and retries some, and updates their tasks, which keep very few runs. Two workers do the
+//! jobs. At the end the client waits until none is live, lists the dead letters, and deletes the namespace.
+//!
+//! The history has only what the client and the workers saw, as [`JobEvent`]s.
+
+mod worker;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use campanile_client::{Client, Condition, Error, SubmitOptions};
+use campanile_model::api::{JobLine, JobRequest, PutNamespace, RescheduleRequest, RunSelection, RunView};
+use campanile_model::{Json, Millis, NodeId, QueueSettings, Quota, RunId, TaskSpec, TaskStatus, limits};
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use self::worker::Worker;
+use super::generate::QUEUE;
+use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
+use super::recorder::Recorder;
+use crate::history::{Event, Job, JobEvent};
+
+pub const NAMESPACE: &str = "jobs";
+/// Tasks whose jobs run in any order, in order for each key, and all in order.
+const TASKS: [&str; 3] = ["plain", "ordered", "serial"];
+const MAX_ATTEMPTS: u32 = 3;
+/// A delay that outlasts the simulation and its clock faults.
+const FAR: Millis = Millis::from_days(300);
+/// The label of a run that has its job's number. The name of a one-time task ends in it.
+const NUMBER_LABEL: &str = "job";
+
+/// Runs until `stop` is set and all jobs have ended.
+pub async fn run(nodes: Vec<String>, rng: SmallRng, recorder: Recorder, stop: Arc<AtomicBool>) {
+    let nodes = Nodes::new(nodes, NAMESPACE);
+    let driver =
+        Driver { nodes, rng, recorder: recorder.clone(), submitted: 0, far: Vec::new(), one_shots: Vec::new() };
+    if let Err(error) = driver.run(&stop).await {
+        let (what, error) = ("the result of the job workload".to_owned(), error.to_string());
+        recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
+    }
+}
+
+/// Returns the definition of a task, with these further fields.
+fn task(name: &str, fields: Value) -> TaskSpec {
+    let mut spec = json!({
+        "target": {"queue": {"name": QUEUE}},
+        "overlap": if name == "serial" { "buffer_all" } else { "allow" },
+        "concurrency": (name == "ordered").then(|| json!({"key": "{{ payload.line }}", "limit": 1, "ordered": true})),
+        "retry": {"max_attempts": MAX_ATTEMPTS, "initial": "100ms"},
+        "retention": {"runs": 2, "age": "0s"},
+    });
+    fields.as_object().into_iter().flatten().for_each(|(field, value)| spec[field] = value.clone());
+    serde_json::from_str(&spec.to_string()).expect("the definition is valid")
+}
+
+struct Driver {
+    nodes: Nodes,
+    rng: SmallRng,
+    recorder: Recorder,
+    submitted: u64,
+    /// The jobs that are still delayed by [`FAR`].
+    far: Vec<(u64, RunId)>,
+    one_shots: Vec<String>,
+}
+
+impl Driver {
+    async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
+        if !self.nodes.wait_for_newest_level(stop).await? {
+            return Ok(());
+        }
+        self.set_up().await?;
+        while !stop.load(Ordering::Relaxed) {
+            sleep(Duration::from_millis(self.rng.random_range(0..900))).await;
+            self.act().await?;
+        }
+        self.finish().await
+    }
+
+    fn record(&self, event: JobEvent) {
+        self.recorder.record(Event::Job(event));
+    }
+
+    async fn set_up(&mut self) -> Result<(), Error> {
+        let quota = Some(Quota { dead_letters: self.rng.random_bool(0.5).then_some(3), ..Quota::default() });
+        let put = &PutNamespace { quota, networks: None };
+        self.nodes.call_with_retry(|client| async move { client.put_namespace(NAMESPACE, put).await }).await?;
+        let retention = self.rng.random_bool(0.3).then_some(Millis::from_secs(10));
+        let settings = &QueueSettings { retention, ..QueueSettings::default() };
+        self.nodes.call_with_retry(|client| async move { client.put_queue(QUEUE, settings).await }).await?;
+        for name in TASKS {
+            self.put_task(name, json!({})).await?;
+        }
+        for (name, unknown_task) in [("old", Some("ordered")), ("new", None)] {
+            let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
+            campanile_seam::spawn(Worker { name, unknown_task, rng, recorder }.run(self.nodes.clone()));
+        }
+        Ok(())
+    }
+
+    async fn put_task(&mut self, name: &str, fields: Value) -> Result<(), Error> {
+        let spec = &task(name, fields);
+        let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
+        self.nodes.call_with_retry(put).await.map(drop)
+    }
+
+    /// Does one random thing.
+    async fn act(&mut self) -> Result<(), Error> {
+        let task = *TASKS.choose(&mut self.rng).expect("there are tasks");
+        match self.rng.random_range(0..20) {
+            0..9 => self.submit(task, 1).await,
+            9..12 => self.submit(task, 4).await,
+            12..14 => self.put_task(task, json!({ "description": self.submitted.to_string() })).await,
+            14..16 => self.create_one_shot().await,
+            16 => {
+                let mut selection = RunSelection::default();
+                (selection.all, selection.max) = (true, Some(2));
+                let selection = &selection;
+                let retried = self.nodes.call_once(|client| async move { client.retry_runs(selection).await }).await;
+                retried.map(drop).or_else(|error| if is_transient(&error) { Ok(()) } else { Err(error) })
+            }
+            17 => self.cancel_far_job().await,
+            _ => self.reschedule_far_job().await,
+        }
+    }
+
+    fn next_job(&mut self, task: &str, is_delayed: bool) -> Job {
+        self.submitted += 1;
+        let line = match task {
+            "ordered" => Some(format!("key-{}", self.rng.random_range(0..3))),
+            "serial" => Some(task.to_owned()),
+            _ => None,
+        };
+        let failures = *[0, 0, 0, 1, MAX_ATTEMPTS].choose(&mut self.rng).expect("there are choices");
+        Job { number: self.submitted, line, is_delayed, failures }
+    }
+
+    /// Submits jobs, and repeats each with its key until it is accepted.
+    async fn submit(&mut self, task: &str, count: usize) -> Result<(), Error> {
+        let mut waiting = Vec::new();
+        for _ in 0..count {
+            let near = Some(Millis(self.rng.random_range(1..6000)));
+            let delay = *[None, None, None, near, near, Some(FAR)].choose(&mut self.rng).expect("there are choices");
+            let job = self.next_job(task, delay.is_some());
+            let mut request = JobRequest::new(Json::of(&job).ok());
+            (request.delay, request.key) = (delay, Some(job.number.to_string()));
+            request.priority = self.rng.random_bool(0.2).then_some(5);
+            request.labels.insert(NUMBER_LABEL.to_owned(), job.number.to_string());
+            waiting.push((job.number, request));
+        }
+        while !waiting.is_empty() {
+            let requests: Vec<JobRequest> = waiting.iter().map(|(_, request)| request.clone()).collect();
+            let runs = self.nodes.call_with_retry(|client| send(client, task, &requests)).await?;
+            for ((job, request), run) in std::mem::take(&mut waiting).into_iter().zip(runs) {
+                let Some(run) = run else {
+                    waiting.push((job, request));
+                    self.nodes.rotate();
+                    sleep(RETRY_DELAY).await;
+                    continue;
+                };
+                self.record(JobEvent::Accepted { job, run: Some(run) });
+                self.far.extend((request.delay == Some(FAR)).then_some((job, run)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a one-time task that any outage makes miss its time.
+    async fn create_one_shot(&mut self) -> Result<(), Error> {
+        let job = self.next_job("", false);
+        let name = format!("{NUMBER_LABEL}-{}", job.number);
+        let catch_up = json!({ "window": "0s", "grace": "1s" });
+        self.put_task(&name, json!({ "schedules": [{ "delay": "3s" }], "catch_up": catch_up, "payload": job })).await?;
+        self.record(JobEvent::Accepted { job: job.number, run: None });
+        self.one_shots.push(name);
+        Ok(())
+    }
+
+    async fn cancel_far_job(&mut self) -> Result<(), Error> {
+        let Some((job, _)) = self.far.pop() else { return Ok(()) };
+        self.record(JobEvent::CancelRequested { job });
+        let mut selection = RunSelection::default();
+        selection.run_labels.insert(NUMBER_LABEL.to_owned(), job.to_string());
+        loop {
+            let request = &selection;
+            let page = self.nodes.call_with_retry(|client| async move { client.cancel_runs(request).await }).await?;
+            // A job that could not be cancelled is selected again.
+            if page.runs.iter().all(|run| run.code.is_none()) {
+                let Some(token) = page.next_page_token else { return Ok(()) };
+                selection.page_token = Some(token);
+            }
+        }
+    }
+
+    async fn reschedule_far_job(&mut self) -> Result<(), Error> {
+        let Some((_, run)) = self.far.pop() else { return Ok(()) };
+        let request = &RescheduleRequest::new(Some(Millis(self.rng.random_range(0..2000))), None);
+        match self.nodes.call_with_retry(|client| async move { client.reschedule_run(run, request).await }).await {
+            // An earlier try has taken effect.
+            Err(error) if matches!(error.code(), Some("run_live" | "run_finished" | "run_not_found")) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    async fn finish(mut self) -> Result<(), Error> {
+        for name in &std::mem::take(&mut self.one_shots) {
+            let read = |client: Client| async move { client.get_task(name).await };
+            while unless("task_not_found", self.nodes.call_with_retry(read).await)?
+                .is_some_and(|task| task.state != TaskStatus::Finished)
+            {
+                sleep(RETRY_DELAY).await;
+            }
+        }
+        let read_counts = |client: Client| async move { client.get_namespace(NAMESPACE).await };
+        loop {
+            let counts = self.nodes.call_with_retry(read_counts).await?;
+            if (counts.live_runs, counts.delayed_runs) == (0, self.far.len() as u64) {
+                break;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        // Deleting the namespace cancels them.
+        self.far.iter().for_each(|(job, _)| self.record(JobEvent::CancelRequested { job: *job }));
+        let failed = self.dead_letters().await?;
+        let counts = self.nodes.call_with_retry(read_counts).await?;
+        let (evicted, expired) = (counts.dead_letters_evicted, counts.dead_letters_expired);
+        self.record(JobEvent::Drained { failed, evicted, expired });
+        let delete = |client: Client| async move { client.delete_namespace(NAMESPACE, true).await };
+        unless("namespace_not_found", self.nodes.call_with_retry(delete).await).map(drop)
+    }
+
+    /// Returns the numbers of the jobs that are listed as dead letters.
+    async fn dead_letters(&mut self) -> Result<Vec<u64>, Error> {
+        let number = |run: &RunView| {
+            let of_task = || run.task.as_deref()?.rsplit('-').next();
+            run.labels.get(NUMBER_LABEL).map(String::as_str).or_else(of_task)?.parse::<u64>().ok()
+        };
+        let (mut numbers, mut page_token) = (Vec::new(), None::<String>);
+        loop {
+            let token = page_token.as_deref();
+            let page = self.nodes.call_with_retry(|client| async move { client.list_dead(QUEUE, None, token).await });
+            let page = page.await?;
+            numbers.extend(page.items.iter().filter_map(number));
+            page_token = page.next_page_token;
+            if page_token.is_none() {
+                return Ok(numbers);
+            }
+        }
+    }
+}
+
+/// Sends one job or a batch, and returns the run of each job that was accepted.
+async fn send(client: Client, task: &str, requests: &[JobRequest]) -> Result<Vec<Option<RunId>>, Error> {
+    let mut options = SubmitOptions::default();
+    options.idempotency_ttl = Some(limits::IDEMPOTENCY_TTL_MAX);
+    if let [request] = requests {
+        options.wait = request.priority.map(|_| Millis(500));
+        return Ok(vec![Some(client.submit_job(task, request, &options).await?.run)]);
+    }
+    let run_of = |line| if let JobLine::Accepted { job, .. } = line { Some(job.run) } else { None };
+    Ok(client.submit_jobs(task, requests, &options).await?.into_iter().map(run_of).collect())
+}

@@ -1,0 +1,69 @@
+//! A worker of the job workload. It does what each job's payload says, and at times loses a run.
+
+use campanile_model::Millis;
+use campanile_model::api::{ClaimRequest, ClaimedRun, CompleteRun, RunReport, WorkResult};
+use rand::RngExt;
+use rand::rngs::SmallRng;
+use tokio::time::sleep;
+
+use crate::history::{Event, Job, JobEvent};
+use crate::workload::generate::QUEUE;
+use crate::workload::nodes::{Nodes, RETRY_DELAY};
+use crate::workload::recorder::Recorder;
+
+pub struct Worker {
+    /// It also names the worker's set of handlers.
+    pub name: &'static str,
+    /// A task for which the worker has no handler.
+    pub unknown_task: Option<&'static str>,
+    pub rng: SmallRng,
+    pub recorder: Recorder,
+}
+
+impl Worker {
+    pub async fn run(mut self, mut nodes: Nodes) {
+        let name = self.name;
+        let (wait, lease, handlers) = (Millis::from_secs(2), Millis::from_secs(3), Some(name.to_owned()));
+        let claim = &ClaimRequest { max: 8, wait, lease, handlers, ..ClaimRequest::new(name, vec![QUEUE.to_owned()]) };
+        loop {
+            let Ok(claimed) = nodes.call_once(|client| async move { client.claim(claim).await }).await else {
+                sleep(RETRY_DELAY).await;
+                continue;
+            };
+            let (jobs, reports): (Vec<u64>, Vec<_>) = claimed.runs.iter().filter_map(|run| self.work(run)).unzip();
+            let reports = &reports;
+            if reports.is_empty() {
+                continue;
+            }
+            let answer = nodes.call_with_retry(|client| async move { client.report(name, reports).await }).await;
+            let results = answer.into_iter().flat_map(|answer| answer.runs);
+            for ((job, report), result) in jobs.into_iter().zip(reports).zip(results) {
+                if report.result == WorkResult::Succeed && result.code.is_none() {
+                    self.recorder.record(Event::Job(JobEvent::Succeeded { job, run: report.run }));
+                }
+            }
+        }
+    }
+
+    /// Returns the job's number and the report, unless the worker loses the run.
+    fn work(&mut self, claimed: &ClaimedRun) -> Option<(u64, RunReport)> {
+        let job: Job = serde_json::from_str(claimed.payload.as_ref()?.as_str()).ok()?;
+        let (run, token) = (claimed.run, claimed.token);
+        self.recorder.record(Event::Job(JobEvent::Claimed { job: job.clone(), run, token }));
+        let is_unhandled = self.unknown_task == Some(claimed.task.as_str());
+        let result = if is_unhandled {
+            WorkResult::Decline
+        } else if self.rng.random_bool(0.02) {
+            return None;
+        } else if claimed.attempt <= job.failures {
+            WorkResult::Fail
+        } else {
+            self.recorder.record(Event::Job(JobEvent::Done { job: job.number }));
+            WorkResult::Succeed
+        };
+        let mut report = RunReport::from(CompleteRun { run, token, result, output: None, error: None, retry: None });
+        report.unhandled = is_unhandled;
+        report.stack = (result == WorkResult::Fail).then(|| "in the handler".to_owned());
+        Some((job.number, report))
+    }
+}
