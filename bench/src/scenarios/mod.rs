@@ -9,6 +9,7 @@ mod everyday;
 mod failover;
 mod fire;
 mod growth;
+mod jobs;
 mod neighbours;
 mod operations;
 mod overdue;
@@ -109,6 +110,10 @@ enum Scenario {
     Failover,
     DeadReceiver,
     Reads,
+    WholeJobs,
+    TriggerBatch,
+    DelayedJobs,
+    TriggerWait,
     QueueBatches,
     QueueSingle,
     FireToWorker,
@@ -140,7 +145,7 @@ enum Scenario {
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 47] = [
+const SCENARIOS: [Scenario; 51] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
@@ -160,6 +165,10 @@ const SCENARIOS: [Scenario; 47] = [
     Scenario::Failover,
     Scenario::DeadReceiver,
     Scenario::Reads,
+    Scenario::WholeJobs,
+    Scenario::TriggerBatch,
+    Scenario::DelayedJobs,
+    Scenario::TriggerWait,
     Scenario::QueueBatches,
     Scenario::QueueSingle,
     Scenario::FireToWorker,
@@ -220,6 +229,10 @@ impl Scenario {
             Self::Reads => {
                 vec![neighbours::READS.into(), neighbours::READS_LATENESS.into(), neighbours::READS_HEARTBEATS.into()]
             }
+            Self::WholeJobs => vec![jobs::WHOLE.into(), jobs::GROWTH.into()],
+            Self::TriggerBatch => vec![jobs::BATCHES.into()],
+            Self::DelayedJobs => vec![jobs::DELAYED_RSS.into()],
+            Self::TriggerWait => vec![jobs::WAIT.into()],
             Self::QueueBatches => vec![queues::BATCHES.into()],
             Self::QueueSingle => vec![queues::SINGLE.into(), beanstalkd::NAME.into()],
             Self::FireToWorker => vec![queues::WAITING.into()],
@@ -277,8 +290,9 @@ impl Scenario {
         match self {
             Self::SubmitSingle { .. } => baselines::APPENDS,
             Self::SubmitBatch { .. } | Self::FireBurst | Self::FireScattered | Self::QueueBatches => baselines::PUTS,
-            Self::FireOneNode | Self::EventIntake | Self::EventSource => baselines::PUTS,
+            Self::FireOneNode | Self::TriggerBatch | Self::EventIntake | Self::EventSource => baselines::PUTS,
             Self::QueueSingle | Self::EventToWorker => baselines::APPENDS,
+            Self::WholeJobs | Self::DelayedJobs | Self::TriggerWait => baselines::APPENDS,
             Self::DeliverBurst | Self::DeliverLargeBurst => baselines::ECHO,
             // The remaining scenarios have no closer baseline, and most report no rates.
             Self::PacedLateness | Self::Overload | Self::Failover | Self::DeadReceiver | Self::Reads => {
@@ -315,6 +329,10 @@ impl Scenario {
             Self::Failover => failover::measure(options).await,
             Self::DeadReceiver => neighbours::dead_receiver(options).await,
             Self::Reads => neighbours::reads(options).await,
+            Self::WholeJobs => jobs::whole(options).await,
+            Self::TriggerBatch => jobs::batches(options).await,
+            Self::DelayedJobs => jobs::delayed(options).await,
+            Self::TriggerWait => jobs::wait(options).await,
             Self::QueueBatches => queues::batches(options).await,
             Self::QueueSingle => queues::single(options).await,
             Self::FireToWorker => queues::waiting(options).await,
