@@ -32,7 +32,7 @@ announce = [ -e "$(TARGET)/$(PROFILE)/campanile" ] || echo "setup: compiling Cam
 keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campanile" target/$(PROFILE)/campanile
 
 .PHONY: build install package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage \
-	brokers operations openapi sdks grpc plugins console console-test generate compat sim sim-build sim-unit stories scenarios \
+	jobs brokers operations openapi sdks grpc plugins console console-test generate compat sim sim-build sim-unit stories scenarios \
 	regressions sweep cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
@@ -105,7 +105,7 @@ ARGS :=
 pytest: test-build
 	$(VENV)/pytest $(ARGS)
 
-usage brokers operations openapi grpc plugins: test-build
+usage jobs brokers operations openapi grpc plugins: test-build
 	$(VENV)/pytest tests/$@
 
 sdks: test-build

@@ -289,6 +289,13 @@ class EveryBroker:
         self.assertEqual(second.content_type, STRUCTURED)
         self.assertEqual((event["specversion"], event["id"], event["data"]), ("1.0", second.id, payload))
 
+    def test_a_value_fills_one_level_of_the_topic(self):
+        self.put_publisher(topic="{{ payload.topic }}", templates=True)
+        refused = self.publish_run({"topic": f"{self.name}.#"}, "failed")
+        self.assertIn("a separator or a wildcard", refused["attempts"][0]["error"])
+        sent = self.publish_run({"topic": self.name})
+        self.assertEqual([one.id for one in self.server.consume(self.name, 1)], [sent["occurrence_id"]])
+
     def test_tls_with_a_private_authority_and_a_client_certificate(self):
         self.put_source()
         self.put_source("paused", paused=True)

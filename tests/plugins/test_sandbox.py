@@ -41,6 +41,24 @@ class Calls(PluginCase):
         self.add("counter", module(increment + PRINT, text="0"))
         self.assertEqual([self.output("counter") for _ in range(3)], [1, 1, 1])
 
+    def test_memory_grows_up_to_its_limit(self):
+        at_once = "(drop (memory.grow (i32.const 1280)))"
+        by_pages = "(loop $again (br_if $again (i32.lt_u (memory.grow (i32.const 1)) (i32.const 3000))))"
+        self.add("grows", module(at_once + by_pages + PRINT, text="grown"), memory_mib=256, timeout="1m")
+        self.assertEqual(self.output("grows"), "grown")
+
+    def test_the_default_fuel_lasts_for_billions_of_instructions(self):
+        dead_weight = "(if (i32.load (i32.const 0)) (then (br $done)))" + "(drop (i32.const 0))" * 2000
+        count = "(i32.store (i32.const 8) (i32.add (i32.load (i32.const 8)) (i32.const 1)))"
+        again = "(br_if $again (i32.lt_u (i32.load (i32.const 8)) (i32.const 1_000_000)))"
+        self.add("busy", module(f"(block $done (loop $again {dead_weight} {count} {again})) {PRINT}", text="done"))
+        self.assertEqual(self.output("busy"), "done")
+
+    def test_a_module_as_large_as_one_of_go(self):
+        padding = "x" * (6 << 20)
+        self.add("large", module(text="large", fields=f'(data "{padding}")'))
+        self.assertEqual(self.output("large"), "large")
+
     def test_exit_code_zero_succeeds(self):
         self.add("exits", module(f"{PRINT} (call $exit (i32.const 0)) unreachable", text="[1]"))
         self.assertEqual(self.output("exits"), [1])
@@ -138,7 +156,7 @@ class RejectedModules(WithGoodPlugin):
             ('imports "connect" from "env"', module(fields='(import "env" "connect" (func))')),
             ("invalid or unsupported", module(fields=f"(func $early {LOOP}) (start $early)")),
             ("starts with 128 MiB of memory", module(pages=2048)),
-            ("larger than 4194304 bytes", module() + bytes(4 << 20)),
+            ("larger than 7340032 bytes", module() + bytes(7 << 20)),
         ]:
             with self.subTest(message, start=wasm[:16]):
                 self.assertIn(message, self.install("good", wasm, "2.0.0", status=1))

@@ -29,6 +29,10 @@ class Versions(PluginCase):
         self.put("t", plugin("p"))
         self.assertEqual(self.output("t"), "1.0.0")
 
+    def test_a_version_with_the_earlier_default_fuel_can_be_installed_again(self):
+        self.install("p", module(), limits={"fuel": 10**9})
+        self.assertIn("unchanged", self.install("p", module()))
+
     def test_the_sixth_version_deletes_the_oldest(self):
         for number in range(1, 7):
             self.install_version(f"v{number}")

@@ -1,0 +1,80 @@
+"""A test case for jobs: a node, a queue task `mail`, and a worker that the test drives."""
+
+import http.client
+import json
+
+from harness import DEADLINE_SECONDS, DEFAULT, HOST, unique, wait_for
+from support import Case
+
+TRIGGER = f"{DEFAULT}/tasks/mail/trigger"
+SUCCEED = {"result": "succeed"}
+GIVE_UP = {"result": "fail", "error": "boom", "retry": "never"}
+
+
+class JobCase(Case):
+    def setUp(self):
+        super().setUp()
+        self.start()
+        self.put("mail")
+
+    def submit(self, payload=None, headers=None, **fields):
+        body = fields if payload is None else {"payload": payload, **fields}
+        return self.node.call("POST", TRIGGER, body, headers)
+
+    def batch(self, lines, headers=None):
+        """Submits lines, given as objects or as text. Returns the status, and the answer's lines."""
+        body = "\n".join(line if isinstance(line, str) else json.dumps(line) for line in lines)
+        sent = {"authorization": f"Bearer {self.token}", "content-type": "application/x-ndjson", **(headers or {})}
+        connection = http.client.HTTPConnection(HOST, self.node.port, timeout=DEADLINE_SECONDS)
+        self.addCleanup(connection.close)
+        connection.request("POST", f"{TRIGGER}:batch", body.encode(), sent)
+        response = connection.getresponse()
+        return response.status, [json.loads(line) for line in response.read().splitlines()]
+
+    def submit_all(self, lines):
+        _, answers = self.batch(lines)
+        return [answer["job"]["run"] for answer in answers]
+
+    def run_of(self, run_id):
+        return self.node.get(f"{DEFAULT}/runs/{run_id}")
+
+    def find(self, query):
+        return [run["id"] for run in self.node.get(f"{DEFAULT}/runs?limit=1000&{query}")["items"]]
+
+    def claim(self, most=1, worker="w", **fields):
+        claim = {"worker": worker, "claim_id": unique(), "queues": ["q"], "max": most, "lease": "5m", **fields}
+        return self.node.call("POST", f"{DEFAULT}/claims", claim)["runs"]
+
+    def take(self, count=1, **fields):
+        """Waits until the worker holds this many runs."""
+        runs = []
+        wait_for(
+            "runs",
+            lambda: runs.extend(self.claim(min(count - len(runs), 100), wait="1s", **fields)) or len(runs) == count,
+        )
+        return runs
+
+    def finish(self, runs, result, worker="w"):
+        for start in range(0, len(runs), 100):
+            leases = [{"run": run["run"], "token": run["token"]} for run in runs[start : start + 100]]
+            self.node.complete(DEFAULT, worker, leases, result)
+
+    def work(self, count, result):
+        """Claims and ends this many runs, and returns their ids."""
+        ids = []
+        while len(ids) < count:
+            runs = self.take(min(100, count - len(ids)))
+            self.finish(runs, result)
+            ids += [run["run"] for run in runs]
+        return ids
+
+    def dead_letters(self):
+        return sorted(run["id"] for run in self.node.items(f"{DEFAULT}/queues/q/dead"))
+
+    def set_quota(self, **quota):
+        self.node.call("PUT", DEFAULT, {"quota": quota})
+
+    def refused(self, code, method, path, body=None, headers=None):
+        _, problem = self.node.send(method, path, body, headers)
+        self.assertEqual(problem.get("code"), code, problem)
+        return problem

@@ -1,0 +1,76 @@
+"""Failed work stays until a person deals with it, or its own bounds end it."""
+
+from datetime import UTC, datetime, timedelta
+
+from harness import BINARY, DEFAULT, wait_for
+from job_support import GIVE_UP, JobCase
+
+
+class Bounds(JobCase):
+    def test_an_eviction_is_counted_and_shown(self):
+        self.set_quota(dead_letters=3)
+        self.submit_all([{}] * 5)
+        failed = [self.work(1, GIVE_UP)[0] for _ in range(5)]
+        self.assertEqual(self.dead_letters(), sorted(failed[2:]))
+        namespace = self.node.get(DEFAULT)
+        self.assertEqual((namespace["dead_letters"], namespace["dead_letters_evicted"]), (3, 2))
+        self.assertIn("evicted", self.cli("namespace", "get", "default"))
+        self.assertIn("evicted", self.cli("doctor"))
+        self.assertRegex(self.node.get("/metrics"), r"dead_letters_evicted_total\S* 2")
+
+    def test_bytes_are_bounded_too(self):
+        self.set_quota(dead_letter_bytes=25_000)
+        self.submit_all([{"payload": "x" * 10_000}] * 3)
+        failed = [self.work(1, GIVE_UP)[0] for _ in range(3)]
+        self.assertEqual(self.dead_letters(), sorted(failed[1:]))
+
+    def test_a_failed_workflow_run_outlives_the_runs_after_it(self):
+        workflow = {"steps": {"a": {"if": "payload.fails", "target": {"queue": {"name": "q"}}}}}
+        self.put("mail", {"workflow": workflow}, retention={"runs": 0, "age": "0s"})
+        failed = self.submit({"fails": True})["run"]
+        self.work(1, GIVE_UP)
+        self.node.wait_for_run(DEFAULT, failed, "failed")
+        succeeded = self.submit({"fails": False})["run"]
+
+        def is_removed():
+            self.submit_all([{"payload": {"fails": False}}] * 32)
+            return self.node.send("GET", f"{DEFAULT}/runs/{succeeded}")[0] == 404
+
+        wait_for("retention", is_removed)
+        self.assertEqual((self.run_of(failed)["state"], self.node.get(DEFAULT)["dead_letters"]), ("failed", 1))
+
+    def test_a_missed_one_time_task_is_a_dead_letter(self):
+        fields = {"schedules": [{"delay": "1s"}], "catch_up": {"window": "0s", "grace": "1s"}, "payload": {"to": "a"}}
+        due = datetime.fromisoformat(self.put("once", **fields)["next"]["due_at"])
+        self.node.kill()
+        wait_for("the outage", lambda: datetime.now(UTC) > due + timedelta(seconds=2))
+        self.node.start(BINARY)
+        (missed,) = wait_for("the dead letter", self.dead_letters)
+        self.assertEqual(self.run_of(missed)["state"], "missed")
+        wait_for("the log line", lambda: "missed" in self.node.log.read_text())
+        self.cli("queue", "replay", "q")
+        self.assertEqual([run["payload"] for run in self.take()], [{"to": "a"}])
+
+
+class ByFilter(JobCase):
+    def select(self, action, **selection):
+        return self.node.call("POST", f"{DEFAULT}/runs:{action}", selection)
+
+    def test_cancel(self):
+        kept = self.submit(0, labels={"shop": "b"})["run"]
+        runs = self.submit_all([{"labels": {"shop": "a"}}, {"labels": {"shop": "a"}, "delay": "1h"}])
+        self.refused("invalid_field", "POST", f"{DEFAULT}/runs:cancel", {})
+        preview = self.select("cancel", run_labels={"shop": "a"}, dry_run=True)
+        self.assertEqual((sorted(one["run"] for one in preview["runs"]), self.find("state=cancelled")), (runs, []))
+        self.cli("run", "cancel", "--run-label", "shop=a", status=2)
+        self.cli("run", "cancel", "--run-label", "shop=a", "--yes")
+        self.assertEqual((sorted(self.find("state=cancelled")), self.find("state=pending")), (runs, [kept]))
+
+    def test_a_retry_that_is_done_twice_repeats_nothing(self):
+        self.submit_all([{"payload": number} for number in range(5)])
+        self.work(5, GIVE_UP)
+        page = self.select("retry", task="mail", max=2)
+        self.assertEqual(len(page["runs"]), 2)
+        self.assertIn("retried 3", self.cli("run", "retry", "--task", "mail", "--yes"))
+        self.assertEqual(self.select("retry", task="mail")["runs"], [])
+        self.assertEqual(sorted(run["payload"] for run in self.claim(100)), list(range(5)))
