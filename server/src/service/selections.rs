@@ -69,8 +69,6 @@ impl Service {
         let filter = filter_of(namespace.clone(), action, selection, after)?;
         self.barrier(Consistency::Linearizable).await?;
         let (mut items, next) = self.read(&namespace, move |view| select(view, action, &filter)).await?;
-        // The oldest go first, so that retries keep the order of their runs within a page.
-        items.sort_by_key(|item| item.run);
         let commands: Vec<_> =
             items.iter().filter(|item| item.code.is_none()).map(|item| action.command(&namespace, item)).collect();
         if dry_run || commands.is_empty() {
@@ -83,7 +81,9 @@ impl Service {
         };
         for (item, reply) in items.iter_mut().filter(|item| item.code.is_none()).zip(replies) {
             match reply {
-                Reply::Run(started) => item.retried_as = (action == RunAction::Retry).then_some(started.run),
+                Reply::Run(started) | Reply::Delayed(started, _) => {
+                    item.retried_as = (action == RunAction::Retry).then_some(started.run)
+                }
                 Reply::Deduplicated(holder) => {
                     leave(item, Rejection::new(Code::Deduplicated, format!("run {} holds its dedup key", holder.run)));
                 }
@@ -134,15 +134,24 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<L
     if let Some(name) = filter.task.clone() {
         find_task(view, &TaskName { namespace: filter.namespace.clone(), name })?;
     }
-    let (page, mut items) = (view.list_runs(filter)?, Vec::new());
-    for (run, _) in page.items {
+    // Retries keep the order of their runs. A cancel begins with the newest, so that it lets no waiting run start.
+    let (runs, next) = if action == RunAction::Retry {
+        let mut page = view.list_oldest_runs(filter)?;
+        page.items.sort_by_key(Run::turn);
+        (page.items, page.next)
+    } else {
+        let page = view.list_runs(filter)?;
+        (page.items.into_iter().map(|(run, _)| run).collect(), page.next)
+    };
+    let mut items = Vec::new();
+    for run in runs {
         if action == RunAction::Cancel || view.awaits_retry(&filter.namespace, &run)? {
             let mut item = SelectedRun::new(run.id);
             refusal(action, &run).into_iter().for_each(|rejection| leave(&mut item, rejection));
             items.push(item);
         }
     }
-    Ok((items, page.next))
+    Ok((items, next))
 }
 
 /// Returns why a selected run is left as it is, if it is.

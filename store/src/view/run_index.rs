@@ -2,8 +2,8 @@
 //! jobs come from their own tables, which all namespaces share. A list by the runs' own labels comes from the index of
 //! those instead. Pagination works as in [`super::lists`].
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use campanile_model::{MinuteCounts, Namespace, Run, RunId, RunState, TaskId, Timestamp};
@@ -100,6 +100,40 @@ impl View {
             }
         }
         Ok(Page { next: builder.page.next.filter(|_| !sources.is_empty()), ..builder.page })
+    }
+
+    /// Lists finished runs in the order in which they were created. The first page decides which run is the last,
+    /// so the retries of listed runs are never listed. Each page reads the whole index of the selected states.
+    pub fn list_oldest_runs(&self, filter: &RunFilter) -> StoreResult<Page<Run>> {
+        let mut page = Page { items: Vec::new(), next: None };
+        let Some(namespace) = self.namespace(&filter.namespace)? else { return Ok(page) };
+        let (after, last) = match filter.after.as_deref().map(<[u8]>::as_chunks) {
+            Some((&[after, last], [])) => (RunId(u64::from_be_bytes(after)), RunId(u64::from_be_bytes(last))),
+            _ => (RunId(0), RunId(u64::MAX)),
+        };
+        let all = Cursor { before: (filter.until.unwrap_or(Timestamp::LAST), RunId(0)), live_before: RunId(u64::MAX) };
+        let (mut oldest, mut newest, mut is_selected) = (BTreeSet::new(), after, BTreeMap::new());
+        for candidate in self.sources(filter, &namespace, false, all).into_iter().flatten() {
+            let Candidate { position: (_, id), task, live } = candidate?;
+            if id <= after || id > last || live.is_some_and(|run| !selects_run(filter, &run)) {
+                continue;
+            }
+            if let Entry::Vacant(unknown) = is_selected.entry(task) {
+                unknown.insert(self.name_if_selected(filter, &namespace, task)?.is_some());
+            }
+            if is_selected[&task] {
+                newest = newest.max(id);
+                oldest.insert(id);
+                if oldest.len() > filter.max {
+                    oldest.pop_last();
+                }
+            }
+        }
+        page.next = oldest.last().filter(|id| **id < newest).map(|id| [*id, newest].map(schema::run_key).concat());
+        for id in oldest {
+            page.items.push(schema::required_finished_run(self.read(), id)?);
+        }
+        Ok(page)
     }
 
     /// Opens the tables that may have matching runs, each newest first.
