@@ -40,6 +40,23 @@ class Webhooks(ApiCase):
         self.assertEqual(request.headers["x-id"].encode("latin-1").decode(), HOSTILE)
         self.assertEqual(request.headers["authorization"], "Bearer hush-hush:7")
 
+    def test_parts_steps_and_callbacks_see_the_task_and_its_labels(self):
+        http = {"url": self.url + "/{{ task }}/{{ labels.team }}", "templates": True}
+        workflow = {"workflow": {"steps": {"a": {"target": {"http": http}}}}}
+        for target, fields in [({"http": http}, {"shards": 2}), (workflow, {"callback": http})]:
+            self.requests.clear()
+            self.put("call", target, labels={"team": "x"}, **fields)
+            self.job({})
+            wait_for("two requests", lambda: len(self.requests) == 2)
+            self.assertEqual([request.path for request in self.requests], ["/call/x"] * 2)
+
+    def test_a_callback_cannot_read_the_payload_of_its_run(self):
+        callback = {"url": self.url + "/{{ payload.id }}", "templates": True}
+        _, problem = self.node.send(
+            "PUT", f"{DEFAULT}/tasks/a", {"target": {"queue": {"name": "q"}}, "callback": callback}
+        )
+        self.assertIn("describes the run", problem["detail"])
+
     def test_a_bad_value_makes_a_dead_letter_and_sends_nothing(self):
         http = {"url": self.url + "/{{ payload.id }}", "headers": {"x-a": "{{ payload.a }}"}, "templates": True}
         self.put("call", {"http": http})

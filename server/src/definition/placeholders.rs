@@ -57,6 +57,19 @@ pub(super) fn sample_url(http: &HttpTarget) -> Result<String, String> {
     Ok(url)
 }
 
+/// Rejects a callback that reads its `payload` as if it were the run's.
+pub(super) fn check_callback(callback: &HttpTarget) -> Result<(), Rejection> {
+    const FIELDS: [&str; 10] =
+        ["run", "task", "occurrence", "state", "attempts", "scheduled_at", "finished_at", "status", "error", "output"];
+    let texts = callback.headers.values().chain([&callback.url]).filter(|_| callback.templates);
+    let mut fields =
+        texts.flat_map(|text| paths(text)).filter_map(|path| path.strip_prefix("payload.")?.split('.').next());
+    fields.find(|field| !FIELDS.contains(field)).map_or(Ok(()), |field| {
+        let known = FIELDS.join(", ");
+        Err(invalid("callback", format!("a callback's payload describes the run, and has no {field:?}; use {known}")))
+    })
+}
+
 pub(super) fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
     if !exec.templates {
         return Ok(());

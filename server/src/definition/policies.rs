@@ -65,7 +65,9 @@ fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
     if spec.callback.as_ref().is_some_and(|callback| callback.capture) {
         return Err(invalid("callback.capture", "the response to a callback cannot be captured"));
     }
-    spec.callback.as_ref().map_or(Ok(()), |callback| check_http("callback", callback))
+    let Some(callback) = &spec.callback else { return Ok(()) };
+    super::placeholders::check_callback(callback)?;
+    check_http("callback", callback)
 }
 
 fn check_fan_out(spec: &TaskSpec) -> Result<(), Rejection> {

@@ -115,9 +115,10 @@ impl Action {
             (None, None, None) => ActionKind::Sleep(step.sleep.unwrap_or_default()),
         };
         let mut action = Self { kind, with: step.with.clone(), timeout: step.timeout };
-        // The labels are needed only by key templates.
+        // The labels are needed only by templates.
         if let ActionKind::Target(spec) = &mut action.kind
             && !crate::templates::has_placeholders(spec)
+            && !spec.target.has_templates()
         {
             spec.labels.clear();
         }

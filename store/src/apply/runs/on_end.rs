@@ -7,9 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use campanile_model::api::EndedRun;
 use campanile_model::{
-    AttemptItem, Code, Counts, HttpTarget, Json, Level, Millis, Next, OnEndState, PreparedPut, PutMode, PutTask, Ratio,
-    Rejection, Reply, Retry, Run, RunContext, RunId, RunState, Schedule, Target, TaskId, TaskName, TaskSpec, TaskState,
-    TaskStatus, limits,
+    AttemptItem, Code, Counts, HttpTarget, Json, Labels, Level, Millis, Next, OnEndState, PreparedPut, PutMode,
+    PutTask, Ratio, Rejection, Reply, Retry, Run, RunContext, RunId, RunState, Schedule, Target, TaskId, TaskName,
+    TaskSpec, TaskState, TaskStatus, limits,
 };
 use campanile_seam::sometimes;
 
@@ -77,7 +77,7 @@ impl Apply<'_> {
             }
             let one_task = Counts { tasks: 1, ..Counts::default() };
             let target = spec.callback.filter(|_| self.check_derived_quota(&task.namespace, one_task).is_none());
-            callback = target.map(|target| self.create_callback_task(&run, &task, target, outcome));
+            callback = target.map(|target| self.create_callback_task(&run, (&task, spec.labels), target, outcome));
         }
         sometimes!(SuccessorTriggered);
         if let Some(flow) = run.flow.as_mut() {
@@ -105,12 +105,23 @@ impl Apply<'_> {
     }
 
     /// Creates a callback as a one-shot task, which is delivered, retried and retained like any other.
-    fn create_callback_task(&mut self, run: &Run, task: &TaskState, target: HttpTarget, outcome: Json) -> TaskId {
+    fn create_callback_task(
+        &mut self,
+        run: &Run,
+        (task, labels): (&TaskState, Labels),
+        target: HttpTarget,
+        outcome: Json,
+    ) -> TaskId {
+        let (mut context, has_templates) = (run.passed_on(), target.templates);
         let mut spec = TaskSpec::new(vec![Schedule::At(self.time)], Target::Http(target));
         spec.payload = Some(outcome);
         spec.retry = CALLBACK_RETRY;
-        spec.labels = [("campanile/callback-of".to_owned(), run.id.to_string())].into();
-        spec.carried = Some(run.passed_on()).filter(|context| *context != RunContext::default()).map(Box::new);
+        if has_templates {
+            // The placeholders refer to the task and the time of the run.
+            (spec.labels, context.inherited) = (labels, self.inheritance(run, task));
+        }
+        spec.labels.insert("campanile/callback-of".to_owned(), run.id.to_string());
+        spec.carried = Some(context).filter(|context| *context != RunContext::default()).map(Box::new);
         self.make_one_shot(&task.namespace, spec)
     }
 

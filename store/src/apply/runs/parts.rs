@@ -5,10 +5,10 @@
 //! Parts are created and cancelled in batches, because the work per log entry is bounded. Nothing here executes a part.
 
 use campanile_model::{
-    AttemptItem, CatchUp, CatchUpPolicy, Counts, FanOut, Inherited, Json, Level, Millis, OnEndState, Origin, Outcome,
-    PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Run, RunContext, RunState, Schedule, TaskId,
-    TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkerOrder, WorkerState, labels_match, limits,
-    parse_node_worker,
+    AttemptItem, CatchUp, CatchUpPolicy, Counts, FanOut, Inherited, Json, Labels, Level, Millis, OnEndState, Origin,
+    Outcome, PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Run, RunContext, RunState,
+    Schedule, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkerOrder, WorkerState,
+    labels_match, limits, parse_node_worker,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -32,9 +32,11 @@ fn part_spec(part: Part, run: &Run, parent_spec: TaskSpec, own_payload: Option<J
     let flow = run.flow.as_deref();
     let fair = flow.and_then(|flow| flow.parts.as_ref()?.fair.clone());
     let carried = flow.map(|flow| RunContext { fair, dedup: None, ..flow.flow.context() });
+    let mut labels = if parent_spec.target.has_templates() { parent_spec.labels } else { Labels::new() };
+    labels.insert("campanile/part-of".to_owned(), part.of.to_string());
     TaskSpec {
         payload: own_payload.or(parent_spec.payload),
-        labels: [("campanile/part-of".to_owned(), part.of.to_string())].into(),
+        labels,
         priority: run.details.priority.unwrap_or(parent_spec.priority),
         timeout: parent_spec.timeout,
         deadline: parent_spec.deadline,
