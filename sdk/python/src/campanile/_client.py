@@ -1,6 +1,5 @@
 """The two clients: the generated call of every operation, and shorter forms of the common ones."""
 
-import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, ParamSpec
 
@@ -8,7 +7,7 @@ from typing_extensions import Self, Unpack
 
 from . import types
 from ._definition import TaskOptions, definition, warn_of_lost_work
-from ._jobs import BatchJob, JobOptions, Jobs, RunFilter, trigger_body
+from ._jobs import BatchJob, JobOptions, Jobs, RunFilter, key_or_random, trigger_body
 from ._operations import AsyncOperations, Operations
 from ._sender import AsyncSender, Sender
 from ._settings import ClientOptions, Endpoints, Settings
@@ -53,7 +52,7 @@ class Client(Operations):
 
         With `wait`, at most a minute, the answer has the run's `state` at its end or after that time.
         """
-        body, key = trigger_body(payload, options), idempotency_key or uuid.uuid4().hex
+        body, key = trigger_body(payload, options), key_or_random(idempotency_key)
         return self.trigger_task(name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl)
 
     def trigger_many(
@@ -138,7 +137,7 @@ class AsyncClient(AsyncOperations):
 
         With `wait`, at most a minute, the answer has the run's `state` at its end or after that time.
         """
-        body, key = trigger_body(payload, options), idempotency_key or uuid.uuid4().hex
+        body, key = trigger_body(payload, options), key_or_random(idempotency_key)
         return await self.trigger_task(name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl)
 
     async def trigger_many(

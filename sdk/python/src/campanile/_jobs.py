@@ -67,7 +67,7 @@ class Jobs:
     def trigger_many(
         self, name: str, jobs: Iterable[BatchJob], key: str | None, ttl: Duration | None
     ) -> Calls[list[types.Triggered]]:
-        key = key or uuid.uuid4().hex
+        key = key_or_random(key)
         prefix = hashlib.sha256(key.encode()).hexdigest()[:32]
         # An invalid job raises before any is sent.
         lines = [_line(index, job, f"{prefix}-{index}") for index, job in enumerate(jobs)]
@@ -188,6 +188,12 @@ class _Batch:
         return kind is not None
 
 
+def key_or_random(key: str | None, default: str | None = None) -> str:
+    if key == "":
+        raise ValueError("the idempotency key is empty; pass None for a random one")
+    return key or default or uuid.uuid4().hex
+
+
 def trigger_body(payload: Any, options: JobOptions) -> Any:
     return _given({**options, "payload": payload}, {*JobOptions.__annotations__, "payload"}) or None
 
@@ -202,7 +208,7 @@ def _line(index: int, job: BatchJob, default_key: str) -> bytes:
     if not isinstance(job, Mapping):
         raise TypeError(f"the job at index {index} is not a dictionary such as {{'payload': …}}")
     try:
-        fields = {**_given(job, BatchJob.__annotations__), "key": job.get("key") or default_key}
+        fields = {**_given(job, BatchJob.__annotations__), "key": key_or_random(job.get("key"), default_key)}
         return encode_json(convert_times("trigger_batch.body", fields)) + b"\n"
     except (TypeError, ValueError) as error:
         kind = TypeError if isinstance(error, TypeError) else ValueError
