@@ -2,13 +2,19 @@
 
 from datetime import UTC, datetime, timedelta
 
-from harness import BINARY, DEFAULT, wait_for
+from harness import BINARY, DEFAULT, HOST, wait_for
 from job_support import SUCCEED, TRIGGER, JobCase
 
 
 class Delayed(JobCase):
     def make_due(self, run):
         self.node.call("POST", f"{DEFAULT}/runs/{run}/reschedule", {"delay": "0s"})
+
+    def stay_down_past(self, job):
+        self.node.kill()
+        late = datetime.fromisoformat(job["due_at"]) + timedelta(seconds=2)
+        wait_for("the outage", lambda: datetime.now(UTC) > late)
+        self.node.start(BINARY)
 
     def test_it_is_pending_listed_and_explained(self):
         at = (datetime.now(UTC) + timedelta(days=300)).isoformat()
@@ -31,12 +37,24 @@ class Delayed(JobCase):
         self.assertEqual((run["occurrence_id"], run["version"]), (job["occurrence_id"], 2))
         self.refused("run_live", "POST", f"{DEFAULT}/runs/{job['run']}/reschedule", {"delay": "1h"})
 
-    def test_it_can_be_cancelled_and_retried(self):
-        run = self.submit(1, delay="1h")["run"]
+    def test_it_can_be_cancelled_and_a_retry_keeps_its_due_time(self):
+        job = self.submit(1, delay="1h")
+        run = job["run"]
         self.cli("run", "cancel", run)
         self.assertEqual((self.run_of(run)["state"], self.node.get(DEFAULT).get("delayed_runs")), ("cancelled", None))
-        self.cli("run", "retry", run)
-        self.assertEqual([run["payload"] for run in self.claim(5)], [1])
+        for _ in range(2):
+            self.cli("run", "retry", "--task", "mail", "--state", "cancelled", "--yes")
+        (again,) = self.find("delayed=true")
+        self.assertEqual((self.run_of(again)["due_at"], self.claim(5)), (job["due_at"], []))
+        self.make_due(again)
+        self.assertEqual([run["payload"] for run in self.take()], [1])
+
+    def test_under_replace_only_the_last_of_a_burst_runs(self):
+        self.put("mail", dedup={"key": "k", "ttl": "1h", "mode": "replace"})
+        runs = [self.submit(number, delay="1h")["run"] for number in range(3)]
+        self.assertEqual([self.run_of(run)["state"] for run in runs], ["cancelled", "cancelled", "pending"])
+        self.make_due(runs[2])
+        self.assertEqual([run["payload"] for run in self.take()], [2])
 
     def test_order_and_deadline_count_from_the_due_time(self):
         self.put("mail", overlap="buffer_all", deadline="1m", start_by="1m")
@@ -48,11 +66,16 @@ class Delayed(JobCase):
     def test_it_starts_after_an_outage_longer_than_the_catch_up_window(self):
         self.put("mail", catch_up={"window": "0s", "grace": "1s"})
         job = self.submit(1, delay="1s")
-        self.node.kill()
-        late = datetime.fromisoformat(job["due_at"]) + timedelta(seconds=2)
-        wait_for("the outage", lambda: datetime.now(UTC) > late)
-        self.node.start(BINARY)
+        self.stay_down_past(job)
         self.assertEqual(self.work(1, SUCCEED), [job["run"]])
+
+    def test_an_outage_costs_it_no_attempt(self):
+        live = f"http://{HOST}:{self.node.port}/livez"
+        self.put("mail", target={"http": {"url": live, "method": "GET"}}, delivery="at_most_once")
+        job = self.submit(delay="1s")
+        self.stay_down_past(job)
+        run = self.node.get(f"{DEFAULT}/runs/{job['run']}?wait=20s")
+        self.assertEqual((run["state"], run["attempt"]), ("succeeded", 1))
 
     def test_it_has_a_quota_of_its_own_and_starts_when_that_of_live_runs_is_full(self):
         self.set_quota(delayed_runs=1, live_runs=1)

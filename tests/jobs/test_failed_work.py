@@ -3,10 +3,16 @@
 from datetime import UTC, datetime, timedelta
 
 from harness import BINARY, DEFAULT, wait_for
-from job_support import GIVE_UP, JobCase
+from job_support import GIVE_UP, SUCCEED, JobCase
+from support import warnings
 
 
 class Bounds(JobCase):
+    def test_deleting_a_task_warns_of_its_dead_letters(self):
+        self.submit(1)
+        self.work(1, GIVE_UP)
+        self.assertEqual(warnings(self.node.call("DELETE", f"{DEFAULT}/tasks/mail")), ["dead_letters_discarded"])
+
     def test_an_eviction_is_counted_and_shown(self):
         self.set_quota(dead_letters=3)
         self.submit_all([{}] * 5)
@@ -65,6 +71,20 @@ class ByFilter(JobCase):
         self.cli("run", "cancel", "--run-label", "shop=a", status=2)
         self.cli("run", "cancel", "--run-label", "shop=a", "--yes")
         self.assertEqual((sorted(self.find("state=cancelled")), self.find("state=pending")), (runs, [kept]))
+
+    def test_a_retry_goes_oldest_first_and_leaves_out_its_own_retries(self):
+        self.put("mail", concurrency={"key": "k", "limit": 1, "ordered": True})
+        self.submit_all([{"payload": number} for number in range(5)])
+        self.cli("run", "cancel", "--task", "mail", "--yes")
+        payloads, selection = [], {"task": "mail", "states": ["cancelled", "failed"], "max": 2}
+        for result in (GIVE_UP, GIVE_UP, SUCCEED):
+            page = self.select("retry", **selection)
+            selection["page_token"] = page.get("next_page_token")
+            for _ in page["runs"]:
+                runs = self.take()
+                payloads.append(runs[0]["payload"])
+                self.finish(runs, result)
+        self.assertEqual((payloads, selection["page_token"]), ([0, 1, 2, 3, 4], None))
 
     def test_a_retry_that_is_done_twice_repeats_nothing(self):
         self.submit_all([{"payload": number} for number in range(5)])

@@ -273,7 +273,10 @@ fn describe_dead(runs: &[RunView]) -> String {
             run.task.clone().unwrap_or_else(|| run.task_id.to_string()),
             or_dash(run.finished_at),
             run.attempt.to_string(),
-            last.map(|attempt| attempt.error.clone()).unwrap_or_default(),
+            last.map(|attempt| attempt.error.clone())
+                .filter(|error| !error.is_empty())
+                .or(run.error.clone())
+                .unwrap_or_default(),
         ]
     });
     table(&["RUN", "TASK", "ENDED", "ATTEMPTS", "ERROR"], rows)

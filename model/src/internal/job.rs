@@ -74,6 +74,8 @@ pub struct DelayedJob {
     pub trace: Option<String>,
     /// The authenticated caller, who counts as the starter of a workflow run.
     pub caller: Option<String>,
+    /// The cancelled job that this one restores.
+    pub retry_of: Option<RunId>,
 }
 
 impl Versioned for DelayedJob {
@@ -116,7 +118,7 @@ impl DelayedJob {
             finished_at: None,
             attempts: Vec::new(),
             work: route.map(|route| Box::new(QueuedRun::new(route))),
-            retry_of: None,
+            retry_of: self.retry_of,
             details: Marked(self.details()),
             own_payload: self.own_payload,
             flow: Trailing(None),

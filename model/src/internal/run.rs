@@ -67,7 +67,7 @@ impl Versioned for Run {
     const SINCE: Level = Level::BASELINE;
 
     fn encode_previous(&self, out: &mut Vec<u8>) {
-        codec::encode_without(self, &(&self.work, self.retry_of, self.own_payload, &self.flow), out);
+        codec::encode_without(self, &(&self.work, self.retry_of, &self.details, self.own_payload, &self.flow), out);
     }
 
     fn decode_previous(body: &[u8]) -> Result<Self, CodecError> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use campanile_model::api::Warning;
 use campanile_model::{
-    FanOut, Overlap, RunId, TaskChange, TaskName, TaskReply, TaskSpec, TaskState, TaskStatus, limits,
+    DELETED_KEPT, FanOut, Overlap, RunId, TaskChange, TaskName, TaskReply, TaskSpec, TaskState, TaskStatus, limits,
 };
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
@@ -86,6 +86,15 @@ fn consequences(
         TaskChange::Deleted => {
             advice.fired = Some(task.tally.fired > 0);
             advice.live_runs = view.live_runs_of(task, limits::PAGE_ITEMS)?;
+            let failed = view.task_counts(task)?.failed;
+            if failed > 0 {
+                let message = format!(
+                    "this discards {}; `run list --task {}` finds them, with their payloads, for {DELETED_KEPT} more",
+                    pluralize(failed as usize, "dead letter"),
+                    task.id
+                );
+                advice.warnings.push(Warning::new("dead_letters_discarded", message));
+            }
         }
         TaskChange::Created | TaskChange::Unchanged | TaskChange::Resumed => {}
     }

@@ -132,7 +132,7 @@ impl Service {
                 (Why::InLine, "it is due, but the cluster is held after a restore".into(), None)
             }
             RunState::Pending if run.is_delayed() => {
-                (Why::InLine, "it is due, and starts after the jobs that were due before it".into(), None)
+                (Why::InLine, "it is due, and waits for earlier jobs or for room in its task's buffer".into(), None)
             }
             RunState::Pending if run.may_kill_workers() && run.retry_at.is_some() => {
                 let detail = "its worker was lost twice, so it waits for a worker that holds no other such run";

@@ -69,7 +69,7 @@ fn row(run: &RunView, clocks: &Clocks) -> Vec<String> {
         clock.local(run.scheduled_at),
         origin(run),
         run.attempt.to_string(),
-        clock.relative(run.finished_at.unwrap_or(run.fired_at)),
+        clock.relative(run.finished_at.unwrap_or(if run.delayed { run.scheduled_at } else { run.fired_at })),
         run.attempts
             .last()
             .map(|attempt| &attempt.error)

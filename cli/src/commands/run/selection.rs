@@ -162,8 +162,15 @@ fn describe(items: &[SelectedRun]) -> String {
     }
     let (left, done): (Vec<_>, Vec<_>) = items.iter().partition(|item| item.code.is_some());
     let rows = left.into_iter().chain(done).take(MAX_LISTED);
-    let rows =
-        rows.map(|item| vec![item.run.to_string(), or_dash(item.retried_as), item.detail.clone().unwrap_or_default()]);
+    let has_retries = items.iter().any(|item| item.retried_as.is_some());
+    let rows = rows.map(|item| {
+        let retry = has_retries.then(|| or_dash(item.retried_as));
+        [Some(item.run.to_string()), retry, Some(item.detail.clone().unwrap_or_default())]
+            .into_iter()
+            .flatten()
+            .collect()
+    });
     let more = items.len().checked_sub(MAX_LISTED).filter(|more| *more > 0).map(|more| format!("and {more} more\n"));
-    table(&["RUN", "RETRIED AS", "ERROR"], rows) + &more.unwrap_or_default()
+    table(if has_retries { &["RUN", "RETRIED AS", "ERROR"] } else { &["RUN", "ERROR"] }, rows)
+        + &more.unwrap_or_default()
 }

@@ -4,10 +4,12 @@ use campanile_model::{JobCounts, TaskCounts, TaskId};
 use campanile_seam::knob;
 
 use crate::apply::context::Apply;
-use crate::apply::tasks::ledger::TRIM_EVERY;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::schema;
+
+/// While a ledger is over its retention, `TrimDue` is emitted once per this many new entries.
+pub(crate) const TRIM_EVERY: u32 = 64;
 
 impl Apply<'_> {
     pub fn update_task_counts(&mut self, task: TaskId, update: impl FnOnce(&mut TaskCounts)) -> StoreResult<()> {

@@ -4,8 +4,8 @@
 //! A job was acknowledged, so nothing may reject it later. If it cannot start, its run ends and says why.
 
 use campanile_model::{
-    Code, DELAYED_STEP, DelayTimer, DelayedJob, Due, JobOptions, Millis, Origin, Overlap, Reply, RunContext, RunId,
-    RunState, TaskId, TaskState, Timestamp, limits,
+    Code, DELAYED_STEP, Dedup, DedupMode, DelayTimer, DelayedJob, Due, Millis, Origin, Overlap, Reply, RunContext,
+    RunId, RunState, TaskId, TaskState, Timestamp, limits,
 };
 use campanile_seam::sometimes;
 
@@ -19,14 +19,29 @@ use crate::schema::{self, RunBlob};
 const BUFFER_POLL: Millis = Millis::from_secs(1);
 
 impl Apply<'_> {
-    /// Stores a job that is due at `due_at`.
-    pub(super) fn delay_job(
-        &mut self,
-        mut task: TaskState,
-        input: &RunInput,
-        options: &JobOptions,
-        due_at: Timestamp,
-    ) -> ApplyResult {
+    /// Starts a job, or stores it until it is due. A job that is due now never passes one that was due before it, if its
+    /// task keeps an order.
+    pub(super) fn submit_job(&mut self, task: TaskState, input: &RunInput, due_at: Timestamp) -> ApplyResult {
+        if due_at > self.time || self.has_earlier_jobs(&task)? {
+            self.delay_job(task, input, due_at)
+        } else {
+            self.start_manual_run(task, input)
+        }
+    }
+
+    fn has_earlier_jobs(&self, task: &TaskState) -> StoreResult<bool> {
+        let is_buffered = task.overlap == Overlap::BufferAll;
+        if !(is_buffered || task.flow.as_ref().is_some_and(|flow| flow.is_ordered()))
+            || schema::task_counts(&self.read(), task.id)?.delayed == 0
+            || (is_buffered && self.buffer_is_full(task)?)
+        {
+            return Ok(false);
+        }
+        let first = schema::delayed_jobs_of(&self.read(), task.id, (None, None), false).next().transpose()?;
+        Ok(first.is_some_and(|job| job.due_at <= self.time))
+    }
+
+    fn delay_job(&mut self, mut task: TaskState, input: &RunInput, due_at: Timestamp) -> ApplyResult {
         let namespace = &task.namespace;
         self.check_namespace_open(namespace)?;
         let allowed = self.cached.namespaces[namespace].row.quota().delayed_runs.unwrap_or(limits::DELAYED_RUNS);
@@ -41,11 +56,12 @@ impl Apply<'_> {
             number: task.triggers,
             submitted_at: self.time,
             due_at,
-            priority: options.priority,
-            labels: options.labels.clone(),
+            priority: input.details.priority,
+            labels: input.details.labels.clone(),
             own_payload: input.payload.is_some(),
             trace: input.carried.as_ref().and_then(|context| context.trace.clone()),
             caller: self.caller.clone(),
+            retry_of: input.retry_of,
         };
         if let Some(payload) = &input.payload {
             schema::put_run_blob(self.overlay, job.id, RunBlob::Payload, payload);
@@ -56,7 +72,27 @@ impl Apply<'_> {
         self.update_task_counts(task.id, |counts| counts.delayed += 1)?;
         self.save_task(&task);
         self.emit(Effect::JobDelayed);
+        if let Some(dedup) = input.policy_for(&task).and_then(|flow| flow.dedup) {
+            self.replace_delayed_job(&task.namespace, dedup, &job)?;
+        }
         Ok(Reply::Delayed(job.reply(), due_at))
+    }
+
+    /// Under the dedup mode `replace`, cancels the previous job with the same key if that is still delayed.
+    fn replace_delayed_job(&mut self, namespace: &str, dedup: Dedup, job: &DelayedJob) -> ApplyResult<()> {
+        if dedup.mode != DedupMode::Replace {
+            return Ok(());
+        }
+        // No run's key has a control character, so delayed jobs have keys of their own and hold up no run.
+        let dedup = Dedup { key: format!("{}\u{1}", dedup.key), mode: DedupMode::Extend, ..dedup };
+        if let Some((_, holder)) = self.dedup_holder(namespace, &dedup, self.time)?
+            && let Some(earlier) = schema::delayed_job(&self.read(), holder.run)?
+        {
+            let mut input = self.take_job(&earlier, namespace)?;
+            input.details.error = Some(format!("run {} with the same dedup key replaced it", job.id));
+            self.end_job(schema::required_task(&self.read(), earlier.task)?, &earlier, input, RunState::Cancelled)?;
+        }
+        Ok(self.take_dedup_key(namespace, Some(&dedup), &job.reply(), self.time)?)
     }
 
     /// Returns the delayed job with this id, if the namespace has one.
@@ -173,6 +209,7 @@ impl Apply<'_> {
         let payload = if job.own_payload { schema::run_blob(&self.read(), job.id, RunBlob::Payload)? } else { None };
         let carried = Some(RunContext { trace: job.trace.clone(), ..RunContext::default() });
         let mut input = RunInput { id: Some(job.id), payload, carried, details: job.details(), ..RunInput::default() };
+        input.retry_of = job.retry_of;
         input.workflow.starters.extend(job.caller.clone());
         Ok(input)
     }

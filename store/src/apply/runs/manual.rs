@@ -23,7 +23,7 @@ impl Apply<'_> {
             return Ok(reply);
         }
         let task = self.existing_task(&trigger.task)?;
-        let reply = self.start_manual_run(task, &RunInput::default())?;
+        let reply = self.submit_job(task, &RunInput::default(), self.time)?;
         self.store_reply(namespace, trigger.idempotency.as_ref(), &reply)?;
         Ok(reply)
     }
@@ -74,10 +74,7 @@ impl Apply<'_> {
         let reply = match source {
             RunSource::Task(name) => {
                 let task = self.existing_task(&TaskName { namespace: namespace.clone(), name: name.clone() })?;
-                match options.due.map(|due| due.resolve(self.time)).filter(|due_at| *due_at > self.time) {
-                    Some(due_at) => self.delay_job(task, &input, options, due_at)?,
-                    None => self.start_manual_run(task, &input)?,
-                }
+                self.submit_job(task, &input, options.due.map_or(self.time, |due| due.resolve(self.time)))?
             }
             RunSource::Again(run) => self.start_retry_run(namespace, *run, input, false)?,
             RunSource::Letter(run) => self.start_retry_run(namespace, *run, input, true)?,
@@ -101,7 +98,8 @@ impl Apply<'_> {
     }
 
     /// Starts a new run to retry the finished run `id`. Without a new payload it reuses that run's payload, and
-    /// resolves its keys from the current definition. With `is_replay`, the run must still be a dead letter.
+    /// resolves its keys from the current definition. With `is_replay`, the run must still be a dead letter. A job
+    /// that was cancelled while it was delayed keeps its due time.
     fn start_retry_run(&mut self, namespace: &str, id: RunId, mut input: RunInput, is_replay: bool) -> ApplyResult {
         let (run, task) = self.retryable_run(namespace, id)?;
         if is_replay && !self.is_replayable(&run, namespace)? {
@@ -123,10 +121,12 @@ impl Apply<'_> {
         if is_replay && let Some(holder) = self.check_replay(&task, &input)? {
             return Ok(Reply::Deduplicated(holder));
         }
-        let reply = self.start_manual_run(task, &input)?;
-        let Reply::Run(started) = &reply else { return Ok(reply) };
+        let is_early = run.details.submitted_at.is_some() && run.due_at > self.time;
+        let reply =
+            if is_early { self.submit_job(task, &input, run.due_at) } else { self.start_manual_run(task, &input) }?;
+        let (Reply::Run(started) | Reply::Delayed(started, _)) = &reply else { return Ok(reply) };
         // If the dedup key was taken, the reply may name another run.
-        let is_the_retry = schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id);
+        let is_the_retry = is_early || schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id);
         if is_the_retry && (self.remove_dead_letter(&run, namespace)? || self.names_its_retry(&run)) {
             // Remember the new run for a caller that loses the reply and asks again.
             schema::put_run_blob(self.overlay, id, RunBlob::Replay, &Json::from_value(&started.run.to_string().into()));

@@ -5,7 +5,7 @@
 //! end of that list, because a run starts at once only if none is buffered.
 
 pub(crate) mod attempts;
-mod counts;
+pub(crate) mod counts;
 mod dead_letters;
 mod delayed;
 mod failures;

@@ -8,11 +8,9 @@ use campanile_seam::{knob, probe_row};
 
 use crate::apply::context::{Apply, ApplyResult};
 use crate::apply::runs::NewRun;
+use crate::apply::runs::counts::TRIM_EVERY;
 use crate::effect::Effect;
 use crate::schema::{self, LedgerKey};
-
-/// While a ledger is over its retention, `TrimDue` is emitted once per this many new entries.
-pub(crate) const TRIM_EVERY: u32 = 64;
 
 impl Apply<'_> {
     /// Records that an occurrence fired as this run. A one-shot keeps the ledger entry in its task row.

@@ -101,6 +101,21 @@ fn dedup_applies_when_a_job_is_due() {
 }
 
 #[test]
+fn a_new_job_does_not_pass_an_overdue_one_of_an_ordered_task() {
+    let ordered = TaskSpec { concurrency: Some(Concurrency::ordered("k")), ..queue_task() };
+    for spec in [ordered, TaskSpec { overlap: Overlap::BufferAll, ..queue_task() }] {
+        let mut m = Machine::new();
+        m.create("a", spec, None);
+        let overdue = delay(&mut m, "1", 10).run;
+        m.now = at(20);
+        m.run(start("2", None, JobOptions::default()));
+        advance(&mut m, 20);
+        assert_eq!(m.claim(claim_of("w", None, 5)).iter().map(|claimed| claimed.run).collect::<Vec<_>>(), [overdue]);
+        assert_eq!(counts(&m).delayed, 0);
+    }
+}
+
+#[test]
 fn a_long_key_leaves_its_quota_when_it_expires() {
     let mut m = Machine::new();
     m.create("a", queue_task(), None);
