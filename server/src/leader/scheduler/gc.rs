@@ -28,6 +28,8 @@ const REMOVED_PER_ENTRY: u32 = 1000;
 const TRIM_QUEUE: usize = 10_000;
 /// Tasks trimmed by one job.
 const TRIM_BATCH: usize = 256;
+/// A trim that has passed fewer entries than this begins at the start again.
+const MIN_PASSED: u32 = 64;
 /// How long the timer of an unusable definition is postponed. Another build may lead by then.
 const POSTPONE_BY: Millis = Millis::from_mins(10);
 /// Maximum unusable definitions collected in one scan.
@@ -151,7 +153,7 @@ async fn trim_ledger(context: &Context, task: TaskId, cursors: &mut Cursors) -> 
     }
     // A running backfill adds entries behind the cursor.
     let is_backfilled = context.replica.store().view().backfill_timers()?.iter().any(|timer| timer.task == task);
-    if cursor != TrimCursor::default() && !is_backfilled && cursors.len() < TRIM_QUEUE {
+    if cursor.passed() >= knob!(TrimEvery, MIN_PASSED).into() && !is_backfilled && cursors.len() < TRIM_QUEUE {
         cursors.insert(task, (cursor, since));
     }
     Ok(())
