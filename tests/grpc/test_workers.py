@@ -88,12 +88,13 @@ class Workers(SharedNodeCase):
                 fields = {"worker": "w", "queues": ["q"], field: value}
                 self.refused("INVALID_ARGUMENT", code, "Workers.Claim", field=field, **fields)
 
-    def test_a_claim_can_exceed_the_default_message_limit_of_clients(self):
+    def test_a_claim_stays_below_the_default_message_limit_of_clients(self):
         for _ in range(17):
             self.trigger(payload_json=json_string(256 << 10))
-        client = self.connect(options=[("grpc.max_receive_message_length", 16 << 20)])
-        claimed = client.call("Workers.Claim", worker="w", queues=["q"], max=100)
-        self.assertTrue(4 << 20 < claimed.ByteSize() < 5 << 20, claimed.ByteSize())
+        client = self.connect()
+        first, rest = (client.call("Workers.Claim", worker="w", queues=["q"], max=100) for _ in range(2))
+        self.assertLess(first.ByteSize(), 4 << 20)
+        self.assertEqual(len(first.runs) + len(rest.runs), 17)
 
     def test_the_next_attempt_gets_the_checkpoint(self):
         id, first = self.trigger(), self.take()

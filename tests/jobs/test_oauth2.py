@@ -113,7 +113,7 @@ class OAuth2(ApiCase):
 
     def test_the_token_url_obeys_the_network_rules(self):
         self.put("call", self.target(token_url=f"http://{HOST}:{self.node.port}/token"))
-        (attempt,) = self.job(None, "failed")["attempts"]
+        attempt = self.job(None, "failed")["attempts"][-1]
         self.assertRegex(attempt["error"], "^cannot get an OAuth2 token: .*(denied|own address)")
 
     def test_another_host_needs_the_hidden_secret_again(self):

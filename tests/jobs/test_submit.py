@@ -116,8 +116,8 @@ class Waiting(JobCase):
         self.assertEqual((status, answer["state"], answer["error"]), (202, "failed", "boom"))
 
     def test_the_output_needs_the_read_permission(self):
-        self.node.call("PUT", "/v1/roles/submitter", {"rights": ["trigger"]})
-        grants = [{"role": "submitter", "namespace": "default"}]
+        self.node.call("PUT", "/v1/roles/runner", {"rights": ["run"]})
+        grants = [{"role": "runner", "namespace": "default"}]
         token = self.node.call("POST", "/v1/tokens", {"name": "shop", "grants": grants})["secret"]
         wait = self.in_background("POST", f"{TRIGGER}?wait=60s", {}, {"authorization": f"Bearer {token}"})
         self.work(1, {**SUCCEED, "output": "private"})

@@ -3,4 +3,4 @@ version: 1.0.0
 module: word-count.wasm
 hooks:
   - event: {type: doc.saved, if: has(event.data.text)}
-limits: {fuel: 100000000, memory_mib: 16, timeout: 10s}
+limits: {memory_mib: 16, timeout: 10s}

@@ -207,7 +207,7 @@ pub enum BodyFormat {
 
 /// Authorizes a webhook with an access token from the OAuth 2.0 client credentials grant.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ClientCredentials))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct OAuth2 {
