@@ -14,6 +14,7 @@ use super::operations::same_response;
 use super::report::Report;
 use crate::history::{Action, Outcome};
 use crate::verdict::Finding;
+use crate::workload::unfired::is_unfired;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("durability");
@@ -39,6 +40,8 @@ pub fn check(facts: &Facts) -> Finding {
             Outcome::Triggered { triggered } => {
                 check_run_present(facts, t, triggered.run, triggered.occurrence_id.task, &mut report);
             }
+            // The `reads` checker finds the run of a missed one-time occurrence in the log, by its ledger entry.
+            Outcome::Run { run } if is_unfired(run) => {}
             Outcome::Run { run } => {
                 check_run_present(facts, t, run.id, run.task_id, &mut report);
                 if run.state.is_finished() {
@@ -53,7 +56,7 @@ pub fn check(facts: &Facts) -> Finding {
                 }
             }
             Outcome::Runs { items, .. } => {
-                for run in items {
+                for run in items.iter().filter(|run| !is_unfired(run)) {
                     check_run_present(facts, t, run.id, run.task_id, &mut report);
                     if run.state.is_finished() {
                         check_state_kept(facts, t, run.id, run.state, &mut report);
