@@ -205,9 +205,11 @@ impl Applier {
         );
         schema::put_globals(&mut overlay, partition, &globals);
         if legacy::has_namespace_rows(globals.level) {
-            for (name, namespace) in batch.cached.namespaces.iter_mut().filter(|(_, namespace)| namespace.changed) {
-                schema::put_namespace(&mut overlay, partition, name, &namespace.row);
-                namespace.changed = false;
+            for (name, namespace) in &mut batch.cached.namespaces {
+                if std::mem::take(&mut namespace.changed) {
+                    schema::put_namespace(&mut overlay, partition, name, &namespace.row);
+                }
+                // A run that is missed as it fires changes these counts, and not the namespace's row.
                 if let Some(counts) = namespace.run_counts.take() {
                     schema::put_minute_counts(&mut overlay, partition, name, &counts);
                 }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::effects::check_effects;
 use crate::apply::testing::*;
 use crate::engine::mem::MemDisk;
-use crate::{Applier, Digest, Effect, Store, View};
+use crate::{Applier, Effect, Store, View};
 
 /// One step of a random history. The numbers select among the tasks and runs that exist at that point.
 #[derive(Clone, Copy, Debug)]
@@ -545,7 +545,7 @@ pub fn run_history(steps: &[Step]) -> (Machine, Vec<(u64, Entry)>) {
 }
 
 /// Replays a log on a new disk with `chunk` entries per commit. With `reopen`, reopens the store before each chunk.
-fn replay(log: &[(u64, Entry)], chunk: usize, reopen: bool) -> Digest {
+fn replay(log: &[(u64, Entry)], chunk: usize, reopen: bool) -> Vec<String> {
     let disk = MemDisk::new();
     let mut store = Store::open(disk.attach(), Partition::FIRST).unwrap();
     let mut applier = store.applier();
@@ -561,16 +561,28 @@ fn replay(log: &[(u64, Entry)], chunk: usize, reopen: bool) -> Digest {
         }
         applier.commit(entries.last().unwrap().0, b"mark").unwrap();
     }
-    store.view().digest().unwrap()
+    rows(&store.view())
+}
+
+/// Returns every replicated row as text.
+fn rows(view: &View) -> Vec<String> {
+    let read = |cursor: &[u8]| view.dump_page(cursor).unwrap();
+    let pages = std::iter::successors(read(&[]), |page| read(page.next.as_ref()?));
+    let texts = |page: crate::DumpPage| {
+        page.rows.into_iter().map(move |(key, value)| format!("{} {key:02x?} {value:02x?}", page.family))
+    };
+    pages.flat_map(texts).collect()
 }
 
 proptest! {
     #[test]
     fn invariants_hold_along_every_history(steps in proptest::collection::vec(any_step(), 1..80)) {
         let (m, log) = run_history(&steps);
-        let digest = m.view().digest().unwrap();
+        let expected = rows(&m.view());
         for (chunk, reopen) in [(1, true), (3, false), (7, true), (log.len().max(1), false)] {
-            prop_assert_eq!(replay(&log, chunk, reopen), digest, "in chunks of {}", chunk);
+            let replayed = replay(&log, chunk, reopen);
+            let difference = replayed.iter().zip(&expected).find(|(replayed, expected)| replayed != expected);
+            prop_assert_eq!((difference, replayed.len()), (None, expected.len()), "in chunks of {}", chunk);
         }
     }
 
