@@ -67,16 +67,16 @@ macro_rules! word_or {
 word_or!(
     crate::Join,
     "JoinRule",
-    ["all", "strict", "always"],
+    ["all", "strict", "always", "first"],
     ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(1)),
     "when a step starts: a rule, or the number of its needs that must succeed"
 );
 word_or!(
     super::workflows::RetryFrom,
     "RetryFromWord",
-    ["failed"],
+    ["failed", "undo"],
     ObjectBuilder::new().schema_type(Type::String).to_array_builder().min_items(Some(1)),
-    "the steps that run again with their descendants: those that failed, or also the listed ones"
+    "the steps that run again with their descendants: those that failed, or also the listed ones; `undo` runs only undos"
 );
 
 impl PartialSchema for Json {

@@ -76,6 +76,9 @@ pub struct RunView {
     /// The finished run that this run retries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_of: Option<RunId>,
+    /// The run that retries this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retried_as: Option<RunId>,
     /// The run that replaced this one before it started (`dedup` with `replace`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<RunId>,
@@ -106,6 +109,9 @@ pub struct RunView {
     /// For a workflow run that still has steps to stop, to undo or to run last: the state that it will end in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ending: Option<RunState>,
+    /// For a workflow run: how many undos have failed, also in its child workflows.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub failed_undos: u32,
     /// The workflow step that started the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workflow: Option<super::workflows::StepContext>,
@@ -157,6 +163,8 @@ impl RunView {
             steps: None,
             paused: false,
             ending: None,
+            failed_undos: 0,
+            retried_as: run.details.retried_as,
             workflow: run.step().map(Into::into),
             event: run.event().cloned(),
             priority: run.priority(),

@@ -388,12 +388,17 @@ pub struct RetryRequest {
     /// Overrides the task's payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<Json>,
-    /// For a workflow run: keeps the results of the other steps. Without it, the whole workflow runs again.
+    /// For a workflow run: the steps that run again. Without it, a run that did not succeed continues in the current
+    /// version, and one that succeeded runs again as a whole.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<super::workflows::RetryFrom>,
     /// With `from`: the version of the workflow to use. Default: `same`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<super::workflows::RetryVersion>,
+    /// Repeats work on purpose: also retries a run that has been retried before and, without `from`, runs every step of
+    /// a workflow again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// A [`super::JobRequest`] that has only a payload.

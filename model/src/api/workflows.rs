@@ -3,7 +3,7 @@
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::{Json, RunId, StepCounts, StepLink, StepPart, StepState, Timestamp};
+use crate::{Json, RunId, StepCounts, StepLink, StepState, Timestamp};
 
 /// The workflow step that a run belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ impl From<&StepLink> for StepContext {
             run: link.run,
             step: link.step.clone(),
             item: link.key.item_index(),
-            undo: link.key.part == StepPart::Undo,
+            undo: link.key.is_undo(),
         }
     }
 }
@@ -53,7 +53,7 @@ pub struct StepView {
     /// The run that the step started or waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<RunId>,
-    /// For a step with `for_each`, the list of its items' outputs. That list is omitted if it exceeds 4 MiB.
+    /// For a step with `for_each`, the outputs of the items that succeeded. That list is omitted if it exceeds 4 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Json>,
     /// The states of the step's items, once its `for_each` is evaluated.
@@ -82,6 +82,12 @@ pub struct StepView {
     /// The result was copied from the run that this run retries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub kept: bool,
+    /// The step did not succeed, but an attempt gave no answer and may have had its effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outcome_unknown: bool,
+    /// For a step with `repeat`: how many rounds have ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rounds: Option<u32>,
     /// The step's undo, once its turn has come.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(no_recursion))]
@@ -108,6 +114,8 @@ impl StepView {
             optional: false,
             finally: false,
             kept: false,
+            outcome_unknown: false,
+            rounds: None,
             undo: None,
         }
     }
@@ -130,19 +138,39 @@ impl SignalRequest {
     }
 }
 
+/// The body of `POST …/runs/{id}/steps/{step}/reject`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct RejectRequest {
+    /// Becomes part of the step's error.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+}
+
+impl RejectRequest {
+    pub fn new(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into() }
+    }
+}
+
 /// The steps from which a workflow run is retried. They run again with their descendants, and so does every step that
-/// did not succeed or was undone.
+/// has no result or was undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RetryFrom {
     Failed,
     Steps(Vec<String>),
+    /// No step runs. The undos that failed, or never ran, are tried again.
+    Undo,
 }
 
 impl Serialize for RetryFrom {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Failed => serializer.serialize_str("failed"),
+            Self::Undo => serializer.serialize_str("undo"),
             Self::Steps(steps) => steps.serialize(serializer),
         }
     }
@@ -151,11 +179,15 @@ impl Serialize for RetryFrom {
 impl<'de> Deserialize<'de> for RetryFrom {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = serde_json::Value::deserialize(deserializer)?;
-        if value == "failed" {
-            return Ok(Self::Failed);
+        match value.as_str() {
+            Some("failed") => return Ok(Self::Failed),
+            Some("undo") => return Ok(Self::Undo),
+            _ => {}
         }
         let steps = serde_json::from_value(value).ok().filter(|steps: &Vec<String>| !steps.is_empty());
-        steps.map(Self::Steps).ok_or_else(|| Error::custom(r#"expected "failed", or a list of one or more steps"#))
+        steps
+            .map(Self::Steps)
+            .ok_or_else(|| Error::custom(r#"expected "failed", "undo", or a list of one or more steps"#))
     }
 }
 

@@ -96,6 +96,7 @@ pub enum Code {
     AlertNotFound,
     DumpNotFound,
     PluginNotFound,
+    AlreadyRetried,
 }
 
 impl Code {

@@ -243,12 +243,22 @@ pub const STEP_WAIT_MAX: Millis = Millis::from_days(365);
 pub const WORKFLOW_DEPTH: usize = 10;
 /// Steps and items of a root run and of all child workflows below it.
 pub const WORKFLOW_RUN_SIZE: u32 = 100_000;
+/// Rounds of a step with `repeat`.
+pub const STEP_ROUNDS: u32 = 100_000;
+/// The shortest pause between two rounds.
+pub const REPEAT_EVERY_MIN: Millis = Millis(100);
+/// Needs of a step with `join: first`.
+pub const FIRST_NEEDS: usize = 64;
+/// How long events are kept for the retry of a run that did not succeed.
+pub const EVENTS_KEPT_FOR_RETRY: Millis = Millis::from_days(7);
+/// Bytes that a compiled regular expression takes.
+pub const PATTERN_BYTES: usize = 256 << 10;
 /// Bytes of one expression.
 pub const EXPRESSION_BYTES: usize = 4096;
 /// Levels of nesting in one expression.
 pub const EXPRESSION_DEPTH: usize = 32;
 /// Bytes of payloads and outputs that the expressions of one step read.
-pub const EXPRESSION_INPUT_BYTES: usize = 4 << 20;
+pub const EXPRESSION_INPUT_BYTES: usize = 16 << 20;
 /// Cost of evaluating the expressions of one step or item: 1 each time that a value or an element of it is used, and 1
 /// for each 16 bytes of text.
 pub const EXPRESSION_COST: u64 = 2_000_000;

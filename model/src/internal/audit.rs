@@ -80,7 +80,9 @@ impl Command {
             Self::TriggerTask(trigger) => ("trigger_task", Run, &trigger.task.namespace, trigger.task.name.clone()),
             Self::StartRun(start) => match &start.what {
                 RunSource::Task(name) => ("trigger_task", Run, &start.namespace, name.clone()),
-                RunSource::Again(run) | RunSource::Letter(run) => ("retry_run", Run, &start.namespace, run.to_string()),
+                RunSource::Again(run) | RunSource::Letter(run) | RunSource::Forced(run) => {
+                    ("retry_run", Run, &start.namespace, run.to_string())
+                }
             },
             Self::RetryRun(retry) => ("retry_run", Run, &retry.namespace, retry.run.to_string()),
             Self::CancelRun { namespace, run } | Self::StopRun { namespace, run, .. } => {
@@ -96,6 +98,7 @@ impl Command {
                     WorkflowAction::Resume => ("resume_run", Run, namespace, run.to_string()),
                     WorkflowAction::ForceCancel => ("cancel_run", Run, namespace, run.to_string()),
                     WorkflowAction::Signal { step, .. } => ("signal_step", Run, namespace, format!("{run}/{step}")),
+                    WorkflowAction::Reject { step, .. } => ("reject_step", Run, namespace, format!("{run}/{step}")),
                     WorkflowAction::Retry(_) => ("retry_run", Run, namespace, run.to_string()),
                 }
             }
@@ -185,23 +188,30 @@ impl Command {
 
     /// Returns the permissions that a `PutTask` needs in addition to `write`.
     pub fn extra_rights(&self) -> Vec<Right> {
-        let Self::PutTask(put) = self else { return Vec::new() };
-        let is_exec = put.spec.targets().any(|target| matches!(target, Target::Exec(_)));
-        let captures = put.spec.targets().any(|target| matches!(target, Target::Http(http) if http.capture));
-        // A backup has the data of all namespaces.
-        let backs_up = put.spec.targets().any(|target| matches!(target, Target::Backup(_)));
-        let candidates = [
-            (is_exec, Right::Exec),
-            (put.spec.reaches_denied(), Right::Reach),
-            (captures, Right::Capture),
-            (backs_up, Right::Cluster),
-        ];
-        candidates.into_iter().filter_map(|(is_needed, right)| is_needed.then_some(right)).collect()
+        if let Self::PutTask(put) = self { put.spec.extra_rights() } else { Vec::new() }
     }
 
     /// Returns the command without its [`Authenticated`] wrapper.
     pub fn inner(&self) -> &Self {
         if let Self::By(authenticated) = self { &authenticated.command } else { self }
+    }
+}
+
+impl crate::TaskSpec {
+    /// Returns the permissions that writing the definition needs in addition to `write`.
+    #[doc(hidden)]
+    pub fn extra_rights(&self) -> Vec<Right> {
+        let is_exec = self.targets().any(|target| matches!(target, Target::Exec(_)));
+        let captures = self.targets().any(|target| matches!(target, Target::Http(http) if http.capture));
+        // A backup has the data of all namespaces.
+        let backs_up = self.targets().any(|target| matches!(target, Target::Backup(_)));
+        let candidates = [
+            (is_exec, Right::Exec),
+            (self.reaches_denied(), Right::Reach),
+            (captures, Right::Capture),
+            (backs_up, Right::Cluster),
+        ];
+        candidates.into_iter().filter_map(|(is_needed, right)| is_needed.then_some(right)).collect()
     }
 }
 

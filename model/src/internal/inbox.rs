@@ -64,13 +64,17 @@ pub enum Candidate {
     Task(TaskId),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredEvent {
     pub event: CloudEvent,
     pub accepted_at: Timestamp,
     /// 0 for an event from outside. An event about a run is one deeper than the event that started the run.
     pub depth: u8,
+    /// The caller that sent the event, or the [`crate::RunDetails::starters`] of the run that it is about.
+    pub starters: Vec<String>,
 }
+
+crate::internal::codec::extended_layout! { StoredEvent, [event, accepted_at, depth], [starters] }
 
 impl Versioned for StoredEvent {
     const NAME: &'static str = "event";

@@ -42,7 +42,7 @@ impl Due {
 /// The fields that a [`Run`] has from level 17 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RunDetails {
-    /// Whether [`TaskCounts::live`] counts the run. It does not count a one-time task's scheduled run.
+    /// Whether [`TaskCounts`] may count the run. It does not count a one-time task's scheduled run.
     pub is_counted: bool,
     /// Whether the stack trace of a failure is stored next to the run.
     pub has_stack: bool,
@@ -55,6 +55,14 @@ pub struct RunDetails {
     pub turn: Option<RunId>,
     /// Why the run ended without being started.
     pub error: Option<String>,
+    /// The run that retries this one.
+    pub retried_as: Option<RunId>,
+    /// The authenticated callers that started the run, or what led to it. See [`crate::Signal::not_by_starter`].
+    pub starters: Vec<String>,
+    /// For the run of a step that has a `dedup` key: whether the step's undo has begun.
+    pub is_undone: bool,
+    /// The steps of other workflow runs that were deduplicated, and have taken this run's result.
+    pub sharers: Vec<(RunId, crate::StepKey)>,
 }
 
 /// A job that is not due yet. It has the id of its run, but is in no queue, ledger or count of live runs.

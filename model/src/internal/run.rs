@@ -7,8 +7,7 @@ use super::codec;
 use super::codec::{CodecError, Marked, Trailing, Versioned};
 use crate::{
     Admission, BlockedOn, FanOut, Inherited, Lease, Level, Millis, NodeId, OccurrenceId, OnEndState, Origin, Part,
-    Parts, QueueStage, QueuedRun, RunId, RunPolicyState, StepLink, StepPart, TaskId, Timestamp, Token,
-    parse_node_worker,
+    Parts, QueueStage, QueuedRun, RunId, RunPolicyState, StepLink, TaskId, Timestamp, Token, parse_node_worker,
 };
 
 /// A run's row, in `live` while it can still change and in `runs` once it is finished.
@@ -96,6 +95,12 @@ impl Run {
         self.details.submitted_at.is_some() && self.details.turn.is_none()
     }
 
+    /// Returns whether [`crate::TaskCounts::live`] counts the run while it is live. A scheduled webhook without limits
+    /// forms no backlog, and is the cheaper for not being counted.
+    pub fn counts_while_live(&self) -> bool {
+        self.details.is_counted && (self.origin != Origin::Schedule || self.work.is_some() || self.flow.is_some())
+    }
+
     /// Returns when the run got its id.
     pub fn created_at(&self) -> Timestamp {
         self.details.submitted_at.unwrap_or(self.fired_at)
@@ -135,7 +140,7 @@ impl Run {
 
     /// Identifies the definition that the run is executed by.
     pub fn definition_key(&self) -> DefinitionKey {
-        let step = self.owned_step().map(|link| (link.key.step, link.key.part == StepPart::Undo));
+        let step = self.owned_step().map(|link| (link.key.step, link.key.is_undo()));
         DefinitionKey { task: self.task, version: self.version, step }
     }
 
@@ -169,6 +174,11 @@ impl Run {
     /// Returns whether other runs do this run's work, so that it has no owner and is never delivered.
     pub fn is_parent(&self) -> bool {
         self.is_workflow() || self.shards().is_some()
+    }
+
+    /// Returns whether a workflow step has been stopped, and only waits for the answer to this webhook.
+    pub fn is_stopping_webhook(&self) -> bool {
+        self.work.is_none() && !self.is_parent() && self.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some())
     }
 
     /// Returns whether an output may be stored next to the run.

@@ -179,6 +179,9 @@ pub struct HttpTarget {
     /// failed attempt includes the start of the body. Writing such a task requires the `capture` permission.
     #[serde(default, skip_serializing_if = "is_false")]
     pub capture: bool,
+    /// With `capture`: the output is always a string, also if it looks like a number or other JSON.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub capture_text: bool,
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub format: EventFormat,
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
@@ -276,6 +279,7 @@ impl HttpTarget {
             follow_redirects: false,
             reach_denied: false,
             capture: false,
+            capture_text: false,
             format: EventFormat::default(),
             body: BodyFormat::default(),
             templates: false,
@@ -286,7 +290,7 @@ impl HttpTarget {
 
 extended_layout! {
     HttpTarget, [url, method, headers, signing_secret], [follow_redirects], [reach_denied], [capture], [format],
-    [body, templates, oauth2]
+    [body, templates, oauth2, capture_text]
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -329,6 +333,9 @@ pub struct ExecTarget {
     /// current value. `{"secret": "NAME"}` refers to a secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "secrets::texts")]
     pub env: BTreeMap<String, String>,
+    /// Further environment variables, which are no secrets: reads show them, and they are never masked in the output.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub vars: BTreeMap<String, String>,
     /// The working directory. Default: the user's home.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cwd: Option<String>,
@@ -353,6 +360,9 @@ pub struct ExecTarget {
     /// line break.
     #[serde(default, skip_serializing_if = "is_false")]
     pub capture: bool,
+    /// With `capture`: the output is always a string, also if it looks like a number or other JSON.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub capture_text: bool,
     /// Fills placeholders such as `{{ payload.id }}` and `{{ scheduled_at }}` into the arguments and `env`. The
     /// program and scripts cannot have any.
     #[serde(default, skip_serializing_if = "is_false")]
@@ -385,12 +395,19 @@ impl ExecLimits {
 }
 
 impl ExecTarget {
+    /// Returns the variables of `env` and `vars`, each after the name of its field.
+    pub fn variables(&self) -> impl Iterator<Item = (&'static str, &String, &String)> {
+        let fields = [("env", &self.env), ("vars", &self.vars)].into_iter();
+        fields.flat_map(|(field, variables)| variables.iter().map(move |(name, value)| (field, name, value)))
+    }
+
     /// Creates a command target with defaults for everything else.
     pub fn new(argv: Vec<String>) -> Self {
         Self {
             argv,
             shell: false,
             env: BTreeMap::new(),
+            vars: BTreeMap::new(),
             cwd: None,
             user: None,
             umask: None,
@@ -399,13 +416,15 @@ impl ExecTarget {
             retry: None,
             labels: Labels::new(),
             capture: false,
+            capture_text: false,
             templates: false,
         }
     }
 }
 
 extended_layout! {
-    ExecTarget, [argv, shell, env, cwd, user, umask, limits, success, retry], [labels], [capture], [templates]
+    ExecTarget, [argv, shell, env, cwd, user, umask, limits, success, retry], [labels], [capture],
+    [templates, vars, capture_text]
 }
 
 fn default_success() -> Vec<i32> {

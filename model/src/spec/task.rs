@@ -197,12 +197,17 @@ impl TaskSpec {
     pub fn since(&self) -> Level {
         let steps = self.target.workflow().into_iter().flat_map(Workflow::all_steps);
         let mut limits = steps.filter_map(|(_, step)| step.concurrency.as_ref()).chain(&self.concurrency);
-        let is_new_webhook =
-            |http: &HttpTarget| http.templates || http.body != crate::BodyFormat::Json || http.oauth2.is_some();
+        let is_new_webhook = |http: &HttpTarget| {
+            http.templates || http.body != crate::BodyFormat::Json || http.oauth2.is_some() || http.capture_text
+        };
+        let is_new_target = |target: &Target| {
+            target.has_templates() || matches!(target, Target::Exec(exec) if exec.capture_text || !exec.vars.is_empty())
+        };
         if self.description.is_some()
             || limits.any(Concurrency::is_ordered)
             || self.webhooks().any(is_new_webhook)
-            || self.targets().any(Target::has_templates)
+            || self.targets().any(is_new_target)
+            || self.target.workflow().is_some_and(Workflow::needs_level_17)
         {
             return Level::V17;
         }

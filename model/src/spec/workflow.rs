@@ -6,6 +6,7 @@ use bincode::{Decode, Encode};
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::internal::codec::extended_layout;
 use crate::{Concurrency, Json, Millis, RateLimit, Retry, Target};
 
 /// A graph of steps. A run of the workflow starts each step when the steps that it needs have ended.
@@ -19,7 +20,7 @@ use crate::{Concurrency, Json, Millis, RateLimit, Retry, Target};
 ///     .step("load", queue("load").needs(["extract"]).with(serde_json::json!({"rows": "steps.extract.output"})));
 /// assert_eq!(workflow.steps.len(), 2);
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -42,7 +43,12 @@ pub struct Workflow {
     /// The output of a run that succeeds. Every string in it is a CEL expression.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Json>,
+    /// The longest time for all undos, and again for all `finally` steps. What has not ended by then fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleanup_timeout: Option<Millis>,
 }
+
+extended_layout! { Workflow, [parallel, fail_fast, defaults, steps, finally, output], [cleanup_timeout] }
 
 impl Workflow {
     /// Adds a step.
@@ -62,6 +68,20 @@ impl Workflow {
     /// Returns the steps, followed by the `finally` steps.
     pub fn all_steps(&self) -> impl Iterator<Item = &(String, Step)> {
         self.steps.iter().chain(self.finally.iter())
+    }
+
+    /// Returns whether the workflow has a field that needs [`crate::Level::V17`].
+    pub(crate) fn needs_level_17(&self) -> bool {
+        let is_new = |step: &Step| {
+            let retries_task = |task: &Option<String>, retry: Option<Retry>| task.is_some() && retry.is_some();
+            step.repeat.is_some()
+                || step.sleep_until.is_some()
+                || step.join == Join::First
+                || step.for_each.as_ref().is_some_and(|for_each| for_each.max_failures > 0)
+                || retries_task(&step.task, step.retry)
+                || step.undo.as_ref().is_some_and(|undo| undo.per_item || retries_task(&undo.task, undo.retry))
+        };
+        self.cleanup_timeout.is_some() || self.all_steps().any(|(_, step)| is_new(step))
     }
 
     /// Returns the targets of all steps and undos.
@@ -157,7 +177,7 @@ pub struct StepDefaults {
     pub rate_limit: Option<RateLimit>,
 }
 
-/// One node of a workflow. It has exactly one of `target`, `task`, `sleep`, `signal` and `event`.
+/// One node of a workflow. It has exactly one of `target`, `task`, `sleep`, `sleep_until`, `signal` and `event`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -183,6 +203,9 @@ pub struct Step {
     /// The step waits this long, and succeeds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sleep: Option<Millis>,
+    /// A CEL expression that gives a time. The step waits until then, and succeeds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleep_until: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signal: Option<Signal>,
     /// The step waits for an event that was accepted since its run began. The event's data is the step's output.
@@ -191,6 +214,8 @@ pub struct Step {
     /// The step's payload. Every string in it is a CEL expression. Default: the workflow's payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub with: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repeat: Option<Repeat>,
     /// A failure counts as a success, for joins and for the run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
@@ -210,13 +235,14 @@ pub struct Step {
     pub rate_limit: Option<RateLimit>,
 }
 
-crate::internal::codec::extended_layout! {
+extended_layout! {
     Step,
     [
         needs, join, condition, for_each, target, task, sleep, signal, with, optional, undo, priority, retry, timeout,
         concurrency, rate_limit,
     ],
     [event],
+    [sleep_until, repeat],
 }
 
 impl Step {
@@ -260,7 +286,10 @@ impl Step {
     /// Runs the step once for each item of the list that the expression gives.
     #[must_use]
     pub fn for_each(self, expression: &str, parallel: Option<u32>) -> Self {
-        Self { for_each: Some(ForEach { items: Json::from_value(&expression.into()), parallel }), ..self }
+        Self {
+            for_each: Some(ForEach { items: Json::from_value(&expression.into()), parallel, max_failures: 0 }),
+            ..self
+        }
     }
 
     /// Sets the step's payload. Every string in it is an expression.
@@ -273,18 +302,18 @@ impl Step {
     #[must_use]
     pub fn undo(self, undo: Self) -> Self {
         let Self { target, task, with, retry, timeout, .. } = undo;
-        Self { undo: Some(Box::new(Undo { target, task, with, retry, timeout })), ..self }
+        Self { undo: Some(Box::new(Undo { target, task, with, retry, timeout, per_item: false })), ..self }
     }
 
     /// Returns the step's undo as a step of its own.
     pub fn undo_step(&self) -> Option<Self> {
-        let Undo { target, task, with, retry, timeout } = self.undo.as_deref()?.clone();
+        let Undo { target, task, with, retry, timeout, .. } = self.undo.as_deref()?.clone();
         Some(Self { target, task, with, retry, timeout, priority: self.priority, ..Self::default() })
     }
 }
 
-/// Runs a step once for each item of a list. The step's output is the list of their outputs.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+/// Runs a step once for each item of a list. The step's output is the list of the outputs of those that succeed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -294,6 +323,34 @@ pub struct ForEach {
     /// The most items that run at one time. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel: Option<u32>,
+    /// The step succeeds if at most this many items fail. Default: 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub max_failures: u32,
+}
+
+extended_layout! { ForEach, [items, parallel], [max_failures] }
+
+/// Runs a step's `target` again and again, until its output meets a condition.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Repeat {
+    /// A CEL expression, which also sees the round's `output`. The step succeeds when it is true.
+    pub until: String,
+    /// The pause between the end of a round and the next.
+    pub every: Millis,
+    /// The step fails after this many rounds.
+    pub max: u32,
+    /// A CEL expression like `until`. The step fails if it is false for the round that meets `until`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fail_unless: Option<String>,
+}
+
+impl Repeat {
+    pub fn new(until: impl Into<String>, every: Millis, max: u32) -> Self {
+        Self { until: until.into(), every, max, fail_unless: None }
+    }
 }
 
 /// Waits for `POST …/runs/{id}/steps/{step}/signal`. The signal's `output` becomes the step's.
@@ -311,7 +368,7 @@ pub struct Signal {
 }
 
 /// Reverses a step that succeeded, if the run then fails or is cancelled. It has either a `target` or a `task`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -327,7 +384,12 @@ pub struct Undo {
     pub retry: Option<Retry>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Millis>,
+    /// For a step with `for_each`: runs once for each item that succeeded, instead of once for all of them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub per_item: bool,
 }
+
+extended_layout! { Undo, [target, task, with, retry, timeout], [per_item] }
 
 /// The rule that decides when a step starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -340,8 +402,10 @@ pub enum Join {
     Strict,
     /// Runs when all needs have ended, however they ended.
     Always,
-    /// Runs when this many needs have succeeded, and is blocked when that can no longer happen.
+    /// Runs when this many needs have succeeded, and does not succeed if that can no longer happen.
     Count(u32),
+    /// Runs when one need has succeeded, and stops the others. It fails, and they do not fail the run, if none does.
+    First,
 }
 
 impl Serialize for Join {
@@ -350,6 +414,7 @@ impl Serialize for Join {
             Self::All => serializer.serialize_str("all"),
             Self::Strict => serializer.serialize_str("strict"),
             Self::Always => serializer.serialize_str("always"),
+            Self::First => serializer.serialize_str("first"),
             Self::Count(count) => serializer.serialize_u32(*count),
         }
     }
@@ -362,9 +427,12 @@ impl<'de> Deserialize<'de> for Join {
             Some("all") => Some(Self::All),
             Some("strict") => Some(Self::Strict),
             Some("always") => Some(Self::Always),
+            Some("first") => Some(Self::First),
             _ => value.as_u64().and_then(|count| count.try_into().ok()).map(Self::Count),
         };
-        join.ok_or_else(|| Error::custom("join must be all, strict, always, or the number of needs that must succeed"))
+        join.ok_or_else(|| {
+            Error::custom("join must be all, strict, always, first, or the number of needs that must succeed")
+        })
     }
 }
 

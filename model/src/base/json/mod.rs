@@ -52,6 +52,13 @@ impl Json {
         Self(format!("[{}]", items.join(",")))
     }
 
+    /// Returns the items of a list, and none for any other value.
+    #[doc(hidden)]
+    pub fn items(&self) -> Vec<Self> {
+        let items = Text::from(self).items().unwrap_or_default();
+        items.into_iter().map(|item| item.as_str().parse().unwrap_or_else(|_| Self::null())).collect()
+    }
+
     /// Builds a JSON array of strings.
     pub fn from_names(names: &[String]) -> Self {
         Self::from_value(&names.into())

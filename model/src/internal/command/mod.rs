@@ -362,14 +362,17 @@ impl Command {
         match self {
             Self::RaiseLevel { .. } => Level::FIRST,
             Self::ResumeSkipping(_) | Self::ReplaceFileToken { .. } => Level::V16,
-            Self::Workflow(_) | Self::Evaluations { .. } => Level::V16,
+            Self::Workflow(command) => command.action.since(),
+            Self::Evaluations { .. } => Level::V16,
             Self::PutCalendar { .. } | Self::DeleteCalendar { .. } | Self::RearmTasks { .. } => Level::V16,
             Self::StartBackfill(_) | Self::CancelBackfill { .. } | Self::AdvanceBackfill { .. } => Level::V16,
             Self::IndexRuns { .. } | Self::AddQueueToSet { .. } => Level::V16,
             Self::EventAction { .. } | Self::EventStep { .. } | Self::SetBroker { .. } => Level::V16,
             Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
             Self::CompactLedger { .. } | Self::StartDelayed { .. } | Self::RescheduleRun { .. } => Level::V17,
-            Self::StartRun(start) if start.options.is_some() => Level::V17,
+            Self::StartRun(start) if start.options.is_some() || matches!(start.what, RunSource::Forced(_)) => {
+                Level::V17
+            }
             Self::PutTask(put) if put.author.is_some() || put.rollback_of.is_some() => put.spec.since().max(Level::V16),
             Self::PauseTask(PauseTask { author: Some(_), .. }) => Level::V16,
             Self::ResumeTask(ResumeTask { author: Some(_), .. }) => Level::V16,

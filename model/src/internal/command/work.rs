@@ -32,6 +32,8 @@ pub enum RunSource {
     /// A replay of this dead letter. It requires that the run is still a dead letter, so concurrent replays start it
     /// only once. From level 17 on it may also be a cancelled run that has not been retried.
     Letter(RunId),
+    /// Like `Again`, but also if the run has been retried before, and a workflow keeps none of its results.
+    Forced(RunId),
 }
 
 /// Retries a finished run as a new run of the task's current version.

@@ -3,7 +3,8 @@
 use bincode::{Decode, Encode};
 
 use super::task::Idempotency;
-use crate::{Json, RunId};
+use crate::internal::codec::extended_layout;
+use crate::{Json, Level, RunId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WorkflowCommand {
@@ -23,10 +24,15 @@ pub enum WorkflowAction {
         output: Option<Json>,
     },
     Retry(RetrySteps),
+    /// Fails a step that waits for a signal, now or when it starts.
+    Reject {
+        step: String,
+        reason: String,
+    },
 }
 
-/// Starts a new run that keeps the results of a finished one, except for failed steps and their descendants.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+/// Starts a new run that keeps the results of a finished one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RetrySteps {
     /// Further steps that run again, with their descendants.
     pub from: Vec<String>,
@@ -35,4 +41,20 @@ pub struct RetrySteps {
     /// Overrides the run's payload.
     pub payload: Option<Json>,
     pub idempotency: Option<Idempotency>,
+    /// Retries the run although it has been retried before.
+    pub force: bool,
+    /// See [`crate::Chain::only_undoes`].
+    pub only_undoes: bool,
+}
+
+extended_layout! { RetrySteps, [from, latest, payload, idempotency], [force, only_undoes] }
+
+impl WorkflowAction {
+    pub fn since(&self) -> Level {
+        match self {
+            Self::Reject { .. } => Level::V17,
+            Self::Retry(retry) if retry.force || retry.only_undoes => Level::V17,
+            _ => Level::V16,
+        }
+    }
 }

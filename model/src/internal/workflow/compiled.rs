@@ -6,7 +6,9 @@ use bincode::{Decode, Encode};
 
 use super::step_set::ReadySteps;
 use crate::internal::codec::{Versioned, extended_layout};
-use crate::{EventWait, ForEach, Graph, Join, Json, Millis, Rejection, Signal, Step, TaskSpec, Workflow};
+use crate::{
+    EventWait, ForEach, Graph, Join, Json, Level, Millis, Rejection, Repeat, Retry, Signal, Step, TaskSpec, Workflow,
+};
 
 /// The settings of a workflow, and where its runs begin. Steps are numbered as in [`Graph`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,10 +26,14 @@ pub struct GraphHeader {
     pub first_undo: Option<u32>,
     /// The steps that wait for events.
     pub event_steps: Vec<u32>,
+    /// Whether the list of undos also has the steps that may start child workflows. It does from level 17 on.
+    pub undoes_children: bool,
+    pub cleanup_timeout: Option<Millis>,
 }
 
 extended_layout! {
-    GraphHeader, [steps, all_steps, parallel, fail_fast, has_output, roots, finally_roots, first_undo], [event_steps]
+    GraphHeader, [steps, all_steps, parallel, fail_fast, has_output, roots, finally_roots, first_undo], [event_steps],
+    [undoes_children, cleanup_timeout]
 }
 
 impl Versioned for GraphHeader {
@@ -35,7 +41,7 @@ impl Versioned for GraphHeader {
 }
 
 /// A step without its edges, with the workflow's defaults filled in.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompiledStep {
     pub name: String,
     pub priority: i8,
@@ -46,9 +52,38 @@ pub struct CompiledStep {
     pub undo: Option<Action>,
     /// The next step that has an undo, in reverse graph order.
     pub next_undo: Option<u32>,
+    /// See [`crate::Undo::per_item`].
+    pub undoes_per_item: bool,
+    /// Whether a step with [`Join::First`] needs it, so that its failure does not fail the run.
+    pub races: bool,
+}
+
+extended_layout! {
+    CompiledStep, [name, priority, optional, condition, for_each, action, undo, next_undo], [undoes_per_item, races]
 }
 
 impl CompiledStep {
+    /// Returns whether the step's undo runs once for all its items.
+    pub fn undoes_items_at_once(&self) -> bool {
+        self.for_each.is_some() && self.undo.is_some() && !self.undoes_per_item
+    }
+
+    /// Returns whether the step starts runs, rather than waits.
+    pub fn does_work(&self) -> bool {
+        matches!(self.action.kind, ActionKind::Target(_) | ActionKind::Task(_))
+    }
+
+    /// Returns whether a result of the same step in another version can stand for this one.
+    pub fn accepts_result_of(&self, other: &Self) -> bool {
+        let is_same_kind = std::mem::discriminant(&self.action.kind) == std::mem::discriminant(&other.action.kind);
+        (is_same_kind || (self.does_work() && other.does_work())) && self.for_each.is_some() == other.for_each.is_some()
+    }
+
+    /// Returns the name of the task that the step triggers, if any.
+    pub fn task(&self) -> Option<&str> {
+        if let ActionKind::Task(name) = &self.action.kind { Some(name) } else { None }
+    }
+
     /// Returns the step's undo if `is_undo`, and otherwise its action.
     pub fn action(&self, is_undo: bool) -> &Action {
         self.undo.as_ref().filter(|_| is_undo).unwrap_or(&self.action)
@@ -70,14 +105,19 @@ impl Versioned for CompiledStep {
 }
 
 /// What a step, each of its items, or its undo does.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
     pub kind: ActionKind,
-    /// The template of the payload or, for a step that waits for an event, of the key.
+    /// The template of the payload or, for a step that waits, of the event's key or of the time.
     pub with: Option<Json>,
     /// The longest wait for a task's run, a signal or an event.
     pub timeout: Option<Millis>,
+    pub repeat: Option<Repeat>,
+    /// How the run of a `task` is retried. A target's definition has its own policy.
+    pub retry: Option<Retry>,
 }
+
+extended_layout! { Action, [kind, with, timeout], [repeat, retry] }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ActionKind {
@@ -87,14 +127,21 @@ pub enum ActionKind {
     Sleep(Millis),
     Signal(Signal),
     Event(EventWait),
+    SleepUntil,
 }
 
 impl Action {
     /// Compiles a step of `workflow`, which is the target of `task`.
     pub fn of(step: &Step, workflow: &Workflow, task: &TaskSpec) -> Self {
+        let wait = |kind, expression: Option<&str>| {
+            let with = expression.map(|expression| Json::from_value(&expression.into()));
+            Self { kind, with, timeout: step.timeout, repeat: None, retry: None }
+        };
         if let Some(event) = &step.event {
-            let with = event.key.as_deref().map(|key| Json::from_value(&key.into()));
-            return Self { kind: ActionKind::Event(event.clone()), with, timeout: step.timeout };
+            return wait(ActionKind::Event(event.clone()), event.key.as_deref());
+        }
+        if let Some(time) = &step.sleep_until {
+            return wait(ActionKind::SleepUntil, Some(time));
         }
         let kind = match (&step.target, &step.task, &step.signal) {
             (Some(target), _, _) => {
@@ -114,7 +161,8 @@ impl Action {
             (None, None, Some(signal)) => ActionKind::Signal(signal.clone()),
             (None, None, None) => ActionKind::Sleep(step.sleep.unwrap_or_default()),
         };
-        let mut action = Self { kind, with: step.with.clone(), timeout: step.timeout };
+        let (repeat, retry) = (step.repeat.clone(), step.retry.filter(|_| step.task.is_some()));
+        let mut action = Self { kind, with: step.with.clone(), timeout: step.timeout, repeat, retry };
         // The labels are needed only by templates.
         if let ActionKind::Target(spec) = &mut action.kind
             && !crate::templates::has_placeholders(spec)
@@ -123,6 +171,11 @@ impl Action {
             spec.labels.clear();
         }
         action
+    }
+
+    /// Returns whether the action may start more than one run, and so needs its payload until it has ended.
+    pub fn may_restart(&self) -> bool {
+        self.repeat.is_some() || matches!(self.kind, ActionKind::Task(_))
     }
 
     /// Returns the definition of the action's run, if the action has a target.
@@ -163,7 +216,7 @@ pub struct CompiledWorkflow {
 
 impl CompiledWorkflow {
     /// Compiles `workflow`, which is the target of `task`. Fails only if the steps do not form a graph.
-    pub fn of(workflow: &Workflow, task: &TaskSpec) -> Result<Self, Rejection> {
+    pub fn of(workflow: &Workflow, task: &TaskSpec, level: Level) -> Result<Self, Rejection> {
         let graph = Graph::of(workflow)?;
         let definitions: Vec<&(String, Step)> = workflow.all_steps().collect();
         let mut steps: Vec<_> = definitions.iter().map(|(name, step)| compile(name, step, workflow, task)).collect();
@@ -177,18 +230,22 @@ impl CompiledWorkflow {
             finally_roots: ReadySteps::default(),
             first_undo: None,
             event_steps: (0..).zip(&steps).filter_map(|(number, (step, _))| step.event().and(Some(number))).collect(),
+            undoes_children: level >= Level::V17,
+            cleanup_timeout: workflow.cleanup_timeout,
         };
         for number in graph.order {
             let (step, needs) = (number as u32, &graph.needs[number]);
             let (join, priority) = (definitions[number].1.join, steps[number].0.priority);
             for need in needs {
                 steps[*need].1.successors.push(Successor { step, needs: needs.len() as u32, join, priority });
+                steps[*need].0.races |= join == Join::First;
             }
             if needs.is_empty() {
                 let roots = if step < header.steps { &mut header.roots } else { &mut header.finally_roots };
                 roots.insert(step, priority);
             }
-            if steps[number].0.undo.is_some() {
+            let may_have_child = header.undoes_children && step < header.steps && steps[number].0.task().is_some();
+            if steps[number].0.undo.is_some() || may_have_child {
                 steps[number].0.next_undo = header.first_undo.replace(step);
             }
         }
@@ -214,6 +271,8 @@ fn compile(name: &str, step: &Step, workflow: &Workflow, task: &TaskSpec) -> (Co
         action,
         undo: step.undo_step().map(|undo| Action::of(&undo, workflow, task)),
         next_undo: None,
+        undoes_per_item: step.undo.as_ref().is_some_and(|undo| undo.per_item),
+        races: false,
     };
     (compiled, Edges { needs: step.needs.clone(), successors: Vec::new() })
 }

@@ -1,9 +1,13 @@
 //! The replicated state of workflows: definitions compiled into one row a step, and the state of their runs.
 
+mod chain;
 mod compiled;
 mod state;
+mod step;
 mod step_set;
 
+pub use chain::*;
 pub use compiled::*;
 pub use state::*;
+pub use step::*;
 pub use step_set::*;

@@ -1,270 +1,13 @@
-//! The state of a workflow run: one row for the run, and one for each step, item and undo that has made progress.
+//! The state of a workflow run, and the results of its expressions.
 
 use bincode::{Decode, Encode};
-use serde::{Deserialize, Serialize};
 
+use super::chain::{Carrying, Chain, Undoing};
 use super::compiled::GraphHeader;
+use super::step::{StepCounts, StepKey, StepRow, StepState};
 use super::step_set::{ReadySteps, StepSet};
-use crate::internal::codec::Versioned;
-use crate::{Json, Origin, RunId, RunState, TaskId, Timestamp, Token};
-
-/// Addresses a step of a workflow run, one of its items, or its undo.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct StepKey {
-    /// The step's number in its [`crate::Graph`].
-    pub step: u32,
-    pub part: StepPart,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub enum StepPart {
-    Whole,
-    Undo,
-    /// An item of a `for_each`, from 0.
-    Item(u32),
-}
-
-impl StepKey {
-    pub fn whole(step: u32) -> Self {
-        Self { step, part: StepPart::Whole }
-    }
-
-    pub fn undo(step: u32) -> Self {
-        Self { step, part: StepPart::Undo }
-    }
-
-    pub fn item(step: u32, item: u32) -> Self {
-        Self { step, part: StepPart::Item(item) }
-    }
-
-    /// Returns the item's index, if the key is that of an item.
-    pub fn item_index(self) -> Option<u32> {
-        if let StepPart::Item(item) = self.part { Some(item) } else { None }
-    }
-}
-
-/// Connects a run to the step that started it.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct StepLink {
-    /// The workflow's run.
-    pub run: RunId,
-    pub key: StepKey,
-    /// The names of the workflow's task and of the step.
-    pub workflow: String,
-    pub step: String,
-    /// Whether the step has a `target`. Its run then belongs to the workflow's task, has no ledger entry, and is removed
-    /// with the workflow's run. The run of a `task` step is an ordinary run of that task.
-    pub is_owned: bool,
-}
-
-impl StepLink {
-    /// Returns the headers that tell a webhook about its step. A command's variables have the same names.
-    pub fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let part = match self.key.part {
-            StepPart::Whole => None,
-            StepPart::Undo => Some(("campanile-undo", "true".to_owned())),
-            StepPart::Item(item) => Some(("campanile-item", item.to_string())),
-        };
-        let (workflow, run, step) = (self.workflow.clone(), self.run.to_string(), self.step.clone());
-        [("campanile-workflow", workflow), ("campanile-workflow-run-id", run), ("campanile-step", step)]
-            .into_iter()
-            .chain(part)
-    }
-}
-
-/// The state of a step or of an item. A step's retries happen inside `running`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum StepState {
-    /// The step has not started.
-    Waiting,
-    /// The step has started. It may be waiting for a worker, a time, a signal or an event.
-    Running,
-    Succeeded,
-    Failed,
-    Cancelled,
-    /// A condition kept the step from running.
-    Skipped,
-    /// A failure kept the step from running.
-    Blocked,
-}
-
-impl StepState {
-    pub fn has_ended(self) -> bool {
-        !matches!(self, Self::Waiting | Self::Running)
-    }
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Waiting => "waiting",
-            Self::Running => "running",
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-            Self::Cancelled => "cancelled",
-            Self::Skipped => "skipped",
-            Self::Blocked => "blocked",
-        }
-    }
-}
-
-/// How many steps, or items of a step, are in each state. Counts of zero are omitted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct StepCounts {
-    pub total: u32,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub succeeded: u32,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub failed: u32,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub cancelled: u32,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub skipped: u32,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub blocked: u32,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub running: u32,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub waiting: u32,
-}
-
-fn is_zero(count: &u32) -> bool {
-    *count == 0
-}
-
-impl StepCounts {
-    /// Returns the counts of `total` steps that are all waiting.
-    pub fn waiting(total: u32) -> Self {
-        Self { total, waiting: total, ..Self::default() }
-    }
-
-    /// Returns how many have ended.
-    pub fn ended(&self) -> u32 {
-        self.total - self.waiting - self.running
-    }
-
-    /// Moves `count` steps from one state to another.
-    #[doc(hidden)]
-    pub fn shift(&mut self, count: u32, from: StepState, to: StepState) {
-        *self.of(from) -= count;
-        *self.of(to) += count;
-    }
-
-    fn of(&mut self, state: StepState) -> &mut u32 {
-        match state {
-            StepState::Waiting => &mut self.waiting,
-            StepState::Running => &mut self.running,
-            StepState::Succeeded => &mut self.succeeded,
-            StepState::Failed => &mut self.failed,
-            StepState::Cancelled => &mut self.cancelled,
-            StepState::Skipped => &mut self.skipped,
-            StepState::Blocked => &mut self.blocked,
-        }
-    }
-}
-
-/// The progress of a step, an item or an undo. It is finer than the [`StepState`] that clients see.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum StepStage {
-    #[default]
-    Waiting,
-    /// The step's turn has come, and the leader is to evaluate its expressions.
-    Evaluating,
-    /// Its payload is stored, and it starts as soon as the workflow run is not paused.
-    Evaluated,
-    /// It waits for the run that it started.
-    Started,
-    /// It was deduplicated, and waits for the run that holds the key.
-    Deduplicated,
-    Sleeping,
-    AwaitingSignal,
-    /// The signal has arrived, and the leader is to evaluate `fail_unless`.
-    CheckingSignal,
-    /// It runs its items.
-    Items,
-    Ended(StepState),
-    /// It waits for an event whose `match` has this value.
-    AwaitingEvent(crate::EventKey),
-}
-
-impl StepStage {
-    pub fn state(self) -> StepState {
-        match self {
-            Self::Waiting | Self::Evaluating | Self::Evaluated => StepState::Waiting,
-            Self::Ended(state) => state,
-            _ => StepState::Running,
-        }
-    }
-}
-
-/// The row of a step, an item or an undo. A missing row equals the default.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct StepRow {
-    pub stage: StepStage,
-    pub needs: NeedCounts,
-    pub run: Option<RunId>,
-    /// Whether `run` is removed with this row. See [`StepLink::is_owned`].
-    pub owns_run: bool,
-    pub started_at: Option<Timestamp>,
-    pub finished_at: Option<Timestamp>,
-    /// When the sleep ends or the wait times out.
-    pub until: Option<Timestamp>,
-    /// Why the step did not succeed. Before the step has ended, why it is going to fail.
-    pub detail: String,
-    pub items: Option<Items>,
-    /// The length of the output, which has a row of its own. 0 if there is none.
-    pub output_bytes: u32,
-    /// The caller that sent a signal. Empty without authentication.
-    pub signalled_by: Option<String>,
-    /// Whether the result was copied from the run that this run retries.
-    pub kept: bool,
-    /// The step's number in the run that this run retries, if its items or its child workflow may keep their results.
-    pub resumes: Option<u32>,
-}
-
-impl StepRow {
-    /// Returns an upper bound on the length of the step's output.
-    pub fn output_size(&self) -> u64 {
-        let items = self.items.filter(|_| self.stage.state() == StepState::Succeeded);
-        let list = |items: Items| items.output_bytes + u64::from(items.counts.total) * "null,".len() as u64 + 2;
-        items.map_or(self.output_bytes.into(), list)
-    }
-}
-
-impl Versioned for StepRow {
-    const NAME: &'static str = "step";
-}
-
-/// How the needs of a step have ended so far.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct NeedCounts {
-    /// Includes optional steps that failed.
-    pub succeeded: u32,
-    pub skipped: u32,
-    /// Failed, cancelled or blocked.
-    pub failed: u32,
-}
-
-impl NeedCounts {
-    pub fn ended(self) -> u32 {
-        self.succeeded + self.skipped + self.failed
-    }
-}
-
-/// The progress of a `for_each`. Items start in order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Items {
-    pub counts: StepCounts,
-    /// How many items have their payloads.
-    pub evaluated: u32,
-    /// How many items have started.
-    pub started: u32,
-    /// The total length of the items' outputs.
-    pub output_bytes: u64,
-}
+use crate::internal::codec::{Versioned, extended_layout};
+use crate::{EventWait, Json, Origin, RunId, RunState, TaskId, Timestamp, Token};
 
 /// The phases of a workflow run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -286,7 +29,7 @@ pub enum Phase {
 }
 
 /// The row of a workflow run, beside its [`crate::Run`].
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkflowRun {
     pub id: RunId,
     /// What the runs of steps take from the workflow's run.
@@ -337,6 +80,53 @@ pub struct WorkflowRun {
     pub kept: u32,
     /// How many retries still read this run's rows. Retention keeps it meanwhile.
     pub readers: u32,
+    /// `None` for a run that began below level 17.
+    pub chain: Option<Chain>,
+    pub carrying: Option<Carrying>,
+    pub undoing: Option<Undoing>,
+    /// Whether results stand that have an undo, here or in a child workflow.
+    pub has_undos: bool,
+    /// How many undos have failed, here or in a child workflow, and why the first did.
+    pub failed_undos: u32,
+    pub undo_error: String,
+    /// Whether one of those may have had its effect, or a part of it.
+    pub has_unknown_undo: bool,
+    /// When the undos or the `finally` steps run out of time.
+    pub cleanup_by: Option<Timestamp>,
+    /// How many steps of other runs may have to undo or continue this one. Retention keeps it meanwhile.
+    pub holders: u32,
+    /// How many runs its steps have started that have not ended.
+    pub live_runs: u32,
+    /// Active steps that wait for room in the quota of live runs.
+    pub held_back: StepSet,
+    pub events: EventPosition,
+}
+
+extended_layout! {
+    WorkflowRun,
+    [
+        id, context, graph, phase, token, paused, outcome, error, unstarted, forced, stop_by, counts, ready, active,
+        permits, changed, evaluating, ended, counting, sweep, next_timer, deadline, wake_at, ancestors, size, retry, kept,
+        readers,
+    ],
+    [
+        chain, carrying, undoing, has_undos, failed_undos, undo_error, has_unknown_undo, cleanup_by, holders, live_runs,
+        held_back, events,
+    ],
+}
+
+/// What a workflow run shares about events with its child workflows and its retries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct EventPosition {
+    /// The first event that they all see. `None` if none of them waits for events.
+    pub first: Option<u64>,
+    /// For a root: what its child workflows wait for.
+    pub of_children: Vec<EventWait>,
+    /// The events that were taken before the step that started this run, and those that its own steps have taken.
+    pub taken_before: Vec<u64>,
+    pub taken: Vec<u64>,
+    /// For a run that did not succeed: until when events are kept for its retry.
+    pub kept_until: Option<Timestamp>,
 }
 
 impl Versioned for WorkflowRun {
@@ -354,14 +144,14 @@ pub struct WorkflowContext {
     pub scheduled_at: Timestamp,
     pub origin: Origin,
     pub trace: Option<String>,
-    /// The callers that `not_by_starter` refuses: the first starter, and the caller of the latest retry.
+    /// The callers that `not_by_starter` refuses: those that started the run, retried it or caused it.
     pub starters: Vec<String>,
     pub cause: Option<Box<crate::Cause>>,
     /// The number of the first event that the run's steps see. 0 if no step waits for events.
     pub events_from: u64,
 }
 
-crate::internal::codec::extended_layout! {
+extended_layout! {
     WorkflowContext, [task, version, namespace, name, scheduled_at, origin, trace, starters], [cause, events_from]
 }
 
@@ -408,6 +198,18 @@ impl WorkflowRun {
             retry: None,
             kept: 0,
             readers: 0,
+            chain: None,
+            carrying: None,
+            undoing: None,
+            has_undos: false,
+            failed_undos: 0,
+            undo_error: String::new(),
+            has_unknown_undo: false,
+            cleanup_by: None,
+            holders: 0,
+            live_runs: 0,
+            held_back: StepSet::default(),
+            events: EventPosition::default(),
         }
     }
 
@@ -428,13 +230,22 @@ impl WorkflowRun {
 
     /// Returns the key of the row through which an active step makes progress.
     pub fn active_key(&self, step: u32) -> StepKey {
-        if matches!(self.phase, Phase::Undo(_)) { StepKey::undo(step) } else { StepKey::whole(step) }
+        match self.phase {
+            Phase::Undo(_) => self.undoing.and_then(|undoing| undoing.current).unwrap_or(StepKey::undo(step)),
+            _ => StepKey::whole(step),
+        }
+    }
+
+    /// Returns whether the run only undoes the results of its chain.
+    pub fn only_undoes(&self) -> bool {
+        self.chain.is_some_and(|chain| chain.only_undoes)
     }
 
     /// Returns the state of a step as clients see it.
     pub fn state_of(&self, step: u32, row: &StepRow) -> StepState {
+        let skips_finally = self.forced || self.only_undoes();
         let unstarted =
-            if step < self.graph.steps { self.unstarted } else { self.forced.then_some(StepState::Cancelled) };
+            if step < self.graph.steps { self.unstarted } else { skips_finally.then_some(StepState::Cancelled) };
         unstarted.filter(|_| row.stage.state() == StepState::Waiting).unwrap_or(row.stage.state())
     }
 
@@ -449,14 +260,16 @@ impl WorkflowRun {
 /// The result of evaluating expressions, which the leader proposes. It is a no-op unless the step still waits for it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Evaluation {
-    /// For a step or an undo in [`StepStage::Evaluating`].
+    /// For a step or an undo in [`crate::StepStage::Evaluating`].
     Start { key: StepKey, result: Result<StepStart, String> },
-    /// The payloads of the items from `first` on, for a step in [`StepStage::Items`].
+    /// The payloads of the items from `first` on, for a step in [`crate::StepStage::Items`].
     Items { step: u32, first: u32, payloads: Vec<Result<Json, String>> },
-    /// For a step in [`StepStage::CheckingSignal`].
+    /// For a step in [`crate::StepStage::CheckingSignal`].
     Signal { step: u32, result: Result<(), String> },
     /// For a run in [`Phase::Output`].
     Output(Result<Json, String>),
+    /// The result of `repeat.until`, for a step in [`crate::StepStage::CheckingRound`] after this many rounds.
+    Round { step: u32, rounds: u32, result: Result<bool, String> },
 }
 
 /// What the expressions of a step decide.
@@ -481,7 +294,8 @@ impl Evaluation {
             Self::Items { payloads, .. } => (payloads.len(), payloads.iter().map(length).sum()),
             Self::Start { result: Ok(StepStart::Run(Some(json))), .. } | Self::Output(Ok(json)) => (1, json.len()),
             Self::Start { result: Err(error), .. } | Self::Signal { result: Err(error), .. } => (1, error.len()),
-            Self::Start { .. } | Self::Signal { .. } | Self::Output(Err(_)) => (1, 0),
+            Self::Round { result: Err(error), .. } => (1, error.len()),
+            Self::Start { .. } | Self::Signal { .. } | Self::Round { .. } | Self::Output(Err(_)) => (1, 0),
         }
     }
 }
