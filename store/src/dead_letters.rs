@@ -71,9 +71,12 @@ pub(crate) fn is_retained(
 
 /// Returns whether a run was cancelled, and no other run stands for it: no retry, no run with the same `dedup` key, and
 /// no dead letter that it was to replay.
-pub(crate) fn is_open_cancellation(read: &dyn Read, run: &Run) -> StoreResult<bool> {
-    let has_another =
-        run.replaced_by().is_some() || run.details.error.is_some() || (run.retry_of.is_some() && run.never_began());
-    let is_cancelled = run.state == RunState::Cancelled && !run.is_parent() && !has_another;
-    Ok(is_cancelled && schema::run_blob(read, run.id, schema::RunBlob::Replay)?.is_none())
+pub(crate) fn is_open_cancellation(run: &Run) -> bool {
+    let has_restored = run.retry_of.is_some() && run.never_began() && !run.is_workflow();
+    let has_another = run.replaced_by().or(run.details.retried_as).is_some() || run.details.error.is_some();
+    run.state == RunState::Cancelled
+        && run.shards().is_none()
+        && run.owned_step().is_none()
+        && !has_another
+        && !has_restored
 }

@@ -1,7 +1,7 @@
 //! Multi-row lookups that `apply` and `view` share, so that both get the same result.
 
 use campanile_model::json::Text;
-use campanile_model::{Json, Level, Run, RunId, TaskId, TaskSpec, TaskState, limits};
+use campanile_model::{Json, Level, Run, RunId, RunState, TaskId, TaskSpec, TaskState, limits};
 
 use crate::engine::Read;
 use crate::error::StoreResult;
@@ -9,6 +9,9 @@ use crate::schema::{self, RunBlob};
 
 use crate::schema::GraphId;
 use campanile_model::DefinitionKey;
+
+/// Follows a concurrency key in the key of the steps that share the permit of their workflow run.
+pub(crate) const LENT_PERMIT: &str = " within run ";
 
 /// Reads a run, whether live or finished.
 pub fn run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
@@ -26,6 +29,29 @@ pub fn run_or_delayed(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
         }
         run => Ok(run),
     }
+}
+
+/// Returns the run that retries this one. Below level 17, only a dead letter has recorded that.
+pub fn retried_as(read: &dyn Read, run: &Run) -> StoreResult<Option<RunId>> {
+    if run.details.retried_as.is_some() || !matches!(run.state, RunState::Failed | RunState::TimedOut) {
+        return Ok(run.details.retried_as);
+    }
+    let name = schema::run_blob(read, run.id, RunBlob::Replay)?;
+    Ok(name.and_then(|name| name.as_str().trim_matches('"').parse().ok()))
+}
+
+/// Returns the concurrency limit that the current version of a workflow gives the run of a step, if it has the step
+/// with the same key.
+pub fn current_step_limit(read: &dyn Read, run: &Run, level: Level) -> StoreResult<Option<u32>> {
+    let key = run.flow.as_ref().and_then(|flow| flow.flow.concurrency.as_ref()).map(|limit| &limit.key);
+    let has_own_permit = level >= Level::V17 && key.is_some_and(|key| !key.contains(LENT_PERMIT));
+    let Some(link) = run.owned_step().filter(|_| has_own_permit) else { return Ok(None) };
+    let Some(task) = schema::task(read, run.task)?.filter(|task| task.version != run.version) else { return Ok(None) };
+    let Some(step) = schema::step_number(read, (task.id, task.version), &link.step)? else { return Ok(None) };
+    let now = DefinitionKey { task: task.id, version: task.version, step: Some((step, link.key.is_undo())) };
+    let limit_of = |key| Ok::<_, crate::StoreError>(run_spec(read, key)?.and_then(|spec| spec.concurrency));
+    let limits = limit_of(run.definition_key())?.zip(limit_of(now)?);
+    Ok(limits.filter(|(old, new)| old.key == new.key).map(|(_, new)| new.permits()))
 }
 
 /// Returns the newest `max` live runs of a task, in log order.

@@ -60,7 +60,7 @@ pub(super) struct Apply<'a> {
     pub is_external: bool,
     /// Whether the command repeated an earlier request, and only got the stored reply.
     pub is_repeated: bool,
-    /// The name of the authenticated caller, for the commands that start or signal runs.
+    /// The name of the authenticated caller, for the commands that start or signal runs, or send events.
     pub caller: Option<String>,
     pub notices: Notices,
 }

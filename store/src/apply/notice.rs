@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    AttemptResult, Evaluation, Json, RetrySource, Run, RunId, RunState, StepKey, StepState, Timestamp, Token,
+    AttemptResult, Chain, Evaluation, Json, RetrySource, Run, RunId, RunState, StepKey, StepState, Timestamp, Token,
 };
 
 use crate::engine::Read;
@@ -32,8 +32,12 @@ pub(crate) enum Notice {
     RunEnded(StepKey, RunResult),
     /// The step has received its signal.
     Signalled(u32),
-    /// The event that the step waits for has arrived, with this data.
-    Event(u32, Json),
+    /// The event that the step waits for has arrived.
+    Event {
+        step: u32,
+        number: u64,
+        data: Json,
+    },
     Evaluated(Evaluation),
 }
 
@@ -45,6 +49,10 @@ pub(crate) struct WorkflowStart {
     pub retry: Option<RetrySource>,
     /// The first event that the run's steps see. Default: the next to arrive.
     pub events_from: Option<u64>,
+    /// See [`campanile_model::EventPosition::taken_before`].
+    pub events_taken: Vec<u64>,
+    /// For a retry: what the caller decides. The rest follows from the retried run.
+    pub chain: Chain,
 }
 
 /// What a step takes from a finished run.
@@ -54,13 +62,24 @@ pub(crate) struct RunResult {
     pub state: StepState,
     pub detail: String,
     pub output: Option<Json>,
+    pub is_workflow: bool,
+    /// See [`campanile_model::StepRow::is_unknown`].
+    pub is_unknown: bool,
 }
 
 impl RunResult {
     pub fn of(read: &dyn Read, run: &Run) -> StoreResult<Self> {
+        let is_workflow = run.is_workflow();
         if run.state == RunState::Succeeded {
             let output = if run.may_have_output() { schema::run_blob(read, run.id, RunBlob::Output)? } else { None };
-            return Ok(Self { run: run.id, state: StepState::Succeeded, detail: String::new(), output });
+            return Ok(Self {
+                run: run.id,
+                state: StepState::Succeeded,
+                detail: String::new(),
+                output,
+                is_workflow,
+                is_unknown: false,
+            });
         }
         let is_cancelled = run.state == RunState::Cancelled;
         let detail = match (run.no_attempt_reason(), run.attempts.last()) {
@@ -73,6 +92,23 @@ impl RunResult {
             _ => "its run failed",
         };
         let state = if is_cancelled { StepState::Cancelled } else { StepState::Failed };
-        Ok(Self { run: run.id, state, detail: detail.to_owned(), output: None })
+        Ok(Self {
+            run: run.id,
+            state,
+            detail: detail.to_owned(),
+            output: None,
+            is_workflow,
+            is_unknown: is_unknown(run),
+        })
     }
+}
+
+/// Returns whether an attempt of a run ended without an answer from its target.
+fn is_unknown(run: &Run) -> bool {
+    let has_stopped_in_time = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by > run.finished_at);
+    run.attempts.iter().filter(|_| !run.is_parent()).any(|attempt| match attempt.result {
+        AttemptResult::OutcomeUnknown | AttemptResult::TimedOut => true,
+        AttemptResult::Cancelled => !has_stopped_in_time,
+        AttemptResult::Succeeded | AttemptResult::Failed => false,
+    })
 }

@@ -217,7 +217,7 @@ impl Apply<'_> {
         if self.is_indexed(run) {
             schema::delete_indexed_run(self.overlay, run, namespace);
         }
-        if self.remove_dead_letter(run, namespace)? || self.names_its_retry(run) {
+        if self.remove_dead_letter(run, namespace)? {
             schema::delete_run_blob(self.overlay, run.id, RunBlob::Replay);
         }
         if run.own_payload {

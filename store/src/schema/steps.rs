@@ -8,11 +8,13 @@
 //! | `steps`: 2 or 3, step, part | see [`StepValue`] |
 //! | `steps`: 4, time, step, part | empty: a sleep ends or a wait times out |
 //! | `steps`: 5, workflow's `RunId`, step, part | empty: that step was deduplicated, and waits for this run |
+//! | `steps`: 6, hash of an item, step, part | empty: the carried item has this value (level 17) |
+//! | `steps`: 7, `RunId` | the payload of that earlier run of the chain (level 17) |
 //! | `evaluations`: nothing | empty |
 
 use std::ops::Bound;
 
-use campanile_model::{Json, RunId, StepKey, StepPart, StepRow, Timestamp, WorkflowRun};
+use campanile_model::{EventKey, Json, RunId, StepKey, StepPart, StepRow, Timestamp, WorkflowRun};
 
 use super::keys::{decode_instant, encode_instant};
 use super::rows::{bad_key, decode, get, get_json, put, put_json};
@@ -28,13 +30,18 @@ const RUN: u8 = 0;
 const ROW: u8 = 1;
 const TIMER: u8 = 4;
 const WAITER: u8 = 5;
+const CARRIED: u8 = 6;
+const PAYLOAD: u8 = 7;
+/// The part of the undo of item 0.
+const FIRST_ITEM_UNDO: u32 = 1 << 31;
 
 /// The JSON values that are stored next to a step's row. The discriminant is part of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepValue {
     /// The step's output. A signal is stored here as soon as it arrives.
     Output = 2,
-    /// The payload of a step or item that has not started yet. For a step with `for_each`, the list of its items.
+    /// The payload of a step or item that has not started yet. For a step with `for_each`, the list of its items,
+    /// and for a carried item its value.
     Input = 3,
 }
 
@@ -43,6 +50,7 @@ fn encode_step(key: StepKey) -> [u8; 8] {
         StepPart::Whole => 0,
         StepPart::Undo => 1,
         StepPart::Item(item) => 2 + item,
+        StepPart::ItemUndo(item) => FIRST_ITEM_UNDO + item,
     };
     (u64::from(key.step) << 32 | u64::from(part)).to_be_bytes()
 }
@@ -52,6 +60,7 @@ fn decode_step(bytes: [u8; 8]) -> StepKey {
     let part = match packed as u32 {
         0 => StepPart::Whole,
         1 => StepPart::Undo,
+        part @ FIRST_ITEM_UNDO.. => StepPart::ItemUndo(part - FIRST_ITEM_UNDO),
         part => StepPart::Item(part - 2),
     };
     StepKey { step: (packed >> 32) as u32, part }
@@ -143,20 +152,55 @@ pub(crate) fn delete_step_waiter(overlay: &mut Overlay, holder: RunId, run: RunI
     overlay.delete(STEPS, pair_key(holder, WAITER, run_key(run), step));
 }
 
+fn carried_key(run: RunId, item: &Json, step: StepKey) -> Vec<u8> {
+    key(run, CARRIED, &[&EventKey::of(Some(item)).0.to_be_bytes()[..], &encode_step(step)].concat())
+}
+
+/// Returns the first carried item of a step that has this value.
+pub(crate) fn carried_item(read: &dyn Read, run: RunId, step: u32, item: &Json) -> StoreResult<Option<StepKey>> {
+    let [lower, upper] = [step, step + 1].map(|step| carried_key(run, item, StepKey::whole(step)));
+    let row = read.scan(STEPS, Bound::Included(&lower), Bound::Excluded(&upper), false).next().transpose()?;
+    row.map(|(key, _)| key.last_chunk().copied().map(decode_step).ok_or_else(|| bad_key(STEPS, &key))).transpose()
+}
+
+pub(crate) fn put_carried_item(overlay: &mut Overlay, run: RunId, step: StepKey, item: &Json) {
+    overlay.put(STEPS, carried_key(run, item, step), Vec::new());
+    put_step_value(overlay, run, step, StepValue::Input, item);
+}
+
+pub(crate) fn delete_carried_item(overlay: &mut Overlay, run: RunId, step: StepKey, item: &Json) {
+    overlay.delete(STEPS, carried_key(run, item, step));
+    for kind in [ROW, StepValue::Output as u8, StepValue::Input as u8] {
+        overlay.delete(STEPS, key(run, kind, &encode_step(step)));
+    }
+}
+
+/// Returns the copy that `run` has of the payload of an earlier run of its chain.
+pub(crate) fn earlier_payload(read: &dyn Read, run: RunId, earlier: RunId) -> StoreResult<Option<Json>> {
+    get_json(read, STEPS, &key(run, PAYLOAD, &run_key(earlier)))
+}
+
+pub(crate) fn put_earlier_payload(overlay: &mut Overlay, run: RunId, earlier: RunId, payload: &Json) {
+    put_json(overlay, STEPS, key(run, PAYLOAD, &run_key(earlier)), payload);
+}
+
 /// A row of a workflow run's steps, as removal sees it.
 pub(crate) struct RemovableRow {
     pub key: Vec<u8>,
     /// The run that goes with the row.
     pub owned_run: Option<RunId>,
+    /// The child workflow's run that stays as long as the row does.
+    pub held_run: Option<RunId>,
 }
 
 /// Returns at most `max` of the rows of a workflow run's steps.
 pub(crate) fn removable_step_rows(read: &dyn Read, run: RunId, max: usize) -> StoreResult<Vec<RemovableRow>> {
     let removable = |(key, value): (Vec<u8>, Vec<u8>)| {
         let row: Option<StepRow> = (key.get(8) == Some(&ROW)).then(|| decode(&value)).transpose()?;
-        Ok(RemovableRow { key, owned_run: row.and_then(|row| row.run.filter(|_| row.owns_run)) })
+        let held_run = row.as_ref().and_then(|row| row.record.latest.filter(|_| row.record.holds_latest));
+        Ok(RemovableRow { key, held_run, owned_run: row.and_then(|row| row.run.filter(|_| row.owns_run)) })
     };
-    scan(read, run, &key(run, ROW, &[]), WAITER).take(max).map(|row| removable(row?)).collect()
+    scan(read, run, &key(run, ROW, &[]), PAYLOAD).take(max).map(|row| removable(row?)).collect()
 }
 
 /// Adds a run to `evaluations`, or removes it.

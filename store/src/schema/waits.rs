@@ -185,15 +185,16 @@ pub(crate) fn waits(
     rows.map(|row| row.and_then(|(from, value)| Ok(Wait { key, from, waiter: decode(&value)? }))).collect()
 }
 
-/// Reads the data of the first kept event with a key, from the number `from` on.
+/// Reads the number and the data of the first kept event with a key, from the number `from` on and not in `taken`.
 pub(crate) fn kept_event(
     read: &dyn Read,
     listener: ListenerKey<'_>,
     key: EventKey,
-    from: u64,
-) -> StoreResult<Option<Json>> {
+    (from, taken): (u64, &[u64]),
+) -> StoreResult<Option<(u64, Json)>> {
     let mut rows = listener.inbox.scan_numbers(read, (KEPT, &listener.prefix(Some(key))), from..u64::MAX, false);
-    rows.next().map(|row| Ok(decode::<RunBlobRow>(&row?.1)?.json)).transpose()
+    let row = rows.find(|row| row.as_ref().map_or(true, |(number, _)| !taken.contains(number))).transpose()?;
+    row.map(|(number, value)| Ok((number, decode::<RunBlobRow>(&value)?.json))).transpose()
 }
 
 /// Reads the numbers and keys of at most `max` kept events.

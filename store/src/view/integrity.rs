@@ -195,6 +195,10 @@ impl View {
         let id = task.id;
         let mut live: Vec<&Run> =
             rows.live.values().filter(|run| run.task == id && run.owned_step().is_none()).collect();
+        let undoes_child = |run: &Run| {
+            run.step().is_some() && self.workflow_run(run.id).ok().flatten().is_some_and(|run| run.only_undoes())
+        };
+        live.retain(|run| !undoes_child(run));
         live.sort_by_key(|run| run.turn());
         let waiting = live.iter().filter(|run| run.is_buffered()).count();
         violations.require(waiting == 0 || waiting < live.len(), || {

@@ -66,7 +66,7 @@ impl View {
     pub fn awaits_retry(&self, namespace: &str, run: &Run) -> StoreResult<bool> {
         match dead_letters::queue_of(run, self.level()) {
             Some(queue) => self.is_dead_letter(namespace, queue, run.id),
-            None if run.state == RunState::Cancelled => dead_letters::is_open_cancellation(self.read(), run),
+            None if run.state == RunState::Cancelled => Ok(dead_letters::is_open_cancellation(run)),
             None => Ok(schema::failure(self.read(), namespace, run)?.is_some()),
         }
     }

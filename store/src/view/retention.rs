@@ -78,15 +78,16 @@ impl View {
             older_runs = older_runs.saturating_sub(is_fired.into());
             let is_live = run.as_ref().is_some_and(|run| !run.state.is_finished());
             let is_kept = run.as_ref().map_or(Ok(false), |run| self.is_kept_failure(run, &task, now))?;
+            let is_held = run.as_ref().map_or(Ok(false), |run| self.is_held_child(run))?;
             let is_counted = match run.as_ref().filter(|run| run.details.is_counted) {
-                Some(run) => is_live || self.is_open_failure(run, &task)?,
+                Some(run) => (is_live && run.counts_while_live()) || self.is_open_failure(run, &task)?,
                 None => false,
             };
             over_limit = over_limit.saturating_sub((!is_counted).into());
             found.next.after = Some(key);
             if is_kept && is_counted {
                 found.next.failed += 1;
-            } else if is_kept || is_live {
+            } else if is_kept || is_live || is_held {
                 found.next.others += 1;
             } else {
                 found.entries.push((key.scheduled_at, key.origin));
@@ -102,6 +103,11 @@ impl View {
     fn is_kept_failure(&self, run: &Run, task: &TaskState, now: Timestamp) -> StoreResult<bool> {
         let retention_of = |queue: &[u8]| Ok(schema::queue(self.read(), queue)?.and_then(|row| row.settings.retention));
         dead_letters::is_kept(self.read(), (run, task), now, retention_of)
+    }
+
+    /// Returns whether a run is a child workflow's that its parent may still undo or continue.
+    fn is_held_child(&self, run: &Run) -> StoreResult<bool> {
+        Ok(run.is_workflow() && self.workflow_run(run.id)?.is_some_and(|workflow| workflow.holders > 0))
     }
 
     fn is_open_failure(&self, run: &Run, task: &TaskState) -> StoreResult<bool> {

@@ -1,7 +1,10 @@
 //! Reads workflow runs, their steps and their compiled definitions.
 
+use std::collections::BTreeSet;
+
 use campanile_model::{
-    CompiledStep, DefinitionKey, Edges, Json, Run, RunId, StepKey, StepRow, StepState, TaskSpec, WorkflowRun,
+    CompiledStep, DefinitionKey, Edges, Json, Run, RunId, StepKey, StepPart, StepRow, StepState, TaskSpec, TaskState,
+    WorkflowRun,
 };
 
 use super::View;
@@ -39,9 +42,24 @@ impl View {
         lookups::workflow_payload(self.read(), run.id, run.version())
     }
 
+    /// Reads the payload that a step or an undo sees.
+    pub fn payload_for(&self, run: &WorkflowRun, key: Option<StepKey>) -> StoreResult<Option<Json>> {
+        let undo = key.filter(|key| key.is_undo()).map(|key| self.step_row(run.id, key)).transpose()?;
+        match undo.and_then(|undo| undo.record.made_by) {
+            Some(earlier) => schema::earlier_payload(self.read(), run.id, earlier),
+            None => self.workflow_payload(run),
+        }
+    }
+
     /// Reads the expressions of the workflow's `output`.
     pub fn workflow_output(&self, run: &WorkflowRun) -> StoreResult<Option<Json>> {
         schema::graph_output(self.read(), run.version())
+    }
+
+    /// Returns the names of the tasks that the steps and undos of a task trigger.
+    pub fn calls_of(&self, task: &TaskState) -> StoreResult<BTreeSet<String>> {
+        let is_workflow = task.flow.as_ref().is_some_and(|flow| flow.is_workflow);
+        if is_workflow { schema::graph_calls(self.read(), (task.id, task.version)) } else { Ok(BTreeSet::new()) }
     }
 
     pub fn compiled_step(&self, run: &WorkflowRun, step: u32) -> StoreResult<CompiledStep> {
@@ -65,18 +83,40 @@ impl View {
         schema::step_value(self.read(), run, StepKey::whole(step), StepValue::Input)
     }
 
-    /// Reads the output of the step that has this row. For a `for_each` that succeeded, joins the outputs of its items;
-    /// [`StepRow::output_size`] tells beforehand how long that is.
+    /// Reads the output of the step that has this row. For a `for_each` that has ended, joins the outputs of the items
+    /// that succeeded; [`StepRow::output_size`] tells beforehand how long that is.
     pub fn step_output(&self, run: RunId, key: StepKey, row: &StepRow) -> StoreResult<Option<Json>> {
-        let stored = |key| schema::step_value(self.read(), run, key, StepValue::Output);
-        match row.items.filter(|_| row.stage.state() == StepState::Succeeded) {
-            Some(items) => {
-                let outputs = (0..items.counts.total).map(|item| stored(StepKey::item(key.step, item)));
-                Ok(Some(Json::list(outputs.collect::<StoreResult<Vec<_>>>()?.iter().map(Option::as_ref))))
+        let Some(items) = row.ended_items().filter(|_| key.part == StepPart::Whole) else {
+            return if row.output_bytes > 0 { self.stored_output(run, key) } else { Ok(None) };
+        };
+        let mut outputs = Vec::new();
+        for key in (0..items.started).map(|item| StepKey::item(key.step, item)) {
+            let row = self.step_row(run, key)?;
+            if row.stage.state() == StepState::Succeeded {
+                outputs.push(self.step_output(run, key, &row)?);
             }
-            None if row.output_bytes > 0 => stored(key),
-            None => Ok(None),
         }
+        Ok(Some(Json::list(outputs.iter().map(Option::as_ref))))
+    }
+
+    /// Reads the output of a step or an item as undos see it: its own, or else that of an earlier run of the chain.
+    pub fn output_to_undo(&self, run: RunId, key: StepKey, row: &StepRow) -> StoreResult<Option<Json>> {
+        let bytes = if row.stage.state() == StepState::Succeeded { row.output_bytes } else { row.record.output_bytes };
+        if bytes > 0 { self.stored_output(run, key) } else { Ok(None) }
+    }
+
+    fn stored_output(&self, run: RunId, key: StepKey) -> StoreResult<Option<Json>> {
+        schema::step_value(self.read(), run, key, StepValue::Output)
+    }
+
+    /// Reads the value of an item that an earlier run of the chain had.
+    pub fn carried_item(&self, run: RunId, key: StepKey) -> StoreResult<Option<Json>> {
+        schema::step_value(self.read(), run, key, StepValue::Input)
+    }
+
+    /// Returns the concurrency limit of a step's run under the current version of its workflow, if that is another.
+    pub fn current_step_limit(&self, run: &Run) -> StoreResult<Option<u32>> {
+        lookups::current_step_limit(self.read(), run, self.level())
     }
 
     /// Returns at most `max` workflow runs that have expressions to evaluate, starting with `from`.

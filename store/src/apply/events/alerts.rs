@@ -114,7 +114,7 @@ impl Apply<'_> {
         let kind = if notification.is_resolved { OwnEventType::AlertResolved } else { OwnEventType::AlertFiring };
         let data = OwnEventData::Alert(AlertMessage::new((namespace, name), &rule.spec, notification));
         if self.check_namespace_open(namespace).is_ok() {
-            self.announce(namespace, kind, (name, 0), &data);
+            self.announce(namespace, kind, (name, None), &data);
         }
         if rule.spec.notify.is_some() {
             let key = schema::notification_name(name, rule.unsent.end);

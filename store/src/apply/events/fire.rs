@@ -52,6 +52,7 @@ impl Apply<'_> {
             Err(failed) => return Err(failed),
         };
         input.workflow = WorkflowStart { events_from: Some(events_from), ..WorkflowStart::default() };
+        input.details.starters.clone_from(&stored.starters);
         let has_dedup = task.flow.as_ref().is_some_and(|flow| flow.dedup.is_some());
         let dedup = has_dedup.then(|| input.policy_for(task)?.dedup).flatten();
         let origin = Origin::Event(task.triggers.wrapping_add(1));

@@ -63,7 +63,8 @@ impl Apply<'_> {
         let matching = results.iter().flatten().filter(|intake| intake.matched > 0).count();
         self.check_room(namespace, new.len() as u64, matching as u64)?;
         for (event, identity) in new {
-            let stored = StoredEvent { event: event.clone(), accepted_at: self.time, depth: 0 };
+            let starters = self.caller.iter().cloned().collect();
+            let stored = StoredEvent { event: event.clone(), accepted_at: self.time, depth: 0, starters };
             let is_next = self.inbox(namespace).backlog() == 0;
             let number = self.store_event(namespace, &stored);
             schema::set_accepted_event(self.overlay, key, identity, Some(AcceptedEvent { number, at: self.time }));

@@ -3,7 +3,9 @@
 //! A step sees the events since its run began, but knows its key only when it starts. Until then it has an *interest*
 //! in its listener, and the listener keeps every event under the value of its `match`.
 
-use campanile_model::{Candidate, EventKey, EventWait, IndexRow, Json, Listener, ListenerId, Reason, StoredEvent};
+use campanile_model::{
+    Candidate, EventKey, EventWait, IndexRow, Json, Level, Listener, ListenerId, Reason, StoredEvent, Timestamp, limits,
+};
 use campanile_seam::sometimes;
 
 use crate::apply::context::Apply;
@@ -66,9 +68,28 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Returns the data of the first event with a key that was kept for a step.
-    pub fn kept_event(&self, namespace: &str, id: ListenerId, value: EventKey, from: u64) -> StoreResult<Option<Json>> {
-        schema::kept_event(&self.read(), self.listener_key(namespace, id), value, from)
+    /// Returns the number and the data of the first event with a key that was kept for a step, and is not in `taken`.
+    pub fn kept_event(
+        &self,
+        namespace: &str,
+        (id, value): (ListenerId, EventKey),
+        (from, taken): (u64, &[u64]),
+    ) -> StoreResult<Option<(u64, Json)>> {
+        schema::kept_event(&self.read(), self.listener_key(namespace, id), value, (from, taken))
+    }
+
+    /// Returns whether an event that was accepted by this time has yet to be matched.
+    pub fn has_unmatched_event(&self, namespace: &str, accepted_by: Timestamp) -> StoreResult<bool> {
+        let inbox = self.inbox(namespace);
+        Ok(inbox.backlog() > 0
+            && schema::unmatched_event(&self.read(), self.inbox_key(namespace), inbox.cursor.event)?.accepted_at
+                <= accepted_by)
+    }
+
+    /// Returns whether at least half of the namespace's quota of pending events is used.
+    pub fn has_many_pending_events(&self, namespace: &str) -> bool {
+        let quota = self.cached.namespaces.get(namespace).and_then(|cached| cached.row.quota().pending_events);
+        self.inbox(namespace).pending >= quota.unwrap_or(limits::EVENTS_PENDING) / 2
     }
 
     /// Gives an event to the waiters for its key, as far as `wakes_left` allows. Returns whether all have it.
@@ -88,7 +109,7 @@ impl Apply<'_> {
             *wakes_left = wakes_left.saturating_sub(1 + data.len() / BYTES_PER_WAKE);
             self.remove_wait(namespace, id, wait)?;
             match wait.waiter {
-                Waiter::Step(run, step) => self.notify(run, Notice::Event(step, data.clone())),
+                Waiter::Step(run, step) => self.notify(run, Notice::Event { step, number, data: data.clone() }),
                 Waiter::Delayed(delayed) => {
                     if let Some(mut task) = self.undeleted_task(delayed.task)? {
                         self.cancel_delayed(&mut task, delayed, stored, Reason::Withdrawn)?;
@@ -99,6 +120,13 @@ impl Apply<'_> {
         }
         let is_wanted = |listener: &Listener| listener.interests > 0 && listener.kept_from <= number;
         let Some(mut listener) = schema::listener(&self.read(), key)?.filter(is_wanted) else { return Ok(true) };
+        if self.level() >= Level::V17 && self.has_many_pending_events(namespace) {
+            // Events that are kept only for a retry make room for those of live runs.
+            let oldest = schema::waits(&self.read(), key, None, listener.kept_from..u64::MAX, 1)?.pop();
+            if let Some(Wait { waiter: Waiter::Step(run, _), .. }) = oldest {
+                self.notify(run, Notice::Wake);
+            }
+        }
         if !self.has_room_to_wait(namespace) {
             self.inbox_mut(namespace).dropped += 1;
             return Ok(true);

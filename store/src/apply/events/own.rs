@@ -31,7 +31,7 @@ impl Apply<'_> {
                 if run.may_have_output() { schema::run_blob(&self.read(), run.id, RunBlob::Output)? } else { None };
             OwnEventData::Run(EndedRun::new(run, task.clone(), output))
         };
-        self.announce(namespace, kind, (task, run.cause().map_or(0, |cause| cause.depth)), &data);
+        self.announce(namespace, kind, (task, Some(run)), &data);
         Ok(())
     }
 
@@ -47,7 +47,7 @@ impl Apply<'_> {
         if self.is_listened_for(&task.namespace, kind)? {
             let name = &task.display_name();
             let data = OwnEventData::Missed { task: name, reason, scheduled_at, last, count };
-            self.announce(&task.namespace, kind, (name, 0), &data);
+            self.announce(&task.namespace, kind, (name, None), &data);
         }
         Ok(())
     }
@@ -57,7 +57,7 @@ impl Apply<'_> {
         if self.is_listened_for(&task.namespace, kind)? {
             let name = &task.display_name();
             let data = OwnEventData::Changed { task: name, id: task.id, version: task.version, change };
-            self.announce(&task.namespace, kind, (name, 0), &data);
+            self.announce(&task.namespace, kind, (name, None), &data);
         }
         Ok(())
     }
@@ -73,7 +73,7 @@ impl Apply<'_> {
         &mut self,
         namespace: &str,
         kind: OwnEventType,
-        (name, depth): (&str, u8),
+        (name, run): (&str, Option<&Run>),
         data: &OwnEventData<'_>,
     ) {
         let inbox = self.inbox(namespace);
@@ -83,7 +83,9 @@ impl Apply<'_> {
         }
         sometimes!(OwnEventMade);
         let event = kind.event(inbox.next, self.time, name, data);
-        self.store_event(namespace, &StoredEvent { event, accepted_at: self.time, depth: depth.saturating_add(1) });
+        let depth = run.and_then(Run::cause).map_or(0, |cause| cause.depth).saturating_add(1);
+        let starters = run.map(|run| run.details.starters.clone()).unwrap_or_default();
+        self.store_event(namespace, &StoredEvent { event, accepted_at: self.time, depth, starters });
         self.inbox_mut(namespace).own += 1;
     }
 }

@@ -92,9 +92,13 @@ impl Apply<'_> {
     /// Lets the key of a run expire now, if the run still holds it.
     pub fn free_dedup_key(&mut self, run: &Run) -> StoreResult<()> {
         let Some(flow) = run.flow.as_deref() else { return Ok(()) };
-        let Some(dedup) = &flow.flow.dedup else { return Ok(()) };
-        let key = self.dedup_key(&flow.namespace, dedup);
-        let is_own = |row: &IdempotencyRow| matches!(&row.reply, Reply::Run(holder) if holder.run == run.id);
+        flow.flow.dedup.as_ref().map_or(Ok(()), |dedup| self.free_key_of(run.id, &flow.namespace, &dedup.key))
+    }
+
+    /// Like [`Self::free_dedup_key`], for a run that may have been removed.
+    pub fn free_key_of(&mut self, run: RunId, namespace: &str, key: &str) -> StoreResult<()> {
+        let key = schema::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, key);
+        let is_own = |row: &IdempotencyRow| matches!(&row.reply, Reply::Run(holder) if holder.run == run);
         match schema::idempotency(&self.read(), &key)?.filter(|row| is_own(row) && row.expires_at > self.time) {
             Some(row) => self.put_expiring_key(key, &IdempotencyRow { expires_at: self.time, ..row }),
             None => Ok(()),

@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use campanile_model::{
-    Admission, BlockedOn, Code, Concurrency, Partition, Run, RunId, RunPolicy, RunPolicyState, RunState, TaskSpec,
-    TaskState, Timestamp, Token, WaitQueue, effective_wait_start, limits,
+    Admission, BlockedOn, Code, Concurrency, Level, Partition, Run, RunId, RunPolicy, RunPolicyState, RunState,
+    TaskSpec, TaskState, Timestamp, Token, WaitQueue, effective_wait_start, limits,
 };
 use campanile_seam::{knob, probe_fill, sometimes};
 
@@ -127,6 +127,9 @@ impl Apply<'_> {
 
     /// Returns the concurrency limit that currently applies to a run.
     fn concurrency_limit_of(&self, run: &Run) -> StoreResult<Option<u32>> {
+        if let Some(limit) = lookups::current_step_limit(&self.read(), run, self.level())? {
+            return Ok(Some(limit));
+        }
         let limit = |flow: &RunPolicy| Some(flow.concurrency.as_ref()?.permits());
         self.effective_limit(run, limit, |spec| Some(spec.concurrency?.key))
     }
@@ -166,7 +169,10 @@ impl Apply<'_> {
     pub fn on_concurrency_changed(&mut self, task: &TaskState, before: Option<Concurrency>) -> StoreResult<()> {
         let current = task.flow.as_ref().and_then(|flow| flow.concurrency.clone());
         let limit = current.as_ref().map_or(u32::MAX, Concurrency::permits);
-        if before.as_ref().is_some_and(|before| before.permits() < limit) {
+        let may_have_steps = self.level() >= Level::V17 && task.flow.as_ref().is_some_and(|flow| flow.is_workflow);
+        if before.as_ref().is_some_and(|before| before.permits() < limit)
+            || (may_have_steps && schema::task_counts(&self.read(), task.id)?.live > 0)
+        {
             self.emit(Effect::LimitRaised);
         }
         let Some(concurrency) = current.or(before) else { return Ok(()) };

@@ -94,9 +94,14 @@ impl Apply<'_> {
                 let token = Token::at(self.next_log_position());
                 self.start_attempt(run, token)?;
             }
-            AttemptAction::Cancel if lost && leased_until.is_some() => {
+            AttemptAction::Cancel if lost && (leased_until.is_some() || run.is_stopping_webhook()) => {
                 let task = schema::required_task(&self.read(), run.task)?;
-                let run = self.end_run_as_cancelled(run, &task.namespace)?;
+                let run = if leased_until.is_some() {
+                    self.end_run_as_cancelled(run, &task.namespace)?
+                } else {
+                    self.record_lost_attempt(&mut run);
+                    self.end_run(run, RunState::Cancelled, &task.namespace)?
+                };
                 self.on_run_ended(task, &run, false)?;
             }
             AttemptAction::GiveUp if lost => {
@@ -117,7 +122,8 @@ impl Apply<'_> {
     /// Turns a decision about an expired lease into `Cancel` if the run was cancelled after the decision was made: the
     /// run must neither be retried nor fail.
     fn override_if_cancelled(&self, action: AttemptAction, run: &Run) -> AttemptAction {
-        let is_cancelled = run.lease().is_some() && run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
+        let has_grace = run.lease().is_some() && run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
+        let is_cancelled = has_grace || run.is_stopping_webhook();
         let requeues_or_fails = matches!(action, AttemptAction::Return | AttemptAction::Repeat | AttemptAction::GiveUp);
         sometimes!(CancelMetLeaseEnd, is_cancelled && requeues_or_fails);
         if is_cancelled && requeues_or_fails { AttemptAction::Cancel } else { action }

@@ -10,7 +10,7 @@ use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::schema::RunBlob;
-use crate::{dead_letters, schema};
+use crate::{dead_letters, lookups, schema};
 
 impl Apply<'_> {
     /// Adds a finished run of this namespace to the dead letters, if it failed permanently.
@@ -21,11 +21,14 @@ impl Apply<'_> {
         self.add_failure(run, namespace)
     }
 
-    /// Returns whether a replay may start from a finished run: it is a dead letter, or it was cancelled and no other run
-    /// stands for it.
+    /// Returns whether a replay may start from a finished run: it is a dead letter or a failed workflow run, or it was
+    /// cancelled and no other run stands for it.
     pub fn is_replayable(&self, run: &Run, namespace: &str) -> StoreResult<bool> {
         if self.level() >= Level::V17 && run.state == RunState::Cancelled {
-            return dead_letters::is_open_cancellation(&self.read(), run);
+            return Ok(dead_letters::is_open_cancellation(run));
+        }
+        if self.level() >= Level::V17 && run.is_workflow() {
+            return Ok(schema::failure(&self.read(), namespace, run)?.is_some());
         }
         self.is_dead_letter(run, namespace)
     }
@@ -58,11 +61,15 @@ impl Apply<'_> {
     pub fn restore_dead_letter(&mut self, replay: &Run, namespace: &str) -> StoreResult<()> {
         // A replay that has failed is a dead letter itself.
         let is_failure = replay.state == RunState::Failed || dead_letters::is_failure(replay, self.level());
-        let Some(id) = replay.retry_of.filter(|_| !is_failure) else { return Ok(()) };
-        let successor = schema::run_blob(&self.read(), id, RunBlob::Replay)?;
-        let is_latest = successor.is_some_and(|name| name.as_str().trim_matches('"') == replay.id.to_string());
-        if is_latest && let Some(failed) = schema::finished_run(&self.read(), id)? {
+        // A workflow run has taken over the results of its chain, and stays the newest.
+        let has_results = replay.is_workflow() && self.level() >= Level::V17;
+        let Some(id) = replay.retry_of.filter(|_| !is_failure && !has_results) else { return Ok(()) };
+        let Some(mut failed) = schema::finished_run(&self.read(), id)? else { return Ok(()) };
+        if lookups::retried_as(&self.read(), &failed)? == Some(replay.id) {
             schema::delete_run_blob(self.overlay, id, RunBlob::Replay);
+            if failed.details.retried_as.take().is_some() {
+                schema::put_finished_run(self.overlay, &failed);
+            }
             self.add_dead_letter(&failed, namespace)?;
         }
         Ok(())

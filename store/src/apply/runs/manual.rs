@@ -1,15 +1,15 @@
-//! Operators' commands on runs: trigger, start, retry, stop, prioritize and cancel.
+//! Operators' commands on runs: trigger, start, stop, prioritize and cancel.
 
 use campanile_model::{
-    Code, Counts, FanOut, JobOptions, Json, Level, Millis, Origin, Reply, RetryRun, Run, RunContext, RunDetails, RunId,
-    RunReply, RunSource, RunState, StartRun, TaskName, TaskState, TaskStatus, TriggerTask, templates,
+    Code, Counts, FanOut, JobOptions, Json, Level, Millis, Origin, Reply, Run, RunContext, RunDetails, RunId, RunReply,
+    RunSource, RunState, StartRun, TaskName, TaskState, TriggerTask, templates,
 };
 
+use super::retries::RetryKind;
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::apply::runs::{OverlapDecision, RunInput};
 use crate::lookups;
-use crate::schema::{self, RunBlob};
-use campanile_model::StepLink;
+use crate::schema;
 
 impl Apply<'_> {
     /// Starts a manual run, even if the task is paused or finished.
@@ -39,7 +39,8 @@ impl Apply<'_> {
         {
             return Ok(Reply::Deduplicated(holder));
         }
-        self.check_quota(&task.namespace, quota_for_run(&task))?;
+        let needed = quota_for_run(&task);
+        self.check_quota(&task.namespace, if input.has_quota { Counts { live_runs: 0, ..needed } } else { needed })?;
         let origin = Origin::Manual(task.triggers.wrapping_add(1));
         let start = self.apply_overlap(&mut task, origin)?;
         if let OverlapDecision::Skip(_) = start {
@@ -76,86 +77,12 @@ impl Apply<'_> {
                 let task = self.existing_task(&TaskName { namespace: namespace.clone(), name: name.clone() })?;
                 self.submit_job(task, &input, options.due.map_or(self.time, |due| due.resolve(self.time)))?
             }
-            RunSource::Again(run) => self.start_retry_run(namespace, *run, input, false)?,
-            RunSource::Letter(run) => self.start_retry_run(namespace, *run, input, true)?,
+            RunSource::Again(run) => self.start_retry_run(namespace, *run, input, RetryKind::Plain)?,
+            RunSource::Letter(run) => self.start_retry_run(namespace, *run, input, RetryKind::Replay)?,
+            RunSource::Forced(run) => self.start_retry_run(namespace, *run, input, RetryKind::Forced)?,
         };
         self.store_reply_for(options.key_ttl, namespace, idempotency.as_ref(), &reply)?;
         Ok(reply)
-    }
-
-    /// Starts a new run to retry a finished one, which then stops being a dead letter.
-    pub fn retry_run(&mut self, retry: &RetryRun) -> ApplyResult {
-        let namespace = &retry.namespace;
-        self.check_namespace(namespace)?;
-        if let Some(reply) = self.stored_reply(namespace, retry.idempotency.as_ref())? {
-            return Ok(reply);
-        }
-        self.check_payload(namespace, retry.payload.as_ref())?;
-        let input = RunInput { payload: retry.payload.clone(), ..RunInput::default() };
-        let reply = self.start_retry_run(namespace, retry.run, input, false)?;
-        self.store_reply(namespace, retry.idempotency.as_ref(), &reply)?;
-        Ok(reply)
-    }
-
-    /// Starts a new run to retry the finished run `id`. Without a new payload it reuses that run's payload, and
-    /// resolves its keys from the current definition. With `is_replay`, the run must still be a dead letter. A job
-    /// that was cancelled while it was delayed keeps its due time.
-    fn start_retry_run(&mut self, namespace: &str, id: RunId, mut input: RunInput, is_replay: bool) -> ApplyResult {
-        let (run, task) = self.retryable_run(namespace, id)?;
-        if is_replay && !self.is_replayable(&run, namespace)? {
-            return reject(
-                Code::NoDeadLetter,
-                format!("run {id} is not a dead letter; it may have been replayed or purged"),
-            );
-        }
-        let task = self.refresh_part(task)?;
-        (input.retry_of, input.details) = (Some(id), inherited_details(&run));
-        if input.payload.is_none() && run.own_payload {
-            input.payload = schema::run_blob(&self.read(), id, RunBlob::Payload)?;
-            input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
-        }
-        let context = input.carried.get_or_insert_default();
-        let passed_on = run.passed_on();
-        (context.trace, context.cause) = (context.trace.take().or(passed_on.trace), passed_on.cause);
-        context.inherited = self.inheritance(&run, &task);
-        if is_replay && let Some(holder) = self.check_replay(&task, &input)? {
-            return Ok(Reply::Deduplicated(holder));
-        }
-        let is_early = run.details.submitted_at.is_some() && run.due_at > self.time;
-        let reply =
-            if is_early { self.submit_job(task, &input, run.due_at) } else { self.start_manual_run(task, &input) }?;
-        let (Reply::Run(started) | Reply::Delayed(started, _)) = &reply else { return Ok(reply) };
-        // If the dedup key was taken, the reply may name another run.
-        let is_the_retry = is_early || schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id);
-        if is_the_retry && (self.remove_dead_letter(&run, namespace)? || self.names_its_retry(&run)) {
-            // Remember the new run for a caller that loses the reply and asks again.
-            schema::put_run_blob(self.overlay, id, RunBlob::Replay, &Json::from_value(&started.run.to_string().into()));
-        }
-        Ok(reply)
-    }
-
-    /// Returns whether a run that is no dead letter records its retry all the same.
-    pub fn names_its_retry(&self, run: &Run) -> bool {
-        run.state == RunState::Cancelled && self.level() >= Level::V17
-    }
-
-    /// Returns a finished run and its task, or rejects a retry of the run.
-    pub fn retryable_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
-        let run = lookups::run_or_delayed(&self.read(), id)?;
-        let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
-        let is_visible = |task: &TaskState| task.namespace == namespace && task.status != TaskStatus::Deleted;
-        let (Some(run), Some(task)) = (run, task.filter(is_visible)) else {
-            return reject(Code::RunNotFound, format!("there is no run {id}, or its task was deleted"));
-        };
-        // Checked after the namespace, so that other namespaces do not learn that the run exists.
-        if let Some(StepLink { run: workflow, step, .. }) = run.owned_step() {
-            let message = format!("run {id} is step {step:?} of run {workflow}; retry that run from the step instead");
-            return reject(Code::InvalidField, message);
-        }
-        if !run.state.is_finished() {
-            return reject(Code::RunLive, format!("run {id} has not finished"));
-        }
-        Ok((run, task))
     }
 
     /// Resolves the key templates of the task's definition for a run with this payload.
@@ -272,11 +199,6 @@ impl Apply<'_> {
     }
 }
 
-/// Returns what a retry takes over from the trigger of the run that it retries.
-pub(crate) fn inherited_details(run: &Run) -> RunDetails {
-    RunDetails { priority: run.details.priority, labels: run.details.labels.clone(), ..RunDetails::default() }
-}
-
 fn check_unfinished(run: &Run) -> ApplyResult<()> {
     if run.state.is_finished() {
         return reject(Code::RunFinished, format!("run {} has already finished ({})", run.id, run.state.as_str()));
@@ -349,20 +271,22 @@ mod tests {
         let start = StartRun { namespace, what, payload: payload.clone(), carried, idempotency: None, options: None };
         let Reply::Run(first) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run did not start") };
         m.outcome(first.run, Outcome::Failed);
-        let retry = |m: &mut Machine, namespace: &str, payload: Option<Json>| {
-            let (namespace, run) = (namespace.to_owned(), first.run);
+        let retry = |m: &mut Machine, namespace: &str, run, payload: Option<Json>| {
+            let namespace = namespace.to_owned();
             m.run(Command::RetryRun(Box::new(RetryRun { namespace, run, payload, idempotency: None })))
         };
-        assert_eq!(code(&retry(&mut m, "other", None)), Some(Code::RunNotFound), "the run is in another namespace");
-        let Reply::Run(second) = retry(&mut m, "default", None) else { panic!("the retry did not start") };
+        assert_eq!(code(&retry(&mut m, "other", first.run, None)), Some(Code::RunNotFound), "another namespace");
+        let Reply::Run(second) = retry(&mut m, "default", first.run, None) else { panic!("the retry did not start") };
         let run = m.get_run(second.run);
         assert_eq!((run.own_payload, run.retry_of, run.origin), (true, Some(first.run), Origin::Manual(2)));
         assert_eq!(m.view().run_blob(run.id, RunBlob::Payload).unwrap(), payload);
         let other = Some(Json::from_value(&"other".into()));
-        let Reply::Run(third) = retry(&mut m, "default", other.clone()) else { panic!("the retry did not start") };
+        assert_eq!(code(&retry(&mut m, "default", first.run, None)), Some(Code::AlreadyRetried));
+        m.outcome(second.run, Outcome::Failed);
+        let Reply::Run(third) = retry(&mut m, "default", second.run, other.clone()) else { panic!("no retry") };
         assert_eq!(m.view().run_blob(third.run, RunBlob::Payload).unwrap(), other, "a new payload takes precedence");
         m.delete("a", true);
-        assert_eq!(code(&retry(&mut m, "default", None)), Some(Code::RunNotFound), "the task was deleted");
+        assert_eq!(code(&retry(&mut m, "default", first.run, None)), Some(Code::RunNotFound), "the task was deleted");
     }
 
     #[test]
@@ -426,8 +350,9 @@ mod tests {
     fn same_idempotency_key_returns_the_same_run() {
         let mut m = Machine::new();
         m.create("a", manual_task(), None);
-        let ended = m.trigger("a");
+        let [ended, other] = [m.trigger("a"), m.trigger("a")];
         m.outcome(ended, Outcome::Succeeded);
+        m.outcome(other, Outcome::Succeeded);
         let namespace = || "default".to_owned();
         let key = |key: &str| Some(Idempotency { key: key.into(), fingerprint: 1 });
         let start = |what, idempotency| {
@@ -445,7 +370,7 @@ mod tests {
         let commands = [
             Command::TriggerTask(TriggerTask { task: named("a"), idempotency: key("trigger") }),
             start(RunSource::Task("a".into()), key("start")),
-            start(RunSource::Again(ended), key("again")),
+            start(RunSource::Again(other), key("again")),
             Command::RetryRun(Box::new(retry)),
         ];
         for (command, live) in commands.into_iter().zip(1..) {

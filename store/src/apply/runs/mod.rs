@@ -14,6 +14,7 @@ pub(crate) mod manual;
 mod on_end;
 mod outcomes;
 pub(crate) mod parts;
+mod retries;
 
 use super::notice::{Notice, WorkflowStart};
 use campanile_model::codec::{Marked, Trailing};
@@ -60,6 +61,8 @@ pub(super) struct RunInput {
     pub details: RunDetails,
     /// The run ends at once, so it must leave its `dedup` key to others.
     pub takes_no_dedup_key: bool,
+    /// The run is a workflow step's, which has already waited for room in the quota of live runs.
+    pub has_quota: bool,
 }
 
 /// What distinguishes one new run from another. See [`Apply::new_run`].
@@ -86,6 +89,8 @@ impl RunInput {
         flow.filter(|flow| *flow != RunPolicy::default())
     }
 }
+
+const MAX_STARTERS: usize = 16;
 
 /// The reason of a pause that a receiver has caused. Like the other reason, it is stored.
 const GONE: &str = "the receiver answered 410 Gone";
@@ -131,7 +136,8 @@ impl Apply<'_> {
                         self.end_run_as_cancelled(run, &task.namespace)?;
                     }
                 }
-                OverlapDecision::StartNow
+                let awaits_cleanup = !task.live.is_empty() && self.level() >= Level::V17;
+                if awaits_cleanup { OverlapDecision::Buffer } else { OverlapDecision::StartNow }
             }
         })
     }
@@ -190,10 +196,11 @@ impl Apply<'_> {
         let new = NewRun { id: input.id, task: task.id, version, scheduled_at, due_at, origin, route, payload, flow };
         let run = self.new_run(new);
         let is_counted = self.level() >= Level::V17 && !(task.one_shot && origin == Origin::Schedule);
-        let details = Marked(RunDetails { is_counted, turn: run.details.turn, ..input.details.clone() });
+        let starters = self.starters_of(input);
+        let details = Marked(RunDetails { is_counted, turn: run.details.turn, starters, ..input.details.clone() });
         let run = Run { retry_of: input.retry_of, details, ..run };
         schema::put_run_labels(self.overlay, &task.namespace, run.id, &run.details.labels);
-        if is_counted {
+        if run.counts_while_live() {
             self.update_task_counts(task.id, |counts| counts.live += 1)?;
         }
         if is_workflow {
@@ -203,7 +210,9 @@ impl Apply<'_> {
         self.take_dedup_key(&task.namespace, dedup.as_ref(), &started, due_at)?;
         self.update_counts(&task.namespace, |counts| counts.live_runs += 1);
         sometimes!(RunNotListed, task.tracks_runs() && !can_track_run(task));
-        if task.tracks_runs() && can_track_run(task) {
+        // The undos of a child workflow are part of its parent's, and no policy of the child's task holds them up.
+        let undoes_child = input.workflow.chain.only_undoes && !input.workflow.ancestors.is_empty();
+        if task.tracks_runs() && can_track_run(task) && !undoes_child {
             task.live.push(run.id);
         }
         self.record_fired(task, &run);
@@ -217,6 +226,21 @@ impl Apply<'_> {
             self.start_attempt(run, token)?;
         }
         Ok(started)
+    }
+
+    /// Returns the [`RunDetails::starters`] of a new run: the first, and the latest of the others.
+    fn starters_of(&self, input: &RunInput) -> Vec<String> {
+        let mut starters = Vec::new();
+        let all = input.details.starters.iter().chain(&input.workflow.starters).chain(&self.caller);
+        for starter in all.filter(|_| self.level() >= Level::V17) {
+            if !starters.contains(starter) {
+                starters.push(starter.clone());
+            }
+            if starters.len() > MAX_STARTERS {
+                starters.remove(1);
+            }
+        }
+        starters
     }
 
     /// Allocates the id of a run and stores its payload. The caller writes the run, which is pending.
@@ -330,7 +354,7 @@ impl Apply<'_> {
         run.retry_at = None;
         run.finished_at = Some(self.time);
         self.add_dead_letter(&run, namespace)?;
-        if run.details.is_counted {
+        if run.counts_while_live() {
             self.update_task_counts(run.task, |counts| counts.live -= 1)?;
         }
         run.details.turn.into_iter().for_each(|turn| schema::delete_turn(self.overlay, turn));

@@ -94,7 +94,8 @@ impl Apply<'_> {
         let started = self.resolve_run_keys(&task, payload.as_ref()).and_then(|context| {
             let RunContext { trace, cause, .. } = run.passed_on();
             let context = Some(RunContext { trace, cause, ..context });
-            let input = RunInput { payload, caused_by, carried: context, ..RunInput::default() };
+            let mut input = RunInput { payload, caused_by, carried: context, ..RunInput::default() };
+            input.details.starters.clone_from(&run.details.starters);
             self.start_manual_run(task, &input)
         });
         match started {

@@ -118,7 +118,11 @@ impl Apply<'_> {
             let part = Part { of: run.id, index, total };
             let mut spec = part_spec(part, &run, spec.clone(), own_payload.clone(), self.time);
             if self.level() >= Level::V16 {
-                spec.carried.get_or_insert_default().inherited = self.inheritance(&run, &task);
+                let mut inherited = self.inheritance(&run, &task);
+                if let Some(inherited) = inherited.as_mut().filter(|_| self.level() >= Level::V17) {
+                    inherited.step = run.step().cloned();
+                }
+                spec.carried.get_or_insert_default().inherited = inherited;
                 spec.priority = run.flow.as_ref().map_or(spec.priority, |flow| flow.flow.priority);
             }
             if let Some(worker) = for_worker {

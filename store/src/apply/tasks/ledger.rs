@@ -48,7 +48,7 @@ impl Apply<'_> {
         }
         let version = task.version;
         probe_row!(Lapse, campanile_seam::sim::Lapse { task: task.id, version, first, last, count, reason });
-        if task.one_shot && reason.kind() == Kind::Missed && self.level() >= Level::V17 {
+        if task.one_shot && count == 1 && reason.kind() == Kind::Missed && self.level() >= Level::V17 {
             return self.record_missed_one_shot(task, first, reason);
         }
         if let Some(open) = task.open_line

@@ -44,7 +44,7 @@ impl Apply<'_> {
         let needs_caller = matches!(
             request.command,
             Command::TriggerTask(_) | Command::StartRun(_) | Command::RetryRun(_) | Command::Workflow(_)
-        );
+        ) || (matches!(request.command, Command::EventAction { .. }) && self.level() >= Level::V17);
         self.caller = (needs_caller && self.is_external).then(|| request.by.name.clone());
         let reply = self.command(&request.command);
         (self.is_external, self.caller) = (false, None);

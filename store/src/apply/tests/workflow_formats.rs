@@ -48,7 +48,13 @@ pub(super) fn script_workflows() -> Machine {
     ];
     m.run(Command::Evaluations { items });
     let signal = WorkflowAction::Signal { step: "approve".into(), output: Some(json(json!({"ok": true}))) };
-    let retry = RetrySteps { from: vec!["child".into()], latest: true, payload: None, idempotency: None };
+    let retry = RetrySteps {
+        from: vec!["child".into()],
+        latest: true,
+        payload: None,
+        idempotency: None,
+        ..RetrySteps::default()
+    };
     for action in [
         signal,
         WorkflowAction::Pause,

@@ -3,7 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use campanile_model::{
-    Code, CompiledWorkflow, Level, PutTask, QueueBinding, Rejection, TaskId, TaskName, TaskSpec, TaskState, limits,
+    Code, CompiledWorkflow, GraphHeader, Level, PutTask, QueueBinding, Rejection, TaskId, TaskName, TaskSpec,
+    TaskState, limits,
 };
 
 use crate::apply::context::{Apply, ApplyError, ApplyResult};
@@ -14,15 +15,15 @@ use crate::schema::{self, GraphId};
 const MAX_TASKS_VISITED: usize = limits::WORKFLOW_STEPS;
 
 /// Compiles a definition, if it is a workflow.
-fn compile(spec: &TaskSpec) -> ApplyResult<Option<CompiledWorkflow>> {
-    let compiled = spec.target.workflow().map(|workflow| CompiledWorkflow::of(workflow, spec));
+fn compile(spec: &TaskSpec, level: Level) -> ApplyResult<Option<CompiledWorkflow>> {
+    let compiled = spec.target.workflow().map(|workflow| CompiledWorkflow::of(workflow, spec, level));
     compiled.transpose().map_err(ApplyError::Rejected)
 }
 
 impl Apply<'_> {
     /// Checks a put against the other tasks and the queues, and returns its workflow compiled, if it has one.
     pub fn check_workflow(&self, put: &PutTask, current: Option<TaskId>) -> ApplyResult<Option<CompiledWorkflow>> {
-        let compiled = compile(&put.spec)?;
+        let compiled = compile(&put.spec, self.level())?;
         let namespace = &put.task.namespace;
         for route in
             compiled.iter().flat_map(CompiledWorkflow::specs).filter_map(|spec| QueueBinding::of(namespace, spec))
@@ -86,9 +87,21 @@ impl Apply<'_> {
         }
     }
 
+    /// Reads the header for a new run. A version from below level 17 is compiled again first, to list its children.
+    pub(super) fn current_graph_header(&mut self, graph: GraphId) -> StoreResult<GraphHeader> {
+        let header = schema::graph_header(&self.read(), graph)?;
+        if header.undoes_children || self.level() < Level::V17 {
+            return Ok(header);
+        }
+        let spec = schema::required_spec(&self.read(), graph.0, graph.1)?;
+        let Ok(Some(compiled)) = compile(&spec, self.level()) else { return Ok(header) };
+        schema::put_graph(self.overlay, graph, &spec, &compiled);
+        Ok(compiled.header)
+    }
+
     /// Compiles a version again, if it is a workflow, after its secrets were sealed with another key.
     pub fn recompile_workflow(&mut self, graph: GraphId, spec: &TaskSpec) -> ApplyResult<()> {
-        compile(spec)?.iter().for_each(|compiled| schema::put_graph(self.overlay, graph, spec, compiled));
+        compile(spec, self.level())?.iter().for_each(|compiled| schema::put_graph(self.overlay, graph, spec, compiled));
         Ok(())
     }
 }

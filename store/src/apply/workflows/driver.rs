@@ -4,7 +4,8 @@
 use std::rc::Rc;
 
 use campanile_model::{
-    CompiledStep, Json, LogPosition, Phase, StepKey, StepPart, StepRow, StepStage, Timestamp, WorkflowRun,
+    CompiledStep, Json, Level, LogPosition, Millis, Phase, RunId, StepKey, StepPart, StepRow, StepStage, Timestamp,
+    WorkflowRun,
 };
 use campanile_seam::sometimes;
 
@@ -19,6 +20,9 @@ const BYTES_PER_WORK: usize = 4 << 10;
 /// No work begins once an entry has allocated this many ids. One unit allocates only a few.
 const MAX_POSITIONS: u32 = LogPosition::POSITIONS_PER_ENTRY - 64;
 
+/// How often a run that waits for a limit looks again.
+pub(super) const LIMIT_POLL: Millis = Millis::from_secs(1);
+
 /// Holds a workflow run's row while it changes.
 pub(super) struct Driver<'d, 'a> {
     pub apply: &'d mut Apply<'a>,
@@ -27,17 +31,29 @@ pub(super) struct Driver<'d, 'a> {
     pub is_paused: bool,
     /// The definition that was read last. Consecutive units of work mostly concern one step.
     definition: Option<(u32, Rc<CompiledStep>)>,
+    /// The list of a `for_each` that was read last, after its run and its step.
+    list: Option<((RunId, u32), Vec<Json>)>,
 }
 
 impl<'d, 'a> Driver<'d, 'a> {
     pub fn new(apply: &'d mut Apply<'a>, run: WorkflowRun) -> Self {
-        Self { apply, run, is_paused: false, definition: None }
+        Self { apply, run, is_paused: false, definition: None, list: None }
+    }
+
+    /// Returns whether the rules of level 17 apply.
+    pub fn is_level_17(&self) -> bool {
+        self.apply.level() >= Level::V17
     }
 
     /// Handles all notices, does up to about `max_work` units of work, and writes the run. Returns the work done.
     pub fn advance(mut self, notices: Vec<Notice>, max_work: u32) -> StoreResult<u32> {
         if let Phase::Removing { task_expires } = self.run.phase {
             return self.remove_rows(task_expires, max_work);
+        }
+        if self.run.events.kept_until.is_some_and(|until| {
+            until <= self.apply.time || self.apply.has_many_pending_events(&self.run.context.namespace)
+        }) {
+            self.apply.stop_keeping_events(&mut self.run)?;
         }
         let needed_evaluation = self.run.needs_evaluation();
         notices.into_iter().try_for_each(|notice| self.handle(notice))?;
@@ -70,7 +86,7 @@ impl<'d, 'a> Driver<'d, 'a> {
             Notice::Ended => self.force(),
             Notice::RunEnded(key, result) => self.on_run_ended(key, result)?,
             Notice::Signalled(step) => self.accept_signal(step)?,
-            Notice::Event(step, data) => self.on_event(step, &data)?,
+            Notice::Event { step, number, data } => self.on_event(step, number, &data)?,
             Notice::Evaluated(evaluation) => self.on_evaluated(evaluation)?,
         }
         Ok(())
@@ -83,8 +99,9 @@ impl<'d, 'a> Driver<'d, 'a> {
         let now = self.apply.time;
         let has_permit = self.run.graph.parallel.is_none_or(|max| self.run.permits < max);
         let may_start = self.run.token.is_some() && self.run.phase != Phase::Keeping && !self.is_paused;
+        let has_room = self.has_room_for_run();
         if self.deadline().is_some_and(|deadline| deadline <= now) {
-            self.cancel(None, "the run's deadline passed");
+            self.pass_deadline();
         } else if let Some(position) = self.run.sweep {
             self.sweep(position)?;
         } else if let Some(at) = self.run.next_timer.filter(|at| *at <= now) {
@@ -93,8 +110,11 @@ impl<'d, 'a> Driver<'d, 'a> {
             self.count_into_successors(position)?;
         } else if let Some(step) = self.run.changed.pop_first() {
             if self.run.phase == Phase::Keeping { self.keep_step(step) } else { self.continue_step(step) }?;
+        } else if has_room && let Some(step) = self.run.held_back.pop_first() {
+            self.continue_step(step)?;
         } else if may_start
             && has_permit
+            && has_room
             && let Some(step) = self.run.ready.pop_first()
         {
             self.take_turn(step)?;
@@ -121,10 +141,14 @@ impl<'d, 'a> Driver<'d, 'a> {
     /// Writes the run, and arms its timer for the next time at which it has work.
     pub fn save(&mut self, has_more: bool) {
         let now = self.apply.time;
+        // A timer that is already armed stays, so that other work does not leave one more behind each time.
+        let latest = now.saturating_add(LIMIT_POLL);
+        let poll = self.run.wake_at.filter(|at| now < *at && *at <= latest).unwrap_or(latest);
         let next = if self.run.phase >= Phase::Done {
-            None
+            self.run.events.kept_until
         } else {
-            self.run.next_timer.into_iter().chain(self.deadline()).min()
+            let wants_room = !self.run.held_back.is_empty() || (!self.run.ready.is_empty() && !self.has_room_for_run());
+            self.run.next_timer.into_iter().chain(self.deadline()).chain(wants_room.then_some(poll)).min()
         };
         let wake_at = if has_more { Some(now) } else { next.map(|at| at.max(now)) };
         if let Some(wake_at) = wake_at.filter(|at| *at == now || Some(*at) != self.run.wake_at) {
@@ -143,6 +167,17 @@ impl<'d, 'a> Driver<'d, 'a> {
         let definition = Rc::new(schema::compiled_step(&self.apply.read(), self.run.version(), step)?);
         self.definition = Some((step, definition.clone()));
         Ok(definition)
+    }
+
+    /// Returns the value of an item of this run or an earlier one. Below level 17, a kept step has no list.
+    pub fn item_value(&mut self, run: RunId, key: StepKey) -> StoreResult<Json> {
+        let input = |key| schema::step_value(&self.apply.read(), run, key, StepValue::Input);
+        let Some(index) = key.item_index() else { return Ok(input(key)?.unwrap_or_else(Json::null)) };
+        if self.list.as_ref().is_none_or(|(cached, _)| *cached != (run, key.step)) {
+            self.list =
+                Some(((run, key.step), input(StepKey::whole(key.step))?.map(|list| list.items()).unwrap_or_default()));
+        }
+        Ok(self.list.as_ref().and_then(|(_, list)| list.get(index as usize)).cloned().unwrap_or_else(Json::null))
     }
 
     pub fn row(&self, key: StepKey) -> StoreResult<StepRow> {

@@ -46,6 +46,7 @@ impl Driver<'_, '_> {
                 self.begin_undo();
             }
             Evaluation::Output(_) => {}
+            Evaluation::Round { step, rounds, result } => return self.on_round_checked(step, rounds, result),
         }
         Ok(())
     }

@@ -1,12 +1,34 @@
 //! Steps that wait for an event.
+//!
+//! A root run, its child workflows and its retries see the same events. A step skips those that its ancestors have
+//! taken, so that two waits in a row need two events.
 
-use campanile_model::{EventKey, EventWait, Json, ListenerId, StepKey, StepRow, StepStage, StepState, WorkflowRun};
+use std::collections::{BTreeSet, VecDeque};
+
+use campanile_model::{
+    EventKey, EventPosition, EventWait, GraphHeader, Json, Level, ListenerId, Run, RunState, StepKey, StepRow,
+    StepStage, StepState, TaskName, WorkflowRun, limits,
+};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
 use crate::apply::context::Apply;
+use crate::apply::notice::WorkflowStart;
 use crate::error::StoreResult;
-use crate::schema::{self, Wait, Waiter};
+use crate::schema::{self, GraphId, Wait, Waiter};
+
+/// The most events that a row lists as taken.
+pub(super) const MAX_TAKEN: usize = 256;
+/// The most tasks that are searched for the waits of child workflows.
+const MAX_TASKS_SEARCHED: usize = 64;
+
+pub(super) fn add_events(taken: &mut Vec<u64>, more: &[u64]) {
+    for number in more {
+        if taken.len() < MAX_TAKEN && !taken.contains(number) {
+            taken.push(*number);
+        }
+    }
+}
 
 /// Returns the row of a step's wait for a key, or of its interest.
 fn wait_of(run: &WorkflowRun, step: u32, key: Option<EventKey>) -> Wait {
@@ -14,41 +36,126 @@ fn wait_of(run: &WorkflowRun, step: u32, key: Option<EventKey>) -> Wait {
 }
 
 impl Apply<'_> {
-    /// Has events kept for the steps of a new run, or ends that for the steps of a run that is over.
+    /// Returns the first event that the steps of a new run see, and what it shares with its children and its retries.
+    pub(super) fn event_position(
+        &self,
+        run: &Run,
+        graph: &GraphHeader,
+        start: &WorkflowStart,
+        retried: Option<&WorkflowRun>,
+    ) -> StoreResult<(u64, EventPosition)> {
+        let namespace = run.flow.as_ref().map_or("", |flow| &flow.namespace);
+        let next = start.events_from.unwrap_or_else(|| self.inbox(namespace).next);
+        if self.level() < Level::V17 {
+            return Ok((if graph.event_steps.is_empty() { 0 } else { next }, EventPosition::default()));
+        }
+        let is_root = start.ancestors.is_empty() && graph.first_undo.is_some();
+        let of_children =
+            if is_root { self.waits_of_children(namespace, (run.task, run.version))? } else { Vec::new() };
+        let is_passed_on = !start.ancestors.is_empty() && start.events_from.is_some();
+        let sees_events = !graph.event_steps.is_empty() || !of_children.is_empty() || is_passed_on;
+        let first =
+            sees_events.then(|| retried.and_then(|retried| retried.events.first).map_or(next, |first| first.min(next)));
+        let taken_before = start.events_taken.clone();
+        Ok((first.unwrap_or_default(), EventPosition { first, of_children, taken_before, ..EventPosition::default() }))
+    }
+
+    /// Returns what the child workflows of a version wait for, directly or through theirs.
+    fn waits_of_children(&self, namespace: &str, graph: GraphId) -> StoreResult<Vec<EventWait>> {
+        let read = self.read();
+        let (mut waits, mut seen) = (Vec::<EventWait>::new(), BTreeSet::new());
+        let mut to_visit = VecDeque::from_iter(schema::graph_calls(&read, graph)?);
+        while let Some(name) = to_visit.pop_front().filter(|_| seen.len() < MAX_TASKS_SEARCHED) {
+            if !seen.insert(name.clone()) {
+                continue;
+            }
+            let task = schema::find_task(&read, self.partition, &TaskName { namespace: namespace.to_owned(), name })?;
+            let Some(task) = task.filter(|task| task.flow.as_ref().is_some_and(|flow| flow.is_workflow)) else {
+                continue;
+            };
+            for step in schema::graph_header(&read, (task.id, task.version))?.event_steps {
+                let definition = schema::compiled_step(&read, (task.id, task.version), step)?;
+                let is_new =
+                    |wait: &&EventWait| waits.iter().all(|other| ListenerId::of(other) != ListenerId::of(wait));
+                let wait = definition.event().filter(is_new).filter(|_| waits.len() < limits::EVENT_STEPS).cloned();
+                waits.extend(wait);
+            }
+            to_visit.extend(schema::graph_calls(&read, (task.id, task.version))?);
+        }
+        Ok(waits)
+    }
+
+    /// Has events kept for the steps of a run and of its child workflows, or ends that.
     pub(super) fn set_interests(&mut self, run: &WorkflowRun, is_interested: bool) -> StoreResult<()> {
+        let mut waits = Vec::new();
         for step in &run.graph.event_steps {
             let definition = schema::compiled_step(&self.read(), run.version(), *step)?;
-            let (namespace, interest) = (&run.context.namespace, wait_of(run, *step, None));
-            match definition.event() {
-                Some(event) if is_interested => self.add_wait(namespace, event, interest)?,
-                Some(event) => self.remove_wait(namespace, ListenerId::of(event), interest)?,
-                None => {}
+            waits.extend(definition.event().map(|event| (*step, event.clone())));
+        }
+        for (step, event) in waits.into_iter().chain((run.graph.all_steps..).zip(run.events.of_children.clone())) {
+            let (namespace, interest) = (&run.context.namespace, wait_of(run, step, None));
+            if is_interested {
+                self.add_wait(namespace, &event, interest)?;
+            } else {
+                self.remove_wait(namespace, ListenerId::of(&event), interest)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Ends the keeping of events for the retry of a finished run. The caller writes the run.
+    pub(super) fn stop_keeping_events(&mut self, run: &mut WorkflowRun) -> StoreResult<()> {
+        if run.events.kept_until.take().is_some() {
+            self.set_interests(run, false)?;
+            run.wake_at = None;
         }
         Ok(())
     }
 }
 
 impl Driver<'_, '_> {
+    /// Goes on keeping events for a run that has not succeeded, so that its retry misses none.
+    pub fn keep_events_for_retry(&mut self) -> StoreResult<()> {
+        let waits = !self.run.graph.event_steps.is_empty() || !self.run.events.of_children.is_empty();
+        let is_open = self.apply.check_namespace_open(&self.run.context.namespace).is_ok();
+        if waits && is_open && self.run.chain.is_some() && self.run.outcome != Some(RunState::Succeeded) {
+            self.run.events.kept_until = Some(self.apply.time.saturating_add(limits::EVENTS_KEPT_FOR_RETRY));
+            self.apply.set_interests(&self.run, true)?;
+        }
+        Ok(())
+    }
+
     /// Ends a step that has just started if its event has already arrived, and otherwise makes it wait.
-    pub fn await_event(&mut self, step: u32, event: &EventWait, key: EventKey) -> StoreResult<()> {
+    pub fn await_event(&mut self, step: u32, row: &StepRow, key: EventKey) -> StoreResult<()> {
+        let definition = self.definition(step)?;
+        let Some(event) = definition.event() else { return Ok(()) };
         let (namespace, listener) = (&self.run.context.namespace, ListenerId::of(event));
-        let kept = self.apply.kept_event(namespace, listener, key, self.run.context.events_from)?;
+        let taken = [&row.events[..], &self.run.events.taken_before].concat();
+        let kept = self.apply.kept_event(namespace, (listener, key), (self.run.context.events_from, &taken))?;
         if kept.is_none() {
             self.apply.add_wait(namespace, event, wait_of(&self.run, step, Some(key)))?;
         }
-        self.apply.remove_wait(namespace, listener, wait_of(&self.run, step, None))?;
-        kept.map_or(Ok(()), |data| self.on_event(step, &data))
+        // If the step is undone, a retry needs its event again.
+        if self.run.chain.is_none() || definition.undo.is_none() {
+            self.apply.remove_wait(namespace, listener, wait_of(&self.run, step, None))?;
+        }
+        kept.map_or(Ok(()), |(number, data)| self.on_event(step, number, &data))
     }
 
     /// Ends a step with the data of its event.
-    pub fn on_event(&mut self, step: u32, data: &Json) -> StoreResult<()> {
+    pub fn on_event(&mut self, step: u32, number: u64, data: &Json) -> StoreResult<()> {
         let key = StepKey::whole(step);
         let mut row = self.row(key)?;
-        if !matches!(row.stage, StepStage::AwaitingEvent(_)) {
-            return Ok(());
+        let StepStage::AwaitingEvent(value) = row.stage else { return Ok(()) };
+        // The event may meet the listener of an ancestor in one entry, and this step's in the next.
+        if row.events.contains(&number) || self.run.events.taken_before.contains(&number) {
+            return self.await_event(step, &row, value);
         }
         sometimes!(StepGotEvent);
+        if self.is_level_17() {
+            add_events(&mut row.events, &[number]);
+            add_events(&mut self.run.events.taken, &[number]);
+        }
         self.put_output(key, &mut row, Some(data));
         self.end(key, row, StepState::Succeeded, "")
     }

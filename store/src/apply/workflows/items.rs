@@ -6,6 +6,7 @@ use campanile_model::{Items, Json, StepCounts, StepKey, StepRow, StepStage, Step
 use campanile_seam::{knob, sometimes};
 
 use super::driver::Driver;
+use super::events::add_events;
 use crate::apply::context::ApplyError;
 use crate::error::StoreResult;
 use crate::schema::{self, StepValue};
@@ -67,8 +68,9 @@ impl Driver<'_, '_> {
         if running == 0 && (waiting == 0 || self.run.is_stopping()) {
             items.counts.shift(waiting, StepState::Waiting, StepState::Cancelled);
             row.items = Some(items);
+            let tolerated = self.definition(step)?.for_each.as_ref().map_or(0, |for_each| for_each.max_failures);
             let (state, detail) = match items.counts {
-                StepCounts { failed: 1.., .. } => (StepState::Failed, std::mem::take(&mut row.detail)),
+                StepCounts { failed, .. } if failed > tolerated => (StepState::Failed, std::mem::take(&mut row.detail)),
                 StepCounts { cancelled: count @ 1.., .. } => {
                     (StepState::Cancelled, format!("{count} of its {total} items were cancelled"))
                 }
@@ -104,6 +106,10 @@ impl Driver<'_, '_> {
         if !self.may_start_item(step, items)? {
             return Ok(());
         }
+        if !self.has_room_for_run() {
+            self.run.held_back.insert(step);
+            return Ok(());
+        }
         sometimes!(StepItemStarted);
         let key = StepKey::item(step, items.started);
         self.run.permits += u32::from(items.counts.running > 0);
@@ -112,7 +118,10 @@ impl Driver<'_, '_> {
         row.items = Some(items);
         self.put_row(StepKey::whole(step), &row);
         self.run.changed.insert(step);
-        let mut item = StepRow { resumes: row.resumes, ..self.row(key)? };
+        let mut item = StepRow { resumes: row.resumes, events: row.events, ..self.row(key)? };
+        if row.carried_items > 0 {
+            self.find_carried_item(key, &mut item)?;
+        }
         if self.keep_item(key, &item)? {
             return Ok(());
         }
@@ -130,12 +139,16 @@ impl Driver<'_, '_> {
         self.run.permits -= u32::from(items.counts.running > 1);
         items.counts.shift(1, StepState::Running, state);
         items.output_bytes += u64::from(ended.output_bytes);
+        let tolerated = self.definition(step)?.for_each.as_ref().map_or(0, |for_each| for_each.max_failures);
+        let fails_step = state == StepState::Failed && items.counts.failed > tolerated;
+        row.record.is_shared |= ended.record.is_shared;
+        add_events(&mut row.events, &ended.events);
         if state == StepState::Failed && row.detail.is_empty() {
             row.detail = format!("item {item} failed: {}", ended.detail);
         }
         self.put_row(key, &row);
         self.run.changed.insert(step);
-        if state == StepState::Failed && !self.run.is_stopping() {
+        if fails_step && !self.run.is_stopping() {
             self.on_result(step, state, &row.detail)?;
         }
         Ok(())

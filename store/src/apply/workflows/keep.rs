@@ -1,9 +1,9 @@
-//! Copies the results that a retry keeps from the run that it retries.
+//! Ends those steps of a retry at once that would end as they did in the run that it retries.
 //!
 //! Before any step starts, results are copied from the roots down. A step is considered only when all its needs are
-//! kept, so the descendants of a step that runs again all run again too.
+//! kept. What this leaves out goes into the chain's record: see [`super::carry`].
 
-use campanile_model::{Items, Phase, RetrySource, RunId, StepKey, StepRow, StepSet, StepStage, StepState};
+use campanile_model::{ActionKind, CompiledStep, Items, RunId, StepKey, StepRecord, StepRow, StepStage, StepState};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
@@ -20,16 +20,25 @@ impl Driver<'_, '_> {
         let Some(earlier) = schema::step_number(&read, (self.run.context.task, version), &definition.name)? else {
             return Ok(());
         };
-        if schema::step_row(&read, run, StepKey::undo(earlier))?.stage.state() == StepState::Succeeded {
+        let undo = schema::step_row(&read, run, StepKey::undo(earlier))?;
+        if undo.stage.state() == StepState::Succeeded {
             return Ok(());
         }
         let (key, result) = (StepKey::whole(step), schema::step_row(&read, run, StepKey::whole(earlier))?);
         let mut row = self.row(key)?;
         let is_kept = match result.stage.state() {
-            StepState::Succeeded | StepState::Skipped => true,
-            StepState::Failed => definition.optional && !repeats_optional,
+            StepState::Succeeded => !(repeats_optional && result.items.is_some_and(|items| items.counts.failed > 0)),
+            StepState::Skipped => true,
+            StepState::Failed => definition.optional && !definition.races && !repeats_optional && !result.is_rejected,
             _ => false,
         };
+        if self.run.chain.is_some()
+            && !(is_kept
+                && undo == StepRow::default()
+                && self.would_end_alike(&definition, (version, earlier), &result)?)
+        {
+            return Ok(());
+        }
         let copied = row.items.map_or(0, |items| items.started);
         if !is_kept {
             row.resumes = Some(earlier);
@@ -42,47 +51,67 @@ impl Driver<'_, '_> {
             sometimes!(StepKept);
             self.run.kept += 1;
             let copy = self.copy(run, StepKey::whole(earlier), key)?;
+            if self.run.chain.is_some()
+                && copy.items.is_some()
+                && let Some(list) =
+                    schema::step_value(&self.apply.read(), run, StepKey::whole(earlier), StepValue::Input)?
+            {
+                self.put_value(key, StepValue::Input, &list);
+            }
             return self.end_as_kept(key, copy);
         }
         self.put_row(key, &row);
         Ok(())
     }
 
-    /// Keeps the result of an item if it succeeded in the run that is retried. Returns whether it did.
-    pub fn keep_item(&mut self, key: StepKey, row: &StepRow) -> StoreResult<bool> {
-        let Some((source, step)) = self.run.retry.as_ref().zip(row.resumes) else { return Ok(false) };
-        let (run, earlier) = (source.run, StepKey { step, ..key });
-        if schema::step_row(&self.apply.read(), run, earlier)?.stage.state() != StepState::Succeeded {
-            return Ok(false);
-        }
-        let copy = self.copy(run, earlier, key)?;
-        self.end_as_kept(key, copy).map(|()| true)
+    /// Returns whether nothing that decided a step's result has changed, given that its needs are kept.
+    fn would_end_alike(
+        &self,
+        step: &CompiledStep,
+        (version, earlier): (u32, u32),
+        result: &StepRow,
+    ) -> StoreResult<bool> {
+        let decides = step.condition.is_some()
+            || step.for_each.is_some()
+            || !matches!(step.action.kind, ActionKind::Target(_) | ActionKind::Sleep(_));
+        let holds_anyway = result.stage.state() == StepState::Succeeded && !decides;
+        let is_alike = if version == self.run.context.version {
+            holds_anyway || self.run.chain.is_none_or(|chain| !chain.has_new_payload)
+        } else {
+            let graph = (self.run.context.task, version);
+            holds_anyway && step.accepts_result_of(&schema::compiled_step(&self.apply.read(), graph, earlier)?)
+        };
+        Ok(is_alike && !result.has_lost && !result.record.is_shared)
     }
 
     /// Copies the output of `from` in `run` to `to`, and returns the row for it.
-    fn copy(&mut self, run: RunId, from: StepKey, to: StepKey) -> StoreResult<StepRow> {
-        let row = schema::step_row(&self.apply.read(), run, from)?;
-        if row.output_bytes > 0
+    pub fn copy(&mut self, run: RunId, from: StepKey, to: StepKey) -> StoreResult<StepRow> {
+        let mut row = schema::step_row(&self.apply.read(), run, from)?;
+        if self.run.chain.is_some() && row.stage.state() != StepState::Skipped {
+            row.record = self.take_over(run, (from, &row), to, self.record_of(to.step, &row)?)?;
+        } else {
+            row.record = StepRecord::default();
+            self.copy_output(run, (from, &row), to)?;
+        }
+        Ok(StepRow { kept: true, owns_run: false, resumes: None, carried_items: 0, ..row })
+    }
+
+    /// Copies the output of a step of `run`, if it has one.
+    pub fn copy_output(&mut self, run: RunId, (from, row): (StepKey, &StepRow), to: StepKey) -> StoreResult<()> {
+        if row.output_bytes.max(row.record.output_bytes) > 0
             && let Some(output) = schema::step_value(&self.apply.read(), run, from, StepValue::Output)?
         {
             self.put_value(to, StepValue::Output, &output);
         }
-        Ok(StepRow { kept: true, owns_run: false, resumes: None, ..row })
+        Ok(())
     }
 
-    fn end_as_kept(&mut self, key: StepKey, copy: StepRow) -> StoreResult<()> {
+    pub fn end_as_kept(&mut self, key: StepKey, copy: StepRow) -> StoreResult<()> {
         let waiting = StepRow { stage: StepStage::Waiting, ..copy.clone() };
         self.end(key, waiting, copy.stage.state(), copy.detail.clone())?;
         // The copy keeps its own times.
         self.put_row(key, &copy);
         Ok(())
-    }
-
-    /// Returns the source for retrying a child workflow from its failed steps, if its rows still exist.
-    pub fn retry_source(&self, run: RunId) -> StoreResult<Option<RetrySource>> {
-        let earlier = schema::workflow_run(&self.apply.read(), run)?.filter(|earlier| earlier.phase == Phase::Done);
-        let source = |version| RetrySource { run, version, from: StepSet::default(), repeats_optional: false };
-        Ok(earlier.map(|earlier| source(earlier.context.version)))
     }
 
     /// Lets retention remove the run that this run retries.

@@ -6,6 +6,8 @@
 //!
 //! The work of an entry is bounded. A run that has more to do arms its timer, and continues in a later entry.
 
+mod carry;
+mod children;
 mod commands;
 mod definitions;
 mod driver;
@@ -14,15 +16,19 @@ mod events;
 mod graph;
 mod items;
 mod keep;
+mod legacy;
 mod phases;
 mod removal;
+mod results;
+mod sharing;
 mod start;
 mod stop;
 #[cfg(test)]
 mod tests;
+mod undo;
 
 use campanile_model::{
-    AttemptItem, Phase, Run, RunContext, RunId, StepCounts, TaskState, WorkflowContext, WorkflowRun,
+    AttemptItem, Level, Phase, Run, RunContext, RunId, StepCounts, TaskState, WorkflowContext, WorkflowRun,
 };
 use campanile_seam::knob;
 
@@ -62,20 +68,16 @@ impl Apply<'_> {
     /// Creates the workflow state of a run that has just fired. The run may still have to wait for its task's overlap
     /// policy or limits.
     pub fn create_workflow_run(&mut self, run: &Run, task: &TaskState, start: &WorkflowStart) -> StoreResult<()> {
-        let graph = schema::graph_header(&self.read(), (run.task, run.version))?;
+        let graph = self.current_graph_header((run.task, run.version))?;
         let mut retried = run.retry_of.map(|id| schema::workflow_run(&self.read(), id)).transpose()?.flatten();
         let mut starters = start.starters.clone();
         let first_starter = retried.as_ref().and_then(|retried| retried.context.starters.first());
-        for starter in first_starter.into_iter().chain(&self.caller) {
+        for starter in first_starter.into_iter().chain(&self.caller).chain(&run.details.starters) {
             starters.extend((!starters.contains(starter)).then(|| starter.clone()));
         }
-        if let Some(retried) = retried.as_mut().filter(|_| start.retry.is_some()) {
-            retried.readers += 1;
-            schema::put_workflow_run(self.overlay, retried);
-        }
+        retried.take_if(|_| start.retry.is_none());
         let RunContext { trace, cause, .. } = run.passed_on();
-        let next_event = || start.events_from.unwrap_or_else(|| self.inbox(&task.namespace).next);
-        let events_from = if graph.event_steps.is_empty() { 0 } else { next_event() };
+        let (events_from, events) = self.event_position(run, &graph, start, retried.as_ref())?;
         let context = WorkflowContext {
             task: run.task,
             version: run.version,
@@ -95,14 +97,24 @@ impl Apply<'_> {
             ancestors: start.ancestors.clone(),
             size: graph.all_steps,
             retry: start.retry.clone(),
+            events,
             ..WorkflowRun::new(run.id, context, graph)
         };
         if workflow.retry.is_some() {
             (workflow.phase, workflow.changed) = (Phase::Keeping, workflow.ready.iter().collect());
             self.notify(run.id, Notice::Wake);
         }
+        if self.level() >= Level::V17 {
+            self.join_chain(&mut workflow, start.chain, retried.as_ref())?;
+        }
         schema::put_workflow_run(self.overlay, &workflow);
-        self.set_interests(&workflow, true)
+        self.set_interests(&workflow, true)?;
+        if let Some(mut retried) = retried {
+            retried.readers += 1;
+            self.stop_keeping_events(&mut retried)?;
+            schema::put_workflow_run(self.overlay, &retried);
+        }
+        Ok(())
     }
 
     /// The hook at the end of every run: tells the run's own workflow state, and the step that started the run.
@@ -110,7 +122,7 @@ impl Apply<'_> {
         if run.is_workflow() {
             self.notify(run.id, Notice::Ended);
         }
-        if let Some(link) = run.step() {
+        if let Some(link) = run.step().filter(|_| run.part().is_none()) {
             let result = RunResult::of(&self.read(), run)?;
             self.notify(link.run, Notice::RunEnded(link.key, result));
         }
@@ -119,7 +131,9 @@ impl Apply<'_> {
 
     /// Ends some of the deduplicated steps that wait for a finished run. Returns whether more may be waiting.
     pub fn notify_waiters(&mut self, holder: &Run) -> StoreResult<bool> {
-        if holder.flow.as_ref().is_none_or(|flow| flow.flow.dedup.is_none()) {
+        // A step also waits for a retry that a person has started.
+        let is_retry = holder.retry_of.is_some() && self.level() >= Level::V17;
+        if !is_retry && holder.flow.as_ref().is_none_or(|flow| flow.flow.dedup.is_none()) {
             return Ok(false);
         }
         let waiters = schema::step_waiters(&self.read(), holder.id, WAITERS_PER_FOLLOW_UP)?;

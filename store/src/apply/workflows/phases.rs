@@ -1,6 +1,6 @@
 //! Moves a workflow run through its phases, and ends it.
 
-use campanile_model::{AttemptResult, Phase, RunState, StepKey, StepRow, StepState};
+use campanile_model::{AttemptResult, Phase, RunState, limits, text};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
@@ -8,19 +8,28 @@ use crate::apply::context::ApplyError;
 use crate::error::StoreResult;
 use crate::schema;
 
+/// The error of a run that has undone the results of its chain.
+const ONLY_UNDOES: &str = "the run only undid the results of earlier runs";
+
 impl Driver<'_, '_> {
     /// Moves on if the current phase has nothing left to do. Returns whether it did.
     pub fn next_phase(&mut self) -> StoreResult<bool> {
         match self.run.phase {
+            _ if let Some(carrying) = self.run.carrying.take() => self.carry(carrying)?,
+            Phase::Keeping if self.run.only_undoes() && !self.run.is_stopping() => self.cancel(None, ONLY_UNDOES),
             Phase::Keeping => self.run.phase = Phase::Steps,
             _ if !self.run.active.is_empty() || !self.run.ready.is_empty() => return Ok(false),
             _ if self.run.forced => self.finish()?,
             _ if self.run.token.is_none() => return Ok(false),
             Phase::Steps if self.run.outcome.is_none() && self.run.graph.has_output => self.run.phase = Phase::Output,
             Phase::Steps => self.begin_undo(),
-            Phase::Undo(Some(step)) if !self.is_paused => self.undo(step)?,
+            Phase::Undo(_) if self.is_paused && self.run.undoing.is_some() => return Ok(false),
+            Phase::Undo(_) if let Some(undoing) = self.run.undoing => self.undo_next_item(undoing)?,
+            Phase::Undo(Some(step)) if !self.is_paused => self.undo_step(step)?,
+            Phase::Undo(None) if self.run.only_undoes() => self.finish()?,
             Phase::Undo(None) => {
                 (self.run.phase, self.run.ready) = (Phase::Finally, self.run.graph.finally_roots.clone());
+                self.limit_cleanup();
             }
             Phase::Finally => self.finish()?,
             Phase::Output | Phase::Undo(_) | Phase::Done | Phase::Removing { .. } => return Ok(false),
@@ -32,22 +41,31 @@ impl Driver<'_, '_> {
     pub fn begin_undo(&mut self) {
         let has_succeeded = *self.run.outcome.get_or_insert(RunState::Succeeded) == RunState::Succeeded;
         (self.run.phase, self.run.stop_by) = (Phase::Undo(self.run.graph.first_undo.filter(|_| !has_succeeded)), None);
+        self.run.has_undos &= has_succeeded || self.run.failed_undos > 0;
+        self.limit_cleanup();
     }
 
-    fn undo(&mut self, step: u32) -> StoreResult<()> {
-        self.run.phase = Phase::Undo(self.definition(step)?.next_undo);
-        if self.row(StepKey::whole(step))?.stage.state() == StepState::Succeeded {
-            sometimes!(StepUndone);
-            self.activate(StepKey::undo(step), StepRow::default())?;
-        }
-        Ok(())
+    fn limit_cleanup(&mut self) {
+        self.run.cleanup_by = self.run.graph.cleanup_timeout.map(|timeout| self.apply.time.saturating_add(timeout));
     }
 
     /// Ends the run, unless it has been ended already.
     fn finish(&mut self) -> StoreResult<()> {
-        (self.run.phase, self.run.paused) = (Phase::Done, false);
+        // Force may have cut the undos short.
+        self.run.has_undos |= self.is_level_17() && self.run.forced && matches!(self.run.phase, Phase::Undo(_));
+        (self.run.phase, self.run.paused, self.run.undoing) = (Phase::Done, false, None);
         self.release_retry_source()?;
         self.apply.set_interests(&self.run, false)?;
+        self.keep_events_for_retry()?;
+        if self.run.failed_undos > 0 && self.run.outcome != Some(RunState::Succeeded) && !self.run.forced {
+            let cause = text::shorten(std::mem::take(&mut self.run.error), limits::ERROR_BYTES / 2 - 2);
+            self.run.error = if self.run.only_undoes() {
+                self.run.undo_error.clone()
+            } else {
+                format!("{cause}; {}", self.run.undo_error)
+            };
+            self.run.outcome = Some(RunState::Failed);
+        }
         let Some(mut run) = schema::live_run(&self.apply.read(), self.run.id)? else { return Ok(()) };
         let state = self.run.outcome.unwrap_or(RunState::Succeeded);
         let result = match state {

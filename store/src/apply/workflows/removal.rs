@@ -1,6 +1,6 @@
 //! Removes the steps of a finished workflow run, and their runs. Retention removes the run itself afterwards.
 
-use campanile_model::{Millis, Phase, Run};
+use campanile_model::{Millis, Phase, Run, RunId};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
@@ -15,11 +15,13 @@ const ROWS_PER_WORK: u32 = 4;
 
 impl Apply<'_> {
     /// Returns whether a finished run still has steps, and if so starts to remove them. Retention is told when they are
-    /// gone. Steps stay while they are being stopped, or while a retry reads them.
+    /// gone. Steps stay while they are being stopped, while a retry reads them, or while a step of another
+    /// run holds them.
     pub fn has_steps_to_remove(&mut self, run: &Run, task_expires: bool) -> StoreResult<bool> {
         let workflow = if run.is_workflow() { schema::workflow_run(&self.read(), run.id)? } else { None };
         let Some(mut workflow) = workflow else { return Ok(false) };
-        if workflow.phase >= Phase::Done && workflow.readers == 0 {
+        if workflow.phase >= Phase::Done && workflow.readers == 0 && workflow.holders == 0 {
+            self.stop_keeping_events(&mut workflow)?;
             workflow.phase = workflow.phase.max(Phase::Removing { task_expires });
             schema::put_workflow_run(self.overlay, &workflow);
             self.notify(run.id, Notice::Wake);
@@ -29,16 +31,21 @@ impl Apply<'_> {
 }
 
 impl Driver<'_, '_> {
+    /// Removes the finished run of a step that has a `target`.
+    pub fn remove_owned_run(&mut self, run: Option<RunId>) -> StoreResult<()> {
+        let Some(run) = run else { return Ok(()) };
+        let run = schema::required_finished_run(&self.apply.read(), run)?;
+        self.apply.remove_run(&run, &self.run.context.namespace)
+    }
+
     /// Removes rows for up to `max_work` units of work, and the run's own row last. Returns the work done.
     pub fn remove_rows(mut self, task_expires: bool, max_work: u32) -> StoreResult<u32> {
         let max = (max_work * ROWS_PER_WORK) as usize;
         let rows = schema::removable_step_rows(&self.apply.read(), self.run.id, max)?;
         let count = rows.len();
         for row in rows {
-            if let Some(run) = row.owned_run {
-                let run = schema::required_finished_run(&self.apply.read(), run)?;
-                self.apply.remove_run(&run, &self.run.context.namespace)?;
-            }
+            self.remove_owned_run(row.owned_run)?;
+            self.release_child(row.held_run)?;
             self.apply.overlay.delete(schema::STEPS, row.key);
         }
         let task = self.run.context.task;

@@ -1,19 +1,22 @@
 //! Starts steps, items and undos: their runs, sleeps and waits.
 
 use campanile_model::{
-    ActionKind, Code, Counts, EventKey, FairnessBucket, Inherited, Json, Phase, QueueBinding, Reply, Run, RunContext,
-    RunId, RunPolicy, RunPolicyState, StepKey, StepLink, StepPart, StepRow, StepStage, StepState, TaskName, TaskSpec,
-    Token, limits, templates,
+    Action, ActionKind, Code, Concurrency, Counts, EventKey, FairnessBucket, Inherited, Json, Millis, Phase,
+    QueueBinding, Rejection, RunContext, RunId, RunPolicy, RunPolicyState, StepKey, StepLink, StepPart, StepRecord,
+    StepRow, StepStage, StepState, TaskName, TaskSpec, Timestamp, Token, limits, templates, text,
 };
-use campanile_seam::sometimes;
 
-use super::driver::Driver;
+use super::driver::{Driver, LIMIT_POLL};
 use crate::apply::context::{ApplyError, ApplyResult, reject};
-use crate::apply::notice::{RunResult, WorkflowStart};
-use crate::apply::runs::{NewRun, RunInput};
+use crate::apply::runs::NewRun;
 use crate::error::StoreResult;
-use crate::lookups;
-use crate::schema::{self, RunBlob, StepValue};
+use crate::lookups::{self, LENT_PERMIT};
+use crate::schema::{self, StepValue};
+
+/// Returns whether a limit has refused a run that it will accept once others have ended or keys have expired.
+fn is_temporary(rejection: &Rejection) -> bool {
+    rejection.code == Code::Overloaded || (rejection.code == Code::QuotaExceeded && rejection.field.is_none())
+}
 
 impl Driver<'_, '_> {
     /// Gives a permit to a ready step.
@@ -28,7 +31,7 @@ impl Driver<'_, '_> {
         assert!(row.stage == StepStage::Waiting, "{key:?} of run {} starts twice: it is {:?}", self.run.id, row.stage);
         self.run.active.insert(key.step);
         self.run.permits += 1;
-        let (definition, is_undo) = (self.definition(key.step)?, key.part == StepPart::Undo);
+        let (definition, is_undo) = (self.definition(key.step)?, key.is_undo());
         let decides = !is_undo && (definition.condition.is_some() || definition.for_each.is_some());
         if !decides && definition.action(is_undo).with.is_none() {
             return self.start(key, row);
@@ -49,52 +52,133 @@ impl Driver<'_, '_> {
         }
     }
 
-    /// Starts a step, an item or an undo whose expressions are evaluated. It fails if its run is refused.
+    /// Returns whether the quota lets a step start a run. A workflow run may always have one, or runs that fill the quota
+    /// would wait for each other. Undos and `finally` steps never wait.
+    pub fn has_room_for_run(&self) -> bool {
+        let one = Counts { live_runs: 1, ..Counts::default() };
+        self.run.live_runs == 0
+            || self.run.phase != Phase::Steps
+            || self.apply.exceeded_quota(&self.run.context.namespace, one, 0).is_none()
+    }
+
+    /// Starts a step, an item or an undo whose expressions are evaluated, unless an earlier run has its result.
     pub fn start(&mut self, key: StepKey, mut row: StepRow) -> StoreResult<()> {
         let definition = self.definition(key.step)?;
-        let action = definition.action(key.part == StepPart::Undo);
-        let mut payload = None;
-        if action.with.is_some() {
-            payload = schema::step_value(&self.apply.read(), self.run.id, key, StepValue::Input)?;
-            schema::delete_step_value(self.apply.overlay, self.run.id, key, StepValue::Input);
-        }
-        let now = self.apply.time;
-        row.started_at = Some(now);
-        let (started, wait) = match &action.kind {
-            ActionKind::Sleep(duration) => (Ok((StepStage::Sleeping, None)), Some(*duration)),
-            ActionKind::Signal(_) => (Ok((StepStage::AwaitingSignal, None)), action.timeout),
-            ActionKind::Event(_) => {
-                (Ok((StepStage::AwaitingEvent(EventKey::of(payload.as_ref())), None)), action.timeout)
-            }
-            ActionKind::Target(spec) => {
-                let started = self.start_owned_run(key, spec, payload);
-                (started.map(|run| (StepStage::Started, Some(run))), None)
-            }
-            ActionKind::Task(name) => {
-                let started = self.trigger_task(key, &row, name, payload);
-                (started.map(|(stage, run)| (stage, Some(run))), action.timeout)
-            }
+        let action = definition.action(key.is_undo());
+        let input =
+            action.with.as_ref().map(|_| schema::step_value(&self.apply.read(), self.run.id, key, StepValue::Input));
+        let payload = match row.record.made_by.filter(|_| key.is_undo() && input.is_none()) {
+            Some(earlier) => schema::earlier_payload(&self.apply.read(), self.run.id, earlier)?,
+            None => input.transpose()?.flatten(),
         };
-        let (stage, run) = match started {
-            Ok(started) => started,
-            Err(ApplyError::Rejected(rejection)) => return self.end(key, row, StepState::Failed, rejection.message),
+        let starts_run = definition.does_work();
+        if self.is_out_of_time() {
+            return self.end(key, row, StepState::Failed, self.out_of_time());
+        }
+        if self.takes_earlier_result((key, &mut row), action, payload.as_ref())? {
+            return self.end_with_earlier_result(key, row);
+        }
+        if starts_run && key.part == StepPart::Whole && row.stage != StepStage::Delayed && !self.has_room_for_run() {
+            self.set_stage(key, &mut row, StepStage::Evaluated);
+            self.run.held_back.insert(key.step);
+            return Ok(());
+        }
+        let (stage, run, wait) = match self.begin(key, &mut row, action, payload) {
+            Ok(begun) => begun,
+            Err(ApplyError::Rejected(rejection)) if is_temporary(&rejection) && self.is_level_17() => {
+                return self.delay(key, row, LIMIT_POLL, rejection.message);
+            }
+            Err(ApplyError::Rejected(rejection)) => {
+                self.release_payload(key, action);
+                return self.end(key, row, StepState::Failed, rejection.message);
+            }
             Err(ApplyError::Failed(error)) => return Err(error),
         };
+        self.release_payload(key, action);
+        if row.stage == StepStage::Delayed {
+            (row.detail, row.output_bytes) = (String::new(), 0);
+            self.remove_owned_run(row.run.filter(|_| row.owns_run))?;
+        }
         (row.run, row.owns_run) = (run, action.spec().is_some());
-        self.set_timer(key, &mut row, wait.map(|wait| now.saturating_add(wait)));
+        self.enter(key, row, stage, wait)
+    }
+
+    /// Moves a step to the stage in which it waits, for at most `wait`.
+    pub fn enter(&mut self, key: StepKey, mut row: StepRow, stage: StepStage, wait: Option<Millis>) -> StoreResult<()> {
+        let until = wait.map(|wait| self.apply.time.saturating_add(wait));
+        self.set_timer(key, &mut row, until.into_iter().chain(self.run.cleanup_by).min());
         self.set_stage(key, &mut row, stage);
-        match (stage, run) {
+        self.run.live_runs += u32::from(stage == StepStage::Started && self.is_level_17());
+        match (stage, row.run) {
             (StepStage::AwaitingSignal, _) => self.accept_signal(key.step),
-            (StepStage::AwaitingEvent(value), _) => {
-                definition.event().map_or(Ok(()), |event| self.await_event(key.step, event, value))
-            }
+            (StepStage::AwaitingEvent(value), _) => self.await_event(key.step, &row, value),
             (StepStage::Deduplicated, Some(holder)) => self.wait_for_holder(key, row, holder),
             _ => Ok(()),
         }
     }
 
+    /// Makes a step start again later.
+    pub fn delay(&mut self, key: StepKey, mut row: StepRow, delay: Millis, why: String) -> StoreResult<()> {
+        row.detail = text::shorten(why, limits::ERROR_BYTES);
+        self.enter(key, row, StepStage::Delayed, Some(delay))
+    }
+
+    /// Starts the run of an action, if it has one. Returns the stage, the run, and the longest wait in that stage.
+    fn begin(
+        &mut self,
+        key: StepKey,
+        row: &mut StepRow,
+        action: &Action,
+        payload: Option<Json>,
+    ) -> ApplyResult<(StepStage, Option<RunId>, Option<Millis>)> {
+        row.started_at.get_or_insert(self.apply.time);
+        Ok(match &action.kind {
+            ActionKind::Sleep(duration) => (StepStage::Sleeping, None, Some(*duration)),
+            ActionKind::SleepUntil => (StepStage::Sleeping, None, Some(self.time_until(payload.as_ref())?)),
+            ActionKind::Signal(_) => (StepStage::AwaitingSignal, None, action.timeout),
+            ActionKind::Event(_) => {
+                let value = EventKey::of(payload.as_ref());
+                if self.is_level_17() {
+                    row.record = StepRecord { event_key: Some(value), ..Default::default() };
+                }
+                (StepStage::AwaitingEvent(value), None, action.timeout)
+            }
+            ActionKind::Target(spec) => {
+                row.record.is_sealed = false;
+                (StepStage::Started, Some(self.start_owned_run(key, spec, payload)?), None)
+            }
+            ActionKind::Task(name) => {
+                let (stage, run) = self.trigger_task(key, row, name, payload)?;
+                (stage, Some(run), action.timeout)
+            }
+        })
+    }
+
+    fn time_until(&self, time: Option<&Json>) -> ApplyResult<Millis> {
+        let text = time.map_or("null", Json::as_str);
+        let problem = match text.trim_matches('"').parse::<Timestamp>().map(|at| at.since(self.apply.time)) {
+            Ok(wait) if wait <= limits::STEP_WAIT_MAX => return Ok(wait),
+            Ok(_) => format!("is more than {} ahead", limits::STEP_WAIT_MAX),
+            Err(_) => "is not a time such as \"2026-12-01T09:00:00Z\"".to_owned(),
+        };
+        reject(Code::InvalidField, format!("sleep_until: {} {problem}", text::shorten(text.to_owned(), 100)))
+    }
+
+    /// Deletes the payload of a step that has started, unless it may have to start again.
+    fn release_payload(&mut self, key: StepKey, action: &Action) {
+        if action.with.is_some() && !(action.may_restart() && self.is_level_17()) {
+            schema::delete_step_value(self.apply.overlay, self.run.id, key, StepValue::Input);
+        }
+    }
+
     /// Returns the context of a run that a step starts. `task` is the task name that the run's target sees.
-    fn run_context(&mut self, key: StepKey, task: String, keys: RunContext, is_owned: bool) -> StoreResult<RunContext> {
+    pub fn run_context(
+        &mut self,
+        key: StepKey,
+        task: String,
+        keys: RunContext,
+        is_owned: bool,
+    ) -> StoreResult<RunContext> {
         let step = self.definition(key.step)?.name.clone();
         let context = &self.run.context;
         let link = StepLink { run: self.run.id, key, workflow: context.name.clone(), step, is_owned };
@@ -113,8 +197,7 @@ impl Driver<'_, '_> {
         let namespace = &name.namespace;
         self.apply.check_namespace_open(namespace)?;
         self.apply.check_payload(namespace, payload.as_ref())?;
-        // Undos and `finally` steps must be able to clean up after the quota has failed a step.
-        if self.run.phase == Phase::Steps {
+        if self.run.phase == Phase::Steps && !self.is_level_17() {
             self.apply.check_quota(namespace, Counts { live_runs: 1, ..Counts::default() })?;
         }
         let mut keys = RunContext::default();
@@ -125,6 +208,7 @@ impl Driver<'_, '_> {
         let context = self.run_context(key, name.name.clone(), keys, true)?;
         let mut policy = RunPolicy::of(spec).map_or_else(RunPolicy::default, |policy| *policy);
         policy.apply_context(&context);
+        self.lend_permit(&mut policy)?;
         self.apply.check_run_keys(namespace, Some(&policy))?;
         let mut route = QueueBinding::of(namespace, spec);
         if let Some(route) = &mut route {
@@ -150,99 +234,24 @@ impl Driver<'_, '_> {
         Ok(id)
     }
 
-    fn or_workflow_payload(&self, payload: Option<Json>) -> StoreResult<Option<Json>> {
+    pub fn or_workflow_payload(&self, payload: Option<Json>) -> StoreResult<Option<Json>> {
         match payload {
             Some(payload) => Ok(Some(payload)),
             None => lookups::workflow_payload(&self.apply.read(), self.run.id, self.run.version()),
         }
     }
 
-    /// Triggers the task of a step. Returns the step's stage and the run that it waits for.
-    fn trigger_task(
-        &mut self,
-        key: StepKey,
-        row: &StepRow,
-        name: &str,
-        payload: Option<Json>,
-    ) -> ApplyResult<(StepStage, RunId)> {
-        let name = TaskName { namespace: self.run.context.namespace.clone(), name: name.to_owned() };
-        self.apply.check_namespace_open(&name.namespace)?;
-        let task = self.apply.existing_task(&name)?;
-        let payload = self.or_workflow_payload(payload)?;
-        self.apply.check_payload(&name.namespace, payload.as_ref())?;
-        let keys = self.apply.resolve_run_keys(&task, payload.as_ref())?;
-        let context = self.run_context(key, task.display_name(), keys, false)?;
-        let earlier = self.earlier_run(key, row)?.filter(|earlier| earlier.task == task.id);
-        let mut input =
-            RunInput { carried: Some(context), retry_of: earlier.as_ref().map(|run| run.id), ..RunInput::default() };
-        if task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
-            if self.run.ancestors.len() >= limits::WORKFLOW_DEPTH {
-                let message = format!("child workflows may be at most {} levels deep", limits::WORKFLOW_DEPTH);
-                return reject(Code::LimitExceeded, message);
-            }
-            self.add_to_size(schema::graph_header(&self.apply.read(), (task.id, task.version))?.all_steps)?;
-            // Results are kept only if they were computed from the same payload.
-            let read = self.apply.read();
-            let earlier_payload =
-                earlier.as_ref().map(|run| schema::run_blob(&read, run.id, RunBlob::Payload)).transpose()?;
-            let resumed = earlier.filter(|_| earlier_payload.as_ref() == Some(&payload));
-            input.workflow = WorkflowStart {
-                ancestors: self.run.ancestors.iter().copied().chain([self.run.id]).collect(),
-                starters: self.run.context.starters.clone(),
-                retry: resumed.map(|run| self.retry_source(run.id)).transpose()?.flatten(),
-                events_from: None,
-            };
-            sometimes!(ChildWorkflowStarted);
-        }
-        input.payload = payload;
-        match self.apply.start_manual_run(task, &input)? {
-            Reply::Run(started) => Ok((StepStage::Started, started.run)),
-            Reply::Deduplicated(holder) if holder.run != self.run.id && !self.run.ancestors.contains(&holder.run) => {
-                Ok((StepStage::Deduplicated, holder.run))
-            }
-            _ => reject(Code::Deduplicated, "the task's dedup key is held by a workflow run that waits for this step"),
-        }
-    }
-
-    /// Returns the finished run of this step in the workflow run that is retried.
-    fn earlier_run(&self, key: StepKey, row: &StepRow) -> StoreResult<Option<Run>> {
-        let Some((source, step)) = self.run.retry.as_ref().zip(row.resumes) else { return Ok(None) };
-        let read = self.apply.read();
-        let earlier = schema::step_row(&read, source.run, StepKey { step, ..key })?.run;
-        Ok(earlier.map(|run| schema::finished_run(&read, run)).transpose()?.flatten())
-    }
-
-    /// Makes a deduplicated step end with the run that holds the key.
-    pub fn wait_for_holder(&mut self, key: StepKey, row: StepRow, holder: RunId) -> StoreResult<()> {
-        match lookups::run(&self.apply.read(), holder)? {
-            None => self.end(key, row, StepState::Failed, format!("run {holder} holds its dedup key, and was removed")),
-            Some(run) if run.state.is_finished() => {
-                let result = RunResult::of(&self.apply.read(), &run)?;
-                self.end_with(key, row, result)
-            }
-            Some(mut run) => {
-                run.flow.iter_mut().for_each(|flow| flow.flow.is_followed = true);
-                schema::put_live_run(self.apply.overlay, &run);
-                schema::put_step_waiter(self.apply.overlay, holder, self.run.id, key);
-                Ok(())
+    /// Lets a step share the permit of the nearest workflow run above it that has the same concurrency key. Waiting for
+    /// another permit could last for ever.
+    pub fn lend_permit(&self, policy: &mut RunPolicy) -> StoreResult<bool> {
+        let Some(limit) = policy.concurrency.as_mut().filter(|_| self.is_level_17()) else { return Ok(false) };
+        for id in std::iter::once(&self.run.id).chain(self.run.ancestors.iter().rev()) {
+            let held = schema::live_run(&self.apply.read(), *id)?.and_then(|run| run.flow.0?.flow.concurrency);
+            if held.is_some_and(|held| held.key.split(LENT_PERMIT).next() == Some(&limit.key)) {
+                *limit = Concurrency { key: format!("{}{LENT_PERMIT}{id}", limit.key), limit: 1 };
+                return Ok(true);
             }
         }
-    }
-
-    /// Counts more steps or items against the limit of the root run.
-    pub fn add_to_size(&mut self, count: u32) -> ApplyResult<()> {
-        let root = self.run.ancestors.first().map(|root| schema::workflow_run(&self.apply.read(), *root));
-        let mut root = root.transpose()?.flatten();
-        let size = root.as_mut().map_or(&mut self.run.size, |root| &mut root.size);
-        if *size + count > limits::WORKFLOW_RUN_SIZE {
-            let max = limits::WORKFLOW_RUN_SIZE;
-            return reject(
-                Code::LimitExceeded,
-                format!("a run and its child workflows may have at most {max} steps and items"),
-            );
-        }
-        *size += count;
-        root.iter().for_each(|root| schema::put_workflow_run(self.apply.overlay, root));
-        Ok(())
+        Ok(false)
     }
 }

@@ -1,13 +1,16 @@
 //! Stops the steps of a workflow run after a cancel or a failure with `fail_fast`, and wakes them after a pause. Both
 //! visit everything that is active, one step or item at a time.
 
-use campanile_model::{Millis, Phase, ReadySteps, RunId, RunState, StepKey, StepSet, StepStage, StepState, Timestamp};
+use campanile_model::{
+    Millis, Phase, ReadySteps, RunId, RunState, StepKey, StepRow, StepSet, StepStage, StepState, Timestamp, limits,
+};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
 use crate::apply::context::ApplyError;
 use crate::apply::notice::Notice;
 use crate::error::StoreResult;
+use crate::schema;
 
 impl Driver<'_, '_> {
     /// Cancels the run: its steps stop, and then its undos and `finally` steps run. If those have begun or the steps
@@ -27,6 +30,18 @@ impl Driver<'_, '_> {
         self.stop(StepState::Cancelled);
     }
 
+    /// Stops the run like a cancel. From level 17 on that is a failure, and an earlier failure stays in its error.
+    pub fn pass_deadline(&mut self) {
+        let (was_stopping, earlier) = (self.run.is_stopping(), self.run.error.clone());
+        self.cancel(None, "the run's deadline passed");
+        if self.is_level_17() && !was_stopping {
+            let error =
+                if earlier.is_empty() { self.run.error.clone() } else { format!("{}; {earlier}", self.run.error) };
+            self.run.outcome = None;
+            self.fail(error);
+        }
+    }
+
     /// Stops everything, because the run itself has been ended.
     pub fn force(&mut self) {
         (self.run.forced, self.run.paused, self.run.stop_by, self.run.deadline) = (true, false, None, None);
@@ -41,7 +56,7 @@ impl Driver<'_, '_> {
     pub fn stop(&mut self, unstarted: StepState) {
         self.run.unstarted.get_or_insert(unstarted);
         self.run.ready = ReadySteps::default();
-        for set in [&mut self.run.ended, &mut self.run.changed, &mut self.run.evaluating] {
+        for set in [&mut self.run.ended, &mut self.run.changed, &mut self.run.evaluating, &mut self.run.held_back] {
             *set = StepSet::default();
         }
         (self.run.counting, self.run.sweep) = (None, Some((0, 0)));
@@ -56,11 +71,15 @@ impl Driver<'_, '_> {
         let (key, next) =
             if items.is_some() { (StepKey::item(step, item), (step, item + 1)) } else { (key, (step + 1, 0)) };
         self.run.sweep = Some(next);
-        let row = self.row(key)?;
+        let mut row = self.row(key)?;
         match (row.stage, row.run) {
             (StepStage::Waiting | StepStage::Ended(_), _) => {}
-            (StepStage::Started, Some(run)) if self.run.is_stopping() => self.cancel_run(run)?,
+            (StepStage::Started, Some(run)) if self.run.is_stopping() => self.stop_run(key, row, run)?,
             (StepStage::Started, Some(run)) if !row.owns_run => self.apply.notify(run, Notice::Resumed),
+            (StepStage::Delayed, _) if row.until.is_none() && !self.run.is_stopping() => {
+                self.set_timer(key, &mut row, Some(self.apply.time));
+                self.put_row(key, &row);
+            }
             (stage, _) if stage == StepStage::Items || !self.run.is_stopping() => self.run.changed.insert(step),
             (StepStage::Evaluating | StepStage::Evaluated, _) if self.run.unstarted == Some(StepState::Blocked) => {
                 self.end(key, row, StepState::Blocked, "")?;
@@ -70,14 +89,47 @@ impl Driver<'_, '_> {
         Ok(())
     }
 
-    /// Cancels the run of a step. The step ends when that run does.
-    pub fn cancel_run(&mut self, run: RunId) -> StoreResult<()> {
+    /// Returns whether a run is a webhook that has been stopped, and whose answer is awaited.
+    pub fn is_stopping_webhook(&self, run: RunId) -> StoreResult<bool> {
+        Ok(schema::live_run(&self.apply.read(), run)?.is_some_and(|run| run.is_stopping_webhook()))
+    }
+
+    /// Stops the run of a step. The step ends when that run does.
+    ///
+    /// From level 17 on, an attempt gets time to end: a webhook's answer says whether it had its effect, and no undo or
+    /// `finally` step may overtake a worker.
+    pub fn stop_run(&mut self, key: StepKey, mut row: StepRow, id: RunId) -> StoreResult<()> {
+        let (now, graph) = (self.apply.time, &self.run.graph);
+        let mut grace = self.run.stop_by.map_or(Millis(0), |stop_by| stop_by.since(now));
+        let mut is_forced = self.run.forced || self.is_out_of_time();
+        let has_cleanup = graph.first_undo.is_some() || graph.all_steps > graph.steps || !self.run.ancestors.is_empty();
+        if !is_forced
+            && self.is_level_17()
+            && let Some(mut run) = schema::live_run(&self.apply.read(), id)?
+        {
+            let is_sent = run.state == RunState::Running && run.work.is_none() && !run.is_parent();
+            if grace == Millis(0) && (is_sent || has_cleanup) && !run.is_workflow() {
+                grace = limits::STOP_WITHIN;
+            }
+            if let Some(flow) = run.flow.as_mut().filter(|_| is_sent) {
+                let by = *flow.cancelled_by.get_or_insert(now.saturating_add(grace));
+                is_forced = by <= now;
+                if !is_forced {
+                    schema::put_live_run(self.apply.overlay, &run);
+                    self.set_timer(key, &mut row, Some(by));
+                    self.put_row(key, &row);
+                    return Ok(());
+                }
+            } else if self.run.cleanup_by.is_some() {
+                self.set_timer(key, &mut row, self.run.cleanup_by);
+                self.put_row(key, &row);
+            }
+        }
         let namespace = &self.run.context.namespace;
-        let grace = self.run.stop_by.map_or(Millis(0), |stop_by| stop_by.since(self.apply.time));
-        let result = if self.run.forced {
-            self.apply.force_cancel_run(namespace, run)
+        let result = if is_forced {
+            self.apply.force_cancel_run(namespace, id)
         } else {
-            self.apply.handle_stop_run(namespace, run, grace)
+            self.apply.handle_stop_run(namespace, id, grace)
         };
         match result {
             // A run that has just ended is refused, and its notice is on its way.

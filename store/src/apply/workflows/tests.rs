@@ -78,9 +78,16 @@ impl Machine {
 
     fn retry_from(&mut self, run: RunId, from: &[&str]) -> RunId {
         let from = from.iter().map(ToString::to_string).collect();
-        match self
-            .command(run, WorkflowAction::Retry(RetrySteps { from, latest: false, payload: None, idempotency: None }))
-        {
+        match self.command(
+            run,
+            WorkflowAction::Retry(RetrySteps {
+                from,
+                latest: false,
+                payload: None,
+                idempotency: None,
+                ..RetrySteps::default()
+            }),
+        ) {
             Reply::Run(reply) => reply.run,
             reply => panic!("{reply:?}"),
         }
@@ -144,7 +151,8 @@ fn forced_cancel_ends_the_run_first_and_its_steps_in_later_entries() {
     m.drain(run);
     m.command(run, WorkflowAction::ForceCancel);
     assert_eq!(m.get_run(run).state, RunState::Cancelled);
-    let retry = RetrySteps { from: Vec::new(), latest: false, payload: None, idempotency: None };
+    let retry =
+        RetrySteps { from: Vec::new(), latest: false, payload: None, idempotency: None, ..RetrySteps::default() };
     assert_eq!(code(&m.command(run, WorkflowAction::Retry(retry))), Some(Code::RunLive));
     assert!(m.drain(run) > 0);
     assert_eq!((m.view().counts().unwrap().live_runs, m.workflow(run).step_counts().cancelled), (0, 2));
@@ -166,7 +174,8 @@ fn cancel_other_lets_the_earlier_run_clean_up() {
     let workflow = json!({"steps": {"a": work(&[])}, "finally": {"last": work(&[])}});
     m.create("flow", TaskSpec { overlap: campanile_model::Overlap::CancelOther, ..spec(workflow) }, None);
     let (first, second) = (m.trigger("flow"), m.trigger("flow"));
-    assert_eq!(m.finish_steps(&[]), ["a", "last"]);
+    assert_eq!(m.finish_steps(&[]), ["last"], "the second run begins after the cleanup");
+    assert_eq!(m.finish_steps(&[]), ["a"]);
     m.drain(second);
     assert_eq!((m.get_run(first).state, m.workflow(second).phase), (RunState::Cancelled, Phase::Finally));
 }

@@ -56,7 +56,7 @@ impl View {
                 runs().filter(|run| run.task == task.id && run.details.is_counted && matches(run)).count() as u64
             };
             let actual = TaskCounts {
-                live: count(&|run| !run.state.is_finished()),
+                live: count(&|run| !run.state.is_finished() && run.counts_while_live()),
                 failed: count(&|run| failed.contains(&run.id)),
                 delayed: rows.delayed.values().filter(|job| job.task == task.id).count() as u64,
             };

@@ -24,7 +24,7 @@ impl View {
         );
         let (mut with_rows, mut evaluated, mut owned) = (prefixes(schema::STEPS, 8)?, Vec::new(), BTreeSet::new());
         let runs = || rows.live.values().chain(rows.finished.values());
-        let mut states = Vec::new();
+        let (mut states, mut held) = (Vec::new(), Vec::new());
         for run in runs() {
             // A run that is not a workflow has rows only for the steps that wait for it.
             if run.flow.as_ref().is_some_and(|flow| flow.flow.is_followed)
@@ -49,9 +49,10 @@ impl View {
             violations.require(workflow.wake_at.is_none_or(|wake_at| times.any(|at| at == wake_at)), || {
                 format!("workflow run {} has no timer at {:?}", run.id, workflow.wake_at)
             });
-            owned.extend(
-                schema::removable_step_rows(self.read(), run.id, usize::MAX)?.iter().filter_map(|row| row.owned_run),
-            );
+            for row in schema::removable_step_rows(self.read(), run.id, usize::MAX)? {
+                owned.extend(row.owned_run);
+                held.extend(row.held_run);
+            }
             if workflow.phase <= Phase::Done {
                 self.check_steps(&workflow, rows, violations)?;
             }
@@ -65,6 +66,10 @@ impl View {
                 format!("workflow run {} counts {} retries that read it", workflow.id, workflow.readers)
             });
         }
+        held.sort_unstable();
+        let mut counted: Vec<RunId> = states.iter().flat_map(|run| vec![run.id; run.holders as usize]).collect();
+        counted.sort_unstable();
+        violations.require(held == counted, || format!("steps hold the runs {held:?}, but {counted:?} count them"));
         evaluated.sort_unstable();
         violations.require(with_rows.is_empty(), || format!("rows of steps belong to no run: {with_rows:02x?}"));
         violations.require(self.runs_to_evaluate(RunId(0), usize::MAX)? == evaluated, || {
@@ -80,7 +85,9 @@ impl View {
         let (id, mut counts) = (run.id, StepCounts::waiting(run.graph.steps));
         let (mut active, mut permits) = (StepSet::default(), 0);
         for step in 0..run.graph.all_steps {
-            let (row, undo) = (self.step_row(id, StepKey::whole(step))?, self.step_row(id, StepKey::undo(step))?);
+            let undo = Some(run.active_key(step)).filter(|key| key.is_undo() && key.step == step);
+            let undo = self.step_row(id, undo.unwrap_or(StepKey::undo(step)))?;
+            let row = self.step_row(id, StepKey::whole(step))?;
             counts.shift(u32::from(step < run.graph.steps), StepState::Waiting, row.stage.state());
             let is_active = |row: &StepRow| !matches!(row.stage, StepStage::Waiting | StepStage::Ended(_));
             if is_active(&row) || is_active(&undo) {

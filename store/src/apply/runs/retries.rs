@@ -1,0 +1,187 @@
+//! Retries of finished runs. From level 17 on, a run and its retries form a chain: each run names its retry, and only the
+//! newest can be retried, unless the caller forces it.
+
+use campanile_model::{
+    Code, Json, Level, Reply, RetryRun, RetrySteps, Run, RunDetails, RunId, RunState, StepLink, TaskState, TaskStatus,
+};
+
+use super::RunInput;
+use crate::apply::context::{Apply, ApplyResult, reject};
+use crate::error::StoreResult;
+use crate::lookups;
+use crate::schema::{self, RunBlob};
+
+/// The most retries that are followed to find the newest run of a chain.
+const MAX_RETRIES_FOLLOWED: usize = 256;
+
+/// See [`campanile_model::RunSource`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RetryKind {
+    Plain,
+    Replay,
+    Forced,
+}
+
+impl Apply<'_> {
+    /// Starts a new run to retry a finished one, which then stops being a dead letter.
+    pub fn retry_run(&mut self, retry: &RetryRun) -> ApplyResult {
+        let namespace = &retry.namespace;
+        self.check_namespace(namespace)?;
+        if let Some(reply) = self.stored_reply(namespace, retry.idempotency.as_ref())? {
+            return Ok(reply);
+        }
+        self.check_payload(namespace, retry.payload.as_ref())?;
+        let input = RunInput { payload: retry.payload.clone(), ..RunInput::default() };
+        let reply = self.start_retry_run(namespace, retry.run, input, RetryKind::Plain)?;
+        self.store_reply(namespace, retry.idempotency.as_ref(), &reply)?;
+        Ok(reply)
+    }
+
+    /// Starts a new run to retry the finished run `id`. Without a new payload it reuses that run's payload, and
+    /// resolves its keys from the current definition. A job that was cancelled while it was delayed keeps its due time.
+    pub(super) fn start_retry_run(
+        &mut self,
+        namespace: &str,
+        id: RunId,
+        mut input: RunInput,
+        kind: RetryKind,
+    ) -> ApplyResult {
+        let (run, task) = self.retryable_run(namespace, id)?;
+        if kind == RetryKind::Replay && !self.is_replayable(&run, namespace)? {
+            return reject(
+                Code::NoDeadLetter,
+                format!("run {id} is not a dead letter; it may have been replayed or purged"),
+            );
+        }
+        if kind != RetryKind::Forced {
+            self.check_not_retried(&run)?;
+        }
+        let task = self.refresh_part(task)?;
+        (input.retry_of, input.details) = (Some(id), self.inherited_details(&run));
+        if input.payload.is_none() && run.own_payload {
+            input.payload = schema::run_blob(&self.read(), id, RunBlob::Payload)?;
+            input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
+        }
+        let context = input.carried.get_or_insert_default();
+        let passed_on = run.passed_on();
+        (context.trace, context.cause) = (context.trace.take().or(passed_on.trace), passed_on.cause);
+        context.inherited = self.inheritance(&run, &task);
+        if kind == RetryKind::Replay
+            && let Some(holder) = self.check_replay(&task, &input)?
+        {
+            return Ok(Reply::Deduplicated(holder));
+        }
+        let is_early = run.details.submitted_at.is_some() && run.due_at > self.time;
+        let has_steps = run.is_workflow() && task.flow.as_ref().is_some_and(|flow| flow.is_workflow) && !is_early;
+        if has_steps && run.state != RunState::Succeeded && kind != RetryKind::Forced && self.level() >= Level::V17 {
+            let retry = RetrySteps { latest: true, payload: input.payload, ..RetrySteps::default() };
+            return self.retry_steps(namespace, id, &retry);
+        }
+        let reply =
+            if is_early { self.submit_job(task, &input, run.due_at) } else { self.start_manual_run(task, &input) }?;
+        let (Reply::Run(started) | Reply::Delayed(started, _)) = &reply else { return Ok(reply) };
+        // If the dedup key was taken, the reply may name another run.
+        if is_early || schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id) {
+            self.record_retry(run, started.run, namespace)?;
+        }
+        Ok(reply)
+    }
+
+    /// Makes a finished run name its retry. It is then no dead letter.
+    pub fn record_retry(&mut self, mut run: Run, retry: RunId, namespace: &str) -> StoreResult<()> {
+        if self.remove_dead_letter(&run, namespace)? {
+            // Remember the new run for a caller that loses the reply and asks again.
+            schema::put_run_blob(self.overlay, run.id, RunBlob::Replay, &Json::from_value(&retry.to_string().into()));
+        }
+        if self.level() < Level::V17 {
+            return Ok(());
+        }
+        run.details.retried_as = Some(retry);
+        schema::put_finished_run(self.overlay, &run);
+        self.restored_run(&run)?.map_or(Ok(()), |restored| self.record_retry(restored, retry, namespace))
+    }
+
+    /// Returns the run that `retry` retried, if it has taken its place again because `retry` never began.
+    fn restored_run(&self, retry: &Run) -> StoreResult<Option<Run>> {
+        let Some(id) = retry.retry_of.filter(|_| retry.never_began()) else { return Ok(None) };
+        let Some(run) = schema::finished_run(&self.read(), id)? else { return Ok(None) };
+        Ok(lookups::retried_as(&self.read(), &run)?.is_none().then_some(run))
+    }
+
+    /// Rejects the retry of a run that is not the newest of its chain.
+    pub fn check_not_retried(&self, run: &Run) -> ApplyResult<()> {
+        if self.level() < Level::V17 {
+            return Ok(());
+        }
+        self.check_not_awaiting_undo(run)?;
+        // A retry that never began has handed the chain back to the run before it.
+        let from = run.retry_of.filter(|_| run.never_began() && run.details.retried_as.is_none()).unwrap_or(run.id);
+        let (newest, found) = self.newest_retry(from)?;
+        if newest == from || newest == run.id {
+            return Ok(());
+        }
+        let state = found.map_or_else(String::new, |newest| format!(" ({})", newest.state.as_str()));
+        let message = format!(
+            "run {} has already been retried, most recently as run {newest}{state}; retry that one, or use force to \
+             repeat the work",
+            run.id
+        );
+        reject(Code::AlreadyRetried, message)
+    }
+
+    /// Rejects the retry of a child workflow that has succeeded while its parent may still undo it. The retry would make
+    /// its results final.
+    fn check_not_awaiting_undo(&self, run: &Run) -> ApplyResult<()> {
+        let is_child = run.state == RunState::Succeeded && run.is_workflow() && run.details.retried_as.is_none();
+        let child = if is_child { schema::workflow_run(&self.read(), run.id)? } else { None };
+        let root = child.filter(|child| child.has_undos).and_then(|child| child.ancestors.first().copied());
+        match root.map(|root| self.newest_retry(root)).transpose()? {
+            Some((root, Some(found))) if found.state != RunState::Succeeded => {
+                let message = format!(
+                    "run {} is part of run {root}, which may still have to undo it; retry that run, or use force to make \
+                     the results final",
+                    run.id
+                );
+                reject(Code::InvalidField, message)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the id of the newest run of a chain, and that run unless retention has removed it.
+    pub fn newest_retry(&self, mut id: RunId) -> StoreResult<(RunId, Option<Run>)> {
+        for _ in 0..MAX_RETRIES_FOLLOWED {
+            let Some(run) = lookups::run_or_delayed(&self.read(), id)? else { break };
+            match lookups::retried_as(&self.read(), &run)? {
+                Some(retry) => id = retry,
+                None => return Ok((id, Some(run))),
+            }
+        }
+        Ok((id, None))
+    }
+
+    /// Returns what a retry takes over from the trigger of the run that it retries.
+    pub fn inherited_details(&self, run: &Run) -> RunDetails {
+        let RunDetails { priority, labels, starters, .. } = run.details.0.clone();
+        RunDetails { priority, labels, starters, ..RunDetails::default() }
+    }
+
+    /// Returns a finished run and its task, or rejects a retry of the run.
+    pub fn retryable_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
+        let run = lookups::run_or_delayed(&self.read(), id)?;
+        let task = run.as_ref().map(|run| schema::required_task(&self.read(), run.task)).transpose()?;
+        let is_visible = |task: &TaskState| task.namespace == namespace && task.status != TaskStatus::Deleted;
+        let (Some(run), Some(task)) = (run, task.filter(is_visible)) else {
+            return reject(Code::RunNotFound, format!("there is no run {id}, or its task was deleted"));
+        };
+        // Checked after the namespace, so that other namespaces do not learn that the run exists.
+        if let Some(StepLink { run: workflow, step, .. }) = run.owned_step() {
+            let message = format!("run {id} is step {step:?} of run {workflow}; retry that run from the step instead");
+            return reject(Code::InvalidField, message);
+        }
+        if !run.state.is_finished() {
+            return reject(Code::RunLive, format!("run {id} has not finished"));
+        }
+        Ok((run, task))
+    }
+}
