@@ -50,6 +50,12 @@ pub fn check_definition(
     definition::check(spec, now)
 }
 
+/// Returns the warnings about a valid definition that need no cluster.
+#[doc(hidden)]
+pub fn definition_warnings(spec: &campanile_model::TaskSpec) -> Vec<campanile_model::api::Warning> {
+    definition::own_warnings(&mut spec.clone())
+}
+
 /// Validates a calendar's name and definition as the API would.
 pub fn check_calendar(name: &str, spec: &campanile_model::CalendarSpec) -> Result<(), campanile_model::Rejection> {
     definition::check_calendar(name, spec)

@@ -574,6 +574,9 @@ pub struct Run {
     /// Why the run ended without an attempt.
     #[prost(string, tag = "27")]
     pub error: ::prost::alloc::string::String,
+    /// The run that retries this one.
+    #[prost(string, tag = "28")]
+    pub retried_as: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attempt {
@@ -664,6 +667,9 @@ pub struct RunsRetryRequest {
     /// Makes the request safe to repeat for 10 minutes.
     #[prost(string, tag = "4")]
     pub idempotency_key: ::prost::alloc::string::String,
+    /// Repeats work on purpose: also retries a run that has been retried before, and runs every step of a workflow again.
+    #[prost(bool, tag = "5")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RunsRetryResponse {
@@ -4054,6 +4060,9 @@ pub struct Step {
     pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(bool, tag = "9")]
     pub awaits_signal: bool,
+    /// The step did not succeed, but an attempt gave no answer and may have had its effect.
+    #[prost(bool, tag = "10")]
+    pub outcome_unknown: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WorkflowsStartRequest {
@@ -4111,6 +4120,23 @@ pub struct WorkflowsSignalRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WorkflowsSignalResponse {
+    #[prost(message, optional, tag = "1")]
+    pub step: ::core::option::Option<Step>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkflowsRejectRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub run: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub step: ::prost::alloc::string::String,
+    /// Becomes part of the step's error.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkflowsRejectResponse {
     #[prost(message, optional, tag = "1")]
     pub step: ::core::option::Option<Step>,
 }
@@ -4315,6 +4341,31 @@ pub mod workflows_client {
                 .insert(GrpcMethod::new("campanile.v1.Workflows", "Signal"));
             self.inner.unary(req, path, codec).await
         }
+        /// Fails a step that takes a signal, now or when it starts.
+        pub async fn reject(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WorkflowsRejectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WorkflowsRejectResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/campanile.v1.Workflows/Reject",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("campanile.v1.Workflows", "Reject"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4353,6 +4404,14 @@ pub mod workflows_server {
             request: tonic::Request<super::WorkflowsSignalRequest>,
         ) -> std::result::Result<
             tonic::Response<super::WorkflowsSignalResponse>,
+            tonic::Status,
+        >;
+        /// Fails a step that takes a signal, now or when it starts.
+        async fn reject(
+            &self,
+            request: tonic::Request<super::WorkflowsRejectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WorkflowsRejectResponse>,
             tonic::Status,
         >;
     }
@@ -4553,6 +4612,51 @@ pub mod workflows_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SignalSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/campanile.v1.Workflows/Reject" => {
+                    #[allow(non_camel_case_types)]
+                    struct RejectSvc<T: Workflows>(pub Arc<T>);
+                    impl<
+                        T: Workflows,
+                    > tonic::server::UnaryService<super::WorkflowsRejectRequest>
+                    for RejectSvc<T> {
+                        type Response = super::WorkflowsRejectResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WorkflowsRejectRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Workflows>::reject(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RejectSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,6 +1,9 @@
 //! The leader's check of a command against its actor's permissions, just before the command is appended.
 
-use campanile_model::{Authenticated, Code, Command, Rejection, Right, Rights, RunId, Timestamp, parse_private_queue};
+use campanile_model::{
+    Authenticated, Code, Command, Rejection, RetrySteps, Right, Rights, RunId, TaskState, Timestamp, WorkflowAction,
+    WorkflowCommand, parse_private_queue,
+};
 use campanile_seam::{planted, sometimes};
 use campanile_store::View;
 
@@ -51,6 +54,20 @@ impl Auth {
     }
 }
 
+/// Requires the permissions of a rollback for the retry of a run whose version has been replaced.
+fn check_old_version(view: &View, by: &Rights, command: &WorkflowCommand) -> Result<(), Rejection> {
+    let Some(run) = view.run(command.run).map_err(storage_error)? else { return Ok(()) };
+    let is_newer = |task: &TaskState| task.namespace == command.namespace && task.version != run.version;
+    let task = view.task(run.task).map_err(storage_error)?.filter(is_newer);
+    let spec = task.map(|task| view.spec(task.id, run.version)).transpose().map_err(storage_error)?.flatten();
+    let mut needed = spec.into_iter().flat_map(|spec| [Right::Write].into_iter().chain(spec.extra_rights()));
+    needed.try_for_each(|right| principal::check(by, right, Some(&command.namespace))).map_err(|mut refused| {
+        let version = run.version;
+        refused.message += &format!("; version {version} has been replaced, so retry with version `latest` (--latest)");
+        refused
+    })
+}
+
 /// Makes the checks that depend on a command's contents. The leader trusts the receiving node only for the caller's
 /// identity.
 fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Rejection> {
@@ -62,6 +79,9 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
         Command::Beat(beat) => check_runs(view, by, &beat.worker.namespace, beat.lines.iter().map(|line| line.run)),
         Command::Complete(complete) => {
             check_runs(view, by, &complete.worker.namespace, complete.lines.iter().map(|line| line.run))
+        }
+        Command::Workflow(command) if let WorkflowAction::Retry(RetrySteps { latest: false, .. }) = command.action => {
+            check_old_version(view, by, command)
         }
         Command::CreateToken { token, .. } => {
             principal::check_no_escalation(by, &rights(view, &token.grants).map_err(storage_error)?, "token")

@@ -27,7 +27,11 @@ impl<'a> Ancestors<'a> {
     }
 
     fn starts_after_all(&self, step: usize) -> bool {
-        !matches!(self.joins[step], Join::Count(count) if (count as usize) < self.graph.needs[step].len())
+        match self.joins[step] {
+            Join::Count(count) => count as usize >= self.graph.needs[step].len(),
+            Join::First => self.graph.needs[step].len() == 1,
+            _ => true,
+        }
     }
 
     /// A join of a number can be blocked before all its needs have ended, so a second set for each step has those that
@@ -39,7 +43,7 @@ impl<'a> Ancestors<'a> {
             let (join, needs) = (self.joins[step], &self.graph.needs[step]);
             let known = if join == Join::Always { &at_end } else { &at_start };
             at_start[step] = combine(needs, known, self.starts_after_all(step));
-            at_end[step] = combine(needs, &at_end, !matches!(join, Join::Count(_)));
+            at_end[step] = combine(needs, &at_end, !matches!(join, Join::Count(_) | Join::First));
         }
         at_start
     }

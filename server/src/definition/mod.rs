@@ -4,6 +4,7 @@ mod alerts;
 mod ancestors;
 mod brokers;
 mod calendar_cache;
+mod expressions;
 pub(crate) mod json_errors;
 mod placeholders;
 pub(crate) mod plan_cache;
@@ -18,7 +19,7 @@ mod workflow;
 
 use campanile_model::api::{READ_ONLY_FIELDS, Warning};
 use campanile_model::json::{Fields, MAX_DEPTH, Text, check as check_json, object};
-use campanile_model::secrets::has_malformed_reference;
+use campanile_model::secrets::{has_malformed_reference, parts as secret_parts};
 use campanile_model::{
     BackupTarget, Code, ExecTarget, Labels, Level, Millis, NODE_LABEL, OnFinish, Rejection, Schedule, Target, TaskId,
     TaskSpec, TaskStatus, Timestamp, limits,
@@ -29,6 +30,7 @@ use crate::auth::check_no_token;
 use crate::secrets::vault::is_sealed;
 pub use alerts::{ANOMALY_MIN_RUNS, check_alert};
 pub use brokers::{check_broker, check_source};
+pub use expressions::field_of_level_17;
 use json_errors::{invalid_body, invalid_json};
 pub use plugins::{hook_task, read_plugin};
 use policies::check_policies;
@@ -106,10 +108,15 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     }
     // The leader checks whether an occurrence must remain: a finished task needs none.
     Plan::compile_existing(&spec, Anchors::new(now, 0))?;
-    let mut warnings = warnings(&spec);
+    let mut warnings = own_warnings(&mut spec);
     warnings.extend(warnings::overridden_zones(schedules));
-    warnings.extend(placeholders::warnings(&mut spec));
     Ok(Definition { name, id, spec, bytes: body.len(), initial_status, decided_until, warnings })
+}
+
+/// Returns the warnings that need nothing but the definition. It is not changed.
+pub fn own_warnings(spec: &mut TaskSpec) -> Vec<Warning> {
+    [warnings(spec), placeholders::warnings(spec), expressions::unquoted_text(spec), warnings::masked_output(spec)]
+        .concat()
 }
 
 /// Parses a definition that has no read-only fields. Does not check limits.
@@ -308,7 +315,7 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
     if let Some(problem) = problem.filter(|_| !exec.shell) {
         return Err(invalid("target.exec.argv[0]", format!("{program:?} {problem}")));
     }
-    let variables = exec.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum::<usize>();
+    let variables = exec.variables().map(|(_, name, value)| name.len() + value.len() + 2).sum::<usize>();
     let arguments = exec.argv.iter().map(|argument| argument.len() + 1).sum::<usize>();
     check_max(
         "target.exec",
@@ -316,12 +323,20 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
         arguments + variables,
         limits::EXEC_BYTES,
     )?;
-    let texts = exec.argv.iter().chain(exec.env.values()).chain(&exec.cwd).chain(&exec.user);
+    let texts = exec.argv.iter().chain(exec.variables().map(|(_, _, value)| value)).chain(&exec.cwd).chain(&exec.user);
     if texts.into_iter().any(|text| text.contains('\0')) {
         return Err(invalid("target.exec", "arguments and variables must not contain a zero byte"));
     }
-    for (name, value) in &exec.env {
-        let field = format!("target.exec.env.{name}");
+    if exec.capture_text && !exec.capture {
+        return Err(invalid("target.exec.capture_text", "capture_text needs capture"));
+    }
+    for (kind, name, value) in exec.variables() {
+        let field = format!("target.exec.{kind}.{name}");
+        if kind == "vars"
+            && (exec.env.contains_key(name) || secret_parts(value).iter().any(|(_, secret)| secret.is_some()))
+        {
+            return Err(invalid(field, "a variable in vars cannot refer to a secret, or also be in env"));
+        }
         if name.is_empty() || name.contains(['=', '\0']) || name.starts_with("CAMPANILE_") {
             let why = "a variable name must not be empty, contain =, or start with CAMPANILE_";
             return Err(invalid(field, why));

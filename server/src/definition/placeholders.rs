@@ -87,8 +87,8 @@ pub(super) fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
         }
         check_text(&field, text)?;
     }
-    for (name, text) in &exec.env {
-        let field = format!("target.exec.env.{name}");
+    for (kind, name, text) in exec.variables() {
+        let field = format!("target.exec.{kind}.{name}");
         if loads_code(name) && is_filled(text) {
             return Err(invalid(field, "this variable can make a program run other code, so it cannot be filled in"));
         }
@@ -114,7 +114,7 @@ pub(super) fn check_scheduled_values(spec: &TaskSpec, now: Timestamp) -> Result<
             .and_then(|_| http.headers.iter().try_for_each(|(name, text)| values.header(name, text).map(drop))),
         Target::Exec(exec) => values
             .arguments(&exec.argv)
-            .and_then(|_| exec.env.iter().try_for_each(|(name, text)| values.variable(name, text).map(drop))),
+            .and_then(|_| exec.variables().try_for_each(|(_, name, text)| values.variable(name, text).map(drop))),
         Target::Publish(publish) => values.topic(&publish.topic).map(drop),
         _ => Ok(()),
     };
@@ -128,7 +128,10 @@ pub(super) fn warnings(spec: &mut TaskSpec) -> Vec<Warning> {
         match target {
             Target::Http(http) => warnings.extend(of_webhook(&format!("{path}.http"), http)),
             Target::Exec(exec) if !exec.templates => {
-                warnings.extend(unfilled(format!("{path}.exec"), exec.argv.iter().chain(exec.env.values())));
+                warnings.extend(unfilled(
+                    format!("{path}.exec"),
+                    exec.argv.iter().chain(exec.env.values()).chain(exec.vars.values()),
+                ));
             }
             Target::Publish(publish) if !publish.templates => {
                 warnings.extend(unfilled(format!("{path}.publish"), [&publish.topic].into_iter()));

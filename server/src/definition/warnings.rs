@@ -34,6 +34,28 @@ fn unused_by_workflow(spec: &TaskSpec) -> Vec<Warning> {
     fields.into_iter().filter(|(_, is_set)| *is_set).map(warning).collect()
 }
 
+/// Warns where a captured output would have `***` in place of a hidden value.
+pub(super) fn masked_output(spec: &mut TaskSpec) -> Vec<Warning> {
+    use campanile_model::secrets::{is_secret_header, is_secret_variable};
+    use campanile_model::{Level, Target};
+    let warning = |(path, target): (std::borrow::Cow<'_, str>, &mut Target)| {
+        let (field, name, advice) = match &*target {
+            Target::Exec(exec) if exec.capture => (
+                "exec.env",
+                exec.env.keys().find(|name| is_secret_variable(name))?,
+                "; if it is no secret, move it to `vars`",
+            ),
+            Target::Http(http) if http.capture => {
+                ("http.headers", http.headers.keys().find(|name| is_secret_header(name, Level::NEWEST))?, "")
+            }
+            _ => return None,
+        };
+        let message = format!("{name} is hidden, so its value becomes *** in the captured output{advice}");
+        Some(Warning::new("output_masked", message).with_field(format!("{path}.{field}.{name}")))
+    };
+    spec.targets_mut().filter_map(warning).collect()
+}
+
 /// Warns where `CRON_TZ=` overrides a `time_zone`. Needs the schedules as `written`, because only the raw JSON
 /// distinguishes an explicit UTC from the default.
 pub(super) fn overridden_zones(written: Option<Text<'_>>) -> Vec<Warning> {

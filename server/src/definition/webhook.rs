@@ -19,6 +19,9 @@ pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection>
     if http.body != BodyFormat::Json && http.format == EventFormat::Cloudevents {
         return Err(invalid(format!("{path}.body"), "a CloudEvent is sent as JSON: leave out `body` or `format`"));
     }
+    if http.capture_text && !http.capture {
+        return Err(invalid(format!("{path}.capture_text"), "capture_text needs capture"));
+    }
     if let Some(oauth2) = &http.oauth2 {
         check_oauth2(&format!("{path}.oauth2"), oauth2)?;
     }

@@ -1,6 +1,8 @@
 //! Validates a workflow: its graph, each step, and what its expressions refer to.
 
-use campanile_model::{Action, Graph, Join, Json, Millis, Rejection, Step, Target, TaskId, TaskSpec, Workflow, limits};
+use campanile_model::{
+    Action, Graph, Join, Json, Millis, QueueTarget, Rejection, Repeat, Step, Target, TaskId, TaskSpec, Workflow, limits,
+};
 
 use super::ancestors::Ancestors;
 use super::{check_limits, check_max, check_name, check_range, invalid, limit};
@@ -25,13 +27,16 @@ pub(super) fn check_workflow(task: &TaskSpec, workflow: &Workflow) -> Result<(),
     check_parallel("target.workflow.parallel", workflow.parallel)?;
     let event_steps = workflow.all_steps().filter(|(_, step)| step.event.is_some()).count();
     check_max(field, "the number of steps that wait for events", event_steps, limits::EVENT_STEPS)?;
+    if let Some(timeout) = workflow.cleanup_timeout {
+        check_range("target.workflow.cleanup_timeout", timeout, Millis(1), limits::STEP_WAIT_MAX)?;
+    }
     let graph = Graph::of(workflow)?;
     let checker = Checker { task, workflow, ancestors: Ancestors::new(workflow, &graph), graph: &graph };
     for (number, (name, step)) in workflow.all_steps().enumerate() {
         checker.check_step(number, name, step)?;
     }
     let output = workflow.output.as_ref();
-    output.map_or(Ok(()), |output| checker.check_template("target.workflow.output", output, Reader::AfterSteps, None))
+    output.map_or(Ok(()), |output| checker.check_template("target.workflow.output", output, Reader::AfterSteps, &[]))
 }
 
 fn check_parallel(field: &str, parallel: Option<u32>) -> Result<(), Rejection> {
@@ -39,6 +44,21 @@ fn check_parallel(field: &str, parallel: Option<u32>) -> Result<(), Rejection> {
         return Err(invalid(field, "parallel must be at least 1; omit it for no limit"));
     }
     Ok(())
+}
+
+fn check_repeat(field: &str, step: &Step, repeat: &Repeat) -> Result<(), Rejection> {
+    if step.target.is_none() || step.for_each.is_some() || step.undo.is_some() {
+        let message = "repeat needs a step with a target, and without for_each and undo; to poll for each item, put the \
+                       step into a child workflow";
+        return Err(invalid(field, message));
+    }
+    if !(1..=limits::STEP_ROUNDS).contains(&repeat.max) {
+        return Err(limit(
+            format!("{field}.max"),
+            format!("{} is not between 1 and {}", repeat.max, limits::STEP_ROUNDS),
+        ));
+    }
+    check_range(&format!("{field}.every"), repeat.every, limits::REPEAT_EVERY_MIN, limits::STEP_WAIT_MAX)
 }
 
 fn check_step_name(path: &str, name: &str) -> Result<(), Rejection> {
@@ -77,12 +97,13 @@ impl Checker<'_> {
             step.target.is_some(),
             step.task.is_some(),
             step.sleep.is_some(),
+            step.sleep_until.is_some(),
             step.signal.is_some(),
             step.event.is_some(),
         ];
         if kinds.into_iter().filter(|is_set| *is_set).count() != 1 {
             let message = format!(
-                "step {name:?} must have exactly one of target, task, sleep, event and signal (as in `signal: {{}}`)"
+                "step {name:?} must have exactly one of target, task, sleep, sleep_until, event and signal (as in `signal: {{}}`)"
             );
             return Err(invalid(path, message));
         }
@@ -94,11 +115,28 @@ impl Checker<'_> {
                 format!("join is {count}, but step {name:?} has {} needs", step.needs.len()),
             ));
         }
+        if step.join == Join::First {
+            self.check_race(&field("join"), number)?;
+        }
         self.check_action(&path, step)?;
         let reader = Reader::Step(number);
         let text = |expression: &String| Json::from_value(&expression.as_str().into());
+        let items: &[Variable] = if step.for_each.is_some() { &[Variable::Item, Variable::Index] } else { &[] };
         if let Some(condition) = &step.condition {
-            self.check_template(&field("if"), &text(condition), reader, None)?;
+            self.check_template(&field("if"), &text(condition), reader, &[])?;
+        }
+        if let Some(time) = &step.sleep_until {
+            if step.with.is_some() {
+                return Err(invalid(field("with"), "a step that sleeps until a time cannot have with"));
+            }
+            self.check_template(&field("sleep_until"), &text(time), reader, items)?;
+        }
+        if let Some(repeat) = &step.repeat {
+            check_repeat(&field("repeat"), step, repeat)?;
+            self.check_template(&field("repeat.until"), &text(&repeat.until), reader, &[Variable::Output])?;
+            if let Some(condition) = &repeat.fail_unless {
+                self.check_template(&field("repeat.fail_unless"), &text(condition), reader, &[Variable::Output])?;
+            }
         }
         if let Some(event) = &step.event {
             let others = [("for_each", step.for_each.is_some()), ("with", step.with.is_some())];
@@ -106,7 +144,7 @@ impl Checker<'_> {
                 return Err(invalid(field(other), format!("a step that waits for an event cannot have {other}")));
             }
             super::triggers::check_wait(&field("event"), event)?;
-            event.key.iter().try_for_each(|key| self.check_template(&field("event.key"), &text(key), reader, None))?;
+            event.key.iter().try_for_each(|key| self.check_template(&field("event.key"), &text(key), reader, &[]))?;
         }
         if let Some(for_each) = &step.for_each {
             if step.signal.is_some() {
@@ -119,13 +157,13 @@ impl Checker<'_> {
                 ));
             }
             check_parallel(&field("for_each.parallel"), for_each.parallel)?;
-            self.check_template(&field("for_each.items"), &for_each.items, reader, None)?;
+            self.check_template(&field("for_each.items"), &for_each.items, reader, &[])?;
         }
         if let Some(with) = &step.with {
-            self.check_template(&field("with"), with, reader, step.for_each.as_ref().map(|_| Variable::Item))?;
+            self.check_template(&field("with"), with, reader, items)?;
         }
         if let Some(condition) = step.signal.as_ref().and_then(|signal| signal.fail_unless.as_ref()) {
-            self.check_template(&field("signal.fail_unless"), &text(condition), reader, Some(Variable::Output))?;
+            self.check_template(&field("signal.fail_unless"), &text(condition), reader, &[Variable::Output])?;
         }
         let Some(undo) = step.undo_step() else { return Ok(()) };
         if is_finally {
@@ -135,7 +173,32 @@ impl Checker<'_> {
             return Err(invalid(field("undo"), "an undo must have either a target or a task"));
         }
         self.check_action(&field("undo"), &undo)?;
-        undo.with.map_or(Ok(()), |with| self.check_template(&field("undo.with"), &with, Reader::AfterSteps, None))
+        let is_per_item = step.undo.as_ref().is_some_and(|undo| undo.per_item);
+        if is_per_item && step.for_each.is_none() {
+            return Err(invalid(field("undo.per_item"), "per_item needs a step with for_each"));
+        }
+        let extra: &[Variable] = if is_per_item { &[Variable::Item, Variable::Index, Variable::Output] } else { &[] };
+        undo.with.map_or(Ok(()), |with| self.check_template(&field("undo.with"), &with, Reader::AfterSteps, extra))
+    }
+
+    /// Checks the needs of a step with `join: first`, all but one of which are stopped.
+    fn check_race(&self, field: &str, number: usize) -> Result<(), Rejection> {
+        let needs = &self.graph.needs[number];
+        if needs.is_empty() {
+            return Err(invalid(field, "join is first, but the step has no needs"));
+        }
+        check_max(field, "the number of needs of a step with join first", needs.len(), limits::FIRST_NEEDS)?;
+        for (other, (name, step)) in self.workflow.all_steps().enumerate() {
+            if needs.contains(&other) && step.for_each.is_some() {
+                return Err(invalid(field, format!("step {name:?} has for_each; put it into a child workflow")));
+            }
+            if other != number && self.graph.needs[other].iter().any(|need| needs.contains(need)) {
+                let message =
+                    format!("step {name:?} needs one of the same steps, which may be stopped; let it need this one");
+                return Err(invalid(field, message));
+            }
+        }
+        Ok(())
     }
 
     /// Checks what a step or an undo does, and the policies that go with it.
@@ -158,7 +221,15 @@ impl Checker<'_> {
                 rejection.with_field(if is_own { field(&name) } else { format!("target.workflow.defaults.{name}") })
             });
         }
-        if let Some((name, _)) = policies.into_iter().find(|(_, is_set)| *is_set) {
+        if let Some(retry) = step.retry.filter(|_| step.task.is_some()) {
+            let spec = TaskSpec { retry, ..TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("any"))) };
+            check_limits(&spec).map_err(|rejection| {
+                let name = field(rejection.field.as_deref().unwrap_or("retry"));
+                rejection.with_field(name)
+            })?;
+        }
+        let mut policies = policies.into_iter().filter(|(name, _)| *name != "retry" || step.task.is_none());
+        if let Some((name, _)) = policies.find(|(_, is_set)| *is_set) {
             let hint = if step.task.is_some() { "; set it in the task that the step triggers" } else { "" };
             return Err(invalid(field(name), format!("{name} applies only to a step with a target{hint}")));
         }
@@ -169,21 +240,17 @@ impl Checker<'_> {
             check_name(task).map_err(|rejection| rejection.with_field(field("task")))?;
         }
         match (step.sleep, step.timeout) {
-            (Some(_), Some(_)) => Err(invalid(field("timeout"), "a step that sleeps cannot have a timeout")),
-            (Some(sleep), None) => check_range(&field("sleep"), sleep, Millis(0), limits::STEP_WAIT_MAX),
+            (sleep, Some(_)) if sleep.is_some() || step.sleep_until.is_some() => {
+                Err(invalid(field("timeout"), "a step that sleeps cannot have a timeout"))
+            }
+            (Some(sleep), _) => check_range(&field("sleep"), sleep, Millis(0), limits::STEP_WAIT_MAX),
             (None, Some(timeout)) => check_range(&field("timeout"), timeout, Millis(1), limits::STEP_WAIT_MAX),
             (None, None) => Ok(()),
         }
     }
 
-    /// Checks a template's expressions. `extra` is the variable that they may use besides `payload`, `run` and `steps`.
-    fn check_template(
-        &self,
-        field: &str,
-        json: &Json,
-        reader: Reader,
-        extra: Option<Variable>,
-    ) -> Result<(), Rejection> {
+    /// Checks a template's expressions. `extra` has the variables that they may use besides `payload`, `run` and `steps`.
+    fn check_template(&self, field: &str, json: &Json, reader: Reader, extra: &[Variable]) -> Result<(), Rejection> {
         check_max(field, "the length in bytes", json.len(), limits::PAYLOAD_BYTES)?;
         let template =
             Template::parse(json).map_err(|error| invalid(format!("{field}{}", error.path), error.message))?;
@@ -195,10 +262,20 @@ impl Checker<'_> {
                 Variable::Event,
                 "`event` exists only in `match`; the data of the event that started the run is `payload`",
             ),
-            (Variable::Output, "`output` exists only in `fail_unless`; a step's output is steps.NAME.output"),
+            (
+                Variable::Output,
+                "`output` exists only in `fail_unless`, `until` and an undo with per_item; a step's \
+                 output is steps.NAME.output",
+            ),
+            (Variable::Index, "`index` exists only in the `with` of a step that has for_each"),
         ];
+        let has_winner = |step| self.workflow.all_steps().nth(step).is_some_and(|(_, step)| step.join == Join::First);
+        if references.variables.contains(&Variable::First) && !matches!(reader, Reader::Step(step) if has_winner(step))
+        {
+            return reject("`first` exists only in a step that has `join: first`".to_owned());
+        }
         if let Some((_, place)) =
-            places.iter().find(|(variable, _)| references.variables.contains(variable) && extra != Some(*variable))
+            places.iter().find(|(variable, _)| references.variables.contains(variable) && !extra.contains(variable))
         {
             return reject((*place).to_owned());
         }

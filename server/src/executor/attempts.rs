@@ -152,7 +152,9 @@ impl Backends {
         let deadline = *deadline.borrow();
         match (completion_of(end, exec, claimed.spec.timeout, deadline)?, captured) {
             (Completion::Succeeded { .. }, Some(captured)) => {
-                let output = captured.lock().unwrap_or_else(PoisonError::into_inner).output(secrets, true);
+                let mut captured = captured.lock().unwrap_or_else(PoisonError::into_inner);
+                captured.is_text = exec.capture_text;
+                let output = captured.output(secrets, true);
                 Some(output.map_or_else(|error| failed(error, RetryAsked::Never), succeeded))
             }
             (completion, _) => Some(completion),

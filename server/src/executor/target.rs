@@ -24,6 +24,10 @@ pub(super) fn filled_target(
             }
             hidden = secrets.values_to_redact(namespace, &exec.env, is_secret_variable);
             exec.env = secrets.fill_in_variables(namespace, &exec.env, values.as_ref())?.into_owned();
+            for (name, text) in std::mem::take(&mut exec.vars) {
+                let filled = values.as_ref().map(|values| values.variable(&name, &text)).transpose();
+                exec.env.insert(name, filled.map_err(FillError::Value)?.unwrap_or(text));
+            }
         }
         (Target::Publish(publish), Some(values)) => {
             publish.topic = values.topic(&publish.topic).map_err(FillError::Value)?;

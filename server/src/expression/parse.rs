@@ -4,16 +4,30 @@ use std::collections::BTreeSet;
 
 use campanile_model::{limits, text};
 use cel::IdedExpr;
-use cel::common::ast::{EntryExpr, Expr, LiteralValue, operators};
+use cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue, operators};
 use cel::parser::PrattParser;
 
-/// The functions besides operators and macros. None of them returns much more than it is given, which metering needs.
-const FUNCTIONS: [&str; 11] =
-    ["size", "contains", "startsWith", "endsWith", "int", "uint", "double", "string", "bool", "type", "dyn"];
-/// The names that the result of `type` can be compared with.
-const TYPES: [&str; 8] = ["int", "uint", "double", "string", "bool", "list", "map", "null_type"];
-const STEP_FIELDS: [&str; 3] = ["output", "state", "error"];
-const RUN_FIELDS: [&str; 3] = ["id", "scheduled_at", "state"];
+use super::{functions, macros};
+
+/// The names that the result of `type` can be compared with. Level 16 has the first eight.
+const TYPES: [&str; 13] = [
+    "int",
+    "uint",
+    "double",
+    "string",
+    "bool",
+    "list",
+    "map",
+    "null_type",
+    "bytes",
+    "type",
+    "optional_type",
+    "google.protobuf.Timestamp",
+    "google.protobuf.Duration",
+];
+/// Level 16 has the first three of each.
+const STEP_FIELDS: [&str; 4] = ["output", "state", "error", "items"];
+const RUN_FIELDS: [&str; 6] = ["id", "scheduled_at", "state", "date", "time_zone", "error"];
 /// Bytes of an expression, and of a library's message about it, that an error quotes.
 const QUOTED_BYTES: usize = 300;
 
@@ -23,9 +37,13 @@ pub enum Variable {
     Payload,
     Item,
     Run,
-    /// The output of a signal.
+    /// The output of a signal, of a round, or of an item that is undone.
     Output,
     Event,
+    /// The position of `item` in its list.
+    Index,
+    /// The need that succeeded first, in a step with `join: first`.
+    First,
 }
 
 impl Variable {
@@ -36,11 +54,13 @@ impl Variable {
             Self::Run => "run",
             Self::Output => "output",
             Self::Event => "event",
+            Self::Index => "index",
+            Self::First => "first",
         }
     }
 
     pub(super) fn named(name: &str) -> Option<Self> {
-        [Self::Payload, Self::Item, Self::Run, Self::Output, Self::Event]
+        [Self::Payload, Self::Item, Self::Run, Self::Output, Self::Event, Self::Index, Self::First]
             .into_iter()
             .find(|variable| variable.name() == name)
     }
@@ -51,6 +71,12 @@ impl Variable {
 pub struct References {
     pub variables: BTreeSet<Variable>,
     pub steps: BTreeSet<String>,
+    /// The steps whose `items` are read.
+    pub items: BTreeSet<String>,
+    /// The fields of `run` that are read by name.
+    pub run_fields: BTreeSet<String>,
+    /// Whether a node of level 16 could not evaluate them.
+    pub needs_level_17: bool,
 }
 
 /// One step along a path: a name, or an index into a list.
@@ -80,18 +106,22 @@ impl Expression {
         }
         let parser =
             PrattParser::new().max_recursion_depth(limits::EXPRESSION_DEPTH as u16 + 1).error_recovery_limit(1);
-        let tree = parser.parse(text).map_err(|errors| {
-            let problem = match errors.errors.first() {
-                Some(error) if error.msg.to_lowercase().contains("recursion") => too_deep(),
-                Some(error) => format!("{}, at column {}; {TEXT_HINT}", error.msg, error.pos.1),
-                None => "it cannot be parsed".to_owned(),
-            };
-            describe(text, &problem)
-        })?;
+        let has_new_syntax = (text.contains(['`', '?'])) && parser.clone().parse(text).is_err();
+        let mut tree =
+            parser.enable_optional_syntax(true).enable_ident_escape_syntax(true).parse(text).map_err(|errors| {
+                let problem = match errors.errors.first() {
+                    Some(error) if error.msg.to_lowercase().contains("recursion") => too_deep(),
+                    Some(error) => format!("{}, at column {}; {TEXT_HINT}", error.msg, error.pos.1),
+                    None => "it cannot be parsed".to_owned(),
+                };
+                describe(text, &problem)
+            })?;
+        let has_new_macros =
+            macros::expand(&mut tree, limits::EXPRESSION_DEPTH).map_err(|problem| describe(text, &problem))?;
         let mut checker = Checker::default();
+        checker.references.needs_level_17 = has_new_syntax || has_new_macros;
         checker.check(&tree, 0).map_err(|problem| describe(text, &problem))?;
-        let path =
-            path_of(&tree.expr).filter(|path| !matches!(&path[0], Segment::Name(root) if TYPES.contains(&&**root)));
+        let path = path_of(&tree.expr).filter(|path| type_of(path).is_none());
         Ok(Self { text: text.to_owned(), tree, path, references: checker.references })
     }
 }
@@ -148,10 +178,28 @@ fn path_of(mut expr: &Expr) -> Option<Vec<Segment>> {
     }
 }
 
+/// Returns the position in [`TYPES`] of the type that a path names.
+fn type_of(path: &[Segment]) -> Option<usize> {
+    let names = |name: &&str| name.split('.').map(|part| Segment::Name(part.to_owned())).eq(path.iter().cloned());
+    TYPES.iter().position(names)
+}
+
+/// Returns the full name of a called function, and whether its target is an argument rather than a namespace.
+pub(super) fn function_name(call: &CallExpr) -> (String, bool) {
+    if let Some(IdedExpr { expr: Expr::Ident(namespace), .. }) = call.target.as_deref()
+        && functions::NAMESPACES.contains(&namespace.as_str())
+        && let name = format!("{namespace}.{}", call.func_name)
+        && functions::exists(&name)
+    {
+        return (name, false);
+    }
+    (call.func_name.clone(), call.target.is_some())
+}
+
 #[derive(Default)]
 struct Checker {
     references: References,
-    /// The variables of the loop whose body is being checked.
+    /// The variables of the loops and bindings whose bodies are being checked.
     loop_variables: Vec<String>,
 }
 
@@ -182,23 +230,36 @@ impl Checker {
                 entries.flatten().collect()
             }
             Expr::Call(call) => {
-                let name = call.func_name.as_str();
-                if name.starts_with(char::is_alphabetic) && !FUNCTIONS.contains(&name) {
-                    let known = FUNCTIONS.join(", ");
-                    return Err(format!(
-                        "there is no function {name}; use {known}, has, all, exists, exists_one, map or filter"
-                    ));
+                let (name, is_method) = function_name(call);
+                if name.starts_with(char::is_alphabetic)
+                    && !name.contains('@')
+                    && !functions::is_in(functions::BASIC, &name)
+                {
+                    self.references.needs_level_17 = true;
+                    if !functions::exists(&name) {
+                        return Err(format!("there is no function {name}; the reference of workflows lists them all"));
+                    }
                 }
-                call.target.as_deref().into_iter().chain(&call.args).collect()
+                let args: Vec<&IdedExpr> =
+                    call.target.as_deref().filter(|_| is_method).into_iter().chain(&call.args).collect();
+                for (position, arg) in args.iter().enumerate() {
+                    if let Expr::Literal(LiteralValue::String(text)) = &arg.expr {
+                        functions::check_literal(&name, position, text.inner())?;
+                    }
+                }
+                args
             }
             Expr::Comprehension(comprehension) => {
-                if !self.loop_variables.is_empty() {
-                    return Err("a loop inside a loop (all, exists, exists_one, map, filter) is too costly".to_owned());
-                }
-                self.check(&comprehension.iter_range, depth + 1)?;
-                self.loop_variables = vec![comprehension.iter_var.clone(), comprehension.accu_var.clone()];
-                self.check(&comprehension.loop_step, depth + 1)?;
-                self.loop_variables.clear();
+                self.references.needs_level_17 |= !self.loop_variables.is_empty();
+                let (input, body) = if comprehension.iter_var == macros::UNUSED {
+                    (&comprehension.accu_init, &comprehension.result)
+                } else {
+                    (&comprehension.iter_range, &comprehension.loop_step)
+                };
+                self.check(input, depth + 1)?;
+                self.loop_variables.extend([comprehension.iter_var.clone(), comprehension.accu_var.clone()]);
+                self.check(body, depth + 1)?;
+                self.loop_variables.truncate(self.loop_variables.len() - 2);
                 Vec::new()
             }
             Expr::Struct(_) | Expr::Unspecified => return Err("message types are not supported".to_owned()),
@@ -208,21 +269,30 @@ impl Checker {
 
     fn check_path(&mut self, path: &[Segment]) -> Result<(), String> {
         let name = |at: usize| if let Some(Segment::Name(name)) = path.get(at) { Some(name.as_str()) } else { None };
-        let check_field = |at: usize, owner: &str, fields: [&str; 3]| match name(at) {
+        // Returns whether the field is one of level 17.
+        let check_field = |at: usize, owner: &str, fields: &[&str]| match name(at) {
             Some(field) if !fields.contains(&field) => {
                 let hint = if at == 2 { "; write a name with dots as steps['a.b']" } else { "" };
                 Err(format!("{owner} has no field {field:?}, only {}{hint}", fields.join(", ")))
             }
-            _ => Ok(()),
+            field => Ok(field.is_some_and(|field| !fields[..3].contains(&field))),
         };
         let root = name(0).unwrap_or_default();
-        if self.loop_variables.iter().any(|variable| variable == root) || (path.len() == 1 && TYPES.contains(&root)) {
+        if self.loop_variables.iter().any(|variable| variable == root) {
+            return Ok(());
+        }
+        if let Some(position) = type_of(path) {
+            self.references.needs_level_17 |= position >= 8;
             return Ok(());
         }
         if root == "steps" {
             let step = name(1).ok_or("`steps` must be followed by a step's name, as in steps.a or steps['a-b']")?;
             self.references.steps.insert(step.to_owned());
-            return check_field(2, &format!("step {step:?}"), STEP_FIELDS);
+            if check_field(2, &format!("step {step:?}"), &STEP_FIELDS)? {
+                self.references.items.insert(step.to_owned());
+                self.references.needs_level_17 = true;
+            }
+            return Ok(());
         }
         let Some(variable) = Variable::named(root) else {
             let hint = if self.references.steps.is_empty() {
@@ -235,6 +305,11 @@ impl Checker {
             ));
         };
         self.references.variables.insert(variable);
-        if variable == Variable::Run { check_field(1, "run", RUN_FIELDS) } else { Ok(()) }
+        self.references.needs_level_17 |= matches!(variable, Variable::Index | Variable::First);
+        if variable == Variable::Run {
+            self.references.needs_level_17 |= check_field(1, "run", &RUN_FIELDS)?;
+            self.references.run_fields.extend(name(1).map(str::to_owned));
+        }
+        Ok(())
     }
 }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use campanile_model::json::Text;
 use campanile_model::{Json, limits};
-use cel::{Context, Env, ExecutionError};
+use cel::{Context, Env, extensions};
 
 use super::metering::{Meter, instrument};
 use super::parse::{Expression, Segment, Variable, describe};
 use super::template::Template;
-use super::values;
+use super::{errors, values};
 
 /// Following a path through this many bytes of JSON costs 1.
 const SCANNED_BYTES_PER_COST: usize = 256;
@@ -22,7 +22,11 @@ pub struct Engine(Arc<Env>);
 
 impl Default for Engine {
     fn default() -> Self {
-        Self(Arc::new(Env::stdlib()))
+        let mut env = Env::stdlib();
+        for extension in [extensions::strings, extensions::lists, extensions::math] {
+            env.add_extension(extension).expect("the library's extensions fit together");
+        }
+        Self(Arc::new(env))
     }
 }
 
@@ -49,7 +53,7 @@ impl Scope {
         Self { variables, steps, context, converted, constants, meter, cost: 0 }
     }
 
-    /// Sets a variable. Only [`Variable::Item`] may change after the first evaluation.
+    /// Sets a variable. Only the item and its index may change after the first evaluation.
     pub fn set(&mut self, variable: Variable, value: Json) {
         self.variables.insert(variable, value);
         self.converted.remove(&Some(variable));
@@ -126,9 +130,9 @@ impl Scope {
         if self.meter.is_exhausted() {
             return Err(format!("it is too costly: the limit on cost is {}", limits::EXPRESSION_COST));
         }
-        if let Some(result) =
-            result.as_ref().ok().filter(|_| !expression.references.variables.contains(&Variable::Item))
-        {
+        let varies =
+            [Variable::Item, Variable::Index].iter().any(|item| expression.references.variables.contains(item));
+        if let Some(result) = result.as_ref().ok().filter(|_| !varies) {
             self.constants.insert(expression.text.clone(), result.clone());
         }
         result
@@ -181,12 +185,7 @@ impl Scope {
         // A defect of the library must fail one step, not the leader.
         match catch_unwind(AssertUnwindSafe(|| self.context.resolve(&tree))) {
             Ok(Ok(value)) => Ok(values::to_json(&value)?.to_string()),
-            Ok(Err(ExecutionError::NoSuchKey(name))) => Err(format!("there is no field {name:?}")),
-            Ok(Err(ExecutionError::NoSuchOverload(error))) if error.function() == "_._" => Err(format!(
-                "cannot read a field of a value of type {}",
-                error.argument_types().first().map_or("", |name| name.trim_end_matches("_type"))
-            )),
-            Ok(Err(error)) => Err(error.to_string()),
+            Ok(Err(error)) => Err(errors::explain(&error)),
             Err(_) => Err("it cannot be evaluated".to_owned()),
         }
     }

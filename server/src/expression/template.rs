@@ -52,19 +52,39 @@ impl Template {
 
     /// Returns what the template's expressions read.
     pub fn references(&self) -> References {
-        let (mut all, mut to_visit) = (References::default(), vec![self]);
-        while let Some(template) = to_visit.pop() {
-            match template {
-                Self::Literal(_) => {}
-                Self::Expression(expression) => {
-                    all.variables.extend(&expression.references.variables);
-                    all.steps.extend(expression.references.steps.iter().cloned());
-                }
-                Self::List(items) => to_visit.extend(items),
-                Self::Object(fields) => to_visit.extend(fields.iter().map(|(_, field)| field)),
-            }
+        let mut all = References::default();
+        for References { variables, steps, items, run_fields, needs_level_17 } in
+            self.expressions().into_iter().map(|expression| expression.references.clone())
+        {
+            all.variables.extend(variables);
+            all.steps.extend(steps);
+            all.items.extend(items);
+            all.run_fields.extend(run_fields);
+            all.needs_level_17 |= needs_level_17;
         }
         all
+    }
+
+    /// Returns the first expression that looks like text, such as `2026-03-01` or `3.10`, but gives a number that is
+    /// written differently.
+    pub fn unquoted_text(&self) -> Option<&str> {
+        let is_unquoted = |text: &&str| {
+            let is_same =
+                serde_json::from_str::<serde_json::Number>(text).is_ok_and(|number| number.to_string() == *text);
+            text.starts_with(|c: char| c.is_ascii_digit())
+                && text.chars().all(|c| c.is_ascii_hexdigit() || "-./x".contains(c))
+                && !is_same
+        };
+        self.expressions().into_iter().map(|expression| expression.text.as_str()).find(is_unquoted)
+    }
+
+    fn expressions(&self) -> Vec<&Expression> {
+        match self {
+            Self::Literal(_) => Vec::new(),
+            Self::Expression(expression) => vec![expression],
+            Self::List(items) => items.iter().flat_map(Self::expressions).collect(),
+            Self::Object(fields) => fields.iter().flat_map(|(_, field)| field.expressions()).collect(),
+        }
     }
 
     /// Adds the template's expression, if it is a single one, to the description of a problem with its result.

@@ -44,6 +44,45 @@ fn operators_macros_and_functions_work() {
 }
 
 #[test]
+fn extensions_work() {
+    let payload = r#"{"at":"2026-03-28T23:30:00Z","n":10,"xs":[3,1,2],"m":{"b":2,"a":1},"s":"job-42 done"}"#;
+    let cases = [
+        ("payload.n * 1.2", "12.0"),
+        ("payload.n / 4", "2"),
+        ("date(payload.at, 'Europe/Berlin')", r#""2026-03-29""#),
+        ("timestamp(payload.at).getHours('Europe/Berlin')", "0"),
+        ("timestamp('2026-01-01T05:00:00+02:00').getHours()", "3"),
+        ("timestamp(payload.at) + duration('1h30m')", r#""2026-03-29T01:00:00Z""#),
+        ("localTime('2026-03-30', 'Europe/Berlin') - localTime('2026-03-29', 'Europe/Berlin')", r#""82800s""#),
+        ("formatTime(payload.at, '%Y/%m/%d %H', 'Asia/Tokyo')", r#""2026/03/29 08""#),
+        ("duration('123.321s').getMilliseconds()", "321"),
+        ("[base64.encode(bytes('hi')), string(base64.decode('aGk'))]", r#"["aGk=","hi"]"#),
+        ("addDays('2026-03-01', -1)", r#""2026-02-28""#),
+        (r"payload.s.matches(r'^job-\d+ ') && !'٣'.matches(r'\d')", "true"),
+        ("regex.extract(payload.s, '-([0-9]+)').orValue('none')", r#""42""#),
+        ("payload.s.split(' ').reverse().join('/').replace('-', '_').upperAscii()", r#""DONE/JOB_42""#),
+        (
+            "[payload.xs.sort(), payload.xs.sortBy(x, -x), payload.xs.sum(), math.greatest(payload.xs)]",
+            "[[1,2,3],[3,2,1],6,3]",
+        ),
+        ("payload.?missing.a.orValue(payload.?n.optMap(n, n + 1).value())", "11"),
+        ("payload.m.transformList(k, v, k + string(v))", r#"["a1","b2"]"#),
+        ("payload.m.transformMap(k, v, v > 1, v * 2)", r#"{"b":4}"#),
+        ("[1, 2].map(x, lists.range(x).map(y, x * y))", "[[0],[0,2]]"),
+    ];
+    for (expression, expected) in cases {
+        assert_eq!(evaluate(&json!(expression), payload).as_deref(), Ok(expected), "{expression}");
+    }
+}
+
+#[test]
+fn a_constant_that_looks_like_text_is_found() {
+    let unquoted = |text: &str| Template::expression(text).unwrap().unquoted_text().is_some();
+    assert_eq!(["2026-03-01", "3.10", "01234", "1/2", "1234e56"].map(unquoted), [true; 5]);
+    assert_eq!(["5", "3.5", "60 * 60", "10 - 1", "'3.10'"].map(unquoted), [false; 5]);
+}
+
+#[test]
 fn errors_name_the_expression_and_the_cause() {
     let cases = [
         ("steps['a.b'].output.id", "cannot read the field \"id\" of null"),
@@ -58,8 +97,13 @@ fn errors_name_the_expression_and_the_cause() {
         ("steps.a.b.output", "steps['a.b']"),
         ("size(steps)", "must be followed by a step's name"),
         ("run.attempt", "run has no field \"attempt\""),
-        ("payload.s.matches('a')", "there is no function matches"),
-        ("[1].map(x, [2].map(y, y))", "a loop inside a loop"),
+        ("payload.s.upper()", "there is no function upper"),
+        ("'a' * 1.5", "* cannot be applied to string and double"),
+        ("'a'.matches('(')", "is not valid: unclosed group"),
+        ("'a'.matches('(a{1000}){1000}')", "is too costly"),
+        ("date(payload.at, 'Mars/Olympus')", "Mars/Olympus"),
+        ("duration('1h30')", "is not a duration"),
+        ("addDays('2026-02-30', 1)", "is not a date"),
     ];
     for (expression, cause) in cases {
         let error = error(expression, "{}");
@@ -83,8 +127,19 @@ fn length_and_depth_are_bounded() {
 fn cost_and_result_are_bounded() {
     let payload = json!({"xs": (0..20_000).collect::<Vec<_>>(), "s": "x".repeat(100_000)}).to_string();
     let doubling = format!("[payload.s]{}", ".map(s, s + s + s + s)".repeat(20));
-    for expression in ["payload.xs.map(x, payload.s)", "payload.xs.exists(x, -x - 1 in payload.xs || false)", &doubling]
-    {
+    let quoting = format!("{}'\\\\'{}", "strings.quote(".repeat(30), ")".repeat(30));
+    for expression in [
+        "payload.xs.map(x, payload.s)",
+        "payload.xs.exists(x, -x - 1 in payload.xs || false)",
+        "payload.xs.all(x, payload.xs.all(y, true))",
+        "payload.s.replace('', payload.s)",
+        "payload.xs.map(x, '').join(payload.s)",
+        "payload.s.matches('(x?){900}y')",
+        "payload.xs.distinct()",
+        "cel.bind(o, optional.of(payload.s), payload.xs.map(x, o))",
+        &quoting,
+        &doubling,
+    ] {
         assert!(error(expression, &payload).contains("too costly"), "{expression}");
     }
     assert_eq!(evaluate(&json!("size(payload.xs.filter(x, payload.xs[x] % 2 == 0))"), &payload).unwrap(), "10000");

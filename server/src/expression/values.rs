@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base64::Engine;
 use campanile_model::Json;
 use cel::Value;
-use cel::objects::{Key, Map};
+use cel::objects::{Key, Map, OptionalValue};
 use serde_json::Value as JsonValue;
 
 /// Converts JSON. A whole number becomes an `int` if it fits, so that it can be used with literals.
@@ -48,6 +49,16 @@ pub(super) fn to_json(value: &Value) -> Result<JsonValue, String> {
             let sorted: BTreeMap<&Key, &Value> = map.map.iter().collect();
             let fields = sorted.into_iter().map(|(key, value)| Ok((key.to_string(), to_json(value)?)));
             JsonValue::Object(fields.collect::<Result<_, String>>()?)
+        }
+        Value::Bytes(bytes) => base64::engine::general_purpose::STANDARD.encode(&**bytes).into(),
+        Value::Timestamp(time) => time.to_utc().to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true).into(),
+        Value::Duration(duration) => {
+            let (sign, length) = (if duration < &chrono::TimeDelta::zero() { "-" } else { "" }, duration.abs());
+            let seconds = format!("{}.{:09}", length.num_seconds(), length.subsec_nanos());
+            format!("{sign}{}s", seconds.trim_end_matches('0').trim_end_matches('.')).into()
+        }
+        Value::Opaque(value) if let Some(optional) = value.downcast_ref::<OptionalValue>() => {
+            optional.value().map_or(Ok(JsonValue::Null), to_json)?
         }
         other => return Err(format!("its result has a value of type {}, which JSON lacks", other.type_of())),
     })

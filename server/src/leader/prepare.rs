@@ -63,6 +63,12 @@ impl Preparer {
             return Ok(());
         }
         let restored_until = restored.map_or(Timestamp::MIN, |restored| restored.since.min(time));
+        if level < Level::V17
+            && let Some(field) = crate::definition::field_of_level_17(&put.spec)
+        {
+            let message = format!("this expression needs feature level 17, and the cluster is at {level}");
+            return Err(Rejection::new(Code::LevelTooLow, message).with_field(field));
+        }
         resolve_task_keys(put, level)?;
         let Some(current) = current else {
             redact::restore(&mut put.spec, None)?;
@@ -197,7 +203,7 @@ impl Preparer {
         }
         let name = match &start.what {
             RunSource::Task(name) => name.clone(),
-            RunSource::Again(run) | RunSource::Letter(run) => {
+            RunSource::Again(run) | RunSource::Letter(run) | RunSource::Forced(run) => {
                 let run = proposal.view.run(*run).map_err(storage_error)?;
                 // If the run inherits the original run's own payload, `apply` resolves the keys.
                 let run = run.filter(|run| start.payload.is_some() || !run.own_payload);

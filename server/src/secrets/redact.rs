@@ -70,6 +70,7 @@ fn destinations(spec: &mut TaskSpec) -> BTreeMap<String, Option<String>> {
                 argv,
                 shell,
                 env,
+                vars,
                 cwd,
                 user,
                 umask,
@@ -79,8 +80,9 @@ fn destinations(spec: &mut TaskSpec) -> BTreeMap<String, Option<String>> {
                 success: _,
                 retry: _,
                 capture: _,
+                capture_text: _,
             } = exec;
-            Some(format!("{:?}", (argv, shell, env, cwd, user, umask, labels, templates)))
+            Some(format!("{:?}", (argv, shell, env, vars, cwd, user, umask, labels, templates)))
         }
         _ => None,
     };

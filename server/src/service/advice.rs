@@ -4,7 +4,6 @@
 //! The change is already committed, so nothing here may fail the request. Advice that cannot be read in time is
 //! omitted.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use campanile_model::api::Warning;
@@ -14,7 +13,7 @@ use campanile_model::{
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
 
-use super::{Consistency, Service, ServiceResult};
+use super::{Consistency, Service, ServiceResult, calls};
 
 /// The longest that advice may delay a response.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +37,7 @@ impl Service {
         let successors: Vec<_> = successors.map(|(field, name)| (field, name.clone())).collect();
         let workflow = spec.and_then(|spec| spec.target.workflow());
         let steps = || workflow.into_iter().flat_map(|workflow| workflow.all_steps()).map(|(_, step)| step);
-        let calls: BTreeSet<String> = steps().filter_map(|step| step.task.clone()).collect();
+        let calls = workflow.map(calls::of).unwrap_or_default();
         let (id, change) = (reply.id, reply.change);
         let mut advice = Advice::default();
         if matches!(change, TaskChange::Updated | TaskChange::Paused | TaskChange::Deleted)
@@ -50,7 +49,7 @@ impl Service {
                 let read = move |view: &View| match view.task(id)? {
                     Some(task) => {
                         let mut advice = consequences(view, &task, change, &successors)?;
-                        advice.warnings.extend(unknown_tasks(view, &task.namespace, calls)?);
+                        advice.warnings.extend(calls::warnings(view, &task.namespace, &calls)?);
                         Ok(advice)
                     }
                     None => Ok(Advice::default()),
@@ -86,6 +85,7 @@ fn consequences(
         TaskChange::Deleted => {
             advice.fired = Some(task.tally.fired > 0);
             advice.live_runs = view.live_runs_of(task, limits::PAGE_ITEMS)?;
+            advice.warnings.extend(calls::still_called(view, task)?);
             let failed = view.task_counts(task)?.failed;
             if failed > 0 {
                 let message = format!(
@@ -147,18 +147,4 @@ fn still_triggered(view: &View, paused: &TaskState) -> ServiceResult<Option<Warn
 
 fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
-/// Warns about the first few tasks that a workflow's steps trigger and that do not exist.
-fn unknown_tasks(view: &View, namespace: &str, names: BTreeSet<String>) -> ServiceResult<Vec<Warning>> {
-    let mut warnings = Vec::new();
-    for name in names {
-        let task = TaskName { namespace: namespace.to_owned(), name };
-        if warnings.len() < MAX_LISTED && view.find_task(&task)?.is_none() {
-            let message =
-                format!("task {:?} does not exist; a step that triggers it fails until it is created", task.name);
-            warnings.push(Warning::new("unknown_task", message).with_field("target.workflow"));
-        }
-    }
-    Ok(warnings)
 }

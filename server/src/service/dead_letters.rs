@@ -31,23 +31,24 @@ pub struct DeadLetterFilter {
 
 impl Service {
     /// Starts a finished run again, as a new run.
-    pub async fn retry_run(&self, by: &Principal, retry: RetryRun) -> ServiceResult<Triggered> {
+    pub async fn retry_run(&self, by: &Principal, retry: RetryRun, force: bool) -> ServiceResult<Triggered> {
         self.authorize(&op::RETRY_RUN, by, Some(&retry.namespace)).await?;
         check_payload(retry.payload.as_ref())?;
         let (namespace, run) = (retry.namespace.clone(), retry.run);
-        match self.write(by, self.retry_command(retry)).await {
+        match self.write(by, self.retry_command(retry, force)).await {
             Ok(reply) => triggered(reply, "a retry"),
             Err(error) => Err(self.add_explanation(by, &namespace, run, error, |state| !state.is_finished()).await),
         }
     }
 
-    fn retry_command(&self, retry: RetryRun) -> Command {
-        if retry.payload.is_none() {
+    fn retry_command(&self, retry: RetryRun, force: bool) -> Command {
+        if retry.payload.is_none() && !force {
             return Command::RetryRun(Box::new(retry));
         }
         // A new payload may produce different keys, which the leader must resolve.
         let RetryRun { namespace, run, payload, idempotency } = retry;
-        let (source, context) = (RunSource::Again(run), RunContext::default());
+        let source = if force { RunSource::Forced(run) } else { RunSource::Again(run) };
+        let context = RunContext::default();
         Command::StartRun(Box::new(StartRun {
             namespace,
             what: source,

@@ -206,6 +206,11 @@ impl Service {
             _ => {
                 let reason = run.no_attempt_reason().map_or_else(|| last_error(run), |reason| format!(": {reason}"));
                 let (state, replacement) = (run.state.as_str(), list_runs(run.replaced_by()));
+                // A run that has not succeeded has this in its error.
+                let steps = if run.state == RunState::Succeeded { view.workflow_run(run.id)? } else { None };
+                let undo =
+                    steps.filter(|steps| steps.failed_undos > 0).map(|steps| format!(", but {}", steps.undo_error));
+                let reason = undo.unwrap_or(reason);
                 (
                     Why::Finished,
                     format!("it has ended ({state}){reason}{replacement}{}", skipped_successors(view, run)?),

@@ -32,6 +32,9 @@ pub(super) fn explain_workflow(
     if !workflow.error.is_empty() {
         let _ = write!(detail, "; {}", workflow.error);
     }
+    if workflow.failed_undos > 0 {
+        let _ = write!(detail, "; {}", workflow.undo_error);
+    }
     for (position, number) in workflow.active.iter().take(MAX_LISTED).enumerate() {
         let mut step = steps.view(workflow.active_key(number))?;
         let mut label = format!(

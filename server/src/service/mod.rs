@@ -12,6 +12,7 @@ mod auth;
 mod backfills;
 mod brokers;
 mod calendars;
+mod calls;
 pub(crate) mod claims;
 mod cluster;
 mod dead_letters;

@@ -163,6 +163,7 @@ operations! {
     RETRY_RUN_NOW = new("retry_run_now", "POST", "/v1/namespaces/{ns}/runs/{id}/retry-now", Permission(Run));
     LIST_STEPS = new("list_steps", "GET", "/v1/namespaces/{ns}/runs/{id}/steps", Permission(Read));
     SIGNAL_STEP = new("signal_step", "POST", "/v1/namespaces/{ns}/runs/{id}/steps/{step}/signal", Permission(Run));
+    REJECT_STEP = new("reject_step", "POST", "/v1/namespaces/{ns}/runs/{id}/steps/{step}/reject", Permission(Run));
     PAUSE_RUN = new("pause_run", "POST", "/v1/namespaces/{ns}/runs/{id}/pause", Permission(Run)).class(Control);
     RESUME_RUN = new("resume_run", "POST", "/v1/namespaces/{ns}/runs/{id}/resume", Permission(Run));
 

@@ -184,7 +184,8 @@ pub(super) fn summary(view: &View, run: Run, task: String) -> ServiceResult<RunV
     let summary = RunView::new(run, Some(task));
     let Some(workflow) = workflow else { return Ok(summary) };
     let ending = workflow.outcome.filter(|_| !summary.state.is_finished());
-    Ok(RunView { steps: Some(workflow.step_counts()), paused: workflow.paused, ending, ..summary })
+    let (paused, failed_undos) = (workflow.paused, workflow.failed_undos);
+    Ok(RunView { steps: Some(workflow.step_counts()), paused, ending, failed_undos, ..summary })
 }
 
 /// Reads a page of child runs. The page ends early if their outputs reach the size limit.

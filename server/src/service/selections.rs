@@ -156,8 +156,8 @@ fn select(view: &View, action: RunAction, filter: &RunFilter) -> ServiceResult<L
 
 /// Returns why a selected run is left as it is, if it is.
 fn refusal(action: RunAction, run: &Run) -> Option<Rejection> {
-    let message = "running it again would repeat its steps or parts that succeeded; retry it by its id";
-    (action == RunAction::Retry && run.is_parent()).then(|| Rejection::new(Code::NoDeadLetter, message))
+    let message = "running it again would repeat its parts that succeeded; retry it by its id";
+    (action == RunAction::Retry && run.shards().is_some()).then(|| Rejection::new(Code::NoDeadLetter, message))
 }
 
 fn leave(item: &mut SelectedRun, rejection: Rejection) {

@@ -2,7 +2,8 @@
 
 use campanile_model::api::StepView;
 use campanile_model::{
-    ActionKind, Code, CompiledStep, Phase, Run, StepKey, StepPart, StepRow, StepStage, StepState, WorkflowRun, limits,
+    ActionKind, Code, CompiledStep, Items, Phase, Run, StepCounts, StepKey, StepPart, StepRow, StepStage, StepState,
+    WorkflowRun, limits,
 };
 use campanile_seam::knob;
 use campanile_store::View;
@@ -12,6 +13,7 @@ use super::{ServiceError, ServiceResult};
 /// The most needs that are looked up to explain a waiting step, and the most that the explanation names.
 const MAX_NEEDS_READ: usize = 16;
 const MAX_NEEDS_NAMED: usize = 3;
+const NO_ROOM: &str = "it waits for room in the namespace's quota of live runs";
 
 /// Selects a page of steps.
 pub struct StepQuery {
@@ -88,16 +90,24 @@ impl<'a> StepReader<'a> {
                 let step = self.view.step_row(self.run.id, StepKey::whole(key.step))?;
                 if self.run.state_of(key.step, &step).has_ended() { StepState::Cancelled } else { StepState::Waiting }
             }
-            StepPart::Item(_) | StepPart::Undo => row.stage.state(),
+            // The row only counts the undos of the step's items.
+            StepPart::Undo if let Some(Items { counts, .. }) = row.items => match counts {
+                _ if self.run.undoing.is_some_and(|undoing| undoing.step == key.step) => StepState::Running,
+                StepCounts { failed: 1.., .. } => StepState::Failed,
+                StepCounts { cancelled: 1.., .. } => StepState::Cancelled,
+                _ => StepState::Succeeded,
+            },
+            StepPart::Item(_) | StepPart::Undo | StepPart::ItemUndo(_) => row.stage.state(),
         };
         let mut view = StepView::new(definition.name.clone(), state);
         if key.part == StepPart::Whole {
             view.needs = self.view.step_edges(&self.run, key.step)?.needs;
             (view.optional, view.finally) = (definition.optional, key.step >= self.run.graph.steps);
-            let undo = StepKey::undo(key.step);
-            if definition.undo.is_some() && self.view.step_row(self.run.id, undo)?.stage != StepStage::Waiting {
-                view.undo = Some(Box::new(self.view(undo)?));
-            }
+            view.rounds = definition.action.repeat.as_ref().map(|_| row.rounds);
+        }
+        let may_have_undo = !key.is_undo() && (definition.undo.is_some() || definition.task().is_some());
+        if may_have_undo && self.view.step_row(self.run.id, key.own_undo())? != StepRow::default() {
+            view.undo = Some(Box::new(self.view(key.own_undo())?));
         }
         if row.output_size() <= limits::PAGE_BYTES as u64 {
             view.output = self.view.step_output(self.run.id, key, &row)?;
@@ -105,24 +115,39 @@ impl<'a> StepReader<'a> {
         view.why = Some(self.why(key, &view, &definition, &row)?).filter(|why| !why.is_empty());
         (view.item, view.run, view.kept) = (key.item_index(), row.run, row.kept);
         (view.started_at, view.finished_at, view.until) = (row.started_at, row.finished_at, row.until);
-        view.items = row.items.filter(|_| row.stage != StepStage::Waiting).map(|items| items.counts);
+        view.outcome_unknown = row.is_unknown && state.has_ended();
+        if view.outcome_unknown {
+            view.why = Some(format!("{}; whether it had its effect is unknown", view.why.unwrap_or_default()));
+        }
+        view.items = row.items.filter(|_| row.stage != StepStage::Waiting || key.is_undo()).map(|items| items.counts);
         view.awaits_signal = row.stage == StepStage::AwaitingSignal;
         view.signalled_by = row.signalled_by.filter(|caller| !caller.is_empty());
         Ok(view)
     }
 
     fn why(&self, key: StepKey, view: &StepView, definition: &CompiledStep, row: &StepRow) -> ServiceResult<String> {
+        let has_permit = self.run.graph.parallel.is_none_or(|max| self.run.permits < max);
         let why = match (view.state, row.stage) {
             (_, StepStage::Ended(_)) if !row.detail.is_empty() => &row.detail,
+            (_, StepStage::Waiting) if key.is_undo() => &row.detail,
             (StepState::Blocked, _) => "another step failed, and the workflow has fail_fast",
+            (StepState::Cancelled, _) if self.run.only_undoes() && !key.is_undo() => "this run only undoes results",
             (StepState::Cancelled, _) => "the workflow run was stopped",
             (_, StepStage::Ended(_)) => "",
             (_, StepStage::Waiting | StepStage::Evaluated) if self.is_paused => "the workflow run is paused",
             (_, StepStage::Waiting) if self.run.token.is_none() => "the workflow run has not started",
+            (_, StepStage::Evaluated | StepStage::Items) if self.run.held_back.contains(key.step) => NO_ROOM,
+            (_, StepStage::Items)
+                if self.run.ready.contains(key.step, definition.priority) && has_permit && !self.is_paused =>
+            {
+                NO_ROOM
+            }
             (_, StepStage::Waiting) if key.part != StepPart::Whole => "earlier items are ahead of it",
             (_, StepStage::Waiting) if view.finally && self.run.phase < Phase::Finally => "it runs last",
             (_, StepStage::Waiting) if self.run.ready.contains(key.step, definition.priority) => {
-                let Some(max) = self.run.graph.parallel else { return Ok("it is about to start".to_owned()) };
+                let Some(max) = self.run.graph.parallel.filter(|_| !has_permit) else {
+                    return Ok(if self.run.live_runs > 0 { NO_ROOM } else { "it is about to start" }.to_owned());
+                };
                 return Ok(format!("it is ready, but the workflow runs at most {max} steps at one time"));
             }
             (_, StepStage::Waiting) => return self.describe_needs(&view.needs, row),
@@ -133,9 +158,17 @@ impl<'a> StepReader<'a> {
                 let kind = definition.event().map_or("", |event| &event.kind);
                 return Ok(format!("it waits for an event of type {kind}"));
             }
+            (_, StepStage::CheckingRound) => "its output is being checked",
+            (_, StepStage::Delayed) => return Ok(format!("{}; it waits to start again", row.detail)),
+            (_, StepStage::Deduplicated) if !row.record.is_shared && row.record.latest.is_some() => {
+                "it waits for the retry of its earlier run"
+            }
+            (_, StepStage::Started) if key.is_undo() && definition.undo.is_none() => {
+                "its child workflow is undoing its results"
+            }
             (_, StepStage::CheckingSignal) => "its signal is being checked",
             (_, StepStage::Deduplicated) => "it was deduplicated, and waits for the run that holds the key",
-            (_, StepStage::Started) => match &definition.action(key.part == StepPart::Undo).kind {
+            (_, StepStage::Started) => match &definition.action(key.is_undo()).kind {
                 ActionKind::Task(name) => return Ok(format!("it waits for its run of task {name:?}")),
                 _ => "",
             },

@@ -1,11 +1,11 @@
-//! Operations on workflow runs: list their steps, signal a step, pause, resume, cancel by force, and retry from steps.
+//! Operations on workflow runs: list their steps, signal or reject a step, pause, resume, cancel by force, and retry from steps.
 
 use std::time::Duration;
 
 use campanile_model::api::{RetryFrom, RetryRequest, RetryVersion, RunView, StepView, Triggered};
 use campanile_model::{
     Code, Command, Idempotency, Json, Phase, RetryRun, RetrySteps, RunId, StepKey, WorkflowAction, WorkflowCommand,
-    limits,
+    limits, text,
 };
 
 use super::admission::check_page_size;
@@ -77,6 +77,31 @@ impl Service {
             return Err(ServiceError::field(Code::LimitExceeded, "output", message));
         }
         self.write(by, command(namespace, run, WorkflowAction::Signal { step: step.clone(), output })).await?;
+        self.answered_step(by, namespace, run, step).await
+    }
+
+    /// Fails a step that takes a signal, and returns the step.
+    pub async fn reject_step(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        step: String,
+        reason: String,
+    ) -> ServiceResult<StepView> {
+        self.authorize(&op::REJECT_STEP, by, Some(namespace)).await?;
+        let reason = text::shorten(reason, limits::ERROR_BYTES);
+        self.write(by, command(namespace, run, WorkflowAction::Reject { step: step.clone(), reason })).await?;
+        self.answered_step(by, namespace, run, step).await
+    }
+
+    async fn answered_step(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        step: String,
+    ) -> ServiceResult<StepView> {
         // The same signal can be sent again, so an error from here on is safe to retry.
         self.barrier(Consistency::Linearizable).await?;
         let view = self.view();
@@ -116,20 +141,35 @@ impl Service {
         request: RetryRequest,
         idempotency: Option<Idempotency>,
     ) -> ServiceResult<Triggered> {
-        let RetryRequest { payload, from, version } = request;
+        let RetryRequest { payload, from, version, force } = request;
+        let only_undoes = from == Some(RetryFrom::Undo);
+        if only_undoes && payload.is_some() {
+            return Err(ServiceError::field(
+                Code::InvalidField,
+                "payload",
+                "the undos of a run need the payload that it had",
+            ));
+        }
         let from = match from {
             None if version == Some(RetryVersion::Same) => {
                 let message = "version `same` needs `from`; without it, a retry runs the current version";
                 return Err(ServiceError::field(Code::InvalidField, "version", message));
             }
-            None => return self.retry_run(by, RetryRun { namespace, run, payload, idempotency }).await,
+            None => return self.retry_run(by, RetryRun { namespace, run, payload, idempotency }, force).await,
             Some(RetryFrom::Steps(steps)) => steps,
             Some(_) => Vec::new(),
         };
         self.authorize(&op::RETRY_RUN, by, Some(&namespace)).await?;
         check_payload(payload.as_ref())?;
         super::workers::check_count("from", from.len(), limits::WORKFLOW_STEPS)?;
-        let retry = RetrySteps { from, latest: version == Some(RetryVersion::Latest), payload, idempotency };
+        let retry = RetrySteps {
+            from,
+            latest: version == Some(RetryVersion::Latest),
+            payload,
+            idempotency,
+            force,
+            only_undoes,
+        };
         let started =
             triggered(self.write(by, command(&namespace, run, WorkflowAction::Retry(retry))).await?, "a retry")?;
         let kept = campanile_seam::timeout(KEEPING_TIMEOUT, self.kept_steps(started.run)).await;

@@ -232,7 +232,7 @@ impl Http {
             match redirect_to {
                 None => {
                     let result = self.classify(status, &headers, attempt.run.owned_step().is_some());
-                    return if target.capture { self.capture(result, &body, call, hidden) } else { result };
+                    return if target.capture { self.capture(result, body, call, hidden) } else { result };
                 }
                 Some(Err(error)) => {
                     return SendResult {
@@ -294,7 +294,7 @@ impl Http {
     }
 
     /// Adds the body of a response to its result: as the output of a success, or to the error of a failure.
-    fn capture(&self, result: SendResult, body: &ResponseBody, call: &Call, mut secrets: Vec<String>) -> SendResult {
+    fn capture(&self, result: SendResult, mut body: ResponseBody, call: &Call, mut secrets: Vec<String>) -> SendResult {
         let is_secret = |name: &str| campanile_model::secrets::is_secret_header(name, campanile_model::Level::NEWEST);
         secrets.extend(self.secrets.values_to_redact(&call.attempt.namespace, &call.target.headers, is_secret));
         if result.kind != ResultKind::Succeeded {
@@ -309,6 +309,7 @@ impl Http {
             let error = "the response's body did not arrive whole, so it cannot be captured".to_owned();
             return SendResult { kind: ResultKind::Failed { wait: None }, error, ..result };
         }
+        body.captured.is_text = call.target.capture_text;
         match body.captured.output(secrets, false) {
             Ok(output) => SendResult { output, ..result },
             Err(error) => SendResult { kind: ResultKind::Permanent, error, ..result },

@@ -13,6 +13,8 @@ const EXCERPT_BYTES: usize = 1024;
 pub struct Captured {
     bytes: Vec<u8>,
     is_cut: bool,
+    /// Whether the output is a string even if it parses as JSON.
+    pub is_text: bool,
 }
 
 impl Captured {
@@ -40,7 +42,8 @@ impl Captured {
         let text = self.text(secrets);
         let line = text.strip_suffix('\n').filter(|_| trims_line).map(|line| line.strip_suffix('\r').unwrap_or(line));
         let text = line.unwrap_or(&text);
-        let output = (!text.is_empty()).then(|| text.parse().unwrap_or_else(|_| Json::from_value(&text.into())));
+        let output = text.parse().ok().filter(|_| !self.is_text);
+        let output = output.or_else(|| (self.is_text || !text.is_empty()).then(|| Json::from_value(&text.into())));
         if self.is_cut || output.as_ref().is_some_and(|output| output.len() > limits::OUTPUT_BYTES) {
             return Err(format!("the captured output is too large: the limit is {} bytes", limits::OUTPUT_BYTES));
         }

@@ -1,15 +1,14 @@
-//! Evaluates what a workflow run waits for: the `if`, `for_each` and `with` of steps, `fail_unless`, and `output`.
-
-use std::collections::BTreeMap;
+//! Evaluates what a workflow run waits for: the `if`, `for_each` and `with` of steps, `fail_unless`, `until`, and
+//! `output`.
 
 use campanile_model::json::Text;
 use campanile_model::{
-    Evaluation, Json, Phase, RunId, RunState, StepKey, StepPart, StepRow, StepStage, StepStart, StepState, WorkflowRun,
-    limits,
+    ActionKind, Evaluation, Json, Phase, RunId, StepKey, StepRow, StepStage, StepStart, WorkflowRun, limits,
 };
 use campanile_seam::knob;
 use campanile_store::{StoreError, StoreResult, View};
 
+use super::variables::Variables;
 use crate::expression::{Engine, Scope, Template, Variable};
 
 /// The results of one proposal. One step may add as many items again.
@@ -70,7 +69,7 @@ impl Batch {
         let Some(run) = self.view.workflow_run(id)? else { return Ok(()) };
         if run.phase == Phase::Output {
             let output = self.view.workflow_output(&run)?.unwrap_or_else(Json::null);
-            let result = settle(self.evaluate(&run, "output", &output))?;
+            let result = settle(self.with_scope(&run, None, "output", &output, Scope::evaluate))?;
             self.push(id, Evaluation::Output(result));
         }
         for step in run.evaluating.iter() {
@@ -80,10 +79,13 @@ impl Batch {
                 (StepStage::CheckingSignal, _) => {
                     Evaluation::Signal { step, result: settle(self.check_signal(&run, key, &row))? }
                 }
+                (StepStage::CheckingRound, _) => {
+                    Evaluation::Round { step, rounds: row.rounds, result: settle(self.check_round(&run, key, &row))? }
+                }
                 (StepStage::Items, Some(items)) => {
                     let list = self.view.step_items(id, step)?.unwrap_or_else(Json::null);
                     let with = self.view.compiled_step(&run, step)?.action.with.unwrap_or_else(Json::null);
-                    let payloads = self.item_payloads(&run, &with, &list, items.evaluated)?;
+                    let payloads = self.item_payloads(&run, key, &with, &list, items.evaluated)?;
                     Evaluation::Items { step, first: items.evaluated, payloads }
                 }
                 _ => Evaluation::Start { key, result: settle(self.start(&run, key))? },
@@ -104,36 +106,59 @@ impl Batch {
 
     /// Evaluates `if`, then `for_each`, then `with`.
     fn start(&mut self, run: &WorkflowRun, key: StepKey) -> Result<StepStart, Failure> {
-        let (step, is_undo) = (self.view.compiled_step(run, key.step)?, key.part == StepPart::Undo);
-        let with = step.action(is_undo).with.as_ref();
+        let (step, is_undo) = (self.view.compiled_step(run, key.step)?, key.is_undo());
+        let action = step.action(is_undo);
+        let with = action.with.as_ref();
         if let Some(condition) = step.condition.as_deref().filter(|_| !is_undo)
-            && !self.with_scope(run, "if", &Json::from_value(&condition.into()), Scope::is_true)?
+            && !self.with_scope(run, Some(key), "if", &Json::from_value(&condition.into()), Scope::is_true)?
+            && !(step.signal().is_some() && self.reads_stale_result(run, condition)?)
         {
             return Ok(StepStart::Skip);
         }
         let Some(for_each) = step.for_each.as_ref().filter(|_| !is_undo) else {
-            let field = if step.event().is_some() && !is_undo { "event.key" } else { "with" };
-            return Ok(StepStart::Run(with.map(|with| self.evaluate(run, field, with)).transpose()?));
+            let field = match action.kind {
+                ActionKind::Event(_) => "event.key",
+                ActionKind::SleepUntil => "sleep_until",
+                _ => "with",
+            };
+            let payload = with.map(|with| self.with_scope(run, Some(key), field, with, Scope::evaluate));
+            return Ok(StepStart::Run(payload.transpose()?));
         };
-        let (list, total) = self.with_scope(run, "for_each", &for_each.items, Scope::list)?;
-        let payloads = with.map(|with| self.item_payloads(run, with, &list, 0)).transpose()?.unwrap_or_default();
+        let (list, total) = self.with_scope(run, Some(key), "for_each", &for_each.items, Scope::list)?;
+        let payloads = with.map(|with| self.item_payloads(run, key, with, &list, 0)).transpose()?.unwrap_or_default();
         Ok(StepStart::Items { list, total, payloads })
+    }
+
+    /// Returns whether a condition reads a result that may have been made for another payload. It must not skip an
+    /// approval.
+    fn reads_stale_result(&self, run: &WorkflowRun, condition: &str) -> StoreResult<bool> {
+        let template =
+            Template::expression(condition).ok().filter(|_| run.chain.is_some_and(|chain| chain.had_other_payload));
+        for name in template.into_iter().flat_map(|template| template.references().steps) {
+            let Some(step) = self.view.step_number(run, &name)? else { continue };
+            if self.view.step_row(run.id, StepKey::whole(step))?.record.stands {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Evaluates `with` for the items from `first` on: at least one, and at most a batch.
     fn item_payloads(
         &mut self,
         run: &WorkflowRun,
+        key: StepKey,
         with: &Json,
         list: &Json,
         first: u32,
     ) -> StoreResult<Vec<Result<Json, String>>> {
         let items = Text::from(list).items().unwrap_or_default();
-        let items = items.into_iter().skip(first as usize).take(knob!(EvaluationsPerEntry, MAX_RESULTS));
+        let items = items.into_iter().enumerate().skip(first as usize).take(knob!(EvaluationsPerEntry, MAX_RESULTS));
         let count = items.len();
-        let payloads = self.with_scope(run, "with", with, |scope, template| {
+        let payloads = self.with_scope(run, Some(key), "with", with, |scope, template| {
             let (mut payloads, mut bytes) = (Vec::new(), 0);
-            for item in items {
+            for (index, item) in items {
+                scope.set(Variable::Index, Json::from_value(&index.into()));
                 scope.set(Variable::Item, item.as_str().parse().unwrap_or_else(|_| Json::null()));
                 let payload = scope.evaluate(template).map_err(|error| format!("with: {error}"));
                 bytes += payload.as_ref().map_or_else(String::len, Json::len);
@@ -149,65 +174,55 @@ impl Batch {
 
     fn check_signal(&mut self, run: &WorkflowRun, key: StepKey, row: &StepRow) -> Result<(), Failure> {
         let step = self.view.compiled_step(run, key.step)?;
-        let Some(condition) = step.signal().and_then(|signal| signal.fail_unless.as_deref()) else { return Ok(()) };
+        let condition = step.signal().and_then(|signal| signal.fail_unless.as_deref());
+        self.fail_unless(run, (key, row), condition, "it was false for the signal")
+    }
+
+    fn check_round(&mut self, run: &WorkflowRun, key: StepKey, row: &StepRow) -> Result<bool, Failure> {
+        let Some(repeat) = self.view.compiled_step(run, key.step)?.action.repeat else { return Ok(true) };
         let output = self.view.step_output(run.id, key, row)?.unwrap_or_else(Json::null);
-        self.with_scope(run, "fail_unless", &Json::from_value(&condition.into()), |scope, template| {
+        let until = Json::from_value(&repeat.until.into());
+        let is_last = self.with_scope(run, Some(key), "repeat.until", &until, |scope, template| {
             scope.set(Variable::Output, output);
-            if scope.is_true(template)? { Ok(()) } else { Err(template.describe("it was false for the signal")) }
+            scope.is_true(template)
+        })?;
+        let condition = repeat.fail_unless.as_deref().filter(|_| is_last);
+        self.fail_unless(run, (key, row), condition, "it was false for the last round").map(|()| is_last)
+    }
+
+    /// Fails with `problem` if a condition is false for the step's output.
+    fn fail_unless(
+        &mut self,
+        run: &WorkflowRun,
+        (key, row): (StepKey, &StepRow),
+        condition: Option<&str>,
+        problem: &str,
+    ) -> Result<(), Failure> {
+        let Some(condition) = condition else { return Ok(()) };
+        let output = self.view.step_output(run.id, key, row)?.unwrap_or_else(Json::null);
+        self.with_scope(run, Some(key), "fail_unless", &Json::from_value(&condition.into()), |scope, template| {
+            scope.set(Variable::Output, output);
+            if scope.is_true(template)? { Ok(()) } else { Err(template.describe(problem)) }
         })
     }
 
-    fn evaluate(&mut self, run: &WorkflowRun, field: &str, template: &Json) -> Result<Json, Failure> {
-        self.with_scope(run, field, template, Scope::evaluate)
-    }
-
-    /// Parses the template of a field, reads what it refers to, and calls `evaluate`.
+    /// Parses the template of a field of the step `key`, reads what it refers to, and calls `evaluate`.
     fn with_scope<T>(
         &mut self,
         run: &WorkflowRun,
+        key: Option<StepKey>,
         field: &str,
         template: &Json,
         evaluate: impl FnOnce(&mut Scope, &Template) -> Result<T, String>,
     ) -> Result<T, Failure> {
         let template = Template::parse(template).map_err(|error| in_field(field)(error.message))?;
-        let references = template.references();
-        let reads_payload = references.variables.contains(&Variable::Payload);
-        let payload = if reads_payload { self.view.workflow_payload(run)? } else { None }.unwrap_or_else(Json::null);
-        let (mut steps, mut bytes) = (BTreeMap::new(), payload.len() as u64);
-        for name in references.steps {
-            let Some(key) = self.view.step_number(run, &name)?.map(StepKey::whole) else { continue };
-            let row = self.view.step_row(run.id, key)?;
-            bytes += row.output_size() + row.detail.len() as u64;
-            if bytes > limits::EXPRESSION_INPUT_BYTES as u64 {
-                let max = limits::EXPRESSION_INPUT_BYTES;
-                let problem = format!("with the output of step {name:?} it reads too much: the limit is {max} bytes");
-                return Err(in_field(field)(template.describe(&problem)));
-            }
-            steps.insert(name, self.step_variable(run, key, &row)?);
-        }
-        let mut scope = Scope::new(&self.engine, steps);
-        scope.set(Variable::Payload, payload);
-        if references.variables.contains(&Variable::Run) {
-            let state = run.outcome.filter(|_| run.phase > Phase::Output).unwrap_or(RunState::Running);
-            let value = serde_json::json!({"id": run.id, "scheduled_at": run.context.scheduled_at, "state": state});
-            scope.set(Variable::Run, Json::from_value(&value));
-        }
+        let mut variables = Variables { view: &self.view, run, key, bytes: 0 };
+        let mut scope = match variables.scope(&self.engine, &template.references())? {
+            Ok(scope) => scope,
+            Err(problem) => return Err(in_field(field)(template.describe(&problem))),
+        };
         let result = evaluate(&mut scope, &template);
-        self.cost += scope.cost + bytes / INPUT_BYTES_PER_COST as u64;
+        self.cost += scope.cost + variables.bytes / INPUT_BYTES_PER_COST as u64;
         result.map_err(in_field(field))
-    }
-
-    /// Returns the value of `steps.NAME`.
-    fn step_variable(&self, run: &WorkflowRun, key: StepKey, row: &StepRow) -> StoreResult<Json> {
-        #[derive(serde::Serialize)]
-        struct StepVariable<'a> {
-            state: StepState,
-            output: Option<Json>,
-            error: Option<&'a str>,
-        }
-
-        let (state, output) = (run.state_of(key.step, row), self.view.step_output(run.id, key, row)?);
-        let error = (state == StepState::Failed).then_some(row.detail.as_str());
-        Ok(Json::of(&StepVariable { state, output, error }).unwrap_or_else(|_| Json::null()))
     }
 }

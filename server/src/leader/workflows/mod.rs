@@ -4,6 +4,7 @@
 //! for it. Evaluation runs on a blocking thread, so that a costly expression delays no fire.
 
 mod evaluate;
+mod variables;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -91,6 +91,7 @@ pub fn status(code: Code) -> StatusCode {
         | Code::RunLive
         | Code::NotAWorkflow
         | Code::SignalRefused
+        | Code::AlreadyRetried
         | Code::CalendarInUse
         | Code::BrokerInUse
         | Code::BackfillRunning
@@ -170,6 +171,7 @@ fn title(code: Code) -> &'static str {
         Code::BrokerNotFound => "The broker does not exist",
         Code::BrokerInUse => "A source still reads from the broker",
         Code::SourceNotFound => "The source does not exist",
+        Code::AlreadyRetried => "The run has already been retried",
         Code::SignalRefused => "The step does not take this signal",
         Code::NoDeadLetter => "The run is not a dead letter",
         Code::Deduplicated => "Another run holds the dedup key",

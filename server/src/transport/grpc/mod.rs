@@ -95,7 +95,12 @@ pub fn router(api: &Api) -> Router {
         )
         .unary(
             &WorkflowsServer::new(Handlers),
-            &[("Start", &op::TRIGGER_TASK), ("ListSteps", &op::LIST_STEPS), ("Signal", &op::SIGNAL_STEP)],
+            &[
+                ("Start", &op::TRIGGER_TASK),
+                ("ListSteps", &op::LIST_STEPS),
+                ("Signal", &op::SIGNAL_STEP),
+                ("Reject", &op::REJECT_STEP),
+            ],
         );
     let progress = post_service(ProgressServer::new(Handlers).max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .layer::<_, Infallible>(from_fn_with_state(api.clone(), call::admit_stream))

@@ -72,9 +72,10 @@ impl Runs for Handlers {
     }
 
     async fn retry(&self, request: Request<pb::RunsRetryRequest>) -> Answer<pb::RunsRetryResponse> {
-        let (call, pb::RunsRetryRequest { run, payload_json, idempotency_key, .. }) = Call::of(request)?;
+        let (call, pb::RunsRetryRequest { run, payload_json, idempotency_key, force, .. }) = Call::of(request)?;
         let idempotency = call.idempotency(&idempotency_key, "retry", &[&run, &payload_json])?;
-        let request = RetryRequest { payload: read_json("payload_json", &payload_json, 1)?, ..RetryRequest::default() };
+        let request =
+            RetryRequest { payload: read_json("payload_json", &payload_json, 1)?, force, ..RetryRequest::default() };
         let started =
             call.api.service.retry(&call.caller, call.namespace, parse_run(&run)?, request, idempotency).await;
         let started = started.map_err(rename_field("payload", "payload_json"))?;
@@ -170,6 +171,7 @@ fn run(view: RunView) -> pb::Run {
         payload_json: json_text(view.payload),
         output_json: json_text(view.output),
         retry_of: text(view.retry_of),
+        retried_as: text(view.retried_as),
         workflow: view.workflow.map(step_context),
         part: view.part.map(part),
         event: view.event.map(event),

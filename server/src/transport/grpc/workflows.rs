@@ -43,6 +43,15 @@ impl Workflows for Handlers {
         let view = view.map_err(rename_field("output", "output_json"))?;
         Ok(Response::new(pb::WorkflowsSignalResponse { step: Some(step(view)) }))
     }
+
+    async fn reject(&self, request: Request<pb::WorkflowsRejectRequest>) -> Answer<pb::WorkflowsRejectResponse> {
+        let (Call { api, caller, namespace, .. }, message) = Call::of(request)?;
+        let view = api
+            .service
+            .reject_step(&caller, &namespace, parse_run(&message.run)?, message.step, message.reason)
+            .await?;
+        Ok(Response::new(pb::WorkflowsRejectResponse { step: Some(step(view)) }))
+    }
 }
 
 fn step(view: StepView) -> pb::Step {
@@ -57,5 +66,6 @@ fn step(view: StepView) -> pb::Step {
         started_at: view.started_at.map(timestamp),
         finished_at: view.finished_at.map(timestamp),
         awaits_signal: view.awaits_signal,
+        outcome_unknown: view.outcome_unknown,
     }
 }

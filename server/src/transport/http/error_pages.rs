@@ -85,6 +85,7 @@ pages! {
     LevelTooLow => "level_too_low",
     NotAWorkflow => "not_a_workflow",
     StepNotFound => "step_not_found",
+    AlreadyRetried => "already_retried",
     SignalRefused => "signal_refused",
 }
 

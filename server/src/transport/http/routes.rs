@@ -106,6 +106,7 @@ handlers! {
         RETRY_RUN_NOW => runs::retry_now,
         LIST_STEPS => workflows::steps,
         SIGNAL_STEP => workflows::signal,
+        REJECT_STEP => workflows::reject,
         PAUSE_RUN => workflows::pause,
         RESUME_RUN => workflows::resume,
         CLAIM => work::claim,

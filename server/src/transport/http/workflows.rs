@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use campanile_model::api::{Page, Problem, RunView, SignalRequest, StepView};
+use campanile_model::api::{Page, Problem, RejectRequest, RunView, SignalRequest, StepView};
 use campanile_model::limits;
 use serde::Deserialize;
 
@@ -72,6 +72,25 @@ pub async fn signal(
     let bytes = body(request, limits::BODY_BYTES).await?;
     let request: SignalRequest = if bytes.is_empty() { SignalRequest::default() } else { read_json(&bytes, &[])? };
     api.service.signal_step(&caller, &path.ns, parse_run(&path.id)?, path.step, request.output).await.map(Json)
+}
+
+/// Rejects a step that takes a signal, which fails it. A rejection that arrives before its step waits is kept.
+#[utoipa::path(post, path = op::REJECT_STEP.route, operation_id = op::REJECT_STEP.name, tag = "workflows",
+    request_body = Option<RejectRequest>,
+    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
+        ("step" = String, Path, description = "Step name")),
+    responses((status = 200, body = StepView), (status = 404, body = Problem),
+        (status = 409, description = "The step has ended, has received a signal, or takes none", body = Problem)))]
+pub async fn reject(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<StepPath>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<StepView>> {
+    let bytes = body(request, limits::BODY_BYTES).await?;
+    let request: RejectRequest = if bytes.is_empty() { RejectRequest::default() } else { read_json(&bytes, &[])? };
+    api.service.reject_step(&caller, &path.ns, parse_run(&path.id)?, path.step, request.reason).await.map(Json)
 }
 
 /// Pauses a workflow run: its running steps may end, and nothing new starts in it or in its child workflows.

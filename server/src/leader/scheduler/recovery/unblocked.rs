@@ -12,6 +12,9 @@ pub(super) fn is_unblocked(view: &View, run: &Run) -> StoreResult<bool> {
     let Some((flow, run_limit)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
         return Ok(false);
     };
+    if let Some(limit) = view.current_step_limit(run)?.filter(|_| run.blocked_on() != Some(BlockedOn::Turn)) {
+        return Ok(view.concurrency_wait_queue(&flow.namespace, &run_limit.key)?.under_way < u64::from(limit));
+    }
     let Some((task, _)) = view.updated_task_of(run)? else { return Ok(false) };
     let Some(limit) =
         task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|concurrency| concurrency.permits())

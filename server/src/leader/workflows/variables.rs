@@ -1,0 +1,195 @@
+//! Reads the values of the variables that the expressions of a workflow run refer to.
+
+use std::collections::BTreeMap;
+
+use campanile_model::{Json, Phase, RunState, StepKey, StepPart, StepRow, StepState, WorkflowRun, limits};
+use campanile_store::{StoreResult, View};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::expression::{Engine, References, Scope, Variable};
+
+/// What an item adds to the input, besides its value, its output and its error.
+const ITEM_BYTES: u64 = 64;
+
+pub(super) struct Variables<'a> {
+    pub view: &'a View,
+    pub run: &'a WorkflowRun,
+    /// The step, or the undo, that the expressions belong to.
+    pub key: Option<StepKey>,
+    /// The size of what has been read.
+    pub bytes: u64,
+}
+
+/// The value of `steps.NAME`, or of one of its `items`.
+#[derive(Serialize)]
+struct StepVariable {
+    state: StepState,
+    output: Option<Json>,
+    error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    items: Option<Vec<Self>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    item: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<u32>,
+}
+
+impl StepVariable {
+    fn new(state: StepState, row: &StepRow, output: Option<Json>) -> Self {
+        let error = (state == StepState::Failed).then(|| row.detail.clone());
+        Self { state, output, error, items: None, item: None, index: None }
+    }
+}
+
+fn to_json(value: &impl Serialize) -> Json {
+    Json::of(value).unwrap_or_else(|_| Json::null())
+}
+
+impl Variables<'_> {
+    /// Builds the scope of expressions that have these references. The inner error is for too much input.
+    pub fn scope(&mut self, engine: &Engine, references: &References) -> StoreResult<Result<Scope, String>> {
+        let reads = |variable| references.variables.contains(&variable);
+        let payload = if reads(Variable::Payload) { self.view.payload_for(self.run, self.key)? } else { None };
+        self.bytes += payload.as_ref().map_or(0, Json::len) as u64;
+        let mut steps = BTreeMap::new();
+        for name in &references.steps {
+            let Some(step) = self.view.step_number(self.run, name)? else { continue };
+            let Some(value) = self.step(step, references.items.contains(name))? else {
+                let max = limits::EXPRESSION_INPUT_BYTES;
+                return Ok(Err(format!(
+                    "with the output of step {name:?} it reads too much: the limit is {max} bytes"
+                )));
+            };
+            steps.insert(name.clone(), to_json(&value));
+        }
+        let mut scope = Scope::new(engine, steps);
+        scope.set(Variable::Payload, payload.unwrap_or_else(Json::null));
+        if reads(Variable::Run) {
+            scope.set(Variable::Run, self.run_variable(references)?);
+        }
+        if let Some(key) = self.key.filter(|_| reads(Variable::First)) {
+            scope.set(Variable::First, self.winner(key.step)?);
+        }
+        if let Some(key) = self.key.filter(|key| matches!(key.part, StepPart::ItemUndo(_))).map(StepKey::undone) {
+            let output = self.view.output_to_undo(self.run.id, key, &self.view.step_row(self.run.id, key)?)?;
+            let list = if reads(Variable::Item) { self.list(key.step)? } else { Vec::new() };
+            scope.set(Variable::Output, output.unwrap_or_else(Json::null));
+            scope.set(Variable::Item, self.item_value(&list, key)?);
+            scope.set(Variable::Index, to_json(&key.item_index()));
+        }
+        Ok(Ok(scope))
+    }
+
+    /// Counts input, and returns whether it is still within the limit.
+    fn fits(&mut self, bytes: u64) -> bool {
+        self.bytes += bytes;
+        self.bytes <= limits::EXPRESSION_INPUT_BYTES as u64
+    }
+
+    /// Returns the value of `steps.NAME`, or `None` if it is too large.
+    ///
+    /// An undo also sees the results of earlier runs of the chain. Of its own step's items, it sees only those that it
+    /// has to undo.
+    fn step(&mut self, step: u32, with_items: bool) -> StoreResult<Option<StepVariable>> {
+        let (id, key) = (self.run.id, StepKey::whole(step));
+        let row = self.view.step_row(id, key)?;
+        let (state, undo) = (self.run.state_of(step, &row), self.key.filter(|key| key.is_undo()));
+        let has_items = row.items.is_some() || row.carried_items > 0;
+        if !(has_items && (with_items || undo.is_some())) {
+            if !self.fits(row.output_size() + row.detail.len() as u64) {
+                return Ok(None);
+            }
+            let output = if undo.is_some() {
+                self.view.output_to_undo(id, key, &row)
+            } else {
+                self.view.step_output(id, key, &row)
+            };
+            return Ok(Some(StepVariable {
+                items: with_items.then(Vec::new),
+                ..StepVariable::new(state, &row, output?)
+            }));
+        }
+        let (list, mut items) = (if with_items { self.list(step)? } else { Vec::new() }, Vec::new());
+        let keys: Vec<StepKey> = match undo {
+            Some(_) => (0..row.item_rows()).map(|position| row.item_key(step, position)).collect(),
+            None => {
+                (0..row.items.map_or(0, |items| items.counts.total)).map(|item| StepKey::item(step, item)).collect()
+            }
+        };
+        for key in keys {
+            let row = self.view.step_row(id, key)?;
+            let state = match (undo, row.stage.state()) {
+                (Some(undo), _) if undo.step == step && !row.is_undoable() => continue,
+                (Some(_), _) if row.stands() => StepState::Succeeded,
+                (_, StepState::Waiting) if key.item_index().is_none() => continue,
+                (_, StepState::Waiting) => StepState::Cancelled,
+                (_, state) => state,
+            };
+            let output = if state == StepState::Succeeded { self.view.output_to_undo(id, key, &row)? } else { None };
+            let item = with_items.then(|| self.item_value(&list, key)).transpose()?;
+            let copies = 1 + u64::from(with_items);
+            let bytes =
+                output.as_ref().map_or(0, Json::len) as u64 * copies + item.as_ref().map_or(0, Json::len) as u64;
+            if !self.fits(ITEM_BYTES + bytes + row.detail.len() as u64) {
+                return Ok(None);
+            }
+            items.push(StepVariable { item, index: key.item_index(), ..StepVariable::new(state, &row, output) });
+        }
+        let outputs = items.iter().filter(|item| item.state == StepState::Succeeded).map(|item| item.output.as_ref());
+        let step = StepVariable::new(state, &row, Some(Json::list(outputs)));
+        Ok(Some(StepVariable { items: with_items.then_some(items), ..step }))
+    }
+
+    fn list(&self, step: u32) -> StoreResult<Vec<Json>> {
+        Ok(self.view.step_items(self.run.id, step)?.map(|list| list.items()).unwrap_or_default())
+    }
+
+    fn item_value(&self, list: &[Json], key: StepKey) -> StoreResult<Json> {
+        let value = match key.item_index() {
+            Some(index) => list.get(index as usize).cloned(),
+            None => self.view.carried_item(self.run.id, key)?,
+        };
+        Ok(value.unwrap_or_else(Json::null))
+    }
+
+    /// Returns the value of `first`.
+    fn winner(&self, step: u32) -> StoreResult<Json> {
+        #[derive(Serialize)]
+        struct First {
+            step: String,
+            output: Option<Json>,
+        }
+
+        let Some(winner) = self.view.step_row(self.run.id, StepKey::whole(step))?.winner else {
+            return Ok(Json::null());
+        };
+        let key = StepKey::whole(winner);
+        let output = self.view.step_output(self.run.id, key, &self.view.step_row(self.run.id, key)?)?;
+        Ok(to_json(&First { step: self.view.compiled_step(self.run, winner)?.name, output }))
+    }
+
+    /// Returns the value of `run`. It has the fields of level 17 only if they are named.
+    fn run_variable(&self, references: &References) -> StoreResult<Json> {
+        let (run, is_named) = (self.run, |field: &str| references.run_fields.contains(field));
+        let state = run.outcome.filter(|_| run.phase > Phase::Output).unwrap_or(RunState::Running);
+        let mut value = json!({"id": run.id, "scheduled_at": run.context.scheduled_at, "state": state});
+        if is_named("error") {
+            value["error"] =
+                Some(run.error.as_str()).filter(|error| !error.is_empty() && state != RunState::Running).into();
+        }
+        if is_named("date") || is_named("time_zone") {
+            let (task, version) = run.chain.and_then(|chain| chain.root).unwrap_or(run.version());
+            let schedules = self.view.spec(task, version)?.map(|spec| spec.schedules).unwrap_or_default();
+            let mut zones = schedules.iter().map(campanile_timer::zone_of);
+            let zone = zones.find(|zone| *zone != jiff::tz::TimeZone::UTC).unwrap_or(jiff::tz::TimeZone::UTC);
+            let at = run.context.scheduled_at.to_jiff().unwrap_or_default();
+            value["date"] = zone.to_datetime(at).date().to_string().into();
+            value["time_zone"] = zone
+                .iana_name()
+                .map_or_else(|| at.to_zoned(zone.clone()).strftime("%:z").to_string(), str::to_owned)
+                .into();
+        }
+        Ok(Json::from_value(&value))
+    }
+}
