@@ -1,6 +1,6 @@
 //! Client methods for workflow runs. A workflow is written, triggered, cancelled and retried like any other task.
 
-use campanile_model::api::{Page, RunView, SignalRequest, StepView};
+use campanile_model::api::{Page, RejectRequest, RunView, SignalRequest, StepView};
 use campanile_model::{Json, RunId};
 use http::Method;
 
@@ -52,6 +52,13 @@ impl Client {
         let target = self.namespace_path().literal("/runs").segment(&run.to_string()).literal("/steps").segment(step);
         let call = Call::new(Method::POST, target.literal("/signal").finish(), Idempotency::Idempotent);
         self.send(call.json(&SignalRequest::new(output))?).await?.json()
+    }
+
+    /// Fails a step that takes a signal, now or when it starts.
+    pub async fn reject_step(&self, run: RunId, step: &str, reason: &str) -> Result<StepView> {
+        let target = self.namespace_path().literal("/runs").segment(&run.to_string()).literal("/steps").segment(step);
+        let call = Call::new(Method::POST, target.literal("/reject").finish(), Idempotency::Idempotent);
+        self.send(call.json(&RejectRequest::new(reason))?).await?.json()
     }
 
     /// Pauses a workflow run. Its running steps may end, and nothing new starts in it or in its child workflows.

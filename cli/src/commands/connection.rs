@@ -61,6 +61,10 @@ impl Connection {
         runtime.block_on(async { command(&self.client()?).await })
     }
 
+    pub fn reason(&self) -> &str {
+        self.reason.as_deref().unwrap_or_default()
+    }
+
     /// Returns a client for the single node at `host:port`, with the same scheme and credentials as `--endpoint`.
     pub fn node_client(&self, address: &str) -> Result<Client, Failure> {
         let scheme = self.endpoint.split_once("://").map_or("http", |(scheme, _)| scheme);

@@ -172,6 +172,7 @@ fn summarize(step: &Step) -> String {
     let join = match step.join {
         Join::Strict => Some("join strict".to_owned()),
         Join::Always => Some("join always".to_owned()),
+        Join::First => Some("join first".to_owned()),
         Join::Count(count) => Some(format!("join {count}")),
         _ => None,
     };
@@ -179,6 +180,8 @@ fn summarize(step: &Step) -> String {
         step.target.as_ref().map(target_of),
         step.task.as_ref().map(|task| format!("task {task}")),
         step.sleep.map(|sleep| format!("sleep {sleep}")),
+        step.sleep_until.as_ref().map(|time| format!("sleep until {}", time.trim())),
+        step.repeat.as_ref().map(|repeat| format!("repeat until {}", repeat.until.trim())),
         step.signal.as_ref().map(|_| "signal".to_owned()),
         step.event.as_ref().map(|event| format!("event {}", event.kind)),
         join,

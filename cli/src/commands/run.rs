@@ -2,8 +2,7 @@
 
 use campanile_client::{Client, EventQuery};
 use campanile_model::api::{
-    EventId, Page, PartsView, RescheduleRequest, RetryFrom, RetryRequest, RetryVersion, RunView, StepContext,
-    Triggered, WhyView,
+    EventId, Page, PartsView, RescheduleRequest, RetryFrom, RetryRequest, RetryVersion, RunView, StepContext, WhyView,
 };
 use campanile_model::{Millis, RunId, RunState, Timestamp};
 use clap::Subcommand;
@@ -96,6 +95,9 @@ pub enum Run {
         /// With --from, use the workflow's current version instead of the run's
         #[arg(long, requires = "from")]
         latest: bool,
+        /// Repeat work on purpose: also if the run has been retried before and, without --from, every step of a workflow
+        #[arg(long, conflicts_with = "filter")]
+        force: bool,
         #[command(flatten)]
         runs: Selection,
     },
@@ -149,8 +151,9 @@ impl Run {
             Self::Why { id, step: Some(step) } => return steps::explain(client, id, &step, output).await,
             Self::Retry { id: None, runs, .. } => return runs.apply(Action::Retry, client, output).await,
             Self::Cancel { id: None, runs, .. } => return runs.apply(Action::Cancel, client, output).await,
-            Self::Retry { id: Some(id), payload, from, latest, .. } => {
-                return print_triggered(output, &retry(client, id, payload, from, latest).await?);
+            Self::Retry { id: Some(id), payload, from, latest, force, .. } => {
+                let request = RetryRequest { force, ..retry_request(payload, from, latest)? };
+                return print_triggered(output, &client.retry_run(id, &request, Some(&random_key())).await?);
             }
             Self::Follow { task, state, after } => {
                 let mut query = EventQuery { task, state, after };
@@ -198,22 +201,15 @@ impl Run {
     }
 }
 
-/// Retries a run. With `from`, a workflow run keeps the results of its other steps.
-pub async fn retry(
-    client: &Client,
-    id: RunId,
-    payload: Option<String>,
-    from: Vec<String>,
-    latest: bool,
-) -> Result<Triggered, Failure> {
+/// Builds the request for a retry from the flags of that name.
+pub fn retry_request(payload: Option<String>, from: Vec<String>, latest: bool) -> Result<RetryRequest, Failure> {
     let from = match &from[..] {
         [] => None,
         [only] if only == FROM_FAILED => Some(RetryFrom::Failed),
         _ => Some(RetryFrom::Steps(from)),
     };
     let payload = payload.as_deref().map(definition::parse_payload).transpose()?;
-    let request = RetryRequest { payload, from, version: latest.then_some(RetryVersion::Latest) };
-    Ok(client.retry_run(id, &request, Some(&random_key())).await?)
+    Ok(RetryRequest { payload, from, version: latest.then_some(RetryVersion::Latest), force: false })
 }
 
 /// Prints all parts of a run, from every page. A run has at most a thousand parts.
@@ -312,6 +308,11 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("payload", run.payload.as_ref().map(|payload| payload.as_str().into()).unwrap_or_default()),
         ("output", run.output.as_ref().map(|output| output.as_str().into()).unwrap_or_default()),
         ("retry of", run.retry_of.map(|run| run.to_string()).unwrap_or_default()),
+        ("retried as", run.retried_as.map(|run| run.to_string()).unwrap_or_default()),
+        (
+            "failed undos",
+            Some(run.failed_undos).filter(|count| *count > 0).map(|count| count.to_string()).unwrap_or_default(),
+        ),
         ("replaced by", run.replaced_by.map(|run| run.to_string()).unwrap_or_default()),
         ("caused by", run.caused_by.map(|run| run.to_string()).unwrap_or_default()),
         ("successors", run.followed_by.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),

@@ -50,7 +50,7 @@ impl Progress {
         let mut rows = Vec::new();
         for step in &self.items {
             rows.push(Row::of(step));
-            let undo = |undo| Row { label: format!("{} (undo)", step.step), step: undo, is_undo: true };
+            let undo = |undo| Row { label: format!("{} (undo)", Row::of(step).label), step: undo, is_undo: true };
             rows.extend(step.undo.as_deref().map(undo));
         }
         rows
@@ -65,6 +65,7 @@ impl Progress {
             ("steps", run.steps.map(describe_counts).unwrap_or_default()),
             ("duration", format_duration(run.finished_at.unwrap_or(now).since(run.fired_at))),
             ("retry of", run.retry_of.map(|run| run.to_string()).unwrap_or_default()),
+            ("retried as", run.retried_as.map(|run| run.to_string()).unwrap_or_default()),
             ("error", error_of(run).unwrap_or_default().to_owned()),
             ("output", run.output.as_ref().map(|output| output.as_str().to_owned()).unwrap_or_default()),
         ]);
@@ -107,6 +108,7 @@ pub fn detail(step: &StepView) -> String {
     let parts = [
         step.kept.then(|| "kept".to_owned()),
         (step.optional && step.state == StepState::Failed).then(|| "optional".to_owned()),
+        step.rounds.map(|rounds| format!("rounds: {rounds}")),
         step.items.map(|items| format!("items: {}", describe_counts(items))),
         step.why.as_ref().map(|why| format!("{why}{}", until.unwrap_or_default())),
         step.signalled_by.as_ref().map(|caller| format!("signalled by {caller}")),

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use campanile_client::{Client, Condition, NamedTask};
-use campanile_model::api::{TriggerRequest, Triggered};
-use campanile_model::{Code, RunId, Timestamp, limits};
+use campanile_model::api::{RetryFrom, RetryRequest, TriggerRequest, Triggered};
+use campanile_model::{Code, RunId, RunState, Timestamp, limits};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -95,6 +95,13 @@ pub enum Runs {
         #[arg(long, value_name = "JSON", conflicts_with = "value", allow_negative_numbers = true)]
         output: Option<String>,
     },
+    /// Reject a step that takes a signal, which fails it; --reason becomes part of its error
+    Reject {
+        /// The run's id, such as r81923
+        id: RunId,
+        /// The step's name
+        step: String,
+    },
     /// Retry a finished run, as a new run that keeps the results of the steps that succeeded
     #[command(after_help = examples::WORKFLOW_RETRY)]
     Retry {
@@ -109,6 +116,12 @@ pub enum Runs {
         /// Use this JSON instead of the original payload
         #[arg(long, value_name = "JSON")]
         payload: Option<String>,
+        /// Run no step, and only try again the undos that failed or never ran
+        #[arg(long, conflicts_with_all = ["from", "payload"])]
+        undo: bool,
+        /// Retry the run although it has been retried before, which may repeat work
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         follow: Follow,
     },
@@ -144,7 +157,7 @@ impl Workflow {
         match self {
             Self::Validate { files, file } => validate(&[files, file].concat(), output),
             Self::Graph(graph) => graph.run(connection, output),
-            Self::Runs(runs) => connection.block_on(async |client| runs.run(client, output).await),
+            Self::Runs(runs) => connection.block_on(async |client| runs.run(client, connection.reason(), output).await),
         }
     }
 }
@@ -167,11 +180,20 @@ fn validate(files: &[String], output: &mut Output) -> Result<(), Failure> {
         });
         for FileTask { task, document } in tasks {
             match check(&task) {
-                Ok(()) => valid.push(ValidTask {
-                    file: file.clone(),
-                    target: task::show::target(&task.spec),
-                    name: task.name,
-                }),
+                Ok(()) => {
+                    for warning in campanile_server::definition_warnings(&task.spec) {
+                        output.note(&format!(
+                            "warning: {file}: {}: {}",
+                            warning.field.unwrap_or_default(),
+                            warning.message
+                        ));
+                    }
+                    valid.push(ValidTask {
+                        file: file.clone(),
+                        target: task::show::target(&task.spec),
+                        name: task.name,
+                    });
+                }
                 Err(failure) => errors.push(document.locate(failure)),
             }
         }
@@ -253,7 +275,7 @@ impl Graph {
 }
 
 impl Runs {
-    async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+    async fn run(self, client: &Client, reason: &str, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::Run { name, file, payload, idempotency_key, follow } => {
                 let payload = payload.as_deref().map(definition::parse_payload).transpose()?;
@@ -263,7 +285,7 @@ impl Runs {
                 };
                 let key = idempotency_key.unwrap_or_else(task::random_key);
                 let started = client.trigger_task_with(&name, &TriggerRequest { payload }, Some(&key)).await?;
-                follow.report(client, &started, output).await
+                follow.report(client, &started, RunState::Succeeded, output).await
             }
             Self::Show { id, step, follow } => {
                 // An unreachable cluster is an error here. Only once it has answered does `--follow` wait for it.
@@ -272,7 +294,7 @@ impl Runs {
                     return Err(Failure::rejected(Code::NotAWorkflow, format!("run {id} is not a workflow run")));
                 }
                 if follow.follow {
-                    return follow::follow(client, id, step.as_deref(), output).await;
+                    return follow::follow(client, id, step.as_deref(), RunState::Succeeded, output).await;
                 }
                 output.print(&progress, |progress| progress.describe(now()))
             }
@@ -283,8 +305,16 @@ impl Runs {
                     format!("signalled step {} of run {id}; its state is {}", step.step, step.state.as_str())
                 })
             }
-            Self::Retry { id, from, latest, payload, follow } => {
-                follow.report(client, &run::retry(client, id, payload, from, latest).await?, output).await
+            Self::Reject { id, step } => output.print(&client.reject_step(id, &step, reason).await?, |step| {
+                format!("rejected step {} of run {id}; its state is {}", step.step, step.state.as_str())
+            }),
+            Self::Retry { id, from, latest, payload, undo, force, follow } => {
+                let mut request = RetryRequest { force, ..run::retry_request(payload, from, latest)? };
+                request.from = if undo { Some(RetryFrom::Undo) } else { request.from };
+                let started = client.retry_run(id, &request, Some(&task::random_key())).await?;
+                follow
+                    .report(client, &started, if undo { RunState::Cancelled } else { RunState::Succeeded }, output)
+                    .await
             }
             Self::Pause { id } => output.print(&client.pause_run(id).await?, run::describe),
             Self::Resume { id } => output.print(&client.resume_run(id).await?, run::describe),
@@ -320,12 +350,18 @@ async fn write_tasks(client: &Client, file: &str, name: Option<&str>, output: &m
 
 impl Follow {
     /// Prints a new run, and follows it if the flag is set.
-    async fn report(self, client: &Client, started: &Triggered, output: &mut Output) -> Result<(), Failure> {
+    async fn report(
+        self,
+        client: &Client,
+        started: &Triggered,
+        wanted: RunState,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
         if !self.follow {
             return task::print_triggered(output, started);
         }
         task::note_deduplicated(output, started);
         output.line(started, task::show::triggered)?;
-        follow::follow(client, started.run, None, output).await
+        follow::follow(client, started.run, None, wanted, output).await
     }
 }

@@ -186,7 +186,7 @@ async fn a_run_is_paused_rejected_and_retried() {
     let shown = cli.json(&format!("workflow show {}", second.run));
     assert_eq!((&shown["run"]["retry_of"], &shown["items"][0]["kept"]), (&json!(run), &json!(true)));
     cli.check(&format!("workflow retry {} --from ship --latest", second.run), 0, &["the results of 2 steps"]);
-    assert_eq!(cli.json(&format!("run retry {run} --from pack"))["kept"], 0);
+    cli.check(&format!("run retry {run} --from pack"), 1, &["already_retried"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

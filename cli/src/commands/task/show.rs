@@ -97,6 +97,7 @@ pub fn task(task: &TaskView) -> String {
         ("fair key", optional(fair_key)),
         ("worker labels", worker_labels),
         ("variables", exec.map(|exec| pairs(&exec.env, "=")).unwrap_or_default()),
+        ("plain variables", exec.map(|exec| pairs(&exec.vars, "=")).unwrap_or_default()),
         ("directory", optional(exec.and_then(|exec| exec.cwd.clone()))),
         ("user", optional(exec.and_then(|exec| exec.user.clone()))),
         ("payload", optional(spec.payload.as_ref().map(|payload| payload.as_str().into()))),

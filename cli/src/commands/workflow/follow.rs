@@ -25,8 +25,14 @@ const MAX_OUTAGE: Duration = Duration::from_secs(300);
 /// The lines of a terminal that show no step: the header, the omitted steps, the summary and the cursor.
 const RESERVED_LINES: usize = 4;
 
-/// Follows a run, or the items of one of its steps. Fails unless the run succeeds.
-pub async fn follow(client: &Client, id: RunId, step: Option<&str>, output: &mut Output) -> Result<(), Failure> {
+/// Follows a run, or the items of one of its steps. Fails unless the run ends in the state `wanted`.
+pub async fn follow(
+    client: &Client,
+    id: RunId,
+    step: Option<&str>,
+    wanted: RunState,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let (mut previous, mut printed, mut interval) = (None, Printed::default(), MIN_POLL_INTERVAL);
     loop {
         let (progress, read_time) = read_with_retries(client, id, step, output).await?;
@@ -36,11 +42,14 @@ pub async fn follow(client: &Client, id: RunId, step: Option<&str>, output: &mut
             None => printed.print_changes(&progress, output)?,
         }
         match run.state {
-            RunState::Succeeded => return Ok(()),
+            state if state == wanted => return Ok(()),
             state if state.is_finished() => {
                 let why = error_of(run).map(|error| format!(": {error}")).unwrap_or_default();
                 let failure = Failure::failed(format!("run {id} ended as {}{why}", state.as_str()));
-                return Err(failure.with_hint(format!("`campanile workflow retry {id}` runs the remaining steps")));
+                let undo = if run.failed_undos > 0 { ", and with `--undo` the undos that failed" } else { "" };
+                return Err(
+                    failure.with_hint(format!("`campanile workflow retry {id}` runs the remaining steps{undo}"))
+                );
             }
             _ => {}
         }
