@@ -2,7 +2,7 @@ import { writeFileSync } from 'node:fs';
 
 import type { Schemas } from './support/cluster';
 import { button, card, confirm, expect, link, rows, test } from './support/fixtures';
-import { QUEUE } from './support/namespace';
+import { NO_RETRY, QUEUE } from './support/namespace';
 
 test('runs are filtered by state, time and label', async ({ page, ns, open }) => {
   await ns.put('invoices', { labels: { team: 'billing' } });
@@ -91,6 +91,66 @@ test('a workflow is paused, approved and retried from a step', async ({ page, ns
   await ns.work();
   await link(page, 'Gantt').click();
   await expect(step(/Succeeded/)).toHaveText([/reserve/, /approve/, /ship/]);
+});
+
+test('Reject fails a step that takes any signal, and the next step never runs', async ({ page, ns, open }) => {
+  await ns.putWorkflow('order', { approve: { signal: {} }, ship: { needs: ['approve'], target: QUEUE } });
+  const id = await ns.trigger('order');
+  await open(`runs/${id}`);
+  await button(page, 'Reject').click();
+  await page.getByLabel('Reason').fill('over budget');
+  await confirm(page, 'Reject');
+  await expect(card(page, 'Step approve')).toContainText('over budget');
+  await expect.poll(async () => (await ns.run(id)).state).toBe('failed');
+  const { items } = await ns.send<Schemas['Page_StepView']>('GET', `runs/${id}/steps`);
+  expect(items.map(({ state, run }) => [state, run])).toEqual([
+    ['failed', undefined],
+    ['blocked', undefined],
+  ]);
+});
+
+test('a failed undo is retried, and an earlier run leads to the newest retry', async ({ page, ns, open }) => {
+  await ns.putWorkflow('order', {
+    charge: { target: QUEUE, undo: { target: QUEUE, retry: NO_RETRY } },
+    ship: { needs: ['charge'], target: QUEUE },
+  });
+  const first = await ns.trigger('order');
+  await ns.work();
+  await ns.work({ result: 'fail', error: 'no parcel' });
+  await open(`runs/${first}`);
+  let newest = first;
+  for (const error of ['no refund', 'still no refund']) {
+    await ns.work({ result: 'fail', error });
+    await expect(page.getByText('1 undo failed in this run')).toBeVisible();
+    await button(page, 'Retry undos').click();
+    await confirm(page, 'Retry undos');
+    newest = (await ns.run(newest)).retried_as ?? '';
+    await expect(page.getByRole('heading', { name: `Run ${newest}` })).toBeVisible();
+  }
+  expect((await ns.run(await ns.work())).workflow).toMatchObject({ run: newest, step: 'charge', undo: true });
+
+  await open(`runs/${first}`);
+  await expect(link(card(page, 'Summary'), (await ns.run(first)).retried_as ?? '')).toBeVisible();
+  await expect(card(page, 'Step ship')).toBeVisible();
+  await expect(page.getByRole('button', { name: /^Retry/ })).toHaveCount(0);
+  await button(page, 'Open newest retry').click();
+  await expect(page.getByRole('heading', { name: `Run ${newest}` })).toBeVisible();
+});
+
+test('a retry that keeps no results runs every step again, and a step shows its rounds', async ({ page, ns, open }) => {
+  await ns.putWorkflow('export', {
+    poll: { target: QUEUE, repeat: { until: 'output', every: '1s', max: 5 } },
+    load: { needs: ['poll'], target: QUEUE },
+  });
+  const id = await ns.trigger('export');
+  for (const output of [false, true]) await ns.work({ output });
+  await ns.work({ result: 'fail', error: 'no disk' });
+  await open(`runs/${id}?step=poll`);
+  await expect(card(page, 'Step poll')).toContainText(/Rounds\s*2/);
+  await button(page, 'Retry').click();
+  await page.getByLabel('Keep the results').uncheck();
+  await confirm(page, 'Retry');
+  expect((await ns.run(await ns.work({ output: true }))).workflow?.step).toBe('poll');
 });
 
 test('any step of a workflow of 2,000 can be found', async ({ page, ns, open }) => {

@@ -736,6 +736,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/runs/{id}/reschedule": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["reschedule_run"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/runs/{id}/resume": {
 parameters: {
 query?: never;
@@ -800,6 +816,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/runs/{id}/steps/{step}/reject": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["reject_step"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/runs/{id}/steps/{step}/signal": {
 parameters: {
 query?: never;
@@ -826,6 +858,38 @@ cookie?: never;
 get: operations["why"];
 put?: never;
 post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs:cancel": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["cancel_runs"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/runs:retry": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["retry_runs"];
 delete?: never;
 options?: never;
 head?: never;
@@ -1098,6 +1162,22 @@ cookie?: never;
 get?: never;
 put?: never;
 post: operations["trigger_task"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/trigger:batch": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["trigger_batch"];
 delete?: never;
 options?: never;
 head?: never;
@@ -1521,6 +1601,8 @@ reason?: string | null;
 run: components["schemas"]["RunId"];
 state: components["schemas"]["Holding"];
 };
+/** @enum {string} */
+BodyFormat: "json" | "form" | "text";
 Broadcast: {
 labels?: components["schemas"]["BTreeMap"];
 };
@@ -1646,6 +1728,7 @@ ClaimRequest: {
 /** Format: int64 */
 capacity?: number | null;
 claim_id?: string | null;
+handlers?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 lease?: components["schemas"]["Millis"];
 /** Format: int32 */
@@ -1680,6 +1763,21 @@ token: components["schemas"]["Token"];
 traceparent?: string | null;
 tracestate?: string | null;
 workflow?: null | components["schemas"]["StepContext"];
+};
+/** @enum {string} */
+ClientAuth: "basic" | "post";
+ClientCredentials: {
+client_auth?: components["schemas"]["ClientAuth"];
+client_id: string;
+/** ClientSecret */
+client_secret: string | {
+secret: string;
+};
+params?: {
+[key: string]: string;
+};
+scope?: string | null;
+token_url: string;
 };
 CloudEvent: {
 data?: components["schemas"]["Json"];
@@ -1736,7 +1834,9 @@ output?: null | components["schemas"]["Json"];
 result: components["schemas"]["WorkResult"];
 retry?: null | components["schemas"]["RetryAsked"];
 run: components["schemas"]["RunId"];
+stack?: string | null;
 token: components["schemas"]["Token"];
+unhandled?: boolean;
 delay?: null | components["schemas"]["RetryAsked"];
 };
 Completed: {
@@ -1754,6 +1854,7 @@ Concurrency: {
 key: string;
 /** Format: int64 */
 limit: number;
+ordered?: boolean;
 };
 CreateToken: {
 expires_in?: null | components["schemas"]["Millis"];
@@ -1887,6 +1988,7 @@ processes?: number | null;
 ExecTarget: {
 argv: string[];
 capture?: boolean;
+capture_text?: boolean;
 cwd?: string | null;
 env?: {
 [key: string]: string | {
@@ -1898,8 +2000,12 @@ limits?: components["schemas"]["ExecLimits"];
 retry?: number[] | null;
 shell?: boolean;
 success?: number[];
+templates?: boolean;
 umask?: string | null;
 user?: string | null;
+vars?: {
+[key: string]: string;
+};
 };
 FailureRate: {
 ratio: components["schemas"]["Ratio"];
@@ -1908,6 +2014,8 @@ runs?: number;
 };
 ForEach: {
 items: components["schemas"]["Json"];
+/** Format: int64 */
+max_failures?: number;
 /** Format: int64 */
 parallel?: number | null;
 };
@@ -1960,7 +2068,9 @@ name: string;
 /** @enum {string} */
 HttpMethod: "POST" | "GET" | "PUT" | "PATCH" | "DELETE";
 HttpTarget: {
+body?: components["schemas"]["BodyFormat"];
 capture?: boolean;
+capture_text?: boolean;
 follow_redirects?: boolean;
 format?: components["schemas"]["EventFormat"];
 headers?: {
@@ -1969,11 +2079,13 @@ secret: string;
 };
 };
 method?: components["schemas"]["HttpMethod"];
+oauth2?: null | components["schemas"]["ClientCredentials"];
 reach_denied?: boolean;
 /** Secret */
 signing_secret?: string | {
 secret: string;
 } | null;
+templates?: boolean;
 url: string;
 };
 InboxView: {
@@ -1986,7 +2098,20 @@ pending: number;
 /** Format: int64 */
 stored: number;
 };
-Join: ("all" | "strict" | "always") | number;
+JobLine: {
+job: components["schemas"]["Triggered"];
+/** Format: int64 */
+line: number;
+/** Format: int64 */
+status: number;
+} | {
+error: components["schemas"]["Problem"];
+/** Format: int64 */
+line: number;
+/** Format: int64 */
+status: number;
+};
+Join: ("all" | "strict" | "always" | "first") | number;
 Json: unknown;
 /** @enum {string} */
 Kind: "fired" | "skipped" | "missed" | "paused" | "deduplicated";
@@ -2039,9 +2164,21 @@ NamespaceState: "active" | "deleting";
 NamespaceView: {
 created_at?: null | components["schemas"]["Timestamp"];
 /** Format: int64 */
+dead_letter_bytes?: number;
+/** Format: int64 */
+dead_letters?: number;
+/** Format: int64 */
+dead_letters_evicted?: number;
+/** Format: int64 */
+dead_letters_expired?: number;
+/** Format: int64 */
+delayed_runs?: number;
+/** Format: int64 */
 idempotency_keys: number;
 /** Format: int64 */
 live_runs: number;
+/** Format: int64 */
+long_idempotency_keys?: number;
 name: string;
 networks?: null | components["schemas"]["NetworkRules"];
 quota?: null | components["schemas"]["Quota"];
@@ -2220,7 +2357,7 @@ resumed_by?: string | null;
 PluginLimits: {
 /**
 * Format: int64
-* @default 1000000000
+* @default 1000000000000
 */
 fuel?: number;
 /**
@@ -2279,6 +2416,7 @@ PublishTarget: {
 broker: string;
 exchange?: string | null;
 format?: components["schemas"]["EventFormat"];
+templates?: boolean;
 topic: string;
 };
 PutNamespace: {
@@ -2337,6 +2475,21 @@ waiting: number;
 weak_after?: null | components["schemas"]["Millis"];
 };
 Quota: {
+/**
+* Format: int64
+* @default null
+*/
+dead_letter_bytes?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+dead_letters?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+delayed_runs?: number | null;
 /** @default null */
 event_window?: null | components["schemas"]["Millis"];
 /**
@@ -2349,6 +2502,11 @@ events?: number | null;
 * @default null
 */
 live_runs?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+long_idempotency_keys?: number | null;
 /**
 * Format: int64
 * @default null
@@ -2395,11 +2553,28 @@ code: string;
 detail: string;
 queue: string;
 };
+RejectRequest: {
+/** @default  */
+reason?: string;
+};
 RejectedMessage: {
 at: components["schemas"]["Timestamp"];
 code: string;
 detail: string;
 id: string;
+};
+Repeat: {
+every: components["schemas"]["Millis"];
+fail_unless?: string | null;
+/** Format: int64 */
+max: number;
+until: string;
+};
+RescheduleRequest: {
+/** @default null */
+at?: null | components["schemas"]["Timestamp"];
+/** @default null */
+delay?: null | components["schemas"]["Millis"];
 };
 ResultsView: {
 /** Format: int64 */
@@ -2437,8 +2612,10 @@ max_attempts?: number;
 };
 /** @example 5s */
 RetryAsked: string;
-RetryFrom: "failed" | string[];
+RetryFrom: ("failed" | "undo") | string[];
 RetryRequest: {
+/** @default false */
+force?: boolean;
 /** @default null */
 from?: null | components["schemas"]["RetryFrom"];
 /** @default null */
@@ -2503,6 +2680,31 @@ items: components["schemas"]["LogLine"][];
 next: number;
 node: components["schemas"]["NodeId"];
 };
+RunSelection: {
+/** @default false */
+all?: boolean;
+/** @default null */
+delayed?: boolean | null;
+/** @default false */
+dry_run?: boolean;
+labels?: components["schemas"]["BTreeMap"];
+/**
+* Format: int32
+* @default null
+*/
+max?: number | null;
+/** @default null */
+page_token?: string | null;
+run_labels?: components["schemas"]["BTreeMap"];
+/** @default null */
+since?: null | components["schemas"]["Timestamp"];
+/** @default [] */
+states?: components["schemas"]["RunState"][];
+/** @default null */
+task?: string | null;
+/** @default null */
+until?: null | components["schemas"]["Timestamp"];
+};
 /** @enum {string} */
 RunState: "pending" | "running" | "retrying" | "succeeded" | "failed" | "cancelled" | "timed_out" | "missed";
 RunView: {
@@ -2513,14 +2715,19 @@ backfill?: boolean;
 callback?: null | components["schemas"]["TaskId"];
 cancelled_by?: null | components["schemas"]["Timestamp"];
 caused_by?: null | components["schemas"]["RunId"];
+delayed?: boolean;
 due_at: components["schemas"]["Timestamp"];
 ending?: null | components["schemas"]["RunState"];
+error?: string | null;
 event?: null | components["schemas"]["CloudEvent"];
+/** Format: int64 */
+failed_undos?: number;
 fencing_token: components["schemas"]["Token"];
 finished_at?: null | components["schemas"]["Timestamp"];
 fired_at: components["schemas"]["Timestamp"];
 followed_by?: components["schemas"]["RunId"][];
 id: components["schemas"]["RunId"];
+labels?: components["schemas"]["BTreeMap"];
 node: components["schemas"]["NodeId"];
 occurrence_id: components["schemas"]["OccurrenceId"];
 origin: components["schemas"]["OriginView"];
@@ -2534,11 +2741,13 @@ priority?: number | null;
 progress?: null | components["schemas"]["Ratio"];
 queue?: string | null;
 replaced_by?: null | components["schemas"]["RunId"];
+retried_as?: null | components["schemas"]["RunId"];
 retry_at?: null | components["schemas"]["Timestamp"];
 retry_of?: null | components["schemas"]["RunId"];
 /** Format: int64 */
 returns?: number;
 scheduled_at: components["schemas"]["Timestamp"];
+stack?: string | null;
 state: components["schemas"]["RunState"];
 steps?: null | components["schemas"]["StepCounts"];
 task?: string | null;
@@ -2579,6 +2788,16 @@ changed_at: components["schemas"]["Timestamp"];
 hosts?: string[];
 name: string;
 old_until?: null | components["schemas"]["Timestamp"];
+};
+SelectedRun: {
+code?: string | null;
+detail?: string | null;
+retried_as?: null | components["schemas"]["RunId"];
+run: components["schemas"]["RunId"];
+};
+SelectedRuns: {
+next_page_token?: string | null;
+runs: components["schemas"]["SelectedRun"][];
 };
 Session: {
 authentication: boolean;
@@ -2672,11 +2891,15 @@ priority?: number | null;
 /** @default null */
 rate_limit?: null | components["schemas"]["RateLimit"];
 /** @default null */
+repeat?: null | components["schemas"]["Repeat"];
+/** @default null */
 retry?: null | components["schemas"]["Retry"];
 /** @default null */
 signal?: null | components["schemas"]["Signal"];
 /** @default null */
 sleep?: null | components["schemas"]["Millis"];
+/** @default null */
+sleep_until?: string | null;
 /** @default null */
 target?: null | components["schemas"]["Target"];
 /** @default null */
@@ -2741,7 +2964,10 @@ items?: null | components["schemas"]["StepCounts"];
 kept?: boolean;
 needs?: string[];
 optional?: boolean;
+outcome_unknown?: boolean;
 output?: null | components["schemas"]["Json"];
+/** Format: int64 */
+rounds?: number | null;
 run?: null | components["schemas"]["RunId"];
 signalled_by?: string | null;
 started_at?: null | components["schemas"]["Timestamp"];
@@ -2836,6 +3062,7 @@ concurrency?: null | components["schemas"]["Concurrency"];
 deadline?: null | components["schemas"]["Millis"];
 dedup?: null | components["schemas"]["Dedup"];
 delivery?: components["schemas"]["Delivery"];
+description?: string | null;
 /** @example 2099-01-01T00:00:00Z */
 end_at?: null | components["schemas"]["Timestamp"];
 /** @example 5m */
@@ -2884,6 +3111,7 @@ concurrency?: null | components["schemas"]["Concurrency"];
 deadline?: null | components["schemas"]["Millis"];
 dedup?: null | components["schemas"]["Dedup"];
 delivery?: components["schemas"]["Delivery"];
+description?: string | null;
 /** @example 2099-01-01T00:00:00Z */
 end_at?: null | components["schemas"]["Timestamp"];
 /** @example 5m */
@@ -2991,16 +3219,34 @@ unless?: null | components["schemas"]["EventWait"];
 };
 TriggerRequest: {
 /** @default null */
+at?: null | components["schemas"]["Timestamp"];
+/** @default null */
+delay?: null | components["schemas"]["Millis"];
+/** @default null */
+key?: string | null;
+labels?: components["schemas"]["BTreeMap"];
+/** @default null */
 payload?: null | components["schemas"]["Json"];
+/**
+* Format: int32
+* @default null
+*/
+priority?: number | null;
 };
 Triggered: {
 deduplicated?: boolean;
+due_at?: null | components["schemas"]["Timestamp"];
+error?: string | null;
 /** Format: int64 */
 kept?: number | null;
 occurrence_id: components["schemas"]["OccurrenceId"];
+output?: null | components["schemas"]["Json"];
 run: components["schemas"]["RunId"];
+state?: null | components["schemas"]["RunState"];
 };
 Undo: {
+/** @default false */
+per_item?: boolean;
 /** @default null */
 retry?: null | components["schemas"]["Retry"];
 /** @default null */
@@ -3039,6 +3285,7 @@ concurrency?: null | components["schemas"]["Concurrency"];
 deadline?: null | components["schemas"]["Millis"];
 dedup?: null | components["schemas"]["Dedup"];
 delivery?: components["schemas"]["Delivery"];
+description?: string | null;
 /** @example 2099-01-01T00:00:00Z */
 end_at?: null | components["schemas"]["Timestamp"];
 /** @example 5m */
@@ -3114,6 +3361,7 @@ version?: string | null;
 zone?: string | null;
 };
 Workflow: {
+cleanup_timeout?: null | components["schemas"]["Millis"];
 defaults?: components["schemas"]["StepDefaults"];
 fail_fast?: boolean;
 finally?: {
@@ -3248,6 +3496,7 @@ concurrency?: null | components["schemas"]["Concurrency"];
 deadline?: null | components["schemas"]["Millis"];
 dedup?: null | components["schemas"]["Dedup"];
 delivery?: components["schemas"]["Delivery"];
+description?: string | null;
 /** @example 2099-01-01T00:00:00Z */
 end_at?: null | components["schemas"]["Timestamp"];
 /** @example 5m */
@@ -3333,6 +3582,12 @@ created_at?: unknown;
 tasks?: unknown;
 live_runs?: unknown;
 idempotency_keys?: unknown;
+delayed_runs?: unknown;
+long_idempotency_keys?: unknown;
+dead_letters?: unknown;
+dead_letter_bytes?: unknown;
+dead_letters_evicted?: unknown;
+dead_letters_expired?: unknown;
 };
 PutRoleSentBack: {
 more_rights?: components["schemas"]["Right"][];
@@ -5446,6 +5701,9 @@ state?: string;
 since?: string;
 until?: string;
 label?: string;
+run_label?: string;
+task?: string;
+delayed?: boolean;
 limit?: number;
 page_token?: string;
 };
@@ -5477,7 +5735,9 @@ content: {
 };
 get_run: {
 parameters: {
-query?: never;
+query?: {
+wait?: string;
+};
 header?: never;
 path: {
 ns: string;
@@ -5725,6 +5985,48 @@ content: {
 };
 };
 };
+reschedule_run: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["RescheduleRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["RunView"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
 resume_run: {
 parameters: {
 query?: never;
@@ -5911,6 +6213,57 @@ content: {
 };
 };
 };
+reject_step: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+id: string;
+step: string;
+};
+cookie?: never;
+};
+requestBody?: {
+content: {
+"application/json": components["schemas"]["RejectRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["StepView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+409: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
 signal_step: {
 parameters: {
 query?: never;
@@ -5988,6 +6341,72 @@ headers: {
 };
 content: {
 "application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+cancel_runs: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["RunSelection"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["SelectedRuns"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+retry_runs: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["RunSelection"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["SelectedRuns"];
 };
 };
 default: {
@@ -6906,9 +7325,12 @@ content: {
 };
 trigger_task: {
 parameters: {
-query?: never;
+query?: {
+wait?: string;
+};
 header?: {
 "Idempotency-Key"?: string;
+"Idempotency-TTL"?: string;
 };
 path: {
 ns: string;
@@ -6928,6 +7350,43 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["Triggered"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+trigger_batch: {
+parameters: {
+query?: never;
+header?: {
+"Idempotency-Key"?: string;
+"Idempotency-TTL"?: string;
+};
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/x-ndjson": string;
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/x-ndjson": string;
 };
 };
 default: {

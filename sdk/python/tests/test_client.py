@@ -42,6 +42,20 @@ class Calls(Case):
         task = self.client.get_task("a")
         self.assertEqual((task["target"]["queue"]["name"], task["priority"], task["version"]), ("other", 3, 2))
 
+    def test_a_step_is_rejected_and_its_run_is_retried_once(self):
+        steps = {"approve": {"signal": {}}, "poll": {"needs": ["approve"], "target": {"queue": {"name": "q"}}}}
+        steps["poll"]["repeat"] = {"until": "output", "every": timedelta(minutes=1), "max": 3}
+        self.client.put_task("w", {"target": {"workflow": {"steps": steps, "cleanup_timeout": timedelta(hours=1)}}})
+        first = self.client.trigger_task("w")["run"]
+        self.client.reject_step(first, "approve", {"reason": "too much"})
+        wait_for("the run to fail", lambda: self.client.get_run(first)["state"] == "failed")
+        with self.assertRaisesRegex(ApiError, "nothing left to undo"):
+            self.client.retry_run(first, {"from": "undo"})
+        self.assertEqual(self.client.retry_run(first)["run"], self.client.get_run(first)["retried_as"])
+        with self.assertRaisesRegex(ApiError, "^already_retried"):
+            self.client.retry_run(first)
+        self.client.retry_run(first, {"force": True})
+
     def test_names_and_parameters_are_escaped(self):
         self.client.put_task("eu/billing:night", queue="q", labels={"team": "a&b ü", "tier": "1"})
         self.client.put_task("other", queue="q", labels={"tier": "1"})

@@ -44,6 +44,19 @@ test('putTask expands its short forms, and accepts the result of getTask', async
   assert.deepEqual([target.http.url, schedules], [`${node.endpoint}/livez`, [{ delay: '9d' }]]);
 });
 
+test('a step is rejected, and its run is retried once', async () => {
+  const repeat = { until: 'output', every: { minutes: 1 }, max: 3 };
+  const steps = { approve: { signal: {} }, poll: { needs: ['approve'], target: { queue: { name: 'q' } }, repeat } };
+  await client.putTask('rejected', { target: { workflow: { steps, cleanup_timeout: { hours: 1 } } } });
+  const { run } = await client.triggerTask('rejected');
+  await client.rejectStep(run, 'approve', { reason: 'too much' });
+  assert.equal((await client.getRun(run, { wait: '30s' })).state, 'failed');
+  await assert.rejects(client.retryRun(run, { from: 'undo' }), /nothing left to undo/);
+  assert.equal((await client.retryRun(run)).run, (await client.getRun(run)).retried_as);
+  await assert.rejects(client.retryRun(run), { code: 'already_retried' });
+  await client.retryRun(run, { force: true });
+});
+
 test('putTask warns when a one-time task takes the place of a job', async (t) => {
   const warnings = collectWarnings(t);
   await client.putTask('remind', { queue: 'q', delay: '1h', payload: 1 });

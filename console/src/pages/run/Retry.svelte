@@ -18,9 +18,10 @@
   let usesLatest = $state(false);
 
   async function submit(): Promise<string> {
+    // Without `force`, a workflow that did not succeed would keep its results.
     const body: Schemas['RetryRequest'] = keepsResults
       ? { from: step ? [step] : 'failed', version: usesLatest ? 'latest' : 'same' }
-      : { payload: text === original ? undefined : parseField(text, 'payload') };
+      : { payload: text === original ? undefined : parseField(text, 'payload'), force: canKeep || undefined };
     const started = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/retry', { params: { path, header }, body }));
     route.go(route.to(['runs', started.run]));
     return started.deduplicated
@@ -44,6 +45,7 @@
       <input type="checkbox" bind:checked={usesLatest} />Use the latest version of the workflow
     </label>
   {:else}
+    {#if canKeep}<p class="notice" data-tone="warning">Every step runs again, also those that had their effect.</p>{/if}
     <label class="field"><span>Payload</span><textarea rows="9" spellcheck="false" bind:value={text}></textarea></label>
   {/if}
 </Dialog>

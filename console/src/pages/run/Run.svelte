@@ -8,6 +8,7 @@
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
   import { isLive } from '../../format/states';
+  import { plural } from '../../format/text';
   import { explanation } from '../../format/time';
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
@@ -53,6 +54,9 @@
       </p>
     {:else if error}
       <p class="notice error" data-tone="bad"><Text value={error} /></p>
+    {/if}
+    {#if run.failed_undos}
+      <p class="notice" data-tone="bad">{plural(run.failed_undos, 'undo')} failed in this run.</p>
     {/if}
     <RunFacts {run} />
     {#if run.event}<Card title="Event"><Attributes event={run.event} /></Card>{/if}

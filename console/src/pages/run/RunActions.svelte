@@ -1,18 +1,20 @@
 <script lang="ts">
   import { RotateCw } from 'lucide';
 
-  import { api, call, type RunPath, type Schemas } from '../../api/client';
+  import { api, call, idempotencyKey, type RunPath, type Schemas } from '../../api/client';
   import Dialog from '../../components/Dialog.svelte';
   import Icon from '../../components/Icon.svelte';
   import { isLive } from '../../format/states';
   import { act } from '../../state/messages.svelte';
+  import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
   import Retry from './Retry.svelte';
 
   let { path, run }: { path: RunPath; run: Schemas['RunView'] } = $props();
 
-  let dialog = $state<'cancel' | 'priority' | 'retry'>();
+  let dialog = $state<'cancel' | 'priority' | 'retry' | 'undo'>();
   let priority = $state(0);
+  const header = idempotencyKey();
   const onclose = (): void => (dialog = undefined);
 
   async function send(action: 'cancel' | 'retry-now' | 'pause' | 'resume', result: string): Promise<string> {
@@ -23,6 +25,24 @@
   async function prioritize(): Promise<string> {
     await call(api.POST('/v1/namespaces/{ns}/runs/{id}/priority', { params: { path }, body: { priority } }));
     return `Set the priority to ${priority}.`;
+  }
+
+  async function retryUndos(): Promise<string> {
+    const params = { path, header };
+    const started = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/retry', { params, body: { from: 'undo' } }));
+    route.go(route.to(['runs', started.run]));
+    return `Started run ${started.run}.`;
+  }
+
+  /** Only the newest run of a chain of retries can be retried. */
+  async function openNewest(): Promise<string> {
+    let newest = run;
+    while (newest.retried_as) {
+      const params = { path: { ...path, id: newest.retried_as } };
+      newest = await call(api.GET('/v1/namespaces/{ns}/runs/{id}', { params }));
+    }
+    route.go(route.to(['runs', newest.id]));
+    return `The newest retry is run ${newest.id}.`;
   }
 </script>
 
@@ -40,7 +60,10 @@
     <button onclick={() => act(() => send('retry-now', 'The next attempt starts now.'))}>Retry now</button>
   {/if}
   <button class="danger" onclick={() => (dialog = 'cancel')}>Cancel run</button>
+{:else if run.retried_as}
+  <button onclick={() => act(openNewest)}>Open newest retry</button>
 {:else if session.may('run') && run.task && !run.workflow && !run.part}
+  {#if run.failed_undos}<button onclick={() => (dialog = 'undo')}>Retry undos</button>{/if}
   <button class={{ primary: run.state !== 'succeeded' }} onclick={() => (dialog = 'retry')}>
     <Icon icon={RotateCw} />Retry
   </button>
@@ -66,6 +89,10 @@
       <span>Priority</span><input type="number" min="-100" max="100" required bind:value={priority} />
     </label>
     <p class="muted">From -100 to 100. Higher priorities start first.</p>
+  </Dialog>
+{:else if dialog === 'undo'}
+  <Dialog title="Retry the undos of run {run.id}?" action="Retry undos" submit={retryUndos} {onclose}>
+    <p>A new run tries the undos that failed or never ran. It repeats no step.</p>
   </Dialog>
 {:else if dialog === 'retry'}
   <Retry {path} {run} {onclose} />

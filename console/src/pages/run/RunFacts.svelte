@@ -14,6 +14,7 @@
   const related = $derived(
     Object.entries({
       'Retry of': [run.retry_of],
+      'Retried as': [run.retried_as],
       'Caused by': [run.caused_by],
       'Followed by': run.followed_by ?? [],
       'Replaced by': [run.replaced_by],

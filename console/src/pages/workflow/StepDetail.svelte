@@ -33,28 +33,32 @@
         )
       : undefined,
   );
-  let dialog = $state<'Approve' | 'Reject' | 'retry'>();
-  let output = $state('');
+  let dialog = $state<'approve' | 'reject' | 'retry'>();
+  let output = $state('{"ok": true}');
+  let reason = $state('');
   const onclose = (): void => (dialog = undefined);
-
-  function ask(verb: 'Approve' | 'Reject'): void {
-    [dialog, output] = [verb, `{"ok": ${verb === 'Approve'}}`];
-  }
 
   async function signal(): Promise<string> {
     const [params, body] = [{ path: { ...path, step: name } }, { output: parseField(output, 'output') }];
     const result = await call(api.POST('/v1/namespaces/{ns}/runs/{id}/steps/{step}/signal', { params, body }));
     return `Sent the signal. The step ${result.step} ${result.state === 'failed' ? 'failed' : 'has it'}.`;
   }
+
+  async function reject(): Promise<string> {
+    const [params, body] = [{ path: { ...path, step: name } }, { reason }];
+    await call(api.POST('/v1/namespaces/{ns}/runs/{id}/steps/{step}/reject', { params, body }));
+    return `Rejected the step ${name}.`;
+  }
 </script>
 
 <Card title="Step {name}">
   {#snippet actions()}
     <Badge state={stateOf(step)} tone={toneOfStep(step)} />
+    {#if step.outcome_unknown}<Badge state="outcome_unknown" />{/if}
     {#if session.may('run') && step.awaits_signal}
-      <button class="small danger" onclick={() => ask('Reject')}>Reject</button>
-      <button class="small primary" onclick={() => ask('Approve')}>Approve</button>
-    {:else if session.may('run') && run.finished_at && !step.finally && !run.workflow}
+      <button class="small danger" onclick={() => (dialog = 'reject')}>Reject</button>
+      <button class="small primary" onclick={() => (dialog = 'approve')}>Approve</button>
+    {:else if session.may('run') && run.finished_at && !run.retried_as && !step.finally && !run.workflow}
       <button class="small" onclick={() => (dialog = 'retry')}>Retry from this step</button>
     {/if}
   {/snippet}
@@ -79,6 +83,10 @@
     {#if own.value?.attempt}<div>
         <dt>Attempts</dt>
         <dd>{own.value.attempt}</dd>
+      </div>{/if}
+    {#if step.rounds}<div>
+        <dt>Rounds</dt>
+        <dd>{count(step.rounds)}</dd>
       </div>{/if}
     {#if step.signalled_by}<div>
         <dt>Signal from</dt>
@@ -139,8 +147,13 @@
 
 {#if dialog === 'retry'}
   <Retry {path} {run} step={name} {onclose} />
-{:else if dialog}
-  <Dialog title="{dialog} {name}" action={dialog} danger={dialog === 'Reject'} submit={signal} {onclose}>
+{:else if dialog === 'reject'}
+  <Dialog title="Reject {name}" action="Reject" danger submit={reject} {onclose}>
+    <label class="field"><span>Reason (optional)</span><input bind:value={reason} /></label>
+    <p class="muted">The step fails, and its error includes the reason.</p>
+  </Dialog>
+{:else if dialog === 'approve'}
+  <Dialog title="Approve {name}" action="Approve" submit={signal} {onclose}>
     <label class="field">
       <span>Output</span><textarea rows="4" spellcheck="false" bind:value={output}></textarea>
     </label>

@@ -1045,6 +1045,24 @@ class Operations:
         )
         return cast("types.PageStepView", self._sender.send(call))
 
+    def reject_step(
+        self, id: str, step: str, body: types.RejectRequest | None = None, *, headers: Mapping[str, str] | None = None
+    ) -> types.StepView:
+        """Rejects a step that takes a signal, which fails it. A rejection that arrives before its step waits is
+        kept."""
+        call = build_call(
+            "reject_step",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/steps/{}/reject",
+            self._sender.settings.namespace,
+            id,
+            step,
+            body=body,
+            headers=headers,
+            expects=("step", "state"),
+        )
+        return cast("types.StepView", self._sender.send(call))
+
     def signal_step(
         self, id: str, step: str, body: types.SignalRequest | None = None, *, headers: Mapping[str, str] | None = None
     ) -> types.StepView:
@@ -2849,6 +2867,24 @@ class AsyncOperations:
             expects=("items",),
         )
         return cast("types.PageStepView", await self._sender.send(call))
+
+    async def reject_step(
+        self, id: str, step: str, body: types.RejectRequest | None = None, *, headers: Mapping[str, str] | None = None
+    ) -> types.StepView:
+        """Rejects a step that takes a signal, which fails it. A rejection that arrives before its step waits is
+        kept."""
+        call = build_call(
+            "reject_step",
+            "POST",
+            "/v1/namespaces/{}/runs/{}/steps/{}/reject",
+            self._sender.settings.namespace,
+            id,
+            step,
+            body=body,
+            headers=headers,
+            expects=("step", "state"),
+        )
+        return cast("types.StepView", await self._sender.send(call))
 
     async def signal_step(
         self, id: str, step: str, body: types.SignalRequest | None = None, *, headers: Mapping[str, str] | None = None

@@ -600,6 +600,26 @@ class ClaimedRun(TypedDict):
     workflow: NotRequired[StepContext | None]
 
 
+class ClientCredentials(TypedDict):
+    """Authorizes a webhook with an access token from the OAuth 2.0 client credentials grant."""
+
+    client_auth: NotRequired[ClientAuth]
+    client_id: str
+    client_secret: str | ClientCredentialsClientSecret
+    """Hidden like `signing_secret`. It may also be `{"secret": "NAME"}`."""
+    params: NotRequired[Mapping[str, str]]
+    """Further parameters of the token request, such as `audience` or `resource`."""
+    scope: NotRequired[str | None]
+    """Scopes, separated by spaces."""
+    token_url: str
+
+
+class ClientCredentialsClientSecret(TypedDict):
+    """Hidden like `signing_secret`. It may also be `{"secret": "NAME"}`."""
+
+    secret: str
+
+
 class CloudEvent(TypedDict):
     """A CloudEvent 1.0 in the JSON format. Other attributes are extensions."""
 
@@ -894,6 +914,8 @@ class ExecTarget(TypedDict):
     capture: NotRequired[bool]
     """Stores the standard output as the run's output: as JSON if it parses, and otherwise as a string without its
     last line break."""
+    capture_text: NotRequired[bool]
+    """With `capture`: the output is always a string, also if it looks like a number or other JSON."""
     cwd: NotRequired[str | None]
     """The working directory. Default: the user's home."""
     env: NotRequired[Mapping[str, str | ExecTargetEnvValue]]
@@ -915,6 +937,9 @@ class ExecTarget(TypedDict):
     """In octal digits, such as `027`."""
     user: NotRequired[str | None]
     """The user to run as. Default: the first user in the node's configuration, or else the node's own."""
+    vars: NotRequired[Mapping[str, str]]
+    """Further environment variables, which are no secrets: reads show them, and they are never masked in the
+    output."""
 
 
 class ExecTargetEnvValue(TypedDict):
@@ -929,10 +954,13 @@ class FailureRate(TypedDict):
 
 
 class ForEach(TypedDict):
-    """Runs a step once for each item of a list. The step's output is the list of their outputs."""
+    """Runs a step once for each item of a list. The step's output is the list of the outputs of those that
+    succeed."""
 
     items: Json
     """A CEL expression that gives a list, or a list in which every string is an expression."""
+    max_failures: NotRequired[int]
+    """The step succeeds if at most this many items fail. Default: 0."""
     parallel: NotRequired[int | None]
     """The most items that run at one time. Default: no limit."""
 
@@ -1030,6 +1058,8 @@ class HttpTarget(TypedDict):
     capture: NotRequired[bool]
     """Stores the response body as the run's output: as JSON if it parses, and otherwise as a string. The error of a
     failed attempt includes the start of the body. Writing such a task requires the `capture` permission."""
+    capture_text: NotRequired[bool]
+    """With `capture`: the output is always a string, also if it looks like a number or other JSON."""
     follow_redirects: NotRequired[bool]
     """Follows redirects (301, 302, 307, 308) with the same request: at most three times, never from https to http,
     and never into a denied network. If false, a redirect is a failure."""
@@ -1038,7 +1068,7 @@ class HttpTarget(TypedDict):
     """Headers whose names indicate credentials, such as `Authorization`, are redacted like `signing_secret`. A
     value may also be `{"secret": "NAME"}`."""
     method: NotRequired[HttpMethod]
-    oauth2: NotRequired[OAuth2 | None]
+    oauth2: NotRequired[ClientCredentials | None]
     reach_denied: NotRequired[bool]
     """Allows the webhook to reach denied networks, except the nodes' own addresses and link-local addresses.
     Writing such a task requires the `reach` permission. Redirects are not followed."""
@@ -1237,26 +1267,6 @@ class NodeView(TypedDict):
     up: bool
     """Whether the node delivers runs. No node does while there is no leader."""
     zone: NotRequired[str | None]
-
-
-class OAuth2(TypedDict):
-    """Authorizes a webhook with an access token from the OAuth 2.0 client credentials grant."""
-
-    client_auth: NotRequired[ClientAuth]
-    client_id: str
-    client_secret: str | OAuth2ClientSecret
-    """Hidden like `signing_secret`. It may also be `{"secret": "NAME"}`."""
-    params: NotRequired[Mapping[str, str]]
-    """Further parameters of the token request, such as `audience` or `resource`."""
-    scope: NotRequired[str | None]
-    """Scopes, separated by spaces."""
-    token_url: str
-
-
-class OAuth2ClientSecret(TypedDict):
-    """Hidden like `signing_secret`. It may also be `{"secret": "NAME"}`."""
-
-    secret: str
 
 
 Outage = TypedDict("Outage", {"from": "Timestamp", "until": "Timestamp"})
@@ -1747,6 +1757,13 @@ class RefusedQueue(TypedDict):
     queue: str
 
 
+class RejectRequest(TypedDict):
+    """The body of `POST …/runs/{id}/steps/{step}/reject`."""
+
+    reason: NotRequired[str]
+    """Becomes part of the step's error."""
+
+
 class RejectedMessage(TypedDict):
     """A message that could not become an event."""
 
@@ -1756,6 +1773,19 @@ class RejectedMessage(TypedDict):
     detail: str
     id: str
     """The message's id, or its position in the broker."""
+
+
+class Repeat(TypedDict):
+    """Runs a step's `target` again and again, until its output meets a condition."""
+
+    every: Millis
+    """The pause between the end of a round and the next."""
+    fail_unless: NotRequired[str | None]
+    """A CEL expression like `until`. The step fails if it is false for the round that meets `until`."""
+    max: int
+    """The step fails after this many rounds."""
+    until: str
+    """A CEL expression, which also sees the round's `output`. The step succeeds when it is true."""
 
 
 class RescheduleRequest(TypedDict):
@@ -1821,6 +1851,7 @@ class RetryOptions(TypedDict):
 RetryRequest = TypedDict(
     "RetryRequest",
     {
+        "force": "NotRequired[bool]",
         "from": "NotRequired[RetryFrom | None]",
         "payload": "NotRequired[Json | None]",
         "version": "NotRequired[RetryVersion | None]",
@@ -1943,6 +1974,8 @@ class RunView(TypedDict):
     error: NotRequired[str | None]
     """Why the run ended without an attempt. The errors of attempts are in `attempts`."""
     event: NotRequired[CloudEvent | None]
+    failed_undos: NotRequired[int]
+    """For a workflow run: how many undos have failed, also in its child workflows."""
     fencing_token: Token
     finished_at: NotRequired[Timestamp | None]
     fired_at: Timestamp
@@ -1968,6 +2001,7 @@ class RunView(TypedDict):
     queue: NotRequired[str | None]
     """The queue in which the run waits or waited for a worker."""
     replaced_by: NotRequired[RunId | None]
+    retried_as: NotRequired[RunId | None]
     retry_at: NotRequired[Timestamp | None]
     retry_of: NotRequired[RunId | None]
     returns: NotRequired[int]
@@ -2189,9 +2223,11 @@ Step = TypedDict(
         "optional": "NotRequired[bool]",
         "priority": "NotRequired[int | None]",
         "rate_limit": "NotRequired[RateLimit | None]",
+        "repeat": "NotRequired[Repeat | None]",
         "retry": "NotRequired[Retry | None]",
         "signal": "NotRequired[Signal | None]",
         "sleep": "NotRequired[Millis | None]",
+        "sleep_until": "NotRequired[str | None]",
         "target": "NotRequired[Target | None]",
         "task": "NotRequired[str | None]",
         "timeout": "NotRequired[Millis | None]",
@@ -2199,7 +2235,7 @@ Step = TypedDict(
         "with": "NotRequired[Json | None]",
     },
 )
-"""One node of a workflow. It has exactly one of `target`, `task`, `sleep`, `signal` and `event`."""
+"""One node of a workflow. It has exactly one of `target`, `task`, `sleep`, `sleep_until`, `signal` and `event`."""
 
 
 class StepContext(TypedDict):
@@ -2251,7 +2287,9 @@ StepView = TypedDict(
         "kept": "NotRequired[bool]",
         "needs": "NotRequired[list[str]]",
         "optional": "NotRequired[bool]",
+        "outcome_unknown": "NotRequired[bool]",
         "output": "NotRequired[Json | None]",
+        "rounds": "NotRequired[int | None]",
         "run": "NotRequired[RunId | None]",
         "signalled_by": "NotRequired[str | None]",
         "started_at": "NotRequired[Timestamp | None]",
@@ -2681,6 +2719,7 @@ class Triggered(TypedDict):
 Undo = TypedDict(
     "Undo",
     {
+        "per_item": "NotRequired[bool]",
         "retry": "NotRequired[Retry | None]",
         "target": "NotRequired[Target | None]",
         "task": "NotRequired[str | None]",
@@ -2797,6 +2836,7 @@ class WorkerView(TypedDict):
 Workflow = TypedDict(
     "Workflow",
     {
+        "cleanup_timeout": "NotRequired[Millis | None]",
         "defaults": "NotRequired[StepDefaults]",
         "fail_fast": "NotRequired[bool]",
         "finally": "NotRequired[Mapping[str, Step]]",
@@ -2928,7 +2968,7 @@ HttpMethod: TypeAlias = Literal["POST", "GET", "PUT", "PATCH", "DELETE"] | str
 JobLine: TypeAlias = JobLineJob | JobLineError
 """The result for one line of a batch of jobs. Results are in the order of the request's lines."""
 
-Join: TypeAlias = Literal["all", "strict", "always"] | str | int
+Join: TypeAlias = Literal["all", "strict", "always", "first"] | str | int
 """when a step starts: a rule, or the number of its needs that must succeed"""
 
 Kind: TypeAlias = Literal["fired", "skipped", "missed", "paused", "deduplicated"] | str
@@ -3006,8 +3046,9 @@ Target: TypeAlias = (
 
 WorkerLife: TypeAlias = Literal["alive", "weak", "lost"] | str
 
-RetryFrom: TypeAlias = Literal["failed"] | str | list[str]
-"""the steps that run again with their descendants: those that failed, or also the listed ones"""
+RetryFrom: TypeAlias = Literal["failed", "undo"] | str | list[str]
+"""the steps that run again with their descendants: those that failed, or also the listed ones; `undo` runs only
+undos"""
 
 RetryVersion: TypeAlias = Literal["same", "latest"] | str
 """The version of a workflow that a retry uses."""

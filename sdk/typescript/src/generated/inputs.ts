@@ -77,6 +77,7 @@ export type ExecLimits = {
 export type ExecTarget = {
   argv: string[];
   capture?: boolean;
+  capture_text?: boolean;
   cwd?: string | null;
   env?: Record<string, string | { secret: string }>;
   labels?: T.BTreeMap;
@@ -87,6 +88,7 @@ export type ExecTarget = {
   templates?: boolean;
   umask?: string | null;
   user?: string | null;
+  vars?: Record<string, string>;
 };
 export type Millis = Duration;
 export type PluginLimits = { fuel?: number; memory_mib?: number; timeout?: Millis };
@@ -136,6 +138,7 @@ export type Quota = {
   tasks?: number | null;
   webhooks_in_flight?: number | null;
 };
+export type Repeat = { every: Millis; fail_unless?: string | null; max: number; until: string };
 export type RescheduleRequest = { at?: null | Timestamp; delay?: null | Millis };
 export type Retention = { age?: Millis; runs?: number };
 export type Retry = { factor?: T.Ratio; initial?: Millis; jitter?: T.Ratio; max?: Millis; max_attempts?: number };
@@ -182,9 +185,11 @@ export type Step = {
   optional?: boolean;
   priority?: number | null;
   rate_limit?: null | T.RateLimit;
+  repeat?: null | Repeat;
   retry?: null | Retry;
   signal?: null | T.Signal;
   sleep?: null | Millis;
+  sleep_until?: string | null;
   target?: null | Target;
   task?: string | null;
   timeout?: null | Millis;
@@ -271,6 +276,7 @@ export type TriggerRequest = {
   priority?: number | null;
 };
 export type Undo = {
+  per_item?: boolean;
   retry?: null | Retry;
   target?: null | Target;
   task?: string | null;
@@ -278,6 +284,7 @@ export type Undo = {
   with?: null | T.Json;
 };
 export type Workflow = {
+  cleanup_timeout?: null | Millis;
   defaults?: StepDefaults;
   fail_fast?: boolean;
   finally?: Record<string, Step>;
@@ -313,13 +320,14 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   PutSecret: { keep_old: 'duration' },
   QueueSettingsSentBack: { lost_after: 'duration', retention: 'duration', weak_after: 'duration' },
   Quota: { event_window: 'duration' },
+  Repeat: { every: 'duration' },
   RescheduleRequest: { at: 'instant', delay: 'duration' },
   Retention: { age: 'duration' },
   Retry: { initial: 'duration', max: 'duration' },
   RunSelection: { since: 'instant', until: 'instant' },
   Schedule: { at: 'instant', delay: 'duration', every: 'duration' },
   Silence: { for: 'duration' },
-  Step: { retry: 'Retry', sleep: 'duration', target: 'Target', timeout: 'duration', undo: 'Undo' },
+  Step: { repeat: 'Repeat', retry: 'Retry', sleep: 'duration', target: 'Target', timeout: 'duration', undo: 'Undo' },
   StepDefaults: { retry: 'Retry', timeout: 'duration' },
   Target: { exec: 'ExecTarget', workflow: 'Workflow' },
   TaskSpecSentBack: {
@@ -341,5 +349,5 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   Trigger: { debounce: 'Debounce', delay: 'duration' },
   TriggerRequest: { at: 'instant', delay: 'duration' },
   Undo: { retry: 'Retry', target: 'Target', timeout: 'duration' },
-  Workflow: { defaults: 'StepDefaults', finally: { '*': 'Step' }, steps: { '*': 'Step' } },
+  Workflow: { cleanup_timeout: 'duration', defaults: 'StepDefaults', finally: { '*': 'Step' }, steps: { '*': 'Step' } },
 };

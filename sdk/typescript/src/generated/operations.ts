@@ -925,6 +925,17 @@ export class Operations {
     return this.#send(operation, { id }, undefined, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/runs/{id}/steps/{step}/reject` */
+  rejectStep(id: string, step: string, body?: T.RejectRequest, options?: CallOptions): Promise<T.StepView> {
+    const operation = {
+      id: 'reject_step',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/runs/{id}/steps/{step}/reject',
+      fields: ['step', 'state'],
+    };
+    return this.#send(operation, { id, step }, body, options);
+  }
+
   /** `POST /v1/namespaces/{ns}/runs/{id}/steps/{step}/signal` */
   signalStep(id: string, step: string, body?: T.SignalRequest, options?: CallOptions): Promise<T.StepView> {
     const operation = {

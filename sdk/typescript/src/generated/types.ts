@@ -192,6 +192,14 @@ export type ClaimedRun = {
   workflow?: null | StepContext;
 };
 export type ClientAuth = 'basic' | 'post' | (string & {});
+export type ClientCredentials = {
+  client_auth?: ClientAuth;
+  client_id: string;
+  client_secret: string | { secret: string };
+  params?: Record<string, string>;
+  scope?: string | null;
+  token_url: string;
+};
 export type CloudEvent = {
   data?: Json;
   data_base64?: string;
@@ -306,6 +314,7 @@ export type ExecLimits = {
 export type ExecTarget = {
   argv: string[];
   capture?: boolean;
+  capture_text?: boolean;
   cwd?: string | null;
   env?: Record<string, string | { secret: string }>;
   labels?: BTreeMap;
@@ -316,9 +325,10 @@ export type ExecTarget = {
   templates?: boolean;
   umask?: string | null;
   user?: string | null;
+  vars?: Record<string, string>;
 };
 export type FailureRate = { ratio: Ratio; runs?: number };
-export type ForEach = { items: Json; parallel?: number | null };
+export type ForEach = { items: Json; max_failures?: number; parallel?: number | null };
 export type Forecast = {
   incomplete: boolean;
   items: ForecastItem[];
@@ -338,11 +348,12 @@ export type HttpMethod = 'POST' | 'GET' | 'PUT' | 'PATCH' | 'DELETE' | (string &
 export type HttpTarget = {
   body?: BodyFormat;
   capture?: boolean;
+  capture_text?: boolean;
   follow_redirects?: boolean;
   format?: EventFormat;
   headers?: Record<string, string | { secret: string }>;
   method?: HttpMethod;
-  oauth2?: null | OAuth2;
+  oauth2?: null | ClientCredentials;
   reach_denied?: boolean;
   signing_secret?: string | { secret: string } | null;
   templates?: boolean;
@@ -351,7 +362,7 @@ export type HttpTarget = {
 export type InboxView = { backlog: number; dropped: number; pending: number; stored: number };
 export type JobLine =
   { job: Triggered; line: number; status: number } | { error: Problem; line: number; status: number };
-export type Join = 'all' | 'strict' | 'always' | (string & {}) | number;
+export type Join = 'all' | 'strict' | 'always' | 'first' | (string & {}) | number;
 export type Json = unknown;
 export type Kind = 'fired' | 'skipped' | 'missed' | 'paused' | 'deduplicated' | (string & {});
 export type LedgerLineView = {
@@ -426,14 +437,6 @@ export type NodeView = {
   stalled?: boolean;
   up: boolean;
   zone?: string | null;
-};
-export type OAuth2 = {
-  client_auth?: ClientAuth;
-  client_id: string;
-  client_secret: string | { secret: string };
-  params?: Record<string, string>;
-  scope?: string | null;
-  token_url: string;
 };
 export type OccurrenceId = string;
 export type OnFinish = 'keep' | 'delete' | (string & {});
@@ -562,7 +565,9 @@ export type Reason =
   | (string & {});
 export type RecentRun = { id: RunId; scheduled_at: Timestamp; state: RunState };
 export type RefusedQueue = { code: string; detail: string; queue: string };
+export type RejectRequest = { reason?: string };
 export type RejectedMessage = { at: Timestamp; code: string; detail: string; id: string };
+export type Repeat = { every: Millis; fail_unless?: string | null; max: number; until: string };
 export type RescheduleRequest = { at?: null | Timestamp; delay?: null | Millis };
 export type ResultsView = {
   consecutive_failures: number;
@@ -576,8 +581,13 @@ export type ResultsView = {
 export type Retention = { age?: Millis; runs?: number };
 export type Retry = { factor?: Ratio; initial?: Millis; jitter?: Ratio; max?: Millis; max_attempts?: number };
 export type RetryAsked = string;
-export type RetryFrom = 'failed' | (string & {}) | string[];
-export type RetryRequest = { from?: null | RetryFrom; payload?: null | Json; version?: null | RetryVersion };
+export type RetryFrom = 'failed' | 'undo' | (string & {}) | string[];
+export type RetryRequest = {
+  force?: boolean;
+  from?: null | RetryFrom;
+  payload?: null | Json;
+  version?: null | RetryVersion;
+};
 export type RetryVersion = 'same' | 'latest' | (string & {});
 export type Right =
   | 'read'
@@ -652,6 +662,7 @@ export type RunView = {
   ending?: null | RunState;
   error?: string | null;
   event?: null | CloudEvent;
+  failed_undos?: number;
   fencing_token: Token;
   finished_at?: null | Timestamp;
   fired_at: Timestamp;
@@ -670,6 +681,7 @@ export type RunView = {
   progress?: null | Ratio;
   queue?: string | null;
   replaced_by?: null | RunId;
+  retried_as?: null | RunId;
   retry_at?: null | Timestamp;
   retry_of?: null | RunId;
   returns?: number;
@@ -748,9 +760,11 @@ export type Step = {
   optional?: boolean;
   priority?: number | null;
   rate_limit?: null | RateLimit;
+  repeat?: null | Repeat;
   retry?: null | Retry;
   signal?: null | Signal;
   sleep?: null | Millis;
+  sleep_until?: string | null;
   target?: null | Target;
   task?: string | null;
   timeout?: null | Millis;
@@ -786,7 +800,9 @@ export type StepView = {
   kept?: boolean;
   needs?: string[];
   optional?: boolean;
+  outcome_unknown?: boolean;
   output?: null | Json;
+  rounds?: number | null;
   run?: null | RunId;
   signalled_by?: string | null;
   started_at?: null | Timestamp;
@@ -965,6 +981,7 @@ export type Triggered = {
   state?: null | RunState;
 };
 export type Undo = {
+  per_item?: boolean;
   retry?: null | Retry;
   target?: null | Target;
   task?: string | null;
@@ -1051,6 +1068,7 @@ export type WorkerView = {
   zone?: string | null;
 };
 export type Workflow = {
+  cleanup_timeout?: null | Millis;
   defaults?: StepDefaults;
   fail_fast?: boolean;
   finally?: Record<string, Step>;

@@ -70,6 +70,7 @@ const IDEMPOTENT = new Set([
     'complete',
     'send_events',
     'signal_step',
+    'reject_step',
     'cancel_backfill',
     'prioritize_run',
     'pause_run',
