@@ -17,7 +17,7 @@ use super::index::{At, Facts, ReplicaEvent, TaskFacts};
 use super::report::Report;
 use super::tables::Tables;
 use crate::history::{
-    CATCH_UP_RATE, Event, History, InboxEvent, NodeEvent, Rows, RunRow, TaskRow, TaskRows, WorkflowEvent,
+    CATCH_UP_RATE, Event, History, InboxEvent, NodeEvent, OrderEvent, Rows, RunRow, TaskRow, TaskRows, WorkflowEvent,
 };
 use crate::verdict::Finding;
 
@@ -103,7 +103,7 @@ struct Expectations<'f> {
     workflows: WorkflowRows,
 }
 
-/// What the workflow and event workloads have stored. Their tasks and runs have no rows in the history.
+/// What the workflow, event and recovery workloads have stored. Their tasks and runs have no rows in the history.
 #[derive(Default)]
 struct WorkflowRows {
     /// For each run of a step with a `target`: the indexes of the entries that ended it and that removed it.
@@ -120,11 +120,13 @@ impl WorkflowRows {
                 Event::Workflow(WorkflowEvent::WorkflowStarted { run, task, .. }) => _ = tasks.insert(run, *task),
                 Event::Workflow(WorkflowEvent::Deleted { task }) => _ = rows.deleted.insert(*task, timed.t),
                 Event::Workflow(WorkflowEvent::Ended { index, run, .. })
+                | Event::Order(OrderEvent::StepEnded { index, run })
                 | Event::Inbox(InboxEvent::StepEnded { index, run }) => match tasks.get(run) {
                     Some(task) => _ = rows.deleted.entry(*task).and_modify(|t| *t = timed.t),
                     None => _ = rows.step_runs.insert(*run, *index..u64::MAX),
                 },
                 Event::Workflow(WorkflowEvent::StepRemoved { index, run })
+                | Event::Order(OrderEvent::StepRemoved { index, run })
                 | Event::Inbox(InboxEvent::StepRemoved { index, run }) => {
                     rows.step_runs.entry(*run).and_modify(|stored| stored.end = *index);
                 }
@@ -164,7 +166,9 @@ impl<'f> Expectations<'f> {
             });
         }
         if let Some(first) = rows.first_timer {
-            let is_held = rows.is_lease_first && self.may_hold_a_lease(t, every);
+            // The timer of leases that have all ended causes no entry, and nothing is trimmed beyond the log's time.
+            let is_ahead = self.facts.entries.iter().any(|entry| entry.index == rows.index && entry.time <= first);
+            let is_held = rows.is_lease_first && (is_ahead || self.may_hold_a_lease(t, every));
             // The time index shrinks only after the leader has read it, at the catch-up rate, up to the end of the
             // faults.
             let due = self.facts.since_start(first);

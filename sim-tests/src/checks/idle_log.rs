@@ -12,7 +12,7 @@ use campanile_seam::sim::Bound;
 
 use super::index::Facts;
 use super::report::Report;
-use crate::history::{Event, InboxEvent, WorkEvent, WorkflowEvent};
+use crate::history::{Event, InboxEvent, OrderEvent, WorkEvent, WorkflowEvent};
 use crate::verdict::Finding;
 
 /// The length of a window, in microseconds.
@@ -53,6 +53,8 @@ pub fn check(facts: &Facts) -> Finding {
             Event::Workflow(WorkflowEvent::WorkflowStarted { task, .. }) => steps += 1 + sizes.get(task).unwrap_or(&0),
             // The event workload's workflow has two steps.
             Event::Inbox(InboxEvent::WorkflowEnded { .. }) => steps += 3,
+            // A run of an order has at most this many steps and items, with those of its children.
+            Event::Order(OrderEvent::Ended { .. }) => steps += 32,
             Event::Workflow(WorkflowEvent::Read { steps: views, .. }) => {
                 steps += views.iter().filter(|view| view.item.is_some()).count() as u64;
             }

@@ -78,6 +78,7 @@ mod raised_limits;
 mod rate_limit_order;
 mod reads;
 mod reasons;
+mod recovery;
 mod refusals;
 mod remaining_fires;
 mod replica_determinism;
@@ -203,6 +204,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("rollbacks", calendars::rollbacks::check),
     ("triggers", triggers::check),
     ("jobs", jobs::check),
+    ("recovery", recovery::check),
 ];
 
 /// The checkers that follow each task or client through the whole history, with their own indexes.
@@ -239,7 +241,8 @@ mod tests {
     use super::*;
 
     /// Checkers that have nothing to check in a short, calm history.
-    const IDLE_WHEN_CALM: [&str; 33] = [
+    const IDLE_WHEN_CALM: [&str; 34] = [
+        "recovery",
         "jobs",
         "triggers",
         "workflows",

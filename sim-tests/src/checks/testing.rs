@@ -164,6 +164,8 @@ pub fn view(row: &RunRow) -> RunView {
     };
     RunView {
         returns: 0,
+        failed_undos: 0,
+        retried_as: None,
         delayed: false,
         labels: Default::default(),
         stack: None,

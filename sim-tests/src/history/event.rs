@@ -13,6 +13,7 @@ use super::calendar::CalendarEvent;
 use super::inbox::InboxEvent;
 use super::job::JobEvent;
 use super::operator::{ChangeOutcome, ClusterChange, Members};
+use super::order::OrderEvent;
 use super::rows::{RaftState, Rows, RunRow, TaskRow};
 use super::work::WorkEvent;
 use super::workflow::WorkflowEvent;
@@ -296,6 +297,8 @@ pub enum Event {
     Inbox(InboxEvent),
     /// An event of the job workload.
     Job(JobEvent),
+    /// An event of the recovery workload.
+    Order(OrderEvent),
     /// The log raised the feature level. Histories of release 0.3 and earlier do not record this.
     LevelRaised {
         level: Level,

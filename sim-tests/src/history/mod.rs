@@ -18,6 +18,7 @@ mod file;
 mod inbox;
 mod job;
 mod operator;
+mod order;
 mod paging;
 mod rows;
 mod work;
@@ -31,6 +32,7 @@ pub use file::{FileError, read, write};
 pub use inbox::{InboxEvent, Sample};
 pub use job::{Job, JobEvent};
 pub use operator::{ChangeOutcome, ClusterChange, Members};
+pub use order::OrderEvent;
 pub use paging::{LedgerFilter, Paging, TaskFilter};
 pub use rows::*;
 pub use work::{

@@ -10,8 +10,12 @@ pub(super) fn check(step: &Step) {
     if let Command::StartRun(start) = step.command {
         let asked = start.options.as_ref().and_then(|options| options.due).map(|due| due.resolve(step.time));
         let granted = if let Reply::Delayed(_, due_at) = step.reply { Some(*due_at) } else { None };
+        // A job that is due now may have to wait behind one that is overdue.
+        let is_behind = granted == Some(step.time)
+            && asked.is_none_or(|due_at| due_at == step.time)
+            && step.before.delayed.values().any(|due_at| *due_at <= step.time);
         step.require_all([
-            ("the job is delayed exactly as asked", granted == asked.filter(|due_at| *due_at > step.time)),
+            ("the job is delayed as asked", granted == asked.filter(|due_at| *due_at > step.time) || is_behind),
             ("a delayed job changes no run", granted.is_none() || step.written.runs.is_empty()),
         ]);
     }

@@ -68,7 +68,9 @@ fn check_started(step: &Step, run: &Run) {
         Command::RetryRun(retry) => (Some(retry.run), &retry.payload, None),
         Command::StartRun(start) => match start.what {
             RunSource::Task(_) => (None, &start.payload, Some(&start.carried)),
-            RunSource::Again(run) | RunSource::Letter(run) => (Some(run), &start.payload, None),
+            RunSource::Again(run) | RunSource::Letter(run) | RunSource::Forced(run) => {
+                (Some(run), &start.payload, None)
+            }
         },
         _ => return,
     };

@@ -2,7 +2,7 @@
 //! namespace.
 
 use campanile_model::{
-    Command, Counts, DEFAULT_NAMESPACE, Json, Namespace, NamespaceChange, NetworkRules, Origin, Reply, TaskChange,
+    Command, Counts, DEFAULT_NAMESPACE, Json, Namespace, NamespaceChange, NetworkRules, Origin, Reply, Run, TaskChange,
 };
 use campanile_store::schema::{self, IDEM, NAMES, Subspace};
 
@@ -78,7 +78,8 @@ pub(super) fn is_too_long(state: RowView, namespace: &str, payload: &Option<Json
     allowed.zip(payload.as_ref()).is_some_and(|(allowed, payload)| payload.len() > allowed as usize)
 }
 
-/// Checks that no new task or manual run exceeds the quota. Schedules, accepted events and delayed jobs fire regardless.
+/// Checks that no new task or manual run exceeds the quota. Schedules, accepted events and delayed jobs fire regardless,
+/// and a workflow run may always have one step.
 fn check_quota(step: &Step) {
     for task in step.written.tasks.iter().filter(|task| !step.before.tasks.contains_key(&task.id)) {
         let fits = |row: Namespace| row.quota().tasks.is_none_or(|limit| row.counts.tasks <= limit);
@@ -87,9 +88,8 @@ fn check_quota(step: &Step) {
             step.new_rows().namespace(&task.namespace).is_some_and(fits),
         )]);
     }
-    for run in
-        step.new_runs().filter(|run| matches!(run.origin, Origin::Manual(_)) && run.details.submitted_at.is_none())
-    {
+    let is_manual = |run: &&Run| matches!(run.origin, Origin::Manual(_)) && run.details.submitted_at.is_none();
+    for run in step.new_runs().filter(is_manual).filter(|run| run.step().is_none()) {
         let row = step.task(run.task).and_then(|task| step.new_rows().namespace(&task.namespace));
         let fits = |row: Namespace| row.quota().live_runs.is_none_or(|limit| row.counts.live_runs <= limit);
         step.require_of_run(run, [("the namespace is within its live-run quota", row.is_some_and(fits))]);

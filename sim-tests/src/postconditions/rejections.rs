@@ -5,6 +5,7 @@ use campanile_model::{
     Code, Command, FanOut, Json, PutMode, Role, RunId, RunSource, RunState, Secret, TaskId, TaskState, TaskStatus,
     limits, parse_private_queue,
 };
+use campanile_store::RunBlob;
 use campanile_store::schema::{NAMESPACES, Subspace, TtlKeyKind};
 
 use super::{Step, access, keys, namespaces, queues, retention};
@@ -35,6 +36,10 @@ fn run_cause(step: &Step, code: Code) -> Option<bool> {
             live.is_some_and(|run| run.state == RunState::Running && run.work.is_none())
         }
         (Code::RunLive, _) => live.is_some() || is_delayed,
+        (Code::AlreadyRetried, _) => ended.is_some_and(|run| {
+            run.details.retried_as.or(run.retry_of).is_some()
+                || step.old_rows().run_blob(run.id, RunBlob::Replay).is_some()
+        }),
         (Code::NoDeadLetter, _) => {
             ended.is_some_and(|run| !retention::is_dead_letter(step.old_rows(), namespace, &run))
         }
@@ -161,7 +166,7 @@ fn target_run(command: &Command) -> Option<(&str, RunId)> {
         | Command::RetryNow { namespace, run } => Some((namespace, *run)),
         Command::RetryRun(retry) => Some((&retry.namespace, retry.run)),
         Command::StartRun(start) => match start.what {
-            RunSource::Again(run) | RunSource::Letter(run) => Some((&start.namespace, run)),
+            RunSource::Again(run) | RunSource::Letter(run) | RunSource::Forced(run) => Some((&start.namespace, run)),
             RunSource::Task(_) => None,
         },
         _ => None,

@@ -241,7 +241,7 @@ fn check_dead_letters(step: &Step) {
         && let Some(old) = new.retry_of.and_then(|run| old_rows.ended_run(run))
     {
         let was_dead_letter = is_dead_letter(old_rows, namespace(&old), &old);
-        let was_cancelled = old.state == RunState::Cancelled && step.level >= Level::V17;
+        let was_cancelled = (old.state == RunState::Cancelled || old.is_workflow()) && step.level >= Level::V17;
         let is_replayed =
             matches!(step.command, Command::StartRun(start) if matches!(start.what, RunSource::Letter(_)));
         let links_to_retry =
@@ -252,6 +252,14 @@ fn check_dead_letters(step: &Step) {
         ]);
         resolved.push(old.id);
     }
+    // The retry of a workflow's step, or of a retry that never began, resolves a dead letter too.
+    resolved.extend(
+        step.written
+            .ended
+            .iter()
+            .filter(|run| step.new_runs().any(|new| Some(new.id) == run.details.retried_as))
+            .map(|run| run.id),
+    );
     let removed = step.written.stored.removed(NAMES, &prefix_of(Subspace::DeadLetter));
     let had_cause =
         |run: RunId| resolved.contains(&run) || new_rows.ended_run(run).is_none_or(|run| may_evict(namespace(&run)));

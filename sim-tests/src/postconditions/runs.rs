@@ -1,7 +1,7 @@
 //! Postconditions of every run row, whichever command writes it. A row must be consistent with itself and with the
 //! previous row, and a first row with the task's definition.
 
-use campanile_model::{Admission, Command, LEASE_CLOCK_MARGIN, NodeId, Run, RunState, TaskId, TaskSpec};
+use campanile_model::{Admission, LEASE_CLOCK_MARGIN, NodeId, Run, RunState, TaskId, TaskSpec};
 
 use super::Step;
 
@@ -84,7 +84,7 @@ fn check_new_run(step: &Step, run: &Run) {
     let has_version = match run.owned_step() {
         Some(link) => step.run(link.run).is_some_and(|owner| (owner.task, owner.version) == (run.task, run.version)),
         None => {
-            let retried = run.retry_of.filter(|_| matches!(step.command, Command::Workflow(_)));
+            let retried = run.retry_of.filter(|_| run.is_workflow());
             let retried = retried.and_then(|retried| step.old_rows().ended_run(retried));
             step.task(run.task).is_some_and(|task| task.version == run.version)
                 || retried.is_some_and(|retried| retried.version == run.version)

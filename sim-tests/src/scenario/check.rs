@@ -148,8 +148,12 @@ fn check_workload(scenario: &Scenario) -> Result {
     let workload = &scenario.workload;
     let path = |key| ["workload", key];
     let has_workflows = !workload.workflows.is_empty() || workload.random_workflows > 0;
-    let shares =
-        [("calendars", workload.random_calendars), ("events", workload.random_events), ("jobs", workload.random_jobs)];
+    let shares = [
+        ("calendars", workload.random_calendars),
+        ("events", workload.random_events),
+        ("jobs", workload.random_jobs),
+        ("recovery", workload.random_recovery),
+    ];
     let is_empty = workload.tasks.is_empty()
         && workload.clients == 0
         && workload.operations.is_empty()

@@ -103,6 +103,8 @@ pub struct Workload {
     pub random_events: u32,
     /// The percentage of seeds that also run the job workload. See [`crate::workload::jobs`].
     pub random_jobs: u32,
+    /// The percentage of seeds that also run the recovery workload. See [`crate::workload::recovery`].
+    pub random_recovery: u32,
     /// Explicit operations, written by hand or by `shrink`. If there are any, the seed generates no plan.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<PlannedOperation>,

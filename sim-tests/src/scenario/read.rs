@@ -57,6 +57,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         random_calendars,
         random_events,
         random_jobs,
+        random_recovery,
         operations,
     } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
@@ -97,6 +98,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             random_calendars,
             random_events,
             random_jobs,
+            random_recovery,
             operations,
         },
         faults,
@@ -154,6 +156,7 @@ struct FileWorkload {
     random_calendars: u32,
     random_events: u32,
     random_jobs: u32,
+    random_recovery: u32,
     operations: Vec<PlannedOperation>,
 }
 

@@ -65,7 +65,8 @@ pub enum RunAction {
 /// Returns the name of a step, an item or an undo in scripts and reports: `pack`, `pack[2]` or `pack[undo]`.
 pub fn label(step: &str, item: Option<u32>, is_undo: bool) -> String {
     match item {
-        _ if is_undo => format!("{step}[undo]"),
+        Some(item) if is_undo => format!("{step}[{item}][undo]"),
+        None if is_undo => format!("{step}[undo]"),
         Some(item) => format!("{step}[{item}]"),
         None => step.to_owned(),
     }

@@ -18,6 +18,7 @@ mod plain_worker;
 pub mod receiver;
 mod receiver_responses;
 pub mod recorder;
+pub mod recovery;
 pub mod unfired;
 pub mod workers;
 pub mod workflows;

@@ -208,7 +208,8 @@ impl World {
         let calendars = WorkloadMachine::calendars(&scenario, seed, &recorder);
         let events = WorkloadMachine::events(&scenario, seed, broker, &recorder);
         let jobs = WorkloadMachine::jobs(&scenario, seed, &recorder);
-        let others: Vec<_> = calendars.into_iter().chain(events).chain(jobs).collect();
+        let recovery = WorkloadMachine::recovery(&scenario, seed, &recorder);
+        let others: Vec<_> = [calendars, events, jobs, recovery].into_iter().flatten().collect();
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;
 

@@ -20,7 +20,7 @@ use super::workflow_log::WorkflowLog;
 use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, WorkEvent};
 use crate::postconditions::{CheckResult, Tracker};
 use crate::workload::recorder::Recorder;
-use crate::workload::{auth, calendars, events, jobs, namespace_churn, workers, workflows};
+use crate::workload::{auth, calendars, events, jobs, namespace_churn, recovery, workers, workflows};
 
 /// A leader's own lease is recorded again only after it has been extended by this many microseconds.
 const MIN_LEASE_EXTENSION_US: u64 = 500;
@@ -177,7 +177,7 @@ fn watch_messages(recorder: Recorder, node_ids: NodeIds) {
 }
 
 /// Records an entry and its rows. Omits the rows of `ignored_tasks`, which belong to the namespace churn, worker,
-/// auth, workflow, calendar, event and job workloads.
+/// auth, workflow, calendar, event, job and recovery workloads.
 fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut BTreeSet<TaskId>) {
     let index = applied.index;
     ignored_tasks.extend(applied.rows.iter().filter_map(|row| {
@@ -191,6 +191,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
                     calendars::NAMESPACE,
                     events::NAMESPACE,
                     jobs::NAMESPACE,
+                    recovery::NAMESPACE,
                 ]
                 .contains(&task.namespace.as_str()) =>
             {

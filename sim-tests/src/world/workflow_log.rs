@@ -6,9 +6,10 @@ use campanile_model::{Command, Reply, Run, RunId, TaskId, TaskStatus, WorkflowAc
 use campanile_seam::sim::{Applied, Detail, Row};
 use campanile_store::schema::{self, RUNS};
 
-use crate::history::{Event, RunRequest, WorkflowEvent};
+use crate::history::{Event, OrderEvent, RunRequest, WorkflowEvent};
 use crate::postconditions::advances_workflows;
 use crate::workload::recorder::Recorder;
+use crate::workload::recovery;
 use crate::workload::workflows::NAMESPACE;
 
 #[derive(Default)]
@@ -18,6 +19,8 @@ pub struct WorkflowLog {
     started: BTreeSet<RunId>,
     /// The stored runs of steps that have a `target`, by the keys of their rows.
     step_runs: BTreeMap<Vec<u8>, RunId>,
+    /// The same for the finished ones of the recovery workload.
+    order_runs: BTreeMap<Vec<u8>, RunId>,
 }
 
 impl WorkflowLog {
@@ -35,6 +38,7 @@ impl WorkflowLog {
             }
         }
         for row in &applied.rows {
+            self.order_change(index, row).into_iter().for_each(|event| recorder.record(Event::Order(event)));
             match row {
                 Row::Run(run) => events.extend(self.run_changes(index, run)),
                 Row::Detail(Detail::Spec(task, version, spec)) if self.tasks.contains(task) => {
@@ -55,6 +59,20 @@ impl WorkflowLog {
             events.push(WorkflowEvent::Advanced { index });
         }
         events.into_iter().for_each(|event| recorder.record(Event::Workflow(event)));
+    }
+
+    fn order_change(&mut self, index: u64, row: &Row) -> Option<OrderEvent> {
+        match row {
+            Row::Run(run) if run.state.is_finished() && run.owned_step().is_some() => {
+                run.flow.as_ref().filter(|flow| flow.namespace == recovery::NAMESPACE)?;
+                self.order_runs.insert(schema::run_key(run.id).to_vec(), run.id);
+                Some(OrderEvent::StepEnded { index, run: run.id })
+            }
+            Row::Detail(Detail::Stored(family, key, None)) if *family == RUNS.name => {
+                self.order_runs.remove(key).map(|run| OrderEvent::StepRemoved { index, run })
+            }
+            _ => None,
+        }
     }
 
     fn run_changes(&mut self, index: u64, row: &Run) -> Vec<WorkflowEvent> {
@@ -93,7 +111,7 @@ fn accepted_request(command: &Command, reply: &Reply) -> Option<WorkflowEvent> {
             (WorkflowAction::ForceCancel, _) => (command.run, RunRequest::ForceCancel),
             (WorkflowAction::Signal { step, output }, _) => (command.run, RunRequest::Signal { step, output }),
             (WorkflowAction::Retry(retry), Reply::Run(new)) => (new.run, RunRequest::Retry { from: retry.from }),
-            (WorkflowAction::Retry(_), _) => return None,
+            (WorkflowAction::Retry(_) | WorkflowAction::Reject { .. }, _) => return None,
         },
         _ => return None,
     };

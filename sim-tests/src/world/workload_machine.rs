@@ -1,4 +1,4 @@
-//! The machines of the calendar, event and job workloads.
+//! The machines of the calendar, event, job and recovery workloads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use super::api_addresses;
 use crate::scenario::Scenario;
 use crate::workload::events::Broker;
 use crate::workload::recorder::Recorder;
-use crate::workload::{calendars, events, generate, jobs};
+use crate::workload::{calendars, events, generate, jobs, recovery};
 
 pub struct WorkloadMachine {
     pub name: &'static str,
@@ -36,6 +36,12 @@ impl WorkloadMachine {
     pub fn jobs(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
         let (rng, nodes) = (generate::job_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
         Some(Self::start("job", "10.0.8.7", |stop| jobs::run(nodes, rng, recorder.clone(), stop)))
+    }
+
+    /// Starts the recovery workload, if the seed has it.
+    pub fn recovery(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
+        let (rng, nodes) = (generate::recovery_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        Some(Self::start("recovery", "10.0.8.8", |stop| recovery::run(nodes, rng, recorder.clone(), stop)))
     }
 
     fn start<F>(name: &'static str, ip: &str, run: impl FnOnce(Arc<AtomicBool>) -> F) -> Self

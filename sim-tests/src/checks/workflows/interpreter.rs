@@ -27,7 +27,7 @@ fn require(holds: bool, problem: &str) -> Verdict {
 
 /// Checks a workflow run, if a client has read it.
 pub(super) fn check(log: &Log, id: RunId, report: &mut Report) {
-    let Some(run) = Finished::new(log, id) else { return };
+    let Some(run) = Finished::new(log, id).filter(|run| !run.facts.only_undoes) else { return };
     let mut note = |what: &str, view: Option<&StepView>, verdict: Verdict| {
         let state = view.map_or(run.view.state.as_str(), |view| view.state.as_str());
         let why = view.and_then(|view| view.why.as_ref()).map_or_else(String::new, |why| format!(" ({why})"));
@@ -98,9 +98,20 @@ impl<'l> Finished<'l> {
         self.facts.definition.fail_fast && self.main_steps().any(|view| self.counted(view) == Failed)
     }
 
+    /// Returns whether the run may have failed after it was stopped: by its deadline, or by a cancel whose undos or
+    /// `finally` steps did not succeed.
+    fn may_have_failed_after_stop(&self) -> bool {
+        let has_failed_cleanup =
+            self.view.failed_undos > 0 || self.views.iter().any(|view| view.finally && self.counted(view) == Failed);
+        let is_child = self.log.runs.get(&self.view.id).is_some_and(|run| run.step.is_some());
+        self.view.state == RunState::Failed
+            && (self.facts.has_deadline || (has_failed_cleanup && (is_child || self.log.is_cancelled(self.view.id))))
+    }
+
     /// Returns whether a step may have been stopped. Only force stops an undo or a `finally` step.
     fn may_be_stopped(&self, view: &StepView, is_undo: bool) -> bool {
-        let is_stopped = self.view.state == RunState::Cancelled || self.has_failed_fast();
+        let is_stopped =
+            self.view.state == RunState::Cancelled || self.has_failed_fast() || self.may_have_failed_after_stop();
         self.is_forced() || (is_stopped && !view.finally && !is_undo)
     }
 
@@ -127,6 +138,10 @@ impl<'l> Finished<'l> {
         let count = |states: &[StepState]| needs.iter().filter(|need| states.contains(&self.counted(need))).count();
         let (succeeded, skipped) = (count(&[Succeeded]), count(&[Skipped]));
         let decided = match step.join {
+            // If a need has failed too, the order of their ends decides.
+            Join::Count(needed) if needs.len() - skipped < needed as usize => {
+                Some(if view.state == Blocked && succeeded + skipped < needs.len() { Blocked } else { Failed })
+            }
             Join::Count(needed) => (succeeded < needed as usize).then_some(Blocked),
             Join::Always => None,
             _ if succeeded + skipped < needs.len() => Some(Blocked),
@@ -137,9 +152,12 @@ impl<'l> Finished<'l> {
             return require(view.state == state && !has_started, &format!("its join makes it {}", state.as_str()));
         }
         if view.kept {
-            return self.check_kept(view, &needs);
+            return self.check_kept(view);
         }
-        require(!self.must_keep(view, &needs), "the retry had to keep its result")?;
+        require(
+            !self.must_keep(step, view) || self.runs(&view.step, false).is_empty(),
+            "the retry had to keep its result",
+        )?;
         self.check_order(step, view, &needs)?;
         match step.condition.as_ref().map_or(Ok(true), |condition| expression::condition(condition, &self.scope)) {
             Ok(true) => {}
@@ -183,31 +201,41 @@ impl<'l> Finished<'l> {
         requests.find_map(|request| if let RunRequest::Retry { from } = request { Some(from) } else { None })
     }
 
-    fn must_keep(&self, view: &StepView, needs: &[&StepView]) -> bool {
+    /// Returns whether a client's retry has named the step, or one of its ancestors.
+    fn is_repeated(&self, name: &String) -> bool {
+        self.retried_from().is_some_and(|from| from.contains(name))
+            || self.definition(name).is_some_and(|step| step.needs.iter().any(|need| self.is_repeated(need)))
+    }
+
+    fn must_keep(&self, step: &Step, view: &StepView) -> bool {
         let earlier = self.retried().and_then(|retried| retried.step(&view.step));
-        self.retried_from().is_some_and(|from| !from.contains(&view.step))
-            && earlier.is_some_and(|earlier| earlier.state == Succeeded && earlier.undo.is_none())
-            && needs.iter().all(|need| need.kept)
+        earlier.is_some_and(|earlier| earlier.state == Succeeded && earlier.undo.is_none())
+            && step.target.is_some()
+            && self.retried_from().is_some()
+            && !self.is_repeated(&view.step)
             && !view.finally
     }
 
-    /// Checks a step or an item whose result was copied from the retried run.
-    fn check_kept(&self, view: &StepView, needs: &[&StepView]) -> Verdict {
+    /// Checks a step or an item whose result was taken from an earlier run of the chain.
+    fn check_kept(&self, view: &StepView) -> Verdict {
         let has_run = match view.item {
             Some(_) => self.facts.runs.contains_key(&label(&view.step, view.item, false)),
             None => !self.runs(&view.step, false).is_empty(),
         };
         require(self.view.retry_of.is_some() && !has_run && !view.finally, "it is also marked as kept")?;
-        require(self.retried_from().is_none_or(|from| !from.contains(&view.step)), "the retry had to run it again")?;
-        require(needs.iter().all(|need| need.kept || need.state == Blocked), "it was kept, and a need ran again")?;
-        let Some(retried) = self.retried() else { return Ok(()) };
+        require(!self.is_repeated(&view.step), "the retry had to run it again")?;
+        require(matches!(self.counted(view), Succeeded | Skipped), "such a result is never kept")?;
         let is_source = |earlier: &StepView| {
-            (&earlier.step, earlier.item, earlier.state) == (&view.step, view.item, view.state)
+            (&earlier.step, earlier.item.is_some(), earlier.state) == (&view.step, view.item.is_some(), view.state)
                 && value(earlier.output.as_ref()) == value(view.output.as_ref())
                 && earlier.undo.as_ref().is_none_or(|undo| undo.state != Succeeded)
         };
-        let may_keep = matches!(self.counted(view), Succeeded | Skipped);
-        require(may_keep && retried.views.iter().any(is_source), "the retried run has no such result to keep")
+        // The chain may go on before a run that nobody has read.
+        let mut chain = std::iter::successors(Some(self.retried()), |run| {
+            run.as_ref().filter(|run| run.view.retry_of.is_some()).map(Self::retried)
+        });
+        let has_source = chain.any(|run| run.is_none_or(|run| run.views.iter().any(is_source)));
+        require(has_source, "the retried run has no such result to keep")
     }
 
     fn check_items(&self, step: &Step, view: &StepView, list: Evaluated) -> Verdict {
@@ -230,7 +258,7 @@ impl<'l> Finished<'l> {
             let mut item = (*item).clone();
             item.finally = view.finally;
             let verdict =
-                if item.kept { self.check_kept(&item, &[]) } else { self.check_action(&step, &item, false, &scope) };
+                if item.kept { self.check_kept(&item) } else { self.check_action(&step, &item, false, &scope) };
             verdict.map_err(|problem| format!("item {position} is {} although {problem}", item.state.as_str()))?;
         }
         let state = [Failed, Cancelled].into_iter().find(|state| items.iter().any(|item| item.state == *state));
@@ -275,8 +303,7 @@ impl<'l> Finished<'l> {
             Some(RunState::Succeeded) => require(view.state == Succeeded, "its run succeeded"),
             Some(RunState::Cancelled) => {
                 let child = id.and_then(|id| self.log.workflows.get(id));
-                let has_cause = may_be_stopped || child.is_some_and(|child| child.has_deadline);
-                let holds = (view.state == Cancelled && has_cause) || (has_timed_out && child.is_some());
+                let holds = (view.state == Cancelled && may_be_stopped) || (has_timed_out && child.is_some());
                 require(holds, "its run was cancelled, which needs a stop or a timeout")
             }
             Some(_) => require(view.state == Failed, "its run failed"),
@@ -312,13 +339,27 @@ impl<'l> Finished<'l> {
     fn check_undo(&self, step: &Step, view: &StepView) -> Verdict {
         let output = self.output();
         let is_undone = self.view.state == RunState::Cancelled || output == Err(NoValue::Fails);
-        let may_be_undone = is_undone || (self.view.state == RunState::Failed && output.is_err());
-        let action = step.undo_step().filter(|_| view.state == Succeeded);
+        let may_be_undone =
+            is_undone || (self.view.state == RunState::Failed && output.is_err()) || self.may_have_failed_after_stop();
+        let results = || self.items(&view.step).into_iter().chain([view]).filter(|view| view.state == Succeeded);
         let Some(undo) = view.undo.as_deref() else {
             require(self.runs(&view.step, true).is_empty(), "it has a run that is not listed")?;
-            return require(action.is_none() || !is_undone || self.is_forced(), "the step was not undone");
+            // A result that is kept may be that of a run that succeeded.
+            let has_result = step.undo.is_some() && results().any(|view| !view.kept && view.items.is_none());
+            return require(!has_result || !is_undone || self.is_forced(), "the step was not undone");
         };
-        let action = action.filter(|_| may_be_undone).ok_or("there is nothing to undo")?;
+        // A retry also undoes the results of earlier runs, and a child workflow undoes its own.
+        let is_retry = self.view.retry_of.is_some();
+        require(
+            may_be_undone && (results().next().is_some() || is_retry || step.task.is_some()),
+            "there is nothing to undo",
+        )?;
+        let Some(mut action) = step.undo_step().filter(|_| step.task.is_none() || results().next().is_some()) else {
+            return require(step.task.is_some(), "there is nothing to undo");
+        };
+        if is_retry {
+            action = action.with(json!(""));
+        }
         let is_last = self.main_steps().all(|other| self.precedes((other, false), (undo, true)));
         require(is_last, "it began before the steps had ended")?;
         let (mut ancestors, mut to_visit) = (BTreeSet::new(), Vec::from_iter(&step.needs));
@@ -346,8 +387,10 @@ impl<'l> Finished<'l> {
         require(ended_last || self.is_forced(), "it ended before the runs of its steps")?;
         if state == RunState::Cancelled {
             // The step that started a child workflow is checked for the cause of its cancel.
-            let has_cause = self.log.is_cancelled(id) || self.facts.has_deadline || run.step.is_some();
-            return require(has_cause, "nothing cancelled it");
+            return require(self.log.is_cancelled(id) || run.step.is_some(), "nothing cancelled it");
+        }
+        if self.may_have_failed_after_stop() {
+            return Ok(());
         }
         require(!self.facts.was_interrupted || self.has_failed_fast(), "it was cancelled while its steps ran")?;
         let has_failure = |view: &StepView| view.item.is_none() && self.counted(view) == Failed;

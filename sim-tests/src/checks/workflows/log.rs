@@ -33,6 +33,7 @@ pub(super) struct RunFacts<'h> {
 pub(super) struct WorkflowFacts<'h> {
     pub definition: &'h Workflow,
     pub has_deadline: bool,
+    pub only_undoes: bool,
     /// The runs that its steps, items and undos started, by label.
     pub runs: BTreeMap<String, RunId>,
     /// Whether a cancel was accepted while one of the `steps` had a live run.
@@ -60,14 +61,27 @@ impl<'h> Log<'h> {
                     definitions.insert((task, version), (&**workflow, *has_deadline));
                 }
                 WorkflowEvent::WorkflowStarted { run, task, version, step } => {
-                    log.start(t, position, *run, step.as_ref(), report);
+                    // The `recovery` checker judges a child workflow that undoes its results.
+                    let undoes_child = step.as_ref().is_some_and(|step| step.undo && !log.has_undo_task(step));
+                    if undoes_child {
+                        log.runs.insert(*run, RunFacts { step: step.as_ref(), start: position, ..RunFacts::default() });
+                    } else {
+                        log.start(t, position, *run, step.as_ref(), report);
+                    }
                     let Some(&(definition, has_deadline)) = definitions.get(&(task, version)) else {
                         report.violated(t, format!("run {run} has version {version}, which was never written"));
                         continue;
                     };
                     let (runs, was_interrupted, has_failure) = Default::default();
-                    let facts =
-                        WorkflowFacts { definition, has_deadline, runs, was_interrupted, has_failure, read: None };
+                    let facts = WorkflowFacts {
+                        definition,
+                        has_deadline,
+                        only_undoes: undoes_child,
+                        runs,
+                        was_interrupted,
+                        has_failure,
+                        read: None,
+                    };
                     log.workflows.insert(*run, facts);
                 }
                 WorkflowEvent::StepStarted { run, step } => log.start(t, position, *run, Some(step), report),
@@ -89,6 +103,11 @@ impl<'h> Log<'h> {
             }
         }
         log
+    }
+
+    fn has_undo_task(&self, context: &StepContext) -> bool {
+        let mut steps = self.workflows.get(&context.run).into_iter().flat_map(|run| run.definition.all_steps());
+        steps.any(|(name, step)| *name == context.step && step.undo.as_ref().is_some_and(|undo| undo.task.is_some()))
     }
 
     pub fn requests(&self, run: RunId) -> impl DoubleEndedIterator<Item = &'h RunRequest> {

@@ -148,9 +148,10 @@ fn joins_and_conditions_decide_what_runs() {
         let (b, c) = (step(json!({"if": "payload.n > 1"})), step(json!({"needs": ["a", "b"], "join": join})));
         Case::new(json!({"steps": {"a": step(json!({})), "b": b, "c": c}})).ran("a", 11, Succeeded)
     };
-    for (join, state) in
-        [(json!("all"), Succeeded), (json!(1), Succeeded), (json!("strict"), Skipped), (json!(2), Blocked)]
-    {
+    let never_holds = |state| joined(json!(2)).not_run("b", Skipped).not_run("c", state);
+    accepts(NAME, never_holds(Failed).ends(RunState::Failed));
+    refuses(NAME, never_holds(Blocked).ends(RunState::Succeeded));
+    for (join, state) in [(json!("all"), Succeeded), (json!(1), Succeeded), (json!("strict"), Skipped)] {
         let case = || joined(join.clone()).not_run("b", Skipped);
         let (with_run, without) = if state == Succeeded { (true, Skipped) } else { (false, state) };
         let scripts = [case().ran("c", 12, Succeeded), case().not_run("c", without)];

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, CloudEventQuery, Condition, Error};
-use campanile_model::api::PutNamespace;
+use campanile_model::api::{PutNamespace, RunSelection};
 use campanile_model::{
-    AlertCondition, AlertSpec, BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, SourceSpec,
-    TaskSpec,
+    AlertCondition, AlertSpec, BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, RunState,
+    SourceSpec, TaskSpec,
 };
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -22,7 +22,9 @@ use tokio::time::sleep;
 
 pub use self::broker::Broker;
 use super::generate::QUEUE;
-use super::generate::events::{BROKER, CHANGING_TASKS, Generator, LOG_TOPIC, PING_TASK, QUEUE_TOPIC, fixed_tasks};
+use super::generate::events::{
+    BROKER, CHANGING_TASKS, Generator, LOG_TOPIC, PING_TASK, QUEUE_TOPIC, WORKFLOW_TASK, fixed_tasks, idle_workflow,
+};
 use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
 use super::plain_worker;
 use super::recorder::Recorder;
@@ -154,6 +156,15 @@ impl Driver {
         Ok(())
     }
 
+    /// Retries the workflow's failed runs, for which events are kept, in a version that needs none.
+    async fn retry_workflows(&mut self) -> Result<(), Error> {
+        self.put_task(WORKFLOW_TASK, &idle_workflow()).await?;
+        let mut failed = RunSelection::default();
+        (failed.task, failed.states) = (Some(WORKFLOW_TASK.to_owned()), vec![RunState::Failed]);
+        let failed = &failed;
+        self.nodes.call_with_retry(|client| async move { client.retry_runs(failed).await }).await.map(drop)
+    }
+
     async fn finish(mut self) -> Result<(), Error> {
         while !self.broker.is_read() {
             sleep(RETRY_DELAY).await;
@@ -165,6 +176,9 @@ impl Driver {
                 self.nodes.call_with_retry(|client| async move { client.list_cloud_events(query).await }).await?;
             if page.inbox.backlog + page.inbox.pending == 0 {
                 break;
+            }
+            if page.inbox.backlog == 0 {
+                self.retry_workflows().await?;
             }
             sleep(RETRY_DELAY).await;
         }

@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 102] = [
+const UNPLANNED_ROUTES: [(&str, &str); 103] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -97,6 +97,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 102] = [
     ("post /v1/namespaces/{ns}/workers/{name}/resume", "worker workload"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/signal", "workflow workload"),
+    ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/reject", "it takes the path of a signal that fails its check"),
     ("post /v1/namespaces/{ns}/runs/{id}/pause", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/resume", "workflow workload"),
     ("get /v1/namespaces/{ns}/tasks/{name}/versions", "tested with real processes"),
@@ -227,7 +228,8 @@ const CALENDAR_WORKLOAD_FIELDS: [&str; 4] =
 const EVENT_WORKLOAD_FIELDS: [&str; 2] = ["triggers", "target.publish"];
 
 /// Prefixes of task fields that the worker workload does not use either, each with the reason.
-const UNUSED_FIELDS: [(&str, &str); 15] = [
+const UNUSED_FIELDS: [(&str, &str); 16] = [
+    ("target.exec.vars", "they change only the environment of a real process"),
     ("target.backup", "a backup needs real files"),
     ("target.plugin", "the simulated build has no sandbox"),
     ("concurrency.ordered", "the job workload sets it"),
@@ -246,7 +248,13 @@ const UNUSED_FIELDS: [(&str, &str); 15] = [
 ];
 
 /// Prefixes of the fields of a workflow and of a step that no generated workflow uses, each with the reason.
-const UNUSED_WORKFLOW_FIELDS: [(&str, &str); 10] = [
+const UNUSED_WORKFLOW_FIELDS: [(&str, &str); 16] = [
+    ("cleanup_timeout", "the recovery workload sets it"),
+    ("repeat", "the recovery workload sets it"),
+    ("sleep_until", "the recovery workload sets it"),
+    ("join=first", "the recovery workload sets it"),
+    ("for_each.max_failures", "the recovery workload sets it"),
+    ("undo.per_item", "the recovery workload sets it"),
     ("event", "the event workload has a step that waits for an event"),
     ("target.", "a step's target is that of a task, and the workload replaces it with its own"),
     ("undo.target.", "as target"),
@@ -539,7 +547,7 @@ fn plans_cover_every_route_parameter_and_field() {
     all.retain(|field| !CALENDAR_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     all.retain(|field| !EVENT_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     // These change only what a request contains, which real processes test.
-    for name in ["format", "body", "templates", "oauth2"] {
+    for name in ["format", "body", "templates", "oauth2", "capture_text"] {
         all.retain(|field| !field.starts_with(&format!("target.http.{name}")));
     }
     // Another test covers the fields of workflows.

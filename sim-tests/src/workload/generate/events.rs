@@ -22,6 +22,7 @@ pub const LOG_TOPIC: &str = "log";
 pub const QUEUE_TOPIC: &str = "queue";
 
 pub const PING_TASK: &str = "ping";
+pub const WORKFLOW_TASK: &str = "checkout";
 pub const RELAY_TASK: &str = "relay";
 /// The tasks whose triggers change.
 pub const CHANGING_TASKS: [&str; 4] = ["a", "b", "c", "d"];
@@ -62,7 +63,7 @@ pub fn fixed_tasks() -> [(&'static str, TaskSpec); 6] {
             None,
         ),
         (RELAY_TASK, json!({"event": {"type": PAYMENT}}), Some(publish)),
-        ("checkout", json!({"event": {"type": ORDER, "if": FILTER}}), Some(json!({"workflow": {"steps": steps}}))),
+        (WORKFLOW_TASK, json!({"event": {"type": ORDER, "if": FILTER}}), Some(json!({"workflow": {"steps": steps}}))),
     ]
     .map(|(name, trigger, target)| {
         let mut spec =
@@ -70,11 +71,16 @@ pub fn fixed_tasks() -> [(&'static str, TaskSpec); 6] {
         if let Some(target) = target {
             spec["target"] = target;
         }
-        if name == "checkout" {
+        if name == WORKFLOW_TASK {
             spec["retry"] = json!({"max_attempts": 1});
         }
         (name, task(spec))
     })
+}
+
+/// Returns a version of the workflow that has no trigger, and waits for no event.
+pub fn idle_workflow() -> TaskSpec {
+    task(json!({"target": {"workflow": {"steps": {"first": {"sleep": "0s"}}}}}))
 }
 
 /// Returns what the workload's triggers can see of one of its events.

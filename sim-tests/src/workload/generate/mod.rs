@@ -127,7 +127,7 @@ pub fn workflow_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     is_selected.then(|| faults::variant_stream(seed, *b"graphs--"))
 }
 
-/// The queue of the calendar, event and job workloads.
+/// The queue of the calendar, event, job and recovery workloads.
 pub const QUEUE: &str = "work";
 
 /// Returns the random stream of the event workload, for the share of the seeds that the scenario asks for.
@@ -142,6 +142,13 @@ pub fn job_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     // This factor spreads the seeds evenly.
     let is_selected = world_seed(seed) * 37 % 100 < u64::from(scenario.workload.random_jobs);
     is_selected.then(|| faults::variant_stream(seed, *b"jobs----"))
+}
+
+/// Returns the random stream of the recovery workload, for the share of the seeds that the scenario asks for.
+pub fn recovery_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
+    // This factor spreads the seeds evenly.
+    let is_selected = (world_seed(seed) * 43 + 50) % 100 < u64::from(scenario.workload.random_recovery);
+    is_selected.then(|| faults::variant_stream(seed, *b"recovery"))
 }
 
 /// Returns the random stream of the calendar workload, for the share of the seeds that the scenario asks for.

@@ -41,8 +41,11 @@ pub(super) async fn step(
         }
         2 => {
             let Some(run) = last_run else { return };
-            let request =
-                RetryRequest { payload: Some(Json::from_value(&"once more".into())), from: None, version: None };
+            let request = RetryRequest {
+                payload: Some(Json::from_value(&"once more".into())),
+                force: rng.random_bool(0.5),
+                ..RetryRequest::default()
+            };
             let retry = |client: Client| async move { client.retry_run(run, &request, None).await };
             nodes.call_once(retry).await.map(|triggered| vec![triggered.run]).unwrap_or_default()
         }

@@ -122,7 +122,7 @@ impl Driver {
             let retry = |client: Client| async move { client.retry_run(run, request, None).await };
             // The request is invalid if nothing has failed.
             let retried = unless("invalid_field", self.nodes.call_with_retry(retry).await);
-            unless("run_not_found", retried)?;
+            unless("already_retried", unless("run_not_found", retried))?;
             self.finished_runs(name, script).await?;
         }
         Ok(())

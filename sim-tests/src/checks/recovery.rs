@@ -1,0 +1,102 @@
+//! Checks the recovery of workflows from outside (P20). It knows no rule of workflows, and only counts at the receiver.
+//!
+//! Whenever a run of an order's chain has ended, each piece of its work was done as often as it was undone, or once more.
+//! It is once more after a success, and not after a failure whose undos have all succeeded. An answer that the cluster
+//! never accepted may count or not, as the step's unknown outcome says.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use super::index::Facts;
+use super::report::Report;
+use crate::history::{Event, OrderEvent};
+use crate::verdict::Finding;
+
+pub fn check(facts: &Facts) -> Finding {
+    let mut report = Report::new("recovery");
+    let events = || {
+        facts
+            .history
+            .events
+            .iter()
+            .filter_map(|timed| if let Event::Order(event) = &timed.event { Some((timed.t, event)) } else { None })
+    };
+    let confirmed =
+        events().filter_map(|(_, event)| if let OrderEvent::Confirmed { run } = event { Some(*run) } else { None });
+    let confirmed: BTreeSet<_> = confirmed.collect();
+    // For each order and piece: the least and the most that effects minus undos can be.
+    let mut orders: BTreeMap<u64, BTreeMap<&str, (i32, i32)>> = BTreeMap::new();
+    for (t, event) in events() {
+        match event {
+            OrderEvent::Applied { order, pieces, is_undo, run } => {
+                let (change, is_certain) = (if *is_undo { -1 } else { 1 }, confirmed.contains(run));
+                for piece in pieces {
+                    let (least, most) = orders.entry(*order).or_default().entry(piece).or_default();
+                    *least += if is_certain || *is_undo { change } else { 0 };
+                    *most += if is_certain || !*is_undo { change } else { 0 };
+                }
+            }
+            OrderEvent::Ended { order, run, done, undone } => {
+                let pieces = orders.entry(*order).or_default();
+                done.iter().for_each(|piece| _ = pieces.entry(piece).or_default());
+                for (piece, (least, most)) in pieces {
+                    let is_in = |listed: &[String]| listed.iter().any(|other| other == piece);
+                    let allowed: RangeInclusive<i32> = i32::from(is_in(done))..=i32::from(!is_in(undone));
+                    report.check(*least <= *allowed.end() && *most >= *allowed.start(), t, || {
+                        format!(
+                            "after run {run}, {piece} of order {order} is done {least} to {most} times, not {allowed:?}"
+                        )
+                    });
+                }
+            }
+            OrderEvent::Confirmed { .. } | OrderEvent::StepEnded { .. } | OrderEvent::StepRemoved { .. } => {}
+        }
+    }
+    report.finish_if_any("the recovery workload")
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::RunId;
+
+    use super::*;
+    use crate::checks::testing::{Script, accepts, refuses};
+
+    /// Builds the history of one piece. `+` is an effect and `-` an undo, and `?` an effect whose answer was lost. `S`
+    /// is a success, `F` a failure that was undone, and `X` any other end.
+    fn history(marks: &str) -> Script {
+        let piece = |is_listed: bool| Vec::from_iter(is_listed.then(|| "charge".to_owned()));
+        marks.chars().zip(1..).fold(Script::new(), |script, (mark, run)| {
+            let run = RunId(run);
+            if mark.is_alphabetic() {
+                return script.event(Event::Order(OrderEvent::Ended {
+                    order: 1,
+                    run,
+                    done: piece(mark == 'S'),
+                    undone: piece(mark == 'F'),
+                }));
+            }
+            let script = script.event(Event::Order(OrderEvent::Applied {
+                order: 1,
+                pieces: piece(true),
+                is_undo: mark == '-',
+                run,
+            }));
+            if mark == '?' { script } else { script.event(Event::Order(OrderEvent::Confirmed { run })) }
+        })
+    }
+
+    #[test]
+    fn work_that_is_done_once_passes() {
+        for marks in ["+S", "+-F+S", "+X-F", "?F+S", "+XS"] {
+            accepts("recovery", history(marks));
+        }
+    }
+
+    #[test]
+    fn doubled_lost_and_destroyed_work_is_found() {
+        for marks in ["+S+S", "+F", "+-FS", "+S-S", "+-F-X"] {
+            refuses("recovery", history(marks));
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Events of the recovery workload ([`crate::workload::recovery`]): what its receiver did, and what its client saw.
+
+use campanile_model::RunId;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "is", rename_all = "snake_case")]
+pub enum OrderEvent {
+    /// The receiver did, or undid, these pieces of an order's work. It does so once for each run.
+    Applied {
+        order: u64,
+        pieces: Vec<String>,
+        is_undo: bool,
+        run: RunId,
+    },
+    /// The cluster accepted the receiver's answer for that run.
+    Confirmed {
+        run: RunId,
+    },
+    /// A run of the order's chain has ended. The pieces in `done` must now be done, and those in `undone` must not.
+    Ended {
+        order: u64,
+        run: RunId,
+        done: Vec<String>,
+        undone: Vec<String>,
+    },
+    /// From the log, for the checkers of stored rows and idle entries: the finished run of a step was stored, or removed.
+    StepEnded {
+        index: u64,
+        run: RunId,
+    },
+    StepRemoved {
+        index: u64,
+        run: RunId,
+    },
+}
