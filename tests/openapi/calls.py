@@ -46,7 +46,7 @@ from campanile_client.api.work import (
     put_queue,
     why,
 )
-from campanile_client.api.workflows import list_steps, pause_run, resume_run, signal_step
+from campanile_client.api.workflows import list_steps, pause_run, reject_step, resume_run, signal_step
 from campanile_client.types import File
 
 from harness import DEADLINE_SECONDS, wait_for
@@ -247,6 +247,27 @@ def check_a_workflow_is_written_signalled_and_retried(client: Client) -> None:
 
     retry = m.RetryRequest(from_=["each"], version=m.RetryVersion.LATEST)
     assert expect(m.Triggered, retry_run.sync(NS, run, client=client, body=retry)).kept == 2
+
+
+def check_a_step_is_rejected_and_its_run_is_retried_once(client: Client) -> None:
+    steps = m.WorkflowSteps()
+    steps["approve"] = m.Step(signal=m.Signal())
+    steps["next"] = m.Step(needs=["approve"], join=m.JoinRule.FIRST, sleep="0s")
+    put_and_read(client, "rejected", m.TaskSpecSentBack(target=m.TargetWorkflow(m.Workflow(steps=steps))))
+    run = expect(m.Triggered, trigger_task.sync(NS, "rejected", client=client)).run
+    expect(m.StepView, reject_step.sync(NS, run, "approve", client=client, body=m.RejectRequest(reason="too much")))
+    wait_for("the run to fail", lambda: get_run.sync(NS, run, client=client).state == m.RunState.FAILED)
+    step = expect(m.PageStepView, list_steps.sync(NS, run, client=client)).items[0]
+    assert step.state == m.StepState.FAILED and "too much" in step.why, step
+
+    def retry(**fields: object) -> object:
+        return retry_run.sync(NS, run, client=client, body=m.RetryRequest(**fields))
+
+    assert "nothing left to undo" in expect(m.Problem, retry(from_=m.RetryFromWord.UNDO)).detail
+    again = expect(m.Triggered, retry()).run
+    assert expect(m.RunView, get_run.sync(NS, run, client=client)).retried_as == again
+    assert expect(m.Problem, retry()).code == "already_retried"
+    expect(m.Triggered, retry(force=True))
 
 
 def check_versions_are_read_and_rolled_back(client: Client) -> None:

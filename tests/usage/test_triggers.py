@@ -119,6 +119,11 @@ class Steps(EventCase):
         wait_for("a kept event", lambda: self.inbox()["pending"] == 1)
         self.call("POST", f"runs/{run}/cancel")
         self.finished(run, "cancelled")
+        # Events are kept for a retry, until they fill half of the quota.
+        self.assertEqual(self.inbox()["pending"], 1)
+        self.node.call("PUT", self.path, {"quota": {"pending_events": 2}})
+        for _ in range(2):
+            self.send(event("payment", {"order": 3}))
         self.settle()
 
     def test_a_workflow_that_an_event_starts_sees_the_next_event_of_its_batch(self):

@@ -82,11 +82,11 @@ class WorkflowControl(WorkflowCase):
         self.assertEqual(self.runs("slow")[0]["state"], "cancelled")
         self.refused(409, "signal_refused", "POST", f"runs/{run}/steps/signal/signal")
 
-    def test_a_deadline_acts_as_a_cancel(self):
+    def test_a_deadline_stops_the_steps_and_fails_the_run(self):
         self.put("w", workflow({"wait": SIGNAL, "next": step("wait")}, last=REPORT), deadline="200ms")
         run = self.trigger()
-        self.assertEqual(self.work(run, "cancelled"), ["report"])
-        self.assertEqual(self.done[0]["payload"], "cancelled")
+        self.assertEqual(self.work(run, "failed"), ["report"])
+        self.assertEqual(self.done[0]["payload"], "failed")
         self.assertIn("deadline", self.get(f"runs/{run}")["attempts"][0]["error"])
 
     def test_pause_starts_nothing_new_in_child_workflows_either(self):
@@ -164,7 +164,8 @@ class WorkflowControl(WorkflowCase):
         first = self.trigger()
         self.complete(self.take("a"))
         second = self.trigger()
-        self.complete(self.take("undo a", "a"))
+        for name in ("undo a", "a"):
+            self.complete(self.take(name))
         self.finished(first, "cancelled")
         self.call("DELETE", "tasks/w?runs=cancel")
         self.finished(second, "cancelled")
@@ -216,13 +217,14 @@ class WorkflowControl(WorkflowCase):
         self.assertEqual(self.done[1]["payload"], ["new", "c", 7])
         self.assertEqual(self.get(f"runs/{again['run']}")["retry_of"], run)
         self.assertEqual([name for name, one in self.steps(again["run"]).items() if one.get("kept")], ["a", "c"])
-        self.assertCountEqual(self.work(self.call("POST", f"runs/{run}/retry")["run"], "succeeded"), "abcd")
+        self.assertCountEqual(self.work(self.call("POST", f"runs/{again['run']}/retry")["run"], "succeeded"), "abcd")
 
     def test_retry_with_the_latest_version(self):
         run = self.begin({"a": step(), "b": step("a", given="steps.a.output.typo")})
         self.work(run, "failed")
         self.put("w", workflow({"e": step("b"), "a": step(), "b": step("a", given="steps.a.output")}))
-        self.assertEqual(self.work(self.retry(run)["run"], "failed"), [])
+        run = self.retry(run)["run"]
+        self.assertEqual(self.work(run, "failed"), [])
         again = self.retry(run, version="latest")
         self.assertEqual((again["kept"], self.work(again["run"], "succeeded", echo)), (1, ["b", "e"]))
         self.assertEqual(self.steps(again["run"])["b"]["output"], "a")
@@ -239,7 +241,7 @@ class WorkflowControl(WorkflowCase):
         run = self.begin(steps, last=REPORT, output="steps.each.output")
         self.work(run, "failed", failing("each[1]"))
         again = self.retry(run)["run"]
-        self.assertCountEqual(self.work(again, "succeeded", succeed("new")), ["a", "b", "each[1]", "report"])
+        self.assertCountEqual(self.work(again, "succeeded", succeed("new")), ["a", "each[1]", "report"])
         self.assertEqual(self.get(f"runs/{again}")["output"], ["each[0]", "new", "each[2]"])
 
     def test_retry_of_a_succeeded_run_repeats_its_failed_optional_steps(self):

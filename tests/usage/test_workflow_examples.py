@@ -4,6 +4,8 @@ import json
 import re
 import subprocess
 import sys
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from harness import DEFAULT, HOST, environment
@@ -60,9 +62,50 @@ class WorkflowExamples(WorkflowCase):
         self.assertEqual(undone, [{"refunded": "payment-2"}, {"released": "hold-2"}])
         self.assertEqual((steps["approve"]["state"], steps["notify"]["output"]), ("skipped", "order 2: failed"))
 
+    def poll(self, *answers, status=0):
+        """Runs poll.yaml against a service that gives these answers in turn. Returns the run and the requests."""
+        requests = []
+
+        class Service(BaseHTTPRequestHandler):
+            def answer(self):
+                body = self.rfile.read(int(self.headers.get("content-length", 0)))
+                requests.append((self.command, self.path, json.loads(body) if body else None))
+                self.send_response(200)
+                self.end_headers()
+                self.wfile.write(json.dumps(answers[len(requests) - 1]).encode())
+
+            do_GET = do_POST = answer
+
+            def log_message(self, *_):
+                pass
+
+        server = self.enterContext(ThreadingHTTPServer((HOST, 0), Service))
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        self.addCleanup(server.shutdown)
+        definition = (EXAMPLES / "poll.yaml").read_text().replace("every: 5s", "every: 1s")
+        definition = definition.replace("https://reports.example.com", f"http://{HOST}:{server.server_port}")
+        self.assertEqual(definition.count("://"), definition.count(f"://{HOST}:{server.server_port}/"))
+        printed = self.cli("workflow", "run", "-f", "-", "--follow", stdin=definition, status=status)
+        return re.search(r"\br\d+\b", printed)[0], requests
+
+    def test_a_job_is_posted_once_and_polled_until_it_is_done(self):
+        states = [{"state": "queued"}, {"state": "running"}, {"state": "done", "result": {"rows": 12}}]
+        run, requests = self.poll({"id": "j-7"}, *states)
+        self.assertEqual(requests, [("POST", "/jobs", {"report": "sales"})] + [("GET", "/jobs/j-7", None)] * 3)
+        self.assertEqual((self.get(f"runs/{run}")["output"], self.steps(run)["wait"]["rounds"]), ({"rows": 12}, 3))
+
+    def test_a_job_that_fails_ends_the_polling_and_fails_the_run(self):
+        run, requests = self.poll({"id": 8}, {"state": "failed", "result": None}, status=1)
+        self.assertEqual([path for _, path, _ in requests], ["/jobs", "/jobs/8"])
+        self.finished(run, "failed")
+
+    def test_the_examples_give_no_warnings(self):
+        for path in EXAMPLES.glob("*.yaml"):
+            self.assertNotIn("warning", self.cli("workflow", "validate", str(path)).lower())
+
     def test_the_guide_quotes_the_examples(self):
         examples = "".join(path.read_text() for path in EXAMPLES.glob("*.yaml"))
-        self.assertEqual([block in examples for block in yaml_blocks("guide/workflows.md")], [True] * 3)
+        self.assertEqual([block in examples for block in yaml_blocks("guide/workflows.md")], [True] * 4)
 
     def test_the_definitions_of_the_reference_are_valid(self):
         definition, expressions = yaml_blocks("reference/workflows.md")

@@ -51,7 +51,7 @@ class WorkflowGraph(WorkflowCase):
             ("always", "skip"): "succeeded",
             ("always", "skip bad"): "succeeded",
             (1, "ok bad"): "succeeded",
-            (1, "skip"): "blocked",
+            (1, "skip"): "failed",
             (2, "ok tolerated bad"): "succeeded",
             (2, "ok skip bad"): "blocked",
         }

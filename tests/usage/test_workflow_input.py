@@ -2,7 +2,7 @@
 
 from harness import wait_for
 from support import QUEUE
-from workflow_support import SIGNAL, WorkflowCase, diamond, fence, step, succeed, workflow
+from workflow_support import SIGNAL, WorkflowCase, diamond, failing, fence, step, succeed, workflow
 
 
 class WorkflowInput(WorkflowCase):
@@ -24,21 +24,22 @@ class WorkflowInput(WorkflowCase):
             ({"a" * 129: step()}, "." + "a" * 129, "128"),
             ({"a": step(target=workflow(diamond()))}, ".a.target", "use `task`"),
             ({"a": step(target={"http": {"url": "ftp://x"}})}, ".a.target.http.url", "http"),
-            ({"a": step(task="t", retry={})}, ".a.retry", "only to a step with a target"),
+            ({"a": step(sleep="1s", retry={})}, ".a.retry", "only to a step with a target"),
             ({"a": step(undo={})}, ".a.undo", "either a target or a task"),
             ({"a": step(neds=[])}, ".a.neds", "neds"),
             ({"a": step(for_each={"items": 3})}, ".a.for_each.items", "list"),
             ({"a": step(for_each={"items": [], "parallel": 0})}, ".a.for_each.parallel", "at least 1"),
             ({"a": step(given={"text": "hello world"})}, ".a.with.text", "text needs quotes"),
             ({"a": step(given="item")}, ".a.with", "for_each"),
-            ({"a": step(when="payload.matches('a')")}, ".a.if", "no function matches"),
+            ({"a": step(when="payload.matches('(')")}, ".a.if", "unclosed group"),
             ({"a": step(when="true" + " " * 4096)}, ".a.if", "too long"),
             ({"a": step(when="(" * 2000 + "true" + ")" * 2000)}, ".a.if", "too deep"),
             ({"a": step(when="!(" * 1000 + "true" + ")" * 1000)}, ".a.if", "too deep"),
             ({"a": step(given="[" * 2000 + "]" * 2000)}, ".a.with", "too deep"),
             ({"a": step(given="payload" + ".a" * 2000)}, ".a.with", "too deep"),
             ({"a": step(given="1" + "+1" * 2000)}, ".a.with", "too deep"),
-            ({"a": step(when="payload.all(x, payload.all(y, x == y))")}, ".a.if", "too costly"),
+            ({"a": step(when="payload.matches('(a{999}){999}')")}, ".a.if", "too costly"),
+            ({"a": step(given="date(payload, 'Mars/Olympus')")}, ".a.with", "Mars/Olympus"),
         ):
             with self.subTest(says):
                 status, problem = self.node.send("PUT", f"{self.path}/tasks/w", {"target": workflow(steps)})
@@ -94,8 +95,8 @@ class WorkflowInput(WorkflowCase):
         self.refused(400, "limit_exceeded", "POST", f"runs/{run}/steps/wait/signal", {"output": large})
         self.assertEqual(self.states(run), {"a": "running", "wait": "running"})
 
-    def test_an_expression_reads_at_most_four_mebibytes(self):
-        each = step(for_each={"items": list(range(70)), "parallel": 10})
+    def test_an_expression_reads_at_most_sixteen_mebibytes(self):
+        each = step(for_each={"items": list(range(270)), "parallel": 10})
         run = self.begin({"each": each, "count": step("each", given="size(steps.each.output)")})
         self.work(run, "failed", succeed("x" * 65_000))
         steps = self.steps(run)
@@ -133,11 +134,10 @@ class WorkflowInput(WorkflowCase):
             status, problem = self.node.send(method, f"/v1/namespaces/default/runs/{run}/{path}")
             self.assertEqual((status, problem["code"]), (404, "run_not_found"))
 
-    def test_a_quota_that_runs_out_fails_a_step_and_allows_the_cleanup(self):
+    def test_a_full_quota_allows_one_step_and_the_cleanup(self):
         run = self.begin({"a": step(undo={"target": QUEUE}), "b": step("a")}, last={"report": step()})
         leases = self.take("a")
         self.node.call("PUT", self.path, {"quota": {"live_runs": 1}})
         self.complete(leases)
-        self.assertEqual(self.work(run, "failed"), ["undo a", "report"])
-        self.assertIn("quota", self.steps(run)["b"]["why"])
+        self.assertEqual(self.work(run, "failed", failing("b")), ["b", "undo a", "report"])
         wait_for("no live runs", lambda: self.node.get(self.path)["live_runs"] == 0)
