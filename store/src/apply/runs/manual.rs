@@ -290,6 +290,28 @@ mod tests {
     }
 
     #[test]
+    fn an_earlier_run_is_retried_only_while_its_chain_has_failed() {
+        let mut m = Machine::new();
+        m.create("a", manual_task(), None);
+        let retry = |m: &mut Machine, run| {
+            let retry = RetryRun { namespace: "default".into(), run, payload: None, idempotency: None };
+            match m.run(Command::RetryRun(Box::new(retry))) {
+                Reply::Run(started) => Ok(started.run),
+                other => Err(code(&other)),
+            }
+        };
+        let first = m.trigger("a");
+        m.outcome(first, Outcome::Failed);
+        let second = retry(&mut m, first).unwrap();
+        m.outcome(second, Outcome::Failed);
+        let third = retry(&mut m, first).unwrap();
+        let refused = [Err(Some(Code::AlreadyRetried)); 2];
+        assert_eq!([first, second].map(|run| retry(&mut m, run)), refused, "the third run is live");
+        m.outcome(third, Outcome::Succeeded);
+        assert_eq!([first, second].map(|run| retry(&mut m, run)), refused);
+    }
+
+    #[test]
     fn running_webhook_cannot_be_prioritized() {
         let mut m = Machine::new();
         let concurrency = Some(Concurrency { key: "k".into(), limit: 1 });

@@ -1,5 +1,5 @@
-//! Retries of finished runs. From level 17 on, a run and its retries form a chain: each run names its retry, and only the
-//! newest can be retried, unless the caller forces it.
+//! Retries of finished runs. From level 17 on, a run and its retries form a chain: each run names its retry. Only
+//! the newest can be retried, unless the caller forces it, or the work is no workflow and has not succeeded yet.
 
 use campanile_model::{
     Code, Json, Level, Reply, RetryRun, RetrySteps, Run, RunDetails, RunId, RunState, StepLink, TaskState, TaskStatus,
@@ -53,8 +53,9 @@ impl Apply<'_> {
                 format!("run {id} is not a dead letter; it may have been replayed or purged"),
             );
         }
+        let newest = if kind == RetryKind::Plain { self.unsuccessful_retry(&run)? } else { None };
         if kind != RetryKind::Forced {
-            self.check_not_retried(&run)?;
+            self.check_not_retried(newest.as_ref().unwrap_or(&run))?;
         }
         let task = self.refresh_part(task)?;
         (input.retry_of, input.details) = (Some(id), self.inherited_details(&run));
@@ -82,9 +83,31 @@ impl Apply<'_> {
         let (Reply::Run(started) | Reply::Delayed(started, _)) = &reply else { return Ok(reply) };
         // If the dedup key was taken, the reply may name another run.
         if is_early || schema::required_live_run(&self.read(), started.run)?.retry_of == Some(id) {
-            self.record_retry(run, started.run, namespace)?;
+            for retried in newest.into_iter().chain([run]) {
+                self.record_retry(retried, started.run, namespace)?;
+            }
         }
         Ok(reply)
+    }
+
+    /// Returns the newest retry of a run that is no workflow, if it has ended without success. Another retry of the run
+    /// then repeats nothing, and takes its place.
+    fn unsuccessful_retry(&self, run: &Run) -> StoreResult<Option<Run>> {
+        if self.level() < Level::V17 || run.is_workflow() || run.state == RunState::Succeeded {
+            return Ok(None);
+        }
+        let is_open = |next: &Run| next.state != RunState::Succeeded && !next.is_workflow();
+        let mut newest = run.clone();
+        for _ in 0..MAX_RETRIES_FOLLOWED {
+            let Some(id) = lookups::retried_as(&self.read(), &newest)? else {
+                return Ok(Some(newest).filter(|newest| newest.id != run.id));
+            };
+            match schema::finished_run(&self.read(), id)? {
+                Some(next) if is_open(&next) => newest = next,
+                _ => break,
+            }
+        }
+        Ok(None)
     }
 
     /// Makes a finished run name its retry. It is then no dead letter.
