@@ -68,6 +68,7 @@ class Matrix(GrpcCase):
             "Workflows.Start": lambda: {"name": "flow"},
             "Workflows.ListSteps": lambda: {"run": self.new_flow()},
             "Workflows.Signal": lambda: {"run": self.new_flow(), "step": "approve"},
+            "Workflows.Reject": lambda: {"run": self.new_flow(), "step": "approve"},
             "Progress.Watch": lambda: {"subscribe": {}, "cancel": {"run": self.new_run()}},
         }
 

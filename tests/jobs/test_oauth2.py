@@ -112,9 +112,10 @@ class OAuth2(ApiCase):
         self.assertEqual([request.headers["authorization"] for request in requests], [None])
 
     def test_the_token_url_obeys_the_network_rules(self):
-        self.put("call", self.target(token_url=f"http://{HOST}:{self.node.port}/token"))
+        self.put("call", self.target(token_url=f"http://127.0.0.2:{self.port}/token"))
+        self.node.call("PUT", DEFAULT, {"networks": {"deny": ["127.0.0.2/32"]}})
         attempt = self.job(None, "failed")["attempts"][-1]
-        self.assertRegex(attempt["error"], "^cannot get an OAuth2 token: .*(denied|own address)")
+        self.assertRegex(attempt["error"], "^cannot get an OAuth2 token: .*denied")
 
     def test_another_host_needs_the_hidden_secret_again(self):
         self.put("call", self.target())

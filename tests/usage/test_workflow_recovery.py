@@ -84,8 +84,11 @@ class Chains(EventCase):
         self.work(run, "failed", failing("y"))
         # A ledger is trimmed after 64 new entries.
         for count in (64, 1):
-            for other in [self.trigger("child") for _ in range(count)]:
-                self.work(other, "succeeded")
+            steps = 2 * len([self.trigger("child") for _ in range(count)])
+            while steps:
+                leases = self.claim("5s")
+                self.complete(leases, None)
+                steps -= len(leases)
         wait_for("runs to expire", lambda: len(self.runs("child")) < 10)
         self.assertEqual(self.work(self.retry(run)["run"], "succeeded"), ["y"])
 

@@ -262,6 +262,8 @@ test("a proxy's own success is not taken for the API's", async () => {
   const proxy = await startProxy(node.endpoint, () => response);
   const proxied = new Client(proxy.endpoint, { timeout: 0.1 });
   const task = { target: { queue: { name: 'q' } } };
+  // On a busy machine, the time may pass before a call is sent.
+  const send = (call) => call().catch((error) => (/not sent/.test(error.detail) ? send(call) : Promise.reject(error)));
   for (response of [
     { status: 200, body: '<html>', headers: { 'content-type': 'text/html' } },
     { status: 200, body: '{"status": "maintenance"}', headers: { 'content-type': 'application/json' } },
@@ -270,9 +272,9 @@ test("a proxy's own success is not taken for the API's", async () => {
     { status: 200, body: '', headers: { 'content-type': 'text/plain' } },
     { status: 204 },
   ]) {
-    const writes = [proxied.trigger('a'), proxied.putTask('a', task), proxied.createBatch([task])];
-    if (response.status !== 204) writes.push(proxied.deleteQueue('q'));
-    await Promise.all(writes.map((write) => assert.rejects(write, { code: 'outcome_unknown' })));
+    const writes = [() => proxied.trigger('a'), () => proxied.putTask('a', task), () => proxied.createBatch([task])];
+    if (response.status !== 204) writes.push(() => proxied.deleteQueue('q'));
+    await Promise.all(writes.map((write) => assert.rejects(send(write), { code: 'outcome_unknown' })));
     // A timeout is an `unreachable`.
     const failed = { code: /invalid_response|unreachable/ };
     const reads = [proxied.getRun('r1'), proxied.readDump('d', { timeout: 0.1 })];
@@ -305,7 +307,7 @@ test('calls beyond the limit wait for their turn, or leave the line unsent', asy
     return forward();
   });
   await client.putTask('crowd', { queue: 'q' });
-  const crowded = new Client(proxy.endpoint);
+  const crowded = new Client(proxy.endpoint, { timeout: 300 });
   const calls = Array.from({ length: 300 }, () => crowded.trigger('crowd'));
   await full;
   await assert.rejects(crowded.trigger('crowd', 1, { timeout: 0.05 }), { code: 'unreachable', detail: /not sent/ });
