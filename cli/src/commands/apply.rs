@@ -4,16 +4,12 @@
 //! `execute` changes the cluster, and only with a plan that has no fault.
 
 pub mod changes;
-mod checks;
 mod current;
-mod definitions;
 mod diff;
 mod execute;
 mod export;
-mod faults;
 mod plan;
 mod rehearsal;
-mod resources;
 mod schema;
 mod sources;
 mod validate;
@@ -26,7 +22,7 @@ use clap::Args;
 use super::connection::Connection;
 use super::failure::Failure;
 use super::output::Output;
-use definitions::Definitions;
+use campanile_definitions::Definitions;
 pub use diff::Diff;
 pub use export::Export;
 use plan::{Plan, Purpose, SetOptions};
@@ -49,7 +45,7 @@ pub struct Apply {
 
 /// Applies the definitions in `text`, as if a file with this name had them. Prints nothing.
 pub async fn apply_text(client: &Client, name: &str, text: &str) -> Result<(), Failure> {
-    let file = sources::File { path: name.into(), content: Ok(text.into()) };
+    let file = campanile_definitions::files::File { path: name.into(), content: Ok(text.into()) };
     let options = SetOptions { set: None, prune: false, force: false };
     let plan = Plan::make(client, Definitions::parse(&[file]), &options, Purpose::Apply).await?;
     execute::execute(client, &plan, &options, &mut execute::Report::default()).await

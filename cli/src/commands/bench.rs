@@ -9,9 +9,9 @@ use campanile_model::Millis;
 use clap::Args;
 
 use super::dev::{block_on, current_exe, to_failure};
-use super::documents::read_text;
 use super::failure::Failure;
 use super::output::Output;
+use campanile_definitions::documents::read_text;
 
 #[derive(Debug, Args)]
 pub struct Bench {

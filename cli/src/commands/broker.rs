@@ -5,10 +5,10 @@ use campanile_model::api::BrokerView;
 use campanile_model::{BrokerKind, BrokerSpec, BrokerTls, SaslMechanism};
 use clap::{Args, Subcommand};
 
-use super::documents;
 use super::failure::Failure;
 use super::output::{Output, json_name, key_values, pairs, table};
 use super::words::{self, words};
+use campanile_definitions::documents;
 
 #[derive(Debug, Subcommand)]
 pub enum Broker {

@@ -6,9 +6,9 @@ use campanile_model::{CalendarSpec, Code, TimeWindow, Timestamp};
 use clap::{Args, Subcommand};
 
 use super::failure::Failure;
-use super::ical;
 use super::output::{Output, json_name, key_values, or_dash, pairs, table};
 use super::words;
+use campanile_definitions::ical;
 
 #[derive(Debug, Subcommand)]
 pub enum Calendar {

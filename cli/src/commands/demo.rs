@@ -7,8 +7,8 @@ use campanile_model::Millis;
 use clap::Args;
 
 use super::dev::{block_on, current_exe, to_failure};
-use super::documents::read_text;
 use super::failure::Failure;
+use campanile_definitions::documents::read_text;
 
 /// The crontab to import unless `--crontab` is given.
 const CRONTAB: &str = include_str!("../../demo.crontab");

@@ -8,10 +8,10 @@ use clap::{Args, Subcommand};
 use rand::Rng;
 
 use super::definition::parse_json;
-use super::documents;
 use super::failure::Failure;
 use super::output::{Output, excerpt, or_dash, table};
 use super::words::{self, plural};
+use campanile_definitions::documents;
 
 #[derive(Debug, Subcommand)]
 pub enum Event {

@@ -3,11 +3,14 @@
 use std::io::{self, Write};
 
 use campanile_client::ErrorKind;
+use campanile_definitions::documents::Document;
+use campanile_definitions::{Error as FileError, Faults};
 use campanile_model::api::Problem;
 use campanile_model::{Code, Rejection};
 use serde::Serialize;
 
 use super::terminal::sanitize;
+use super::words::plural;
 
 /// Exit statuses. Scripts depend on them, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +75,13 @@ impl Failure {
     /// Creates the error that a node would return, for a request that fails a local check.
     pub fn rejected(code: Code, detail: impl Into<String>) -> Self {
         Self::new(Exit::Failed, code.as_str(), detail)
+    }
+
+    /// Creates the error that lists the faults of definition files. `consequence` ends its first line.
+    pub fn of_faults(faults: Faults, consequence: &str) -> Self {
+        let lines = faults.into_lines();
+        let count = plural(lines.len() as u64, "fault");
+        Self::rejected(Code::InvalidField, format!("{count}{consequence}\n  {}", lines.join("\n  ")))
     }
 
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
@@ -165,6 +175,34 @@ impl From<Problem> for Failure {
 impl From<Rejection> for Failure {
     fn from(rejection: Rejection) -> Self {
         Self { field: rejection.field, ..Self::rejected(rejection.code, rejection.message) }
+    }
+}
+
+impl From<FileError> for Failure {
+    fn from(error: FileError) -> Self {
+        let failure = Self::new(Exit::Failed, &error.code, error.detail);
+        Self { field: error.field, hint: error.hint.or(failure.hint), ..failure }
+    }
+}
+
+impl From<Failure> for FileError {
+    fn from(Failure { code, detail, field, hint, .. }: Failure) -> Self {
+        Self { code, detail, field, hint }
+    }
+}
+
+pub trait Locate {
+    /// Adds the position of its field to an error about this document.
+    fn locate(&self, error: impl Into<Failure>) -> Failure;
+}
+
+impl Locate for Document {
+    fn locate(&self, error: impl Into<Failure>) -> Failure {
+        let failure: Failure = error.into();
+        let position = self.position(failure.field().unwrap_or_default());
+        // YAML reads an unquoted `8080` or `true` as a number or a boolean.
+        let needs_quotes = failure.detail().ends_with("`, expected a string");
+        (if needs_quotes { failure.with_hint("put the value in quotes") } else { failure }).at(&position)
     }
 }
 

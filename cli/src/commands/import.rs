@@ -9,9 +9,7 @@ use std::collections::BTreeSet;
 
 use campanile_client::{Client, Condition, DeleteTask, TaskQuery};
 use campanile_model::api::{Change, TaskView};
-use campanile_model::{
-    Code, Counts, Dst, ExecTarget, Json, Retry, Target, TaskId, TaskName, TaskSpec, Timestamp, limits,
-};
+use campanile_model::{Code, Counts, Dst, ExecTarget, Json, Target, TaskId, TaskName, TaskSpec, Timestamp, limits};
 use campanile_server::{check_definition, hide_secrets, spread_of, unify_urls};
 use campanile_timer::crontab::{self, Entry, Job, LineError};
 use campanile_timer::{Anchors, Plan};
@@ -19,12 +17,12 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::connection::Connection;
-use super::definition::{http_target, switch_target_kind};
-use super::documents::read_text;
+use super::definition::switch_target_kind;
 use super::examples;
 use super::failure::{Exit, Failure};
 use super::output::{Output, json_name, or_dash, table};
 use super::words::{DST, words};
+use campanile_definitions::documents::read_text;
 
 mod cronjob;
 mod files;
@@ -423,17 +421,9 @@ impl Crontab {
 /// Builds the definition for a line. An existing task keeps the fields that a crontab cannot express, such as labels
 /// and policies.
 fn build_spec(entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSpec {
-    let target = match &entry.job {
-        Job::Webhook { url, .. } => http_target(url.clone()),
-        Job::Command { exec, .. } => Target::Exec((**exec).clone()),
-    };
-    let mut spec = current.cloned().unwrap_or_else(|| {
-        let new = TaskSpec::new(Vec::new(), target.clone());
-        // Cron never retries a command.
-        let max_attempts = if matches!(target, Target::Exec(_)) { 1 } else { new.retry.max_attempts };
-        TaskSpec { retry: Retry { max_attempts, ..new.retry }, ..new }
-    });
-    switch_target_kind(&mut spec, target);
+    let new = campanile_definitions::crontab::task_of(entry);
+    let mut spec = current.unwrap_or(&new).clone();
+    switch_target_kind(&mut spec, new.target);
     match (&mut spec.target, &entry.job) {
         (Target::Http(http), Job::Webhook { method, url }) => {
             (http.url, http.method) = (url.clone(), *method);

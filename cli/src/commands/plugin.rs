@@ -13,10 +13,10 @@ use clap::Subcommand;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::documents::{self, Document};
-use super::failure::Failure;
+use super::failure::{Failure, Locate};
 use super::output::{Output, or_dash, table};
 use super::times::Clock;
+use campanile_definitions::documents::{self, Document};
 
 /// The manifest in a plug-in's directory.
 const MANIFEST: &str = "plugin.yaml";

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::connection::Connection;
 use super::definition::{self, FileTask, read_tasks};
 use super::examples;
-use super::failure::Failure;
+use super::failure::{Failure, Locate};
 use super::output::{Output, or_dash};
 use super::{graph, run, steps, task};
 

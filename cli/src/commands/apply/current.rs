@@ -8,9 +8,9 @@ use campanile_model::{CalendarSpec, Code, TaskId, limits};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::super::failure::Failure;
-use super::checks::triggers;
-use super::definitions::{Definitions, SET_LABEL};
-use super::resources::{self, Resources};
+use campanile_definitions::checks::triggers;
+use campanile_definitions::{Definitions, SET_LABEL};
+use campanile_definitions::{Kind, Resource, Resources};
 
 /// Up to this many tasks are read one by one, so that a small file is quick in a large namespace.
 const MAX_SINGLE_READS: usize = 100;
@@ -30,7 +30,7 @@ impl Current {
     pub async fn without_tasks(client: &Client) -> Result<Self, Failure> {
         let queues = client.list_queues().await?.into_iter().map(|queue| (queue.name.clone(), queue)).collect();
         let calendars = client.list_calendars().await?.into_iter().map(|view| (view.name, view.spec)).collect();
-        Ok(Self { tasks: BTreeMap::new(), queues, calendars, resources: resources::read_own(client).await? })
+        Ok(Self { tasks: BTreeMap::new(), queues, calendars, resources: read_resources(client).await? })
     }
 
     /// Reads what a plan needs. That includes the members of `pruned_set`.
@@ -113,4 +113,14 @@ pub async fn for_each_named_task(
             return Ok(false);
         }
     }
+}
+
+/// Reads the namespace's sources, hooks and alert rules.
+pub async fn read_resources(client: &Client) -> campanile_client::Result<Resources> {
+    let (sources, hooks, alerts) =
+        futures::try_join!(client.list_sources(), client.list_hooks(), client.list_alerts())?;
+    let sources = sources.into_iter().map(|view| ((Kind::Source, view.name), Resource::Source(view.spec)));
+    let hooks = hooks.into_iter().map(|view| ((Kind::Hook, view.name), Resource::Hook(view.spec)));
+    let alerts = alerts.into_iter().map(|view| ((Kind::Alert, view.name), Resource::Alert(view.spec)));
+    Ok(sources.chain(hooks).chain(alerts).collect())
 }

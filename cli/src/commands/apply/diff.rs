@@ -12,12 +12,12 @@ use super::super::connection::Connection;
 use super::super::failure::Failure;
 use super::super::output::Output;
 use super::changes::{FieldChange, compare, signed_line};
-use super::checks::has_secrets;
-use super::definitions::{Definitions, Kind};
 use super::export::task_document;
 use super::plan::{Action, Plan, Purpose, SetOptions, Step};
 use super::rehearsal::Rehearsal;
 use super::sources::Sources;
+use campanile_definitions::checks::has_secrets;
+use campanile_definitions::{Definitions, Kind};
 
 const MAX_REHEARSAL: Millis = Millis::from_days(3660);
 

@@ -8,12 +8,12 @@ use campanile_model::api::{Change, TaskWritten};
 use futures::{StreamExt, stream};
 use serde::Serialize;
 
-use super::super::failure::Failure;
+use super::super::failure::{Failure, Locate};
 use super::super::output::{Output, json_name};
-use super::definitions::{Defined, Definitions, Kind};
-use super::faults::Faults;
 use super::plan::{Action, Plan, SetOptions, Step};
 use super::writes;
+use campanile_definitions::Faults;
+use campanile_definitions::{Defined, Definitions, Kind};
 
 const CONCURRENT_DELETES: usize = 16;
 
@@ -154,7 +154,7 @@ async fn write_tasks(
             Err(failure) => faults.add(&task.document, failure),
         }
     }
-    if faults.is_empty() { Ok(()) } else { Err(faults.into_failure(" while writing; the apply is incomplete")) }
+    if faults.is_empty() { Ok(()) } else { Err(Failure::of_faults(faults, " while writing; the apply is incomplete")) }
 }
 
 async fn delete_all(client: &Client, steps: &[&Step], report: &mut Report) -> Result<(), Failure> {

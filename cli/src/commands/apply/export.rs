@@ -11,13 +11,13 @@ use campanile_model::{HttpTarget, Json, QueueSettings, Schedule, Target, TaskSpe
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use super::super::documents::to_yaml;
 use super::super::failure::Failure;
 use super::super::output::Output;
 use super::super::words::plural;
-use super::checks::has_secrets;
 use super::current::{Current, for_each_named_task};
-use super::definitions::{Kind, SET_LABEL, to_object};
+use campanile_definitions::checks::has_secrets;
+use campanile_definitions::documents::to_yaml;
+use campanile_definitions::{Kind, SET_LABEL, to_object};
 
 #[derive(Debug, Args)]
 pub struct Export {

@@ -15,13 +15,13 @@ use campanile_timer::{Anchors, Calendars};
 use clap::Args;
 use serde::Serialize;
 
-use super::super::documents::{Document, to_yaml};
 use super::super::failure::Failure;
-use super::checks::{TriggerGraph, check_fires, check_keys, compile_calendars, has_secrets};
 use super::current::Current;
-use super::definitions::{Defined, Definitions, Kind, SET_LABEL, now};
-use super::faults::Faults;
 use super::writes;
+use campanile_definitions::Faults;
+use campanile_definitions::checks::{TriggerGraph, check_fires, check_keys, compile_calendars, has_secrets};
+use campanile_definitions::documents::{Document, to_yaml};
+use campanile_definitions::{Defined, Definitions, Kind, SET_LABEL, now};
 
 /// How long to wait for the faults that only the cluster knows, when the files have others.
 const FURTHER_FAULTS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -110,10 +110,10 @@ impl Plan {
                 // The known faults matter more than a cluster that does not answer.
                 drop(tokio::time::timeout(FURTHER_FAULTS_TIMEOUT, compare).await);
             }
-            return Err(faults.into_failure(consequence));
+            return Err(Failure::of_faults(faults, consequence));
         }
         let plan = Self::compare(client, definitions, options, purpose, &mut faults).await?;
-        if faults.is_empty() { Ok(plan) } else { Err(faults.into_failure(consequence)) }
+        if faults.is_empty() { Ok(plan) } else { Err(Failure::of_faults(faults, consequence)) }
     }
 
     async fn compare(

@@ -13,9 +13,9 @@ use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use super::changes::signed_line;
-use super::checks::compile_calendars;
-use super::definitions::{Kind, now};
 use super::plan::{Action, Plan};
+use campanile_definitions::checks::compile_calendars;
+use campanile_definitions::{Kind, now};
 use matching::Difference;
 
 /// The most occurrences of one definition that are compared. Every minute for 400 days is 576,000.

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::super::failure::Failure;
 use super::super::output::Output;
-use super::definitions::{ICAL_FIELDS, Kind};
+use campanile_definitions::{ICAL_FIELDS, Kind};
 
 const OPENAPI_PREFIX: &str = "#/components/schemas/";
 

@@ -10,10 +10,11 @@ use tokio::time::Instant;
 
 use super::super::failure::Failure;
 use super::super::output::Output;
-use super::definitions::Definitions;
 use super::execute;
 use super::plan::{Action, Plan, Purpose, SetOptions};
-use super::sources::{File, Sources};
+use super::sources::Sources;
+use campanile_definitions::Definitions;
+use campanile_definitions::files::File;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

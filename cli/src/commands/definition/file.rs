@@ -6,8 +6,8 @@ use campanile_model::json::Fields;
 use campanile_model::{Code, Rejection, TaskId};
 use serde::de::DeserializeOwned;
 
-use super::super::documents::{self, Document};
-use super::super::failure::Failure;
+use super::super::failure::{Failure, Locate};
+use campanile_definitions::documents::{self, Document};
 
 /// A task as a file defines it.
 #[derive(Clone, Debug)]

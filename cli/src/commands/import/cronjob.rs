@@ -11,11 +11,11 @@ use clap::Args;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::super::documents::{self, Document};
 use super::super::failure::Failure;
 use super::super::output::Output;
 use super::super::words::{DST, words};
 use super::files::{Destination, Translation};
+use campanile_definitions::documents::{self, Document};
 
 #[derive(Debug, Args)]
 pub struct CronJobs {

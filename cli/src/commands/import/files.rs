@@ -8,10 +8,10 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::super::documents::to_yaml;
 use super::super::failure::Failure;
 use super::super::output::Output;
 use super::super::terminal::sanitize;
+use campanile_definitions::documents::to_yaml;
 
 #[derive(Debug, Args)]
 pub struct Destination {

@@ -4,10 +4,10 @@ use campanile_client::Client;
 use campanile_model::{BrokerSpec, Code, Target};
 
 use super::super::super::failure::Failure;
-use super::super::definitions::Defined;
-use super::super::faults::Faults;
-use super::super::resources::{Kind, Resource};
 use super::{Action, Plan, SetOptions, Step};
+use campanile_definitions::Defined;
+use campanile_definitions::Faults;
+use campanile_definitions::{Kind, Resource};
 
 impl Plan {
     /// Finds the resources that change, and checks that their brokers and secrets will exist.

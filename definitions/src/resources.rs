@@ -25,14 +25,14 @@ impl Kind {
 
 impl std::fmt::Display for Kind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&super::super::output::json_name(self))
+        f.write_str(&format!("{self:?}").to_lowercase())
     }
 }
 
 /// Resources by their kinds and names.
 pub type Resources<T = Resource> = BTreeMap<(Kind, String), T>;
 
-#[derive(Clone, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Resource {
     Broker(Box<BrokerSpec>),
@@ -69,14 +69,4 @@ impl Resource {
         }
         .map(drop)
     }
-}
-
-/// Reads the namespace's sources, hooks and alert rules.
-pub async fn read_own(client: &Client) -> campanile_client::Result<Resources> {
-    let (sources, hooks, alerts) =
-        futures::try_join!(client.list_sources(), client.list_hooks(), client.list_alerts())?;
-    let sources = sources.into_iter().map(|view| ((Kind::Source, view.name), Resource::Source(view.spec)));
-    let hooks = hooks.into_iter().map(|view| ((Kind::Hook, view.name), Resource::Hook(view.spec)));
-    let alerts = alerts.into_iter().map(|view| ((Kind::Alert, view.name), Resource::Alert(view.spec)));
-    Ok(sources.chain(hooks).chain(alerts).collect())
 }

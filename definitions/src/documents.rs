@@ -10,10 +10,9 @@ use std::rc::Rc;
 
 use campanile_model::json::{self, InvalidJson, Text};
 use campanile_model::text::without_bom;
-use campanile_model::{Code, Rejection};
 use serde::de::IgnoredAny;
 
-use super::failure::Failure;
+use crate::Error;
 
 mod from_toml;
 mod from_yaml;
@@ -55,24 +54,24 @@ impl SyntaxError {
 }
 
 /// Reads the documents of a file, or of standard input for `-`. There is at least one.
-pub fn read(file: &str) -> Result<Vec<Document>, Failure> {
+pub fn read(file: &str) -> Result<Vec<Document>, Error> {
     parse(file, read_text(file)?)
 }
 
-fn parse(name: &str, text: String) -> Result<Vec<Document>, Failure> {
-    let (documents, failures) = parse_all(name, text);
-    if let Some(failure) = failures.into_iter().next() {
-        return Err(failure);
+fn parse(name: &str, text: String) -> Result<Vec<Document>, Error> {
+    let (documents, all_errors) = parse_all(name, text);
+    if let Some(error) = all_errors.into_iter().next() {
+        return Err(error);
     }
     if documents.is_empty() {
-        return Err(Failure::rejected(Code::InvalidField, "the file is empty").at(name));
+        return Err(Error::invalid("the file is empty").at(name));
     }
     Ok(documents)
 }
 
 /// Parses a file, which may be empty, in the format that its extension names. Any other file is JSON if it starts with
 /// a bracket and has no `---` line, and otherwise YAML. Returns the documents that can be read, and the errors.
-pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Failure>) {
+pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Error>) {
     let mut errors = Vec::new();
     let mut file = File { name: name.to_owned(), line_starts: line_starts(&text), text, converted: None };
     let extension = Path::new(name).extension().unwrap_or_default().to_ascii_lowercase();
@@ -86,8 +85,7 @@ pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Failure>) {
         _ => (Some(from_yaml::parse(&file.text, &mut errors)), "YAML (only files named *.toml are read as TOML)"),
     };
     let invalid = |file: &File, error: SyntaxError| {
-        Failure::rejected(Code::InvalidField, format!("invalid {format}: {}", error.message))
-            .at(&file.position(error.offset))
+        Error::invalid(format!("invalid {format}: {}", error.message)).at(&file.position(error.offset))
     };
     let ranges: Result<Vec<Range<usize>>, SyntaxError> = match parsed {
         Some(Ok(roots)) => {
@@ -98,7 +96,7 @@ pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Failure>) {
         None => split_json(&file.text).map_err(|error| file.json_error(&error.to_string())),
     };
     let ranges = ranges.map_err(|error| errors.push(error)).unwrap_or_default();
-    let mut failures: Vec<Failure> = errors.into_iter().map(|error| invalid(&file, error)).collect();
+    let mut all_errors: Vec<Error> = errors.into_iter().map(|error| invalid(&file, error)).collect();
     let file = Rc::new(file);
     let check = |range: Range<usize>| {
         let document = Document { file: file.clone(), range: range.clone() };
@@ -106,14 +104,15 @@ pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Failure>) {
             Ok(_) => Ok(document),
             Err(InvalidJson::NotJson(message)) => Err(invalid(&file, file.json_error(&message))),
             Err(error) => {
-                let field = error.field().map(str::to_owned);
-                Err(document.locate(Rejection { field, ..Rejection::new(Code::InvalidField, error.to_string()) }))
+                let position = document.position(error.field().unwrap_or_default());
+                Err(Error { field: error.field().map(str::to_owned), ..Error::invalid(error.to_string()) }
+                    .at(&position))
             }
         }
     };
-    let checked = ranges.into_iter().filter_map(|range| check(range).map_err(|failure| failures.push(failure)).ok());
+    let checked = ranges.into_iter().filter_map(|range| check(range).map_err(|error| all_errors.push(error)).ok());
     let documents: Vec<Document> = checked.collect();
-    (documents, failures)
+    (documents, all_errors)
 }
 
 /// Returns the places of the JSON values that follow each other in a text.
@@ -192,15 +191,6 @@ impl Document {
         let start = self.part(value).range.start;
         self.file.position(self.file.converted.as_ref().map_or(start, |converted| converted.source_offset(start)))
     }
-
-    /// Adds the position of its field to an error about this document.
-    pub fn locate(&self, error: impl Into<Failure>) -> Failure {
-        let failure: Failure = error.into();
-        let position = self.position(failure.field().unwrap_or_default());
-        // YAML reads an unquoted `8080` or `true` as a number or a boolean.
-        let needs_quotes = failure.detail().ends_with("`, expected a string");
-        (if needs_quotes { failure.with_hint("put the value in quotes") } else { failure }).at(&position)
-    }
 }
 
 /// Follows a path as far as possible. Returns the length of the rest of the path, and the value that it reached. An
@@ -223,20 +213,20 @@ fn find<'a>(value: Text<'a>, path: &str) -> (usize, Text<'a>) {
 }
 
 /// Reads a UTF-8 file, or standard input for `-`, without its byte order mark.
-pub fn read_text(file: &str) -> Result<String, Failure> {
+pub fn read_text(file: &str) -> Result<String, Error> {
     let mut bytes = Vec::new();
     let result = match file {
         "-" => std::io::stdin().read_to_end(&mut bytes).map(drop),
         path => std::fs::read(path).map(|content| bytes = content),
     };
-    result.map_err(|error| Failure::unreadable(file, &error))?;
+    result.map_err(|error| Error::unreadable(file, &error))?;
     decode(file, &bytes)
 }
 
 /// Returns the text of a UTF-8 file, without its byte order mark.
-pub fn decode(file: &str, bytes: &[u8]) -> Result<String, Failure> {
+pub fn decode(file: &str, bytes: &[u8]) -> Result<String, Error> {
     let wrong_encoding = |why: String, encoding: &str| {
-        Failure::unreadable(file, &std::io::Error::other(why))
+        Error::unreadable(file, &std::io::Error::other(why))
             .with_hint(format!("convert the file, for example with `iconv -f {encoding} -t utf-8`"))
     };
     if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] | [1..=0x7f, 0, ..]) {

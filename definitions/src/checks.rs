@@ -9,8 +9,7 @@ use campanile_model::secrets::has_only_references;
 use campanile_model::{CalendarSpec, Level, Rejection, TaskName, TaskSpec, Workflow, limits, templates};
 use campanile_timer::{Anchors, Calendar, Calendars, Plan};
 
-use super::definitions::Defined;
-use super::faults::Faults;
+use crate::{Defined, Faults};
 
 /// The most tasks that the search for a cycle visits from one task.
 const MAX_VISITED: usize = 1000;
@@ -102,6 +101,10 @@ impl<'a> TriggerGraph<'a> {
     /// Returns a number that is larger for a task than for those that it triggers.
     pub fn rank(&self, task: &str) -> usize {
         self.reachable(task, true, MAX_VISITED).len()
+    }
+
+    pub fn is_in_cycle(&self, task: &str) -> bool {
+        self.reachable(task, true, MAX_VISITED).contains_key(task)
     }
 
     /// Reports the tasks that would trigger themselves, or too many successors.

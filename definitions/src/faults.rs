@@ -2,10 +2,8 @@
 
 use campanile_model::{Code, Rejection};
 
-use super::super::documents::Document;
-use super::super::failure::Failure;
-use super::super::terminal::sanitize;
-use super::super::words::plural;
+use crate::documents::Document;
+use crate::{Error, sanitize};
 
 #[derive(Debug, Default)]
 pub struct Faults(Vec<String>);
@@ -21,20 +19,20 @@ impl Faults {
     }
 
     /// Adds a fault at the position of its field.
-    pub fn add(&mut self, document: &Document, error: impl Into<Failure>) {
-        let failure: Failure = error.into();
-        let field = failure.field().unwrap_or_default();
+    pub fn add(&mut self, document: &Document, error: impl Into<Error>) {
+        let error: Error = error.into();
+        let field = error.field.as_deref().unwrap_or_default();
         let position = document.position(field);
         let may_be_secret = [".env", ".headers", ".signing_secret"].iter().any(|name| field.contains(name));
-        let summary = match failure.detail().split_once(", expected ") {
+        let summary = match error.detail.split_once(", expected ") {
             // The first half quotes the value.
             Some((found, expected)) if may_be_secret && found.starts_with("invalid type") => {
                 format!("invalid type, expected {expected} (field: {field})")
             }
-            _ => failure.summary(),
+            _ => error.summary(),
         };
         // YAML reads an unquoted `8080` or `true` as a number or a boolean.
-        let advice = if failure.detail().contains("`, expected a string") { "; put the value in quotes" } else { "" };
+        let advice = if error.detail.contains("`, expected a string") { "; put the value in quotes" } else { "" };
         self.push(&format!("{position}: {summary}{advice}"));
     }
 
@@ -42,11 +40,10 @@ impl Faults {
         self.add(document, Rejection::new(Code::InvalidField, message).with_field(field));
     }
 
-    /// Returns the error that lists the faults. `consequence` ends its first line.
-    pub fn into_failure(mut self, consequence: &str) -> Failure {
+    /// Returns the faults in the order of their files and lines.
+    pub fn into_lines(mut self) -> Vec<String> {
         self.0.sort_by_cached_key(|fault| position_of(fault));
-        let count = plural(self.0.len() as u64, "fault");
-        Failure::rejected(Code::InvalidField, format!("{count}{consequence}\n  {}", self.0.join("\n  ")))
+        self.0
     }
 }
 

@@ -11,12 +11,9 @@ use campanile_model::{BrokerKind, CalendarSpec, Code, QueueSettings, Rejection, 
 
 use serde::de::DeserializeOwned;
 
-use super::super::documents::{self, Document};
-use super::super::ical;
-use super::faults::Faults;
-pub use super::resources::Kind;
-use super::resources::{Resource, Resources};
-use super::sources::File;
+use crate::documents::{self, Document};
+use crate::files::File;
+use crate::{Faults, Kind, Resource, Resources, ical};
 
 /// The label that names the set of a task or a calendar.
 pub const SET_LABEL: &str = "campanile/set";
@@ -53,6 +50,8 @@ pub struct Definitions {
     pub may_lack_calendars: bool,
     /// Where each name first appears, whether its definition is valid or not.
     names: BTreeMap<(Kind, String), Document>,
+    /// A task without a name gets that of its file.
+    takes_file_names: bool,
 }
 
 pub fn now() -> Timestamp {
@@ -61,10 +60,19 @@ pub fn now() -> Timestamp {
 
 impl Definitions {
     pub fn parse(files: &[File]) -> Self {
-        let mut all = Self::default();
+        Self::default().with_files(files)
+    }
+
+    /// Like [`Self::parse`], but a task without a name gets that of its file, and a `namespace` is ignored.
+    pub fn parse_with_file_names(files: &[File]) -> Self {
+        Self { takes_file_names: true, ..Self::default() }.with_files(files)
+    }
+
+    fn with_files(self, files: &[File]) -> Self {
+        let mut all = self;
         for file in files {
             let name = file.path.to_string_lossy();
-            let parsed = text_of(file).map(|text| documents::parse_all(&name, text));
+            let parsed = file.text().map(|text| documents::parse_all(&name, text));
             let (documents, faults): (_, Vec<String>) = match parsed {
                 Ok((documents, failures)) => (documents, failures.iter().map(|failure| failure.summary()).collect()),
                 Err(fault) => (Vec::new(), vec![fault]),
@@ -119,18 +127,22 @@ impl Definitions {
                 return self.faults.add_field(document, "kind", message);
             }
         };
+        let stem = Path::new(document.file_name()).file_stem().filter(|_| self.takes_file_names && kind == Kind::Task);
         if fields.get("name").is_none_or(|name| matches!(name.as_str(), "null" | "\"\"")) {
             if let Some(list) = ["task", "tasks"].into_iter().find(|list| fields.contains_key(*list)) {
                 return self.faults.add_field(document, list, "list several definitions under `items`");
             }
-            self.faults.add_field(document, "name", format!("the {kind} has no `name`"));
+            if stem.is_none() {
+                self.faults.add_field(document, "name", format!("the {kind} has no `name`"));
+            }
         }
         let name = self.take::<String>(document, &mut fields, "name").filter(|name| !name.is_empty());
+        let name = name.or_else(|| Some(stem?.to_string_lossy().into_owned()));
         if let Some(name) = &name {
             self.claim_name(kind, name, document);
         }
         // Only a task that was read back from a cluster has an `id`.
-        if fields.remove("namespace").is_some() && !fields.contains_key("id") {
+        if fields.remove("namespace").is_some() && !fields.contains_key("id") && !self.takes_file_names {
             self.faults.add_field(document, "namespace", "a file cannot choose the namespace; use --namespace");
         }
         // A definition without a name is still checked, under a valid one.
@@ -214,7 +226,7 @@ impl Definitions {
             let Some(path) = path else { continue };
             let file = File::read(&directory.join(path));
             let in_file = |message: String| format!("{}: {message}", file.path.display());
-            let result = text_of(&file).and_then(|text| ical::expand(&mut spec, &text, is_except).map_err(in_file));
+            let result = file.text().and_then(|text| ical::expand(&mut spec, &text, is_except).map_err(in_file));
             self.included.push(file);
             result.map_err(|message| self.faults.add_field(document, field, message)).ok()?;
         }
@@ -311,12 +323,6 @@ fn insert<K: Ord, T>(all: &mut BTreeMap<K, Defined<T>>, named: Option<(K, T)>, d
     if let Some((name, value)) = named {
         all.entry(name).or_insert_with(|| Defined { value, document: document.clone() });
     }
-}
-
-fn text_of(file: &File) -> Result<String, String> {
-    let name = file.path.to_string_lossy();
-    let bytes = file.content.as_ref().map_err(|error| format!("{name}: {error}"))?;
-    documents::decode(&name, bytes).map_err(|error| error.summary())
 }
 
 /// Joins fields to the text of a JSON object.

@@ -13,7 +13,7 @@ fn to_json(name: &str, text: &str) -> String {
 #[track_caller]
 fn assert_rejects(name: &str, text: &str, position: &str, cause: &str) {
     let error = parse(name, text.to_owned()).unwrap_err();
-    let detail = error.detail();
+    let detail = error.detail;
     assert!(detail.starts_with(&format!("{name}:{position}")) && detail.contains(cause), "{text:?}: {detail}");
 }
 
@@ -152,7 +152,7 @@ fn byte_order_marks_are_dropped_or_named() {
     };
     assert_eq!(read_bytes("\u{feff}a: 1".as_bytes()).unwrap()[0].json().as_str(), r#"{"a":1}"#);
     for bytes in [&b"\xff\xfea\0"[..], b"\xfe\xff\0a", b"a\0:\0"] {
-        assert!(read_bytes(bytes).unwrap_err().detail().contains("UTF-16"), "{bytes:?}");
+        assert!(read_bytes(bytes).unwrap_err().detail.contains("UTF-16"), "{bytes:?}");
     }
 }
 
@@ -166,7 +166,7 @@ fn json_values_may_follow_each_other() {
 #[test]
 fn every_ambiguous_value_is_an_error_of_its_own() {
     let (documents, failures) = parse_all("a.yaml", "a: no\n---\nb: 027\n".into());
-    let positions: Vec<_> = failures.iter().map(|failure| &failure.detail()[..10]).collect();
+    let positions: Vec<_> = failures.iter().map(|failure| &failure.detail[..10]).collect();
     assert_eq!(positions, ["a.yaml:1:4", "a.yaml:3:4"]);
     assert_eq!(documents.len(), 2);
     assert_rejects("a.json", "{\n// Note\n}", "2:1", "JSON has no comments");

@@ -1,0 +1,19 @@
+//! Turns a line of a crontab into a task.
+
+use campanile_model::{HttpTarget, Json, Target, TaskSpec};
+use campanile_timer::crontab::{Entry, Job};
+
+/// Returns the definition that a line gets when it is first imported.
+pub fn task_of(entry: &Entry) -> TaskSpec {
+    let new = |target| TaskSpec::new(vec![entry.schedule.clone()], target);
+    match &entry.job {
+        Job::Webhook { url, method } => new(Target::Http(HttpTarget { method: *method, ..HttpTarget::new(url) })),
+        Job::Command { exec, input } => {
+            let mut spec = new(Target::Exec((**exec).clone()));
+            // Cron never retries a command.
+            spec.retry.max_attempts = 1;
+            spec.payload = input.as_ref().map(|input| Json::from_value(&input.as_str().into()));
+            spec
+        }
+    }
+}

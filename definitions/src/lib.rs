@@ -1,0 +1,20 @@
+//! Reads definition files: tasks, queues, calendars and the other kinds, in YAML, JSON or TOML.
+//!
+//! `campanile apply` and `campanile-sim` both read through this crate, so they accept the same files. It is no API for
+//! other programs.
+
+pub mod checks;
+pub mod crontab;
+pub mod documents;
+mod error;
+mod faults;
+pub mod files;
+pub mod ical;
+mod parse;
+mod resources;
+mod validate;
+
+pub use error::{Error, sanitize};
+pub use faults::Faults;
+pub use parse::{Defined, Definitions, ICAL_FIELDS, Queue, SET_LABEL, now, to_object};
+pub use resources::{Kind, Resource, Resources};

@@ -1,0 +1,41 @@
+//! Checks the definitions of all files against each other, without a cluster.
+
+use campanile_model::{TaskName, TaskStatus, Timestamp};
+use campanile_timer::{Anchors, Plan};
+
+use crate::checks::{TriggerGraph, check_fires, check_keys, compile_calendars};
+use crate::{Defined, Definitions};
+
+impl Definitions {
+    /// Adds the faults that a cluster would find at the time `now`. Returns warnings about what must exist there.
+    pub fn check(&mut self, now: Timestamp) -> Vec<String> {
+        let Self { tasks, calendars, faults, .. } = self;
+        let compiled = compile_calendars(calendars.iter().map(|(name, calendar)| (name, &calendar.value)));
+        let (mut warnings, anchors) = (Vec::new(), Anchors::new(now, 0));
+        for (name, Defined { value, document }) in &*tasks {
+            let spec = &value.spec;
+            let missing: Vec<&str> =
+                spec.calendars().into_iter().filter(|name| !calendars.contains_key(*name)).collect();
+            for calendar in &missing {
+                let position = document.position("schedules");
+                warnings
+                    .push(format!("{position}: calendar {calendar:?} is not in the files, so it must exist already"));
+            }
+            let fires = match Plan::compile(spec, anchors) {
+                _ if value.state == Some(TaskStatus::Finished) => Ok(()),
+                // An existing task may have had all its occurrences.
+                Err(_) if Plan::compile(spec, Anchors::new(Timestamp::from_millis(0), 0)).is_ok() => {
+                    let why = "has no occurrence left, so it must exist already";
+                    warnings.push(format!("{}: task {name:?} {why}", document.position("schedules")));
+                    Ok(())
+                }
+                Ok(_) if missing.is_empty() && !spec.calendars().is_empty() => check_fires(spec, anchors, &compiled),
+                result => result.map(drop),
+            };
+            let keys = check_keys(spec, &TaskName { namespace: "default".into(), name: name.clone() });
+            [fires, keys].into_iter().filter_map(Result::err).for_each(|rejection| faults.add(document, rejection));
+        }
+        TriggerGraph::new(tasks.iter().map(|(name, task)| (name, &task.value.spec))).check(tasks, faults);
+        warnings
+    }
+}
