@@ -1,6 +1,5 @@
 //! The functions that expressions may call, and those among them that the CEL library lacks or does not bound.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -117,7 +116,7 @@ pub(super) fn call_own(
                 }
                 _ => None,
             };
-            Ok(Value::Map(Map { map: Arc::new(pairs.iter().filter_map(entry).collect::<HashMap<_, _>>()) }))
+            Ok(Value::Map(Map { map: Arc::new(pairs.iter().filter_map(entry).collect()) }))
         }
         _ => {
             let types: Vec<String> = args.iter().map(super::errors::type_name).collect();
