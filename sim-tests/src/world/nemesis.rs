@@ -1,6 +1,7 @@
 //! Injects the planned faults into the simulated cluster, and repairs them.
 
 mod inject;
+mod overlap;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -196,9 +197,9 @@ impl Nemesis {
         self.record_links();
     }
 
-    /// Restarts a node unless it is lost.
+    /// Restarts a node unless it is lost, or a fault keeps it down.
     fn start(&mut self, node: NodeId) {
-        if !self.lost.contains(&node) {
+        if !self.lost.contains(&node) && !self.active.values().any(|active| active.down.contains(&node)) {
             self.cluster.start(node);
         }
     }
@@ -240,7 +241,9 @@ impl Nemesis {
             // This fault is never repaired.
             return;
         }
+        let nodes = active.nodes.clone();
         self.active.insert(id, active);
+        self.set_strongest(&planned.fault, &nodes);
         if let Some(duration) = planned.duration {
             self.schedule(duration.to_std(), Step::End(id));
         }
@@ -307,33 +310,15 @@ impl Nemesis {
         for node in &active.down {
             self.start(*node);
         }
-        for node in &active.nodes {
-            match active.planned.fault {
-                Fault::PeerPortClosed { .. } => self.network.open_peer_port(*node),
-                Fault::WrongAddress { .. } => {
-                    self.network.open_peer_port(*node);
-                    self.cluster.move_peer_port(*node, false);
-                }
-                _ => {}
-            }
-            let Some(host) = self.cluster.hosts.get(node) else { continue };
-            match active.planned.fault {
-                Fault::Pause { .. } => self.cluster.resume(*node),
-                Fault::SlowDisk { .. } => super::cluster::set_normal_sync_delay(&host.disk),
-                Fault::DiskErrors { .. } => host.disk.set_failing(false),
-                Fault::DiskFull { .. } => host.disk.set_full(false),
-                Fault::ClockJump { .. } => self.cluster.shift_clock(*node, 0),
-                Fault::ClockDrift { .. } => self.cluster.drift_clocks(*node, 0),
-                Fault::ClockFreeze { .. } => host.clock.thaw(),
-                _ => {}
-            }
-        }
         match active.planned.fault {
-            Fault::Loss { .. } => self.network.set_loss(0),
-            Fault::Delay { .. } => self.network.reset_latency(),
-            Fault::Replay { .. } => seam::links::set_replay(0),
+            Fault::PeerPortClosed { .. } | Fault::WrongAddress { .. } => {
+                active.nodes.iter().for_each(|node| self.network.open_peer_port(*node));
+            }
             Fault::RollingUpgrade { .. } => self.cluster.upgrade_all(),
             _ => {}
+        }
+        if !self.set_strongest(&active.planned.fault, &active.nodes) {
+            self.repair(&active.planned.fault, &active.nodes);
         }
         self.receiver.end(id);
         self.recorder.record(Event::FaultEnds { id });

@@ -76,9 +76,13 @@ impl Nemesis {
                 active.nodes = all.clone();
                 active.nodes.shuffle(&mut seam::rng());
             }
-            Fault::Loss { per_mille } => self.network.set_loss(*per_mille),
-            Fault::Delay { min, max } => self.network.set_latency(*min, *max),
-            Fault::Replay { per_mille } => seam::links::set_replay(*per_mille),
+            // `set_strongest` applies these.
+            Fault::Loss { .. } | Fault::Delay { .. } | Fault::Replay { .. } => {}
+            // The disk of a node that is down is slow when the node comes back.
+            Fault::SlowDisk { node: NodeSelector::Node(node), .. } if all.contains(node) => active.nodes.push(*node),
+            Fault::SlowDisk { node, .. } | Fault::ClockJump { node, .. } | Fault::ClockDrift { node, .. } => {
+                select(self, *node)?;
+            }
             Fault::Kill { node } => {
                 let node = select(self, *node)?;
                 self.cluster.kill(node);
@@ -140,11 +144,6 @@ impl Nemesis {
                 self.lost.insert(node);
                 active.nodes.push(node);
             }
-            Fault::SlowDisk { node, sync } => {
-                let node = select(self, *node)?;
-                let span = sync.to_std();
-                self.cluster.hosts[&node].disk.set_sync_delay(move || Box::pin(tokio::time::sleep(span)));
-            }
             Fault::FailSync { node } => {
                 let node = select(self, *node)?;
                 self.cluster.hosts[&node].disk.fail_next_sync();
@@ -182,14 +181,6 @@ impl Nemesis {
                 active.nodes.push(to);
                 let (operators, endpoint) = (self.operators.clone(), (leader, api_address(leader)));
                 self.operator.spawn(async move { operators.transfer_leader(endpoint, to).await });
-            }
-            Fault::ClockJump { node, by_ms } => {
-                let node = select(self, *node)?;
-                self.cluster.shift_clock(node, *by_ms);
-            }
-            Fault::ClockDrift { node, ppm } => {
-                let node = select(self, *node)?;
-                self.cluster.drift_clocks(node, *ppm);
             }
             Fault::ClockFreeze { node } => {
                 let node = select(self, *node)?;
