@@ -22,14 +22,22 @@ pub enum CalendarEvent {
     BackfillRequested { task: TaskId, request: BackfillRequest },
     /// The log accepted a backfill.
     BackfillStarted(StartedBackfill),
-    /// The log created a backfill's run.
-    BackfillRun { at: Timestamp, task: TaskId, scheduled_at: Timestamp },
+    /// The log created a backfill's run. `beside` counts the live runs of the same version of its task.
+    BackfillRun {
+        at: Timestamp,
+        task: TaskId,
+        scheduled_at: Timestamp,
+        #[serde(default)]
+        beside: usize,
+    },
     /// The log accepted a request to cancel a backfill, which may have ended before.
     BackfillCancelled { task: TaskId, id: u32 },
     /// A client read a backfill that had ended.
     BackfillRead { task: TaskId, backfill: Box<BackfillView> },
     /// A client asked for a rollback to version `to`. The response had the task's new version, or `version_not_found`.
     RolledBack { task: TaskId, to: u32, version: Option<u32> },
+    /// A client sent a write with `If-Match` at the time `sent`. The response accepted it, or was `version_mismatch`.
+    ConditionalWrite { task: TaskId, route: String, if_version: u32, sent: u64, is_accepted: bool },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

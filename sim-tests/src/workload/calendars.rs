@@ -96,7 +96,7 @@ impl Driver {
         let rng = &mut self.generator.rng;
         let (name, calendar) =
             (TASKS[rng.random_range(0..TASKS.len())], CALENDARS[rng.random_range(0..CALENDARS.len())]);
-        let choice = rng.random_range(0..20);
+        let choice = rng.random_range(0..23);
         let Some(task) = self.tasks.get(name).copied() else { return self.put_task(name).await };
         match choice {
             0..7 => self.put_calendar(calendar).await,
@@ -107,6 +107,7 @@ impl Driver {
                 let cancel = |client: Client| async move { client.cancel_backfill(name, task.backfill).await };
                 unless("backfill_not_found", self.nodes.call_with_retry(cancel).await).map(drop)
             }
+            20.. => self.write_conditionally(name, task).await,
             17 => {
                 self.nodes.call_with_retry(|client| async move { client.pause_task(name, None).await }).await.map(drop)
             }
@@ -144,6 +145,45 @@ impl Driver {
         let version = unless("version_not_found", result)?.map(|written| written.version);
         self.record(CalendarEvent::RolledBack { task: task.id, to, version });
         self.tasks.insert(name, KnownTask { version: version.unwrap_or(task.version), ..task });
+        Ok(())
+    }
+
+    /// Sends a write with `If-Match` to one of the routes that take it. The last three always name a wrong version.
+    async fn write_conditionally(&mut self, name: &'static str, task: KnownTask) -> Result<(), Error> {
+        const ROUTES: [&str; 6] = ["rollback", "pause", "resume", "resume with skip", "put", "delete"];
+        let (now, sent) = (self.now(), self.recorder.now());
+        let (index, spec) = (self.generator.rng.random_range(0..ROUTES.len()), &self.generator.task(now));
+        let is_right = index < 3 && self.generator.rng.random_bool(0.5);
+        let if_version =
+            if is_right { task.version } else { Some(task.version - 1).filter(|it| *it > 0).unwrap_or(9999) };
+        let (route, version) = (ROUTES[index], Some(if_version));
+        let write = |client: Client| async move {
+            match route {
+                "rollback" => client.rollback_task(name, task.version, version).await,
+                "pause" => client.pause_task(name, version).await,
+                "resume" => client.resume_task(name, version).await,
+                "resume with skip" => client.resume_task_skipping(name, version).await,
+                "put" => client.put_task(name, spec, Condition::Version(if_version)).await,
+                _ => client.delete_task(name, DeleteTask { runs: RunsOnDelete::Cancel, version }).await,
+            }
+        };
+        let is_accepted = match self.nodes.call_once(write).await {
+            Ok(_) => true,
+            Err(error) if error.code() == Some("version_mismatch") => false,
+            Err(error)
+                if is_transient(&error) || matches!(error.code(), Some("never_occurs" | "version_not_found")) =>
+            {
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+        self.record(CalendarEvent::ConditionalWrite {
+            task: task.id,
+            route: route.into(),
+            if_version,
+            sent,
+            is_accepted,
+        });
         Ok(())
     }
 

@@ -15,6 +15,8 @@ pub struct CalendarLog {
     tasks: BTreeMap<TaskId, TaskState>,
     /// The newest run of those tasks.
     newest_run: RunId,
+    /// The task and version of each of their live runs.
+    live: BTreeMap<RunId, (TaskId, u32)>,
 }
 
 impl CalendarLog {
@@ -88,14 +90,17 @@ impl CalendarLog {
             Row::Run(run) if run.id > self.newest_run && self.tasks.contains_key(&run.task) => {
                 self.newest_run = run.id;
                 let (task, first) = (run.task, run.scheduled_at);
+                let beside = self.live.values().filter(|other| **other == (task, run.version)).count();
+                self.live.extend((!run.state.is_finished()).then_some((run.id, (task, run.version))));
                 Some(match run.origin {
                     Origin::Schedule => CalendarEvent::Decided { at, task, first, last: first, count: 1, reason: None },
                     // The workload triggers nothing else.
                     Origin::Manual(_) | Origin::Event(_) => {
-                        CalendarEvent::BackfillRun { at, task, scheduled_at: first }
+                        CalendarEvent::BackfillRun { at, task, scheduled_at: first, beside }
                     }
                 })
             }
+            Row::Run(run) if run.state.is_finished() => self.live.remove(&run.id).and(None),
             _ => None,
         }
     }

@@ -3,12 +3,13 @@
 //! - A backfill selects the occurrences in its range that the oracle lets fire. Without `again`, it leaves out those
 //!   that have fired, and no others unless retention has compacted that part of the ledger.
 //! - It starts each selected time exactly once, in order and no faster than its rate, and none after its cancel.
+//! - Unless `overlap` is `allow`, it starts no run beside a live one.
 //! - The API reports what it did.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::{BackfillRequest, BackfillState};
-use campanile_model::{Millis, TaskId, Timestamp};
+use campanile_model::{Millis, Overlap, TaskId, Timestamp};
 
 use super::tasks::{Definition, Task, Tasks, events};
 use crate::checks::index::Facts;
@@ -70,7 +71,11 @@ pub fn check(facts: &Facts) -> Finding {
             CalendarEvent::BackfillStarted(selected) => {
                 all.entry(selected.task).or_default().start(t, tasks.get(&selected.task), selected, &mut report);
             }
-            CalendarEvent::BackfillRun { at, task, scheduled_at } => {
+            CalendarEvent::BackfillRun { at, task, scheduled_at, beside } => {
+                let may_overlap = tasks.get(task).is_none_or(|task| task.current().spec.overlap == Overlap::Allow);
+                report.check(may_overlap || *beside == 0, t, || {
+                    format!("a backfill of task {task} starts a run beside {beside} live ones, against its `overlap`")
+                });
                 all.entry(*task).or_default().run(t, *task, *at, *scheduled_at, &mut report);
             }
             CalendarEvent::BackfillCancelled { task, id } => {
@@ -101,6 +106,9 @@ impl<'h> Progress<'h> {
         report.check(self.backfills.values().all(|other| other.next_time().is_none()), t, || {
             format!("backfill {id} of task {task_id} starts while another one is running")
         });
+        report.check(selected.compacted_until.is_none_or(|until| self.fired.contains(&until)), t, || {
+            format!("the ledger of task {task_id} is compacted until {:?}, which never fired", selected.compacted_until)
+        });
         // The times were selected at some point between the request and the commit.
         let explains = |request: &Request| {
             let mut definitions = task.iter().flat_map(|task| &task.definitions[request.definition..]);
@@ -124,7 +132,11 @@ impl<'h> Progress<'h> {
         expected.retain(|at, occurrence| occurrence.is_allowed && (again || !self.fired.contains(at)));
         // The cluster leaves out what it has yet to decide, and the range ends at the time on the node's clock.
         let certain_until = request.decided_until.min(selected.to);
-        let is_required = |at: &&Timestamp| **at <= certain_until && (again || Some(**at) > selected.compacted_until);
+        let may_have_fired = |at: Timestamp| {
+            let by_backfill = self.backfills.values().any(|other| other.selected.from <= at);
+            Some(at) <= selected.compacted_until && (by_backfill || at >= definition.created_at)
+        };
+        let is_required = |at: &&Timestamp| **at <= certain_until && (again || !may_have_fired(**at));
         rate.is_none_or(|rate| rate == selected.rate)
             && selected.times.is_sorted_by(|earlier, later| earlier < later)
             && selected.times.iter().all(|at| expected.contains_key(at))

@@ -21,9 +21,9 @@ pub fn events(history: &History) -> impl Iterator<Item = (u64, &CalendarEvent)> 
 /// A version of a task with the calendars that were in force for a while.
 #[derive(Clone)]
 pub struct Definition<'h> {
-    spec: &'h TaskSpec,
+    pub spec: &'h TaskSpec,
     calendars: Calendars<'h>,
-    created_at: Timestamp,
+    pub created_at: Timestamp,
     /// When the version was written or, if that is later, when a calendar last changed.
     pub changed_at: Timestamp,
 }

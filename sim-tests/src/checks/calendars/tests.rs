@@ -102,7 +102,12 @@ fn a_backfill_selects_the_times_that_have_not_fired() {
 
 #[test]
 fn a_backfill_starts_each_time_once_at_its_rate_until_it_is_cancelled() {
-    let run = |at_ms, of_s| CalendarEvent::BackfillRun { at: millis(at_ms), task: TASK, scheduled_at: second(of_s) };
+    let run = |at_ms, of_s| CalendarEvent::BackfillRun {
+        at: millis(at_ms),
+        task: TASK,
+        scheduled_at: second(of_s),
+        beside: 0,
+    };
     let followed_by =
         |events: Vec<CalendarEvent>| backfill(false, &[-7, 0], [run(30_000, -7)].into_iter().chain(events));
     accepts("backfills", followed_by(vec![run(31_000, 0)]));
@@ -119,4 +124,28 @@ fn a_rollback_restores_the_old_definition() {
     refuses("rollbacks", third("9s", rolled_back(1, Some(3))));
     accepts("rollbacks", third("9s", rolled_back(1, None)));
     refuses("rollbacks", third("9s", rolled_back(2, None)));
+}
+
+#[test]
+fn a_backfill_overlaps_only_under_allow() {
+    let overlapping = CalendarEvent::BackfillRun { at: second(31), task: TASK, scheduled_at: second(-7), beside: 1 };
+    let mut update = defined(2, "2s");
+    if let CalendarEvent::Defined { spec, .. } = &mut update {
+        spec.overlap = campanile_model::Overlap::BufferAll;
+    }
+    accepts("backfills", backfill(true, &[-7, 0, 7, 21], [overlapping.clone()]));
+    refuses("backfills", backfill(true, &[-7, 0, 7, 21], [update, overlapping]));
+}
+
+#[test]
+fn a_conditional_write_needs_its_version() {
+    let write = |if_version, is_accepted| {
+        let write =
+            CalendarEvent::ConditionalWrite { task: TASK, route: "pause".into(), if_version, sent: 1, is_accepted };
+        history([defined(1, "2s"), defined(2, "3s")]).at(1).event(Event::Calendar(write))
+    };
+    accepts("rollbacks", write(2, true));
+    accepts("rollbacks", write(1, false));
+    refuses("rollbacks", write(1, true));
+    refuses("rollbacks", write(2, false));
 }

@@ -2,6 +2,9 @@
 //!
 //! One topic is a log that is read by position. The other is a queue that reorders its messages, takes back those of a
 //! reader that has gone, and at times forgets an acknowledgement. Any call may fail.
+//!
+//! The log's source starts at the latest message. Its first connection breaks before it has read one, and the first
+//! messages arrive at that moment. They are lost unless the source has stored its position.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -29,6 +32,8 @@ pub struct Broker {
 struct State {
     rng: SmallRng,
     log: Vec<Message>,
+    /// The log's messages that wait for the end of its first connection. `None` after that.
+    early: Option<Vec<Message>>,
     /// The furthest position in the log that a node has reported as committed.
     committed: usize,
     queue: Vec<Message>,
@@ -39,7 +44,8 @@ struct State {
 impl Broker {
     pub fn new(seed: u64, recorder: Recorder) -> Self {
         let (rng, log, queue) = (SmallRng::seed_from_u64(seed), Vec::new(), Vec::new());
-        Self { state: Arc::new(Mutex::new(State { rng, log, committed: 0, queue, unacknowledged: 0 })), recorder }
+        let state = State { rng, log, early: Some(Vec::new()), committed: 0, queue, unacknowledged: 0 };
+        Self { state: Arc::new(Mutex::new(state)), recorder }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -50,14 +56,14 @@ impl Broker {
     pub fn add(&self, topic: &str, event: &CloudEvent, is_poison: bool) {
         let body = if is_poison { vec![0xff] } else { serde_json::to_vec(event).expect("an event is JSON") };
         let message = Message { id: Some(event.id.clone()), topic: topic.to_owned(), body, ..Message::default() };
-        let mut state = self.state();
-        if topic == LOG_TOPIC { state.log.push(message) } else { state.queue.push(message) }
+        let State { log, early, queue, .. } = &mut *self.state();
+        if topic == LOG_TOPIC { early.as_mut().unwrap_or(log).push(message) } else { queue.push(message) }
     }
 
     /// Returns whether the sources have committed every message.
     pub fn is_read(&self) -> bool {
         let state = self.state();
-        state.committed == state.log.len() && state.queue.len() + state.unacknowledged == 0
+        state.early.is_none() && state.committed == state.log.len() && state.queue.len() + state.unacknowledged == 0
     }
 
     fn may_fail(&self) -> Result<(), String> {
@@ -68,7 +74,8 @@ impl Broker {
 impl Connector for Broker {
     fn subscribe(&self, subscription: Subscription) -> Call<'static, Box<dyn Reader>> {
         let next = subscription.position.and_then(|position| position.partitions.first().map(|first| first.next));
-        let (is_log, next) = (subscription.source.topic == LOG_TOPIC, next.unwrap_or_default() as usize);
+        let is_log = subscription.source.topic == LOG_TOPIC;
+        let next = next.map_or_else(|| if is_log { self.state().log.len() } else { 0 }, |next| next as usize);
         let reader = TopicReader { broker: self.clone(), is_log, next, held: Vec::new() };
         Box::pin(async move { reader.broker.may_fail().map(|()| Box::new(reader) as Box<dyn Reader>) })
     }
@@ -122,6 +129,11 @@ impl TopicReader {
 impl Reader for TopicReader {
     fn next(&mut self, wait: Duration) -> Call<'_, Option<Message>> {
         Box::pin(async move {
+            let early = self.broker.state().early.take_if(|_| self.is_log);
+            if let Some(early) = early {
+                self.broker.state().log = early;
+                return Err("the first connection was lost".to_owned());
+            }
             let mut waited = Duration::ZERO;
             loop {
                 if let Some(message) = self.take() {

@@ -14,16 +14,17 @@ use campanile_client::{Client, CloudEventQuery, Condition, Error};
 use campanile_model::api::{PutNamespace, RunSelection};
 use campanile_model::{
     AlertCondition, AlertSpec, BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, RunState,
-    SourceSpec, TaskSpec,
+    SourceSpec, SourceStart, TaskSpec,
 };
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 pub use self::broker::Broker;
 use super::generate::QUEUE;
 use super::generate::events::{
-    BROKER, CHANGING_TASKS, Generator, LOG_TOPIC, PING_TASK, QUEUE_TOPIC, WORKFLOW_TASK, fixed_tasks, idle_workflow,
+    BROKER, CHANGING_TASKS, DEBOUNCE, Generator, LOG_TOPIC, PING_TASK, QUEUE_TOPIC, WORKFLOW_TASK, fixed_tasks,
+    idle_workflow,
 };
 use super::nodes::{Nodes, RETRY_DELAY, is_transient, unless};
 use super::plain_worker;
@@ -95,6 +96,7 @@ impl Driver {
         rule.selector.task = Some(PING_TASK.to_owned());
         let rule = &rule;
         self.nodes.call_with_retry(|client| async move { client.put_alert(PING_TASK, rule).await }).await?;
+        self.add_to_broker(LOG_TOPIC);
         self.put_source(LOG_TOPIC).await?;
         self.put_source(QUEUE_TOPIC).await
     }
@@ -107,6 +109,9 @@ impl Driver {
     /// Creates a source, or changes its label, which makes its holder's next read stale.
     async fn put_source(&mut self, name: &str) -> Result<(), Error> {
         let mut spec = SourceSpec::new(BROKER, name);
+        if name == LOG_TOPIC {
+            spec.start = SourceStart::Latest;
+        }
         spec.labels.insert("changed".to_owned(), self.recorder.now().to_string());
         let spec = &spec;
         self.nodes.call_with_retry(|client| async move { client.put_source(name, spec).await }).await.map(drop)
@@ -117,13 +122,10 @@ impl Driver {
         let (topic, count) = (self.generator.pick([LOG_TOPIC, QUEUE_TOPIC]), self.generator.pick([1, 1, 1, 2, 6]));
         let task = self.generator.pick([PING_TASK, CHANGING_TASKS[0]]);
         match self.generator.rng.random_range(0..20) {
-            0..8 => self.send(count).await,
+            0..7 => self.send(count).await,
+            7 => self.race_debounce().await,
             8..14 => {
-                for _ in 0..count {
-                    let (event, is_poison) = (self.generator.event(), self.generator.rng.random_bool(0.1));
-                    self.broker.add(topic, &event, is_poison);
-                    self.record(InboxEvent::Sent { id: event.id });
-                }
+                (0..count).for_each(|_| self.add_to_broker(topic));
                 Ok(())
             }
             14..16 => {
@@ -140,6 +142,23 @@ impl Driver {
         }
     }
 
+    fn add_to_broker(&mut self, topic: &str) {
+        let (event, is_poison) = (self.generator.event(), self.generator.rng.random_bool(0.1));
+        self.broker.add(topic, &event, is_poison);
+        self.record(InboxEvent::Sent { id: event.id });
+    }
+
+    /// Sends events with one key, each at about the moment at which the debounce of the one before fires.
+    async fn race_debounce(&mut self) -> Result<(), Error> {
+        for event in self.generator.debounced_events() {
+            let next =
+                Instant::now() + DEBOUNCE.to_std() + Duration::from_millis(self.generator.rng.random_range(0..12));
+            self.offer(vec![event]).await?;
+            sleep_until(next - Duration::from_millis(4)).await;
+        }
+        Ok(())
+    }
+
     /// Sends a batch of new events and, at times, an earlier one. It does not wait for a leader.
     async fn send(&mut self, count: usize) -> Result<(), Error> {
         let mut events: Vec<CloudEvent> = (0..count).map(|_| self.generator.event()).collect();
@@ -147,6 +166,10 @@ impl Driver {
         if self.generator.rng.random_bool(0.3) {
             events.push(self.sent[self.generator.rng.random_range(0..self.sent.len())].clone());
         }
+        self.offer(events).await
+    }
+
+    async fn offer(&mut self, events: Vec<CloudEvent>) -> Result<(), Error> {
         let events = &events;
         match self.nodes.call_once(|client| async move { client.send_events(events).await }).await {
             Ok(_) => events.iter().for_each(|event| self.record(InboxEvent::Sent { id: event.id.clone() })),

@@ -92,7 +92,7 @@ impl Generator {
         let spec = json!({
             "schedules": schedules,
             "target": {"queue": {"name": QUEUE}},
-            "overlap": self.pick(["allow", "allow", "skip"]),
+            "overlap": self.pick(["allow", "allow", "skip", "buffer_one", "buffer_all", "cancel_other"]),
             "catch_up": {"policy": self.pick(["fire_once", "fire_all", "skip"]), "grace": "2s"},
             "retry": {"max_attempts": 2, "initial": "100ms"},
             "retention": {"runs": self.pick([5, 100]), "age": "1s"},
@@ -122,8 +122,14 @@ impl Generator {
         schedule
     }
 
-    /// Generates a backfill of a few seconds. It may begin before the task's creation, and end in the future.
+    /// Generates a backfill of a few seconds. It may begin before the task's creation, and end in the future. Some are
+    /// long enough to have the ledger trimmed, so that later ones find their times compacted.
     pub fn backfill(&mut self, now: Timestamp) -> BackfillRequest {
+        if self.rng.random_bool(0.15) {
+            let mut request = BackfillRequest::new(now.saturating_sub(Millis::from_secs(80)), Some(now));
+            request.rate = Some(Rate { count: 100, per: Millis::from_secs(1) });
+            return request;
+        }
         let from = now.saturating_sub(Millis(self.rng.random_range(2000..25_000)));
         let to = from.saturating_add(Millis(self.rng.random_range(1000..12_000)));
         let mut request = BackfillRequest::new(from, Some(to));

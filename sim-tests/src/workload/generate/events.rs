@@ -2,7 +2,7 @@
 //!
 //! Every `if` is `event.data.passes`, and every key is `event.data.key`, so that the checker needs no interpreter.
 
-use campanile_model::{CloudEvent, TaskSpec};
+use campanile_model::{CloudEvent, Millis, TaskSpec};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use serde_json::{Value, json};
@@ -26,6 +26,8 @@ pub const WORKFLOW_TASK: &str = "checkout";
 pub const RELAY_TASK: &str = "relay";
 /// The tasks whose triggers change.
 pub const CHANGING_TASKS: [&str; 4] = ["a", "b", "c", "d"];
+/// How long the task `summary` waits for another event with the same key.
+pub const DEBOUNCE: Millis = Millis(700);
 
 const FILTER: &str = "event.data.passes";
 const KEY: &str = "event.data.key";
@@ -59,7 +61,7 @@ pub fn fixed_tasks() -> [(&'static str, TaskSpec); 6] {
         ("reminder", json!({"event": {"type": ORDER}, "delay": "1500ms", "unless": payment(KEY)}), None),
         (
             "summary",
-            json!({"event": {"type": "shop.*", "if": FILTER}, "debounce": {"key": KEY, "wait": "700ms"}}),
+            json!({"event": {"type": "shop.*", "if": FILTER}, "debounce": {"key": KEY, "wait": DEBOUNCE}}),
             None,
         ),
         (RELAY_TASK, json!({"event": {"type": PAYMENT}}), Some(publish)),
@@ -80,7 +82,7 @@ pub fn fixed_tasks() -> [(&'static str, TaskSpec); 6] {
 
 /// Returns a version of the workflow that has no trigger, and waits for no event.
 pub fn idle_workflow() -> TaskSpec {
-    task(json!({"target": {"workflow": {"steps": {"first": {"sleep": "0s"}}}}}))
+    task(json!({"target": {"workflow": {"steps": {"first": {"target": {"queue": {"name": QUEUE}}}}}}}))
 }
 
 /// Returns what the workload's triggers can see of one of its events.
@@ -111,6 +113,15 @@ impl Generator {
     fn trigger(&mut self) -> Value {
         let (kind, source) = (self.pick([ORDER, PAYMENT, "shop.*"]), self.pick([None, Some(SOURCES[0])]));
         json!({"event": {"type": kind, "source": source, "if": self.pick([None, Some(FILTER)])}})
+    }
+
+    /// Generates events that the task `summary` debounces under one key.
+    pub fn debounced_events(&mut self) -> [CloudEvent; 4] {
+        let data = json!({"key": self.count / 4, "passes": true});
+        std::array::from_fn(|_| {
+            self.count += 1;
+            CloudEvent::new(PAYMENT, SOURCES[0], format!("e{}", self.count)).with_data(&data)
+        })
     }
 
     /// Generates an event with a new id. A few events in a row share their keys.
