@@ -209,7 +209,8 @@ fn windows(
     let header = &history.header;
     let healed = healed_at(history);
     let faults = history.events.iter().any(|timed| matches!(timed.event, Event::FaultBegins { .. }));
-    let end = Timestamp::from_millis(history.wall_ms(history.end()));
+    // Clocks that are ahead fire occurrences from beyond the end.
+    let end = Timestamp::from_millis(history.wall_ms(history.end()) + header.clock_error_ms);
     let to_t = |at: Timestamp| at.as_millis().saturating_sub(header.epoch_ms).saturating_mul(1000);
     // A paused task records its skipped occurrences late; `no_lost_fire` checks how late.
     let is_paused_at = |at: Timestamp| timeline.last.status == TaskStatus::Paused && at > timeline.last.decided_until;

@@ -12,6 +12,7 @@ use campanile_model::{RunState, TaskId, TaskStatus};
 
 use super::index::Facts;
 use super::report::Report;
+use crate::history::Event;
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -23,6 +24,12 @@ pub fn check(facts: &Facts) -> Finding {
         .filter(|row| matches!(row.value.state, RunState::Failed | RunState::TimedOut))
         .map(|row| (row.value.occurrence.task, row.value.index))
         .collect();
+    let skipped: BTreeSet<_> = (facts.history.events.iter())
+        .filter_map(|timed| match timed.event {
+            Event::Skipped { task, index, first, .. } => Some((task, index, first)),
+            _ => None,
+        })
+        .collect();
     for (id, task) in &facts.tasks {
         for change in task.rows.windows(2) {
             let [before, after] = [change[0].value, change[1].value];
@@ -33,12 +40,18 @@ pub fn check(facts: &Facts) -> Finding {
             // A paused one-time task keeps its occurrence until it is resumed.
             let is_held = before.status == TaskStatus::Paused
                 && facts.spec(*id, before.version).is_some_and(|spec| spec.is_one_shot());
-            report.check(!is_change || is_automatic || is_held || next.due_at > time, change[1].t, || {
-                format!(
-                    "task {id} was changed at {time} before its occurrence {}, due at {}, was decided",
-                    next.scheduled_at, next.due_at
-                )
-            });
+            let is_last_skipped = skipped.contains(&(*id, after.index, next.scheduled_at))
+                && facts.spec(*id, before.version).is_none_or(|spec| spec.is_one_shot());
+            report.check(
+                !is_change || is_automatic || is_held || is_last_skipped || next.due_at > time,
+                change[1].t,
+                || {
+                    format!(
+                        "task {id} was changed at {time} before its occurrence {}, due at {}, was decided",
+                        next.scheduled_at, next.due_at
+                    )
+                },
+            );
         }
     }
     report.finish_if_any("rows of tasks with an upcoming occurrence")

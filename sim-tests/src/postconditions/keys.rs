@@ -114,7 +114,11 @@ fn check_dedup_key(step: &Step, run: &Run) {
     let reply = Reply::Run(RunReply { run: run.id, occurrence: run.occurrence() });
     // A later trigger may extend the key's lifetime.
     let is_held = |row: IdempotencyRow| row.reply == reply && row.expires_at >= step.time.saturating_add(ttl);
-    let was_free = match unexpired_row(step, &key).map(|row| row.reply) {
+    // The `ttl` counts from when the holder was due. The row has its lateness in place of a fingerprint.
+    let is_taken = |row: &IdempotencyRow| {
+        row.expires_at.saturating_sub(campanile_model::Millis(row.fingerprint as u64)) > run.due_at
+    };
+    let was_free = match unexpired_row(step, &key).filter(is_taken).map(|row| row.reply) {
         Some(Reply::Run(earlier)) => {
             match step.before.runs.get(&earlier.run).filter(|holder| !holder.state.is_finished()) {
                 Some(earlier) => {

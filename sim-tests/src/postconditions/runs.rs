@@ -112,7 +112,8 @@ fn check_against_spec(step: &Step, run: &Run, spec: &TaskSpec) {
     // A delayed job that ends as soon as it has a run takes no `dedup` key.
     let is_dropped = run.details.submitted_at.is_some() && step.run(run.id).is_some_and(|run| run.state.is_finished());
     let expected_keys = [spec.concurrency.is_some(), spec.rate_limit.is_some(), spec.dedup.is_some() && !is_dropped];
-    let priority = run.details.priority.unwrap_or(spec.priority);
+    // Priorities do not reorder an ordered key.
+    let priority = if flow.is_ordered() && route.is_none() { 0 } else { run.details.priority.unwrap_or(spec.priority) };
     step.require_of_run(
         run,
         [

@@ -84,7 +84,9 @@ fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     let Some(parent) = step.spec(run.task, run.version) else { return };
     let policies = |spec: &'_ TaskSpec| {
         let keys = (spec.concurrency.clone(), spec.rate_limit.clone());
-        (spec.target.clone(), spec.priority, spec.timeout, spec.retry, spec.delivery, keys)
+        // Priorities do not reorder an ordered key.
+        let priority = Some(spec.priority).filter(|_| !spec.concurrency.as_ref().is_some_and(|it| it.is_ordered()));
+        (spec.target.clone(), priority, spec.timeout, spec.retry, spec.delivery, keys)
     };
     // A child task for a specific worker gets a deadline if the parent has none.
     let gets_deadline = spec.for_worker.is_some() && parent.deadline.is_none();

@@ -294,7 +294,14 @@ impl RefusalChecker<'_, '_> {
 
     fn check_run_state(&self, action: &Action, id: RunId, code: &str, window: Window) -> CheckResult {
         let Some(run) = self.facts.runs.get(&id) else {
-            return ensure(code == "run_not_found", || "the run is not in the history".into());
+            // The entry that misses a one-time task gives it a finished run, which has no row in the history.
+            let is_missed = self.facts.history.events.iter().any(|timed| {
+                matches!(timed.event, Event::Skipped { index, reason, .. }
+                    if index == id.place().index() && reason.kind() == campanile_model::Kind::Missed)
+            });
+            return ensure(code == "run_not_found" || code == "run_finished" && is_missed, || {
+                "the run is not in the history".into()
+            });
         };
         let ended = run.rows.iter().any(|row| row.value.state.is_finished() && row.value.index <= window.last);
         if code == "run_finished" {

@@ -342,9 +342,24 @@ pub fn clock_error_ms(faults: &[PlannedFault], nodes: u32) -> i64 {
     let may_be_alone = nodes as usize <= 1 + removals;
     match clock_faults.len() {
         0 => 0,
-        _ if overlap || may_be_alone => 4000,
+        _ if may_be_alone => 4000.max(agreed_error_ms(&clock_faults, 1)),
+        _ if overlap => 4000.max(agreed_error_ms(&clock_faults, nodes.div_ceil(2) as usize)),
         _ => 1100,
     }
+}
+
+/// Returns how wrong `count` clocks can be at one time, with the difference that nodes tolerate between them.
+fn agreed_error_ms(faults: &[&PlannedFault], count: usize) -> i64 {
+    let at_start_of = |first: &&PlannedFault| {
+        let is_active =
+            |it: &&&PlannedFault| it.at <= first.at && it.duration.is_none_or(|lasts| first.at.0 <= it.at.0 + lasts.0);
+        let jump =
+            |it: &&PlannedFault| if let Fault::ClockJump { by_ms, .. } = it.fault { by_ms.saturating_abs() } else { 0 };
+        let mut jumps: Vec<i64> = faults.iter().filter(is_active).map(jump).collect();
+        jumps.sort_unstable();
+        jumps.iter().rev().nth(count - 1).copied()
+    };
+    faults.iter().filter_map(at_start_of).max().map_or(0, |error| error.saturating_add(500))
 }
 
 #[cfg(test)]
@@ -363,6 +378,10 @@ mod tests {
         assert_eq!(clock_error_ms(&[jump(0, 1000), jump(3000, 1000)], 3), 4000);
         assert_eq!(clock_error_ms(&[jump(0, 1000), jump(3001, 1000)], 3), 1100);
         assert_eq!(clock_error_ms(&[jump(0, 1000)], 1), 4000);
+        let fault = Fault::ClockJump { node: NodeSelector::Role(NodeRole::Any), by_ms: 60_000 };
+        let minute = PlannedFault { fault, ..jump(0, 1000) };
+        assert_eq!(clock_error_ms(&[minute.clone(), jump(0, 1000)], 3), 4000);
+        assert_eq!(clock_error_ms(&[minute.clone(), minute], 3), 60_500, "a majority is believed");
         let fault = Fault::RemoveNode { node: NodeSelector::Role(NodeRole::Any) };
         let removal = PlannedFault { at: Millis(0), duration: None, fault };
         assert_eq!(clock_error_ms(&[jump(0, 1000), removal.clone()], 2), 4000);

@@ -49,7 +49,8 @@ pub fn all() -> Vec<(&'static str, TaskSpec)> {
         "wrap": with(work("['wrap-' + string(payload.seat)]"), &json!({"undo": work("[steps.wrap.output]")})),
         "label": with(work("['label-' + string(payload.seat)]"), &json!({"needs": ["wrap"]})),
     }});
-    let dedup = json!({"key": "{{ payload.order }}", "ttl": "1h"});
+    // With a small bound on keys, a step waits until one expires.
+    let dedup = json!({"key": "{{ payload.order }}", "ttl": "30s"});
     let specs = [
         ("charge", json!({"target": {"queue": {"name": QUEUE}}, "retry": retry, "dedup": dedup, "concurrency": limit})),
         ("parcel", json!({"target": {"workflow": parcel}, "retention": {"runs": 1, "age": "0s"}})),
