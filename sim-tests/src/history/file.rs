@@ -46,7 +46,11 @@ pub fn read(input: impl BufRead) -> Result<History, FileError> {
     let mut events: Vec<Timed> = Vec::new();
     let mut is_complete = false;
     for (text, line) in lines {
-        let text = text?;
+        let mut text = text?;
+        if text.contains(r#""event":"inbox""#) && !text.contains(r#""is":"defined""#) {
+            // Release 0.3 gave this field the name of the line's tag.
+            text = text.replacen(r#","event":{"#, r#","sample":{"#, 1);
+        }
         let event: Timed = match serde_json::from_str(&text) {
             Ok(event) => event,
             Err(_) if serde_json::from_str::<EndLine>(&text).is_ok() => {
@@ -85,4 +89,25 @@ pub fn write(history: &History, mut out: impl Write) -> io::Result<()> {
     line(serde_json::to_string(&history.header))?;
     history.events.iter().try_for_each(|event| line(serde_json::to_string(event)))?;
     line(serde_json::to_string(&EndLine { t: history.end(), event: EndTag::End }))
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::Timestamp;
+
+    use crate::history::{Event, InboxEvent, Sample, Timed};
+
+    #[test]
+    fn an_offered_event_is_read_under_both_names_of_its_field() {
+        let mut history = super::read(&include_bytes!("../../tests/histories/late-fire.jsonl")[..]).unwrap();
+        let (at, event) = (Timestamp::from_millis(0), Sample::default());
+        let event = Event::Inbox(InboxEvent::Offered { at, event, is_duplicate: None });
+        history.events.push(Timed { t: history.end(), event });
+        let mut bytes = Vec::new();
+        super::write(&history, &mut bytes).unwrap();
+        let text = String::from_utf8(bytes).unwrap();
+        for text in [text.replace(r#""sample":"#, r#""event":"#), text] {
+            assert_eq!(super::read(text.as_bytes()).unwrap(), history);
+        }
+    }
 }

@@ -16,11 +16,20 @@ pub enum InboxEvent {
     /// The cluster acknowledged an event to a client, or the broker took a message.
     Sent { id: String },
     /// The log got an event from a client or a source. `is_duplicate` is the cluster's claim, if it makes one.
-    Offered { at: Timestamp, event: Sample, is_duplicate: Option<bool> },
+    Offered {
+        at: Timestamp,
+        #[serde(rename = "sample")]
+        event: Sample,
+        is_duplicate: Option<bool>,
+    },
     /// The log recorded a broker's message as rejected.
     Rejected { id: String },
     /// The log did something that the cluster makes an event of.
-    Made { at: Timestamp, event: Sample },
+    Made {
+        at: Timestamp,
+        #[serde(rename = "sample")]
+        event: Sample,
+    },
     /// The log decided the occurrence of a match. Without a `reason`, it fired.
     Decided { at: Timestamp, task: TaskId, id: String, scheduled_at: Timestamp, reason: Option<Reason> },
     /// The log ended a run of the workflow, which waits for the payment of its order.
