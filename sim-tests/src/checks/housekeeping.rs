@@ -17,7 +17,8 @@ use super::index::{At, Facts, ReplicaEvent, TaskFacts};
 use super::report::Report;
 use super::tables::Tables;
 use crate::history::{
-    CATCH_UP_RATE, Event, History, InboxEvent, NodeEvent, OrderEvent, Rows, RunRow, TaskRow, TaskRows, WorkflowEvent,
+    CATCH_UP_RATE, DefinitionEvent, Event, History, InboxEvent, NodeEvent, OrderEvent, Rows, RunCause, RunRow, TaskRow,
+    TaskRows, WorkflowEvent,
 };
 use crate::verdict::Finding;
 
@@ -110,6 +111,9 @@ struct WorkflowRows {
     step_runs: BTreeMap<RunId, Range<u64>>,
     /// For each deleted task: when it was deleted or, if that is later, when its last run ended.
     deleted: BTreeMap<TaskId, u64>,
+    /// When each run of a `target` step of the scenario's definitions started. Their removal is not recorded.
+    defined_steps: Vec<u64>,
+    are_definitions_deleted: bool,
 }
 
 impl WorkflowRows {
@@ -118,6 +122,10 @@ impl WorkflowRows {
         for timed in &history.events {
             match &timed.event {
                 Event::Workflow(WorkflowEvent::WorkflowStarted { run, task, .. }) => _ = tasks.insert(run, *task),
+                Event::Definition(DefinitionEvent::Started(run)) if matches!(run.cause, RunCause::TargetStep(_)) => {
+                    rows.defined_steps.push(timed.t);
+                }
+                Event::Definition(DefinitionEvent::Finished) => rows.are_definitions_deleted = true,
                 Event::Workflow(WorkflowEvent::Deleted { task }) => _ = rows.deleted.insert(*task, timed.t),
                 Event::Workflow(WorkflowEvent::Ended { index, run, .. })
                 | Event::Order(OrderEvent::StepEnded { index, run })
@@ -168,7 +176,9 @@ impl<'f> Expectations<'f> {
         if let Some(first) = rows.first_timer {
             // The timer of leases that have all ended causes no entry, and nothing is trimmed beyond the log's time.
             let is_ahead = self.facts.entries.iter().any(|entry| entry.index == rows.index && entry.time <= first);
-            let is_held = rows.is_lease_first && (is_ahead || self.may_hold_a_lease(t, every));
+            // The same holds for the timers that the deletion of a scenario's definitions has left.
+            let is_left = is_ahead && self.workflows.are_definitions_deleted;
+            let is_held = is_left || rows.is_lease_first && (is_ahead || self.may_hold_a_lease(t, every));
             // The time index shrinks only after the leader has read it, at the catch-up rate, up to the end of the
             // faults.
             let due = self.facts.since_start(first);
@@ -215,7 +225,8 @@ impl<'f> Expectations<'f> {
         }
         let fired: u64 = rows.tasks.iter().map(|task| task.fired).sum();
         let step_runs = self.workflows.step_runs.values().filter(|stored| stored.contains(&rows.index)).count();
-        let allowed = fired + (rows.tasks.len() + step_runs) as u64;
+        let defined_steps = self.workflows.defined_steps.partition_point(|started| *started <= t);
+        let allowed = fired + (rows.tasks.len() + step_runs + defined_steps) as u64;
         report.check(rows.runs <= allowed, t, || {
             format!("{} finished runs exist at entry {}, but ledgers refer to at most {allowed}", rows.runs, rows.index)
         });

@@ -12,7 +12,7 @@ use campanile_seam::sim::Bound;
 
 use super::index::Facts;
 use super::report::Report;
-use crate::history::{Event, InboxEvent, OrderEvent, WorkEvent, WorkflowEvent};
+use crate::history::{DefinitionEvent, Event, InboxEvent, OrderEvent, WorkEvent, WorkflowEvent};
 use crate::verdict::Finding;
 
 /// The length of a window, in microseconds.
@@ -36,6 +36,8 @@ const PER_STEP: u64 = 10;
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("idle_log");
     let (mut wrote, mut closed, mut has_workers) = (BTreeSet::new(), None, false);
+    // Removing the tasks of a scenario's definitions takes many entries that write no recorded row.
+    let mut deleted_from = u64::MAX;
     let (mut advanced, mut steps, mut sizes) = (0, 0, BTreeMap::new());
     for timed in &facts.history.events {
         match &timed.event {
@@ -45,12 +47,19 @@ pub fn check(facts: &Facts) -> Finding {
                 wrote.insert(*index);
             }
             Event::Work(WorkEvent::Finished) => closed = Some(timed.t),
+            Event::Definition(DefinitionEvent::Finished) => deleted_from = timed.t,
             Event::Work(_) => has_workers = true,
             Event::Workflow(WorkflowEvent::Advanced { index }) => advanced += u64::from(wrote.insert(*index)),
             Event::Workflow(WorkflowEvent::Defined { task, workflow, .. }) => {
                 sizes.insert(task, workflow.all_steps().count() as u64);
             }
             Event::Workflow(WorkflowEvent::WorkflowStarted { task, .. }) => steps += 1 + sizes.get(task).unwrap_or(&0),
+            Event::Definition(DefinitionEvent::Created(created)) => {
+                sizes.insert(&created.task, crate::scenario::jobs::steps_of(&created.spec).count() as u64);
+            }
+            Event::Definition(DefinitionEvent::Started(run)) => {
+                steps += 1 + sizes.get(&run.occurrence.task).unwrap_or(&0)
+            }
             // The event workload's workflow has two steps.
             Event::Inbox(InboxEvent::WorkflowEnded { .. }) => steps += 3,
             // A run of an order has at most this many steps and items, with those of its children.
@@ -82,7 +91,7 @@ pub fn check(facts: &Facts) -> Finding {
     let every = facts.history.header.time(Bound::GcInterval, GC_INTERVAL).0.max(1) * 1000;
     for (window, (idle, requests, useful)) in windows {
         let (from, to) = (window * WINDOW, (window + 1) * WINDOW);
-        if facts.is_calm(from, to) && closed.is_none_or(|t| t >= to || t + TEARDOWN <= from) {
+        if facts.is_calm(from, to) && to <= deleted_from && closed.is_none_or(|t| t >= to || t + TEARDOWN <= from) {
             let refused = if has_workers { useful / WORKER_NOOP_RATIO } else { 0 };
             let budget = (WINDOW / every + 1) * PER_GC_PASS + 2 * requests + SLACK + refused;
             report.check(idle <= budget, to, || {

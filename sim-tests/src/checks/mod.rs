@@ -4,6 +4,9 @@
 //! A checker never calls or copies the product's code. It reads a history through [`Facts`], in O(n log n) time. If a
 //! history lacks the data that a checker needs, the checker returns [`Finding::NotApplicable`] instead of passing.
 //!
+//! The checkers in [`OUTSIDE`] judge all of a scenario's own tasks. The others judge the cluster, their own workloads,
+//! and the plain webhooks among those tasks.
+//!
 //! Terms used throughout:
 //!
 //! - The *lateness bound* is how late a fire may be; each history declares it.
@@ -67,6 +70,7 @@ mod no_stale_send;
 mod nothing_after_the_end;
 mod operations;
 mod operators;
+mod outside;
 mod overlap;
 mod parts_joined;
 mod paused_workers;
@@ -112,6 +116,7 @@ use crate::verdict::{Finding, Verdict, Violation};
 pub use delivery_complete::runs_at_end;
 pub use index::Facts;
 pub use minimum_work::NAME as MINIMUM_WORK;
+pub use outside::{Account, OwnRun, OwnTask};
 #[cfg(test)]
 use support::fixtures;
 
@@ -216,12 +221,27 @@ pub const ORACLES: &[(&str, Oracle)] = &[
     (chronos::NAME, chronos::check),
 ];
 
+/// A checker that counts from outside.
+pub type Count = fn(&Account) -> Finding;
+
+/// The checkers that judge every task that a scenario defines.
+pub const OUTSIDE: &[(&str, Count)] = &[
+    (outside::due::NAME, outside::due::check),
+    (outside::arrivals::NAME, outside::arrivals::check),
+    (outside::in_and_out::NAME, outside::in_and_out::check),
+    (outside::undos::NAME, outside::undos::check),
+];
+
 /// Runs all checkers on a history.
 pub fn check(history: &History) -> Verdict {
     let facts = Facts::new(history);
     let by_facts = ALL.iter().map(|(name, check)| (*name, check(&facts)));
     let by_oracles = ORACLES.iter().map(|(name, check)| (*name, check(history)));
     let mut findings: Vec<(&'static str, Finding)> = by_facts.chain(by_oracles).collect();
+    if history.header.asked.as_ref().is_some_and(|asked| !asked.tasks.is_empty()) {
+        let account = Account::new(history);
+        findings.extend(OUTSIDE.iter().map(|(name, check)| (*name, check(&account))));
+    }
     let work = minimum_work::check(&facts, &findings);
     findings.push((minimum_work::NAME, work));
     Verdict { findings }

@@ -232,6 +232,7 @@ impl Script {
             webhook_secret: None,
             namespace: campanile_model::DEFAULT_NAMESPACE.to_owned(),
             left_out: Vec::new(),
+            asked: None,
         };
         Self { t: 0, history: History { header, events: Vec::new() } }
     }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::access::AuthEvent;
 use super::action::{Action, Outcome};
 use super::calendar::CalendarEvent;
+use super::definition::DefinitionEvent;
 use super::inbox::InboxEvent;
 use super::job::JobEvent;
 use super::operator::{ChangeOutcome, ClusterChange, Members};
@@ -18,6 +19,7 @@ use super::rows::{RaftState, Rows, RunRow, TaskRow};
 use super::work::WorkEvent;
 use super::workflow::WorkflowEvent;
 use crate::plan::{Bounds, PlannedFault};
+use crate::scenario::{Expect, Scenario, TimeScale};
 
 /// The version of the file format. A reader rejects any other.
 pub const FORMAT: u32 = 1;
@@ -62,6 +64,29 @@ pub struct Header {
     /// Requested faults that could not be injected, or not as requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<OmittedFault>,
+    /// Histories of earlier builds do not have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asked: Option<Asked>,
+}
+
+/// What the scenario asked for, so that its history can be judged without it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Asked {
+    pub expect: Expect,
+    pub final_phase: bool,
+    pub time_scale: TimeScale,
+    /// The faults that the scenario lists.
+    pub faults: Vec<PlannedFault>,
+    /// The names of the scenario's own tasks and workflows.
+    pub tasks: Vec<String>,
+}
+
+impl Asked {
+    pub fn of(scenario: &Scenario) -> Self {
+        let Scenario { expect, final_phase, time_scale, faults, workload, .. } = scenario.clone();
+        let tasks = workload.tasks.into_keys().chain(workload.definitions.tasks.into_keys());
+        Self { expect, final_phase, time_scale, faults, tasks: tasks.chain(workload.workflows.into_keys()).collect() }
+    }
 }
 
 fn default_namespace() -> String {
@@ -299,6 +324,8 @@ pub enum Event {
     Job(JobEvent),
     /// An event of the recovery workload.
     Order(OrderEvent),
+    /// An event about the scenario's own tasks.
+    Definition(DefinitionEvent),
     /// The log raised the feature level. Histories of release 0.3 and earlier do not record this.
     LevelRaised {
         level: Level,

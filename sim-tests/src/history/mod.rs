@@ -13,6 +13,7 @@
 mod access;
 mod action;
 mod calendar;
+mod definition;
 pub mod event;
 mod file;
 mod inbox;
@@ -27,6 +28,7 @@ mod workflow;
 pub use access::{AuthEvent, AuthOutcome};
 pub use action::*;
 pub use calendar::{CalendarEvent, StartedBackfill};
+pub use definition::{CreatedTask, DefinitionEvent, Owner, RunCause, StartedRun};
 pub use event::*;
 pub use file::{FileError, read, write};
 pub use inbox::{InboxEvent, Sample};

@@ -24,7 +24,13 @@ pub enum WorkflowEvent {
     /// The entry `index` advanced a workflow run.
     Advanced { index: u64 },
     /// A worker or a webhook received a step's run. An attempt that succeeds has this output.
-    Received { run: RunId, payload: Option<Json>, output: Json },
+    Received {
+        run: RunId,
+        payload: Option<Json>,
+        output: Json,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_refused: bool,
+    },
     /// A client read a finished workflow run, with its steps and their items.
     Read { run: Box<RunView>, steps: Vec<StepView> },
 }

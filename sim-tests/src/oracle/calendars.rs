@@ -96,19 +96,22 @@ struct Rules<'a> {
 impl<'a> Rules<'a> {
     fn new(schedule: &Schedule, calendars: &Calendars<'a>) -> Result<Self, ParseError> {
         let zone = match schedule.base() {
-            Schedule::Cron { expression, time_zone, .. } => super::cron::split_zone(expression).0.unwrap_or(time_zone),
-            Schedule::Every(_) => "UTC",
+            Schedule::Cron { expression, time_zone, .. } => {
+                Zone::find(super::cron::split_zone(expression).0.unwrap_or(time_zone))?
+            }
+            Schedule::Repeat(text) => super::repeat::zone(text)?,
+            Schedule::Every(_) => Zone::find("UTC")?,
             other => return Err(ParseError(format!("{other:?} with calendars"))),
         };
         let find = |name: &String| match calendars.get(name.as_str()).copied() {
-            Some(spec) => Calendar::new(spec, zone),
+            Some(spec) => Calendar::new(spec, &zone),
             None => Err(ParseError(format!("the missing calendar {name:?}"))),
         };
         let rules: CalendarRules = schedule.calendars().cloned().unwrap_or_default();
         let only_in: Vec<_> = rules.only_in.iter().map(find).collect::<Result<_, _>>()?;
         let except_in: Vec<_> = rules.except_in.iter().map(find).collect::<Result<_, _>>()?;
         let day_zone = only_in.iter().chain(&except_in).find_map(|calendar| calendar.spec.time_zone.as_deref());
-        let day_zone = Zone::find(day_zone.unwrap_or(zone))?;
+        let day_zone = day_zone.map_or(Ok(zone.clone()), Zone::find)?;
         Ok(Self { only_in, except_in, shift: rules.shift, day_zone })
     }
 
@@ -175,11 +178,11 @@ struct Calendar<'a> {
 }
 
 impl<'a> Calendar<'a> {
-    fn new(spec: &'a CalendarSpec, schedule_zone: &str) -> Result<Self, ParseError> {
+    fn new(spec: &'a CalendarSpec, schedule_zone: &Zone) -> Result<Self, ParseError> {
         let weekdays: Option<Vec<_>> = spec.weekdays.iter().map(|text| parse_weekdays(text)).collect();
         let hours: Option<Vec<_>> = spec.hours.iter().map(|text| parse_hours(text)).collect();
         let (weekdays, hours) = weekdays.zip(hours).ok_or_else(|| ParseError(format!("the calendar {spec:?}")))?;
-        let zone = Zone::find(spec.time_zone.as_deref().unwrap_or(schedule_zone))?;
+        let zone = spec.time_zone.as_deref().map_or(Ok(schedule_zone.clone()), Zone::find)?;
         let hours = if hours.is_empty() { vec![(0, DAY)] } else { hours };
         Ok(Self { spec, zone, weekdays: weekdays.concat(), hours })
     }

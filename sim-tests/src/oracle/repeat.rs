@@ -28,6 +28,11 @@ pub fn occurrences(text: &str, after: i64, until: i64) -> Result<Vec<i64>, Parse
     Ok(times)
 }
 
+/// Returns the zone or the offset of the start.
+pub fn zone(text: &str) -> Result<Zone, ParseError> {
+    parse(text).map(|(_, start, _)| start.zone).ok_or_else(|| ParseError(format!("the repeat {text:?}")))
+}
+
 struct Start {
     /// Unix time in milliseconds.
     instant: i64,

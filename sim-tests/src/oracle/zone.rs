@@ -12,6 +12,7 @@ const LONGEST_FOLD: i64 = 30 * 3600;
 
 /// A time zone. It uses the product's zone data, so that a mismatch never comes from different data releases, but a
 /// different library interprets the data.
+#[derive(Clone)]
 pub struct Zone(tz::TimeZone);
 
 impl Zone {

@@ -1,11 +1,11 @@
 //! Validates a parsed scenario: faults and nodes must exist, numbers must be in range, and expectations must be
 //! achievable.
 
-use campanile_model::{Code, Millis, NodeId, Rejection, TaskSpec};
+use campanile_model::{Code, Millis, NodeId, Rejection, Target, TaskSpec};
 use campanile_seam::sim::{Bound, Mark};
 use campanile_server::check_definition;
 
-use super::{NODES_FROM_SEED, Scenario, TimeScale, faults, nearest, workflows};
+use super::{NODES_FROM_SEED, Scenario, TimeScale, Workload, faults, nearest, workflows};
 use crate::history::{Action, UNNAMED};
 use crate::plan::{Fault as Kind, NodeRole, NodeSelector, PlannedFault};
 use crate::workload::generate;
@@ -112,6 +112,7 @@ pub fn validate(scenario: &Scenario) -> Result {
         "`final_phase` cannot be combined with `time_scale = \"coarse\"`".into()
     })?;
     check_workload(scenario)?;
+    check_definitions(scenario)?;
     workflows::check(scenario)?;
     for (i, planned) in scenario.faults.iter().enumerate() {
         check_fault(scenario, planned).map_err(|(field, message)| {
@@ -153,8 +154,10 @@ fn check_workload(scenario: &Scenario) -> Result {
         ("events", workload.random_events),
         ("jobs", workload.random_jobs),
         ("recovery", workload.random_recovery),
+        ("definitions", workload.random_definitions),
     ];
     let is_empty = workload.tasks.is_empty()
+        && workload.definitions.tasks.is_empty()
         && workload.clients == 0
         && workload.operations.is_empty()
         && !workload.workers
@@ -199,11 +202,8 @@ fn check_workload(scenario: &Scenario) -> Result {
         check_task(scenario, name, spec).map_err(|message| {
             ValidationError::new(["workload", "tasks", name], format!("task {name:?}: {message}"))
         })?;
-        require(spec.target.workflow().is_none(), &["workload", "tasks", name], || {
-            format!("task {name:?} is a workflow; define it under [workload.workflows]")
-        })?;
-        require(spec.calendars().is_empty(), &["workload", "tasks", name], || {
-            format!("task {name:?} names a calendar, and a scenario cannot define one; see `random_calendars`")
+        require(spec.target.workflow().is_none() && spec.calendars().is_empty(), &["workload", "tasks", name], || {
+            format!("task {name:?} is a workflow or has a calendar, so `operations` cannot name it; use `jobs`")
         })?;
     }
     for (i, operation) in workload.operations.iter().enumerate() {
@@ -227,7 +227,7 @@ fn check_workload(scenario: &Scenario) -> Result {
             match check_definition(checked, spec, scenario.start) {
                 // Whether any occurrence is left depends on when the request is sent, so the cluster decides that.
                 Err(rejection) if rejection.code == Code::NeverOccurs => {}
-                result => result.map_err(describe_rejection).map_err(|message| ValidationError {
+                result => result.map_err(describe).map_err(|message| ValidationError {
                     path: field_path("action"),
                     message: format!("task {name:?}: {message}"),
                 })?,
@@ -237,12 +237,35 @@ fn check_workload(scenario: &Scenario) -> Result {
     Ok(())
 }
 
-/// Checks that the API would accept the task. Otherwise nothing would fire, and every checker would pass trivially.
-pub(super) fn check_task(scenario: &Scenario, name: &str, spec: &TaskSpec) -> std::result::Result<(), String> {
-    check_definition(name, spec, scenario.start).map_err(describe_rejection)
+/// Checks the definitions, and the jobs and samples that refer to them.
+fn check_definitions(scenario: &Scenario) -> Result {
+    let Workload { definitions, jobs, samples, random_definitions, .. } = &scenario.workload;
+    let invalid =
+        |name: &str, why: &str| ValidationError::new(["workload", "tasks", name], format!("task {name:?}: {why}"));
+    definitions.check(scenario.start).map_err(|(name, why)| invalid(name, &why))?;
+    let needs_worker = |(_, spec): &(&String, &TaskSpec)| !matches!(spec.target, Target::Http(_));
+    if let Some((name, _)) =
+        definitions.tasks.iter().find(needs_worker).filter(|_| scenario.time_scale != TimeScale::Normal)
+    {
+        return Err(invalid(name, "only webhooks can be simulated with `time_scale = \"coarse\"`"));
+    }
+    require(*random_definitions == 0 || definitions.is_empty(), &["workload", "random_definitions"], || {
+        "cannot be combined with definitions of your own".into()
+    })?;
+    samples.check(definitions).map_err(|message| ValidationError::new(["workload", "samples"], message))?;
+    for (i, job) in jobs.iter().enumerate() {
+        let invalid = |(field, message)| ValidationError::new(["workload", "jobs", &i.to_string(), field], message);
+        job.check(definitions, scenario.span).map_err(invalid)?;
+    }
+    Ok(())
 }
 
-fn describe_rejection(rejection: Rejection) -> String {
+/// Checks that the API would accept the task. Otherwise nothing would fire, and every checker would pass trivially.
+pub(super) fn check_task(scenario: &Scenario, name: &str, spec: &TaskSpec) -> std::result::Result<(), String> {
+    check_definition(name, spec, scenario.start).map_err(describe)
+}
+
+pub(super) fn describe(rejection: Rejection) -> String {
     match rejection.field {
         Some(field) => format!("{field}: {}", rejection.message),
         None => rejection.message,

@@ -8,7 +8,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 pub(crate) mod aliases;
 mod check;
+pub mod definitions;
 pub mod faults;
+pub mod jobs;
 pub(crate) mod nearest;
 mod read;
 #[cfg(test)]
@@ -40,6 +42,9 @@ pub struct Scenario {
     pub preferred_zone: Option<String>,
     /// The true wall clock time at the start.
     pub start: Timestamp,
+    /// The workload and the faults begin this long after `start`. By default they begin once the cluster is ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warm_up: Option<Millis>,
     /// How long the workload and the faults run, in simulated time.
     pub span: Millis,
     #[serde(alias = "pace")]
@@ -79,8 +84,14 @@ pub enum TimeScale {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Workload {
-    /// Tasks to create at the start, by name.
+    /// The plain webhooks to create at the start, by name. Reading a file moves its other tasks to `definitions`.
     pub tasks: BTreeMap<String, TaskSpec>,
+    #[serde(skip_serializing_if = "definitions::Definitions::is_empty")]
+    pub definitions: definitions::Definitions,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<jobs::Job>,
+    #[serde(skip_serializing_if = "jobs::Samples::is_empty")]
+    pub samples: jobs::Samples,
     /// The number of clients. Each puts, updates, pauses, resumes, triggers, deletes and reads its own tasks, as
     /// generated from the seed.
     pub clients: u32,
@@ -105,6 +116,8 @@ pub struct Workload {
     pub random_jobs: u32,
     /// The percentage of seeds that also run the recovery workload. See [`crate::workload::recovery`].
     pub random_recovery: u32,
+    /// The percentage of seeds whose `definitions` are generated.
+    pub random_definitions: u32,
     /// Explicit operations, written by hand or by `shrink`. If there are any, the seed generates no plan.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<PlannedOperation>,
@@ -145,12 +158,19 @@ pub struct Expect {
     /// The maximum delay between an occurrence's due time and its fire.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_lateness: Option<Millis>,
+    /// The maximum delay between a run's due time and its arrival at a receiver or worker that accepts it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_arrival_lateness: Option<Millis>,
     /// No occurrence is missed or coalesced.
     pub no_missed: bool,
-    /// No attempt is made twice.
+    /// No run arrives again, unless its receiver or worker refused it.
     pub no_repeats: bool,
     /// Every run succeeds.
     pub all_succeed: bool,
+    /// No run fails or times out. Unlike `all_succeed`, it allows runs that are cancelled, missed or still waiting.
+    pub none_fail: bool,
+    /// The runs of the definitions end, or are still making progress when the simulation does.
+    pub none_stuck: bool,
     /// Coverage marks that must be hit. The names are those of [`campanile_seam::sim::Mark`].
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "aliases::marks")]
     pub marks: Vec<String>,
@@ -162,9 +182,10 @@ impl Default for Scenario {
             name: String::new(),
             about: String::new(),
             nodes: 3,
-            // 2026-01-05T00:00:00Z, a Monday.
             preferred_zone: None,
+            // 2026-01-05T00:00:00Z, a Monday.
             start: Timestamp::from_millis(1_767_571_200_000),
+            warm_up: None,
             span: Millis::from_secs(60),
             time_scale: TimeScale::Normal,
             seed: None,
@@ -198,6 +219,19 @@ impl Scenario {
         (scenario.workload.clients, scenario.workload.operations_per_second) = (0, 0);
         scenario.swarm = None;
         scenario
+    }
+
+    /// Returns whether seeds generate the faults and every workload, which together exercise all checkers.
+    pub fn is_generated(&self) -> bool {
+        let Workload { clients, random_workflows, random_calendars, random_events, .. } = self.workload;
+        let shares = [
+            random_workflows,
+            random_calendars,
+            random_events,
+            self.workload.random_jobs,
+            self.workload.random_recovery,
+        ];
+        clients > 0 && self.swarm.is_some() && !shares.contains(&0)
     }
 
     /// Serializes the scenario as self-contained TOML, with the tasks from referenced files inlined.

@@ -1,4 +1,4 @@
-//! Reads scenario files. A scenario is TOML, and can load more tasks from a crontab or a directory of task files.
+//! Reads scenario files. A scenario is TOML, and can load more tasks from a crontab or from definition files.
 //!
 //! A syntax or validation error is reported with its file, line and column. An error about an unknown name suggests the
 //! closest known name.
@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use campanile_model::api::READ_ONLY_FIELDS;
-use campanile_model::{Dst, HttpTarget, Millis, Target, TaskSpec, Timestamp};
-use campanile_timer::crontab::{self, Job};
+use campanile_definitions::{files, sanitize};
+use campanile_model::{Millis, TaskSpec, Timestamp};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
 use super::check::{self, ValidationError};
+use super::definitions::{Definitions, fits_a_scenario};
+use super::jobs::{Job, Samples};
 use super::workflows::Scripts;
 use super::{Expect, Scenario, Swarm, TimeScale, Workload, aliases, nearest};
 use crate::plan::{Bounds, PlannedOperation};
@@ -23,6 +24,9 @@ pub enum ScenarioError {
     Unreadable { file: PathBuf, error: std::io::Error },
     #[error("{}:{line}:{column}: {message}", file.display())]
     At { file: PathBuf, line: usize, column: usize, message: String },
+    /// The faults of the definition files or the crontab.
+    #[error("{}", sanitize(&.0.join("\n"), true))]
+    Definitions(Vec<String>),
 }
 
 /// Reads a scenario and the files that it references.
@@ -45,7 +49,10 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         .map(|(i, table)| check::parse_fault(i, table).map_err(locate))
         .collect::<Result<Vec<_>, _>>()?;
     let FileWorkload {
-        mut tasks,
+        tasks,
+        definitions,
+        jobs,
+        samples,
         crontab,
         tasks_dir,
         clients,
@@ -58,23 +65,27 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         random_events,
         random_jobs,
         random_recovery,
+        random_definitions,
         operations,
     } = parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
-    let mut add = |name: String, spec: TaskSpec, key: &str| match tasks.insert(name.clone(), spec) {
-        None => Ok(()),
-        Some(_) => Err(locate(ValidationError::new(["workload", key], format!("the task {name:?} is defined twice")))),
+    let crontab = crontab.map(|path| Definitions::of_crontab(&files::File::read(&folder.join(path)), "UTC", false));
+    let from_dir = tasks_dir.map(|path| read_definitions(&folder.join(path)));
+    // Those in `definitions` stay there, so that a scenario which was written out runs the same.
+    let stay: Vec<String> = definitions.tasks.keys().cloned().collect();
+    let inline: Vec<String> = tasks.keys().cloned().collect();
+    let mut all = Definitions::of_tasks(tasks);
+    for (key, more) in [("definitions", Some(Ok(definitions))), ("crontab", crontab), ("tasks_dir", from_dir)] {
+        let Some(more) = more.transpose().map_err(ScenarioError::Definitions)? else { continue };
+        all.merge(more).map_err(|message| locate(ValidationError::new(["workload", key], message)))?;
+    }
+    let plain = all.plain_tasks();
+    let is_for_clients = |name: &String, spec: &mut TaskSpec| {
+        let is_scripted = jobs.iter().any(|job| job.task == *name) || samples.0.contains_key(name);
+        let is_plain = plain.contains(name) && (inline.contains(name) || fits_a_scenario(spec)) && !is_scripted;
+        !stay.contains(name) && (is_plain || operations.iter().any(|planned| planned.action.task_name() == Some(name)))
     };
-    if let Some(path) = crontab {
-        let entries =
-            read_crontab(&folder.join(path), |message| locate(ValidationError::new(["workload", "crontab"], message)))?;
-        entries.into_iter().try_for_each(|(name, spec)| add(name, spec, "crontab"))?;
-    }
-    if let Some(path) = tasks_dir {
-        let dir_tasks =
-            read_tasks(&folder.join(path), |message| locate(ValidationError::new(["workload", "tasks_dir"], message)))?;
-        dir_tasks.into_iter().try_for_each(|(name, spec)| add(name, spec, "tasks_dir"))?;
-    }
+    let tasks = all.tasks.extract_if(.., is_for_clients).collect();
 
     let default = Scenario::default();
     let stem = || file.file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into_owned());
@@ -84,11 +95,15 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         nodes: parsed.nodes.unwrap_or(default.nodes),
         preferred_zone: parsed.preferred_zone,
         start: parsed.start.unwrap_or(default.start),
+        warm_up: parsed.warm_up,
         span: parsed.span.unwrap_or(default.span),
         time_scale: parsed.time_scale,
         seed: parsed.seed,
         workload: Workload {
             tasks,
+            definitions: all,
+            jobs,
+            samples,
             clients,
             operations_per_second,
             workers,
@@ -99,6 +114,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             random_events,
             random_jobs,
             random_recovery,
+            random_definitions,
             operations,
         },
         faults,
@@ -121,6 +137,7 @@ struct File {
     nodes: Option<u32>,
     preferred_zone: Option<String>,
     start: Option<Timestamp>,
+    warm_up: Option<Millis>,
     span: Option<Millis>,
     #[serde(default, alias = "pace")]
     time_scale: TimeScale,
@@ -143,6 +160,9 @@ struct File {
 #[serde(deny_unknown_fields, default)]
 struct FileWorkload {
     tasks: BTreeMap<String, TaskSpec>,
+    definitions: Definitions,
+    jobs: Vec<Job>,
+    samples: Samples,
     crontab: Option<PathBuf>,
     tasks_dir: Option<PathBuf>,
     clients: u32,
@@ -157,87 +177,22 @@ struct FileWorkload {
     random_events: u32,
     random_jobs: u32,
     random_recovery: u32,
+    random_definitions: u32,
     operations: Vec<PlannedOperation>,
 }
 
 fn read_text(file: &Path) -> Result<String, ScenarioError> {
-    std::fs::read_to_string(file).map_err(|error| ScenarioError::Unreadable { file: file.into(), error })
+    let text = std::fs::read_to_string(file).map_err(|error| ScenarioError::Unreadable { file: file.into(), error })?;
+    Ok(campanile_model::text::without_bom(&text).to_owned())
 }
 
-/// Reads a crontab into the tasks that `campanile import crontab` would create.
-fn read_crontab(
-    file: &Path,
-    locate: impl Fn(String) -> ScenarioError,
-) -> Result<Vec<(String, TaskSpec)>, ScenarioError> {
-    let text = read_text(file)?;
-    let mut tasks = Vec::new();
-    for entry in crontab::parse(&text, "UTC", Dst::default(), false) {
-        let entry = entry.map_err(|error| ScenarioError::At {
-            file: file.into(),
-            line: error.line,
-            column: 1,
-            message: error.message,
-        })?;
-        let Job::Webhook { url, method } = entry.job else { continue };
-        let target = HttpTarget { method, ..HttpTarget::new(url) };
-        tasks.push((entry.name, TaskSpec::new(vec![entry.schedule], Target::Http(target))));
-    }
-    if tasks.is_empty() {
-        return Err(locate(format!("{} defines no task", file.display())));
-    }
-    Ok(tasks)
-}
-
-/// Reads every `.toml` and `.json` task file in a directory, in order of file name. Ignores other files.
-fn read_tasks(
-    folder: &Path,
-    locate: impl Fn(String) -> ScenarioError,
-) -> Result<Vec<(String, TaskSpec)>, ScenarioError> {
-    let unreadable = |error| ScenarioError::Unreadable { file: folder.into(), error };
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder).map_err(unreadable)? {
-        let path = entry.map_err(unreadable)?.path();
-        if path.extension().is_some_and(|extension| extension == "toml" || extension == "json") {
-            files.push(path);
-        }
-    }
+/// Reads what `campanile apply` would. Unlike there, a task without a name gets that of its file.
+fn read_definitions(path: &Path) -> Result<Definitions, Vec<String>> {
+    let files = files::read_all(&[path.to_owned()]);
     if files.is_empty() {
-        return Err(locate(format!("{} has no task file (.toml or .json)", folder.display())));
+        return Err(vec![format!("{} has no .yaml, .yml, .json or .toml file", path.display())]);
     }
-    files.sort();
-    files.iter().map(|file| read_task(file)).collect()
-}
-
-/// Reads a task definition in the format that `PUT` accepts. The name defaults to the file's stem. Ignores the
-/// read-only fields that the cluster adds in its responses.
-fn read_task(file: &Path) -> Result<(String, TaskSpec), ScenarioError> {
-    let text = read_text(file)?;
-    let source = Source { file, text: &text };
-    let stem = file.file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into_owned());
-    if file.extension().is_some_and(|extension| extension == "json") {
-        let at = |error: serde_json::Error| ScenarioError::At {
-            file: file.into(),
-            line: error.line().max(1),
-            column: error.column().max(1),
-            message: with_hint(&error.to_string()),
-        };
-        let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&text).map_err(at)?;
-        let name = fields.get("name").and_then(|name| name.as_str()).unwrap_or(&stem).to_string();
-        fields.retain(|field, _| !READ_ONLY_FIELDS.contains(&field.as_str()));
-        return Ok((name, serde_json::from_value(fields.into()).map_err(at)?));
-    }
-    let mut document = DeTable::parse(&text).map_err(|error| source.error(&error))?;
-    let name = document
-        .get_ref()
-        .iter()
-        .find(|(key, _)| key.get_ref() == "name")
-        .and_then(|(_, value)| value.get_ref().as_str().map(str::to_owned));
-    let fields = std::mem::take(document.get_mut());
-    *document.get_mut() =
-        fields.into_iter().filter(|(key, _)| !READ_ONLY_FIELDS.contains(&key.get_ref().as_ref())).collect();
-    let spec = <TaskSpec as Deserialize>::deserialize(toml::Deserializer::from(document))
-        .map_err(|error| source.error(&error))?;
-    Ok((name.unwrap_or(stem), spec))
+    Definitions::of(campanile_definitions::Definitions::parse_with_file_names(&files))
 }
 
 /// The path and text of a file, used to give errors a line and column.

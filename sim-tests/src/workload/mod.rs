@@ -6,6 +6,7 @@
 pub mod auth;
 pub mod calendars;
 pub mod clients;
+pub mod definitions;
 pub mod events;
 pub mod final_state;
 pub mod generate;

@@ -16,13 +16,13 @@ use super::recorder::Recorder;
 use crate::history::{self, Delivery, Event};
 use crate::plan::Fault;
 
-/// How the active faults make the receiver respond.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How a fault makes the receiver respond. Of several, the one that is last here applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Mode {
     Healthy,
-    Hangs,
-    Status(u16),
     Slow(Duration),
+    Status(u16),
+    Hangs,
     /// Accepts no requests.
     Down,
 }
@@ -44,7 +44,7 @@ pub struct Receiver {
 
 #[derive(Default)]
 struct State {
-    /// The mode of each active fault, by fault id, in the order in which they began. The last one applies.
+    /// The mode of each active fault, by fault id.
     modes: Vec<(usize, Mode)>,
     deliveries: u64,
     /// Likewise, how many of a thousand requests get a random reaction while the mode is healthy.
@@ -72,7 +72,7 @@ impl State {
     }
 
     fn mode(&self) -> Mode {
-        self.modes.last().map_or(Mode::Healthy, |(_, mode)| *mode)
+        self.modes.iter().map(|(_, mode)| *mode).max().unwrap_or(Mode::Healthy)
     }
 }
 
@@ -163,10 +163,10 @@ impl Receiver {
 
     /// Picks the reaction to a request: the mode of an active fault if there is one, otherwise the path's behaviour
     /// with occasional random reactions.
-    fn pick_reaction(&self, path: &str) -> Reaction {
+    pub(super) fn pick_reaction(&self, path: &str) -> Reaction {
         let state = self.state();
         let mut rng: SmallRng = rand::make_rng();
-        let flaky_per_mille = state.flaky_per_mille.last().map_or(0, |(_, per_mille)| *per_mille);
+        let flaky_per_mille = state.flaky_per_mille.iter().map(|(_, per_mille)| *per_mille).max().unwrap_or(0);
         match state.mode() {
             Mode::Hangs | Mode::Down => Reaction::Hang,
             Mode::Status(status) => Reaction::status(status),
@@ -176,6 +176,13 @@ impl Receiver {
             Mode::Healthy => Behavior::for_path(path).react(&mut rng, flaky_per_mille),
         }
     }
+}
+
+/// Returns whether the path of a URL makes the receiver redirect or misbehave.
+pub fn has_scripted_path(url: &str) -> bool {
+    let path = format!("/{}", url.splitn(4, '/').nth(3).unwrap_or_default());
+    [SAME_HOST_REDIRECT, OTHER_HOST_REDIRECT].iter().any(|prefix| path.starts_with(prefix))
+        || Behavior::for_path(path.split('?').next().unwrap_or_default()) != Behavior::Healthy
 }
 
 /// Builds a response with oversized headers, to expose a client that buffers them without limit.
@@ -233,7 +240,7 @@ mod tests {
         state.begin(3, &Fault::ReceiverFlaky { per_mille: 5 });
         state.begin(4, &Fault::TransferLeader);
         let slow = Mode::Slow(Duration::from_millis(7));
-        assert_eq!(state.mode(), slow);
+        assert_eq!(state.mode(), Mode::Hangs, "a later, milder fault does not suspend it");
         for (ends, mode) in [(1, slow), (3, slow), (2, Mode::Healthy), (4, Mode::Healthy)] {
             state.end(ends);
             assert_eq!(state.mode(), mode, "when fault {ends} has ended");

@@ -169,6 +169,8 @@ pub struct Cluster {
     newest_level: Level,
     /// Whether nodes authenticate clients and peers.
     pub auth_enabled: bool,
+    /// Whether nodes have keys to encrypt secrets with, even without authentication.
+    pub has_secrets: bool,
     pub keyring: Keyring,
     /// The fake message broker.
     pub connector: Option<Arc<dyn campanile_seam::broker::Connector>>,
@@ -215,6 +217,7 @@ impl Cluster {
                 wall_shift_ms,
                 newest_level,
                 auth_enabled: false,
+                has_secrets: false,
                 connector: None,
                 keyring: Keyring::default(),
             },
@@ -340,6 +343,7 @@ impl Cluster {
             };
         }
         let (tls, vault) = self.auth_enabled.then(|| self.keyring.keys_for(id)).unzip();
+        let vault = vault.or_else(|| self.has_secrets.then(|| self.keyring.keys_for(id).1));
         replica.tls = tls;
         NodeConfig {
             listen: Some(api),

@@ -70,7 +70,13 @@ impl EventLog {
                     return Vec::new();
                 };
                 let (task, scheduled_at, id) = (key.task, key.scheduled_at, id_of(&event.event));
-                vec![InboxEvent::Decided { at, task, id, scheduled_at, reason: Some(reason) }]
+                let decided = InboxEvent::Decided { at, task, id, scheduled_at, reason: Some(reason) };
+                Vec::from_iter(self.tasks.contains_key(&task).then_some(decided))
+            }
+            Row::Detail(Detail::Stored(_, key, _))
+                if !key.windows(NAMESPACE.len()).any(|it| it == NAMESPACE.as_bytes()) =>
+            {
+                Vec::new()
             }
             Row::Detail(Detail::Stored(family, key, value)) if *family == SOURCES.name && key[1] == Alert::KIND => {
                 vec![InboxEvent::AlertChanged { is_firing: value.is_some() }]
@@ -109,6 +115,11 @@ fn id_of(event: &CloudEvent) -> String {
 
 fn accepted(at: Timestamp, command: &Command, reply: &Reply, rows: &[Row]) -> Vec<InboxEvent> {
     match (command, reply) {
+        (Command::EventAction { namespace, .. } | Command::EventStep { namespace, .. }, _)
+            if namespace != NAMESPACE =>
+        {
+            Vec::new()
+        }
         (Command::EventAction { action, .. }, Reply::Events(results)) if let EventAction::Send(events) = &**action => {
             let results = events.iter().zip(results).filter_map(|(event, result)| Some((event, result.as_ref().ok()?)));
             results

@@ -8,6 +8,7 @@ mod calendar_log;
 mod cluster;
 mod converge;
 pub mod cost;
+mod definition_log;
 mod event_log;
 mod keyring;
 mod livelock;
@@ -35,12 +36,13 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 
-use crate::history::{Event, FORMAT, Header, History, Message, NamespaceDeletion, OmittedFault, Source, Timed};
+use crate::history::{Asked, Event, FORMAT, Header, History, Message, NamespaceDeletion, OmittedFault, Source, Timed};
 use crate::job::{SimJob, SimResult, WorkCounts};
 use crate::plan::{Fault, Plan, PlannedOperation};
 use crate::scenario::{Scenario, TimeScale};
 use crate::workload::auth;
 use crate::workload::clients::{self, Clients};
+use crate::workload::definitions::{Brokers, Setup, StandIns};
 use crate::workload::events::Broker;
 use crate::workload::final_state;
 use crate::workload::generate;
@@ -50,6 +52,7 @@ use crate::workload::recorder::Recorder;
 use crate::workload::workers::{self, ActiveWindow};
 
 use cluster::Cluster;
+use definition_log::DefinitionLog;
 use keyring::Keyring;
 use nemesis::Nemesis;
 use observe::NodeIds;
@@ -90,9 +93,10 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
     let bounds = plan.bounds.clone();
     let clock_error_ms = generate::clock_error_ms(&plan.faults, scenario.nodes);
     let namespace = generate::namespace(&plan, job.seed);
+    let setup = Setup::new(&scenario.workload.definitions, &scenario.workload.samples, receiver::STAND_IN_ADDRESS);
     let allocated = allocator::allocations();
     let Outcome { events, messages, network_messages, elapsed, disks, omitted } =
-        runtime.block_on(World::run(scenario.clone(), plan, webhook_secret.clone(), namespace, job.seed));
+        runtime.block_on(World::run(scenario.clone(), plan, setup, webhook_secret.clone(), namespace, job.seed));
     let work = WorkCounts {
         entries: events.iter().filter(|timed| matches!(timed.event, Event::Entry { .. })).count() as u64,
         calls: messages.len() as u64,
@@ -115,6 +119,7 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
         webhook_secret,
         namespace: namespace.to_owned(),
         left_out: omitted,
+        asked: Some(Asked::of(&scenario)),
     };
     let trace_hash = trace::trace_hash(&events, network_messages);
     SimResult { history: History { header, events }, messages, trace_hash, simulated: elapsed, work }
@@ -165,6 +170,7 @@ impl World {
     async fn run(
         scenario: Scenario,
         plan: Plan,
+        setup: Setup,
         webhook_secret: Option<String>,
         namespace: &'static str,
         seed: u64,
@@ -172,19 +178,22 @@ impl World {
         let started = tokio::time::Instant::now();
         let recorder = Recorder::since(started);
         let names = NodeIds::default();
-        let gauges = observe::start(recorder.clone(), names.clone());
+        let has_secrets = !setup.secrets.is_empty();
+        let stand_ins = StandIns::new(setup, recorder.clone());
+        let definition_log = DefinitionLog::new(&scenario, namespace, stand_ins.clone());
+        let gauges = observe::start(recorder.clone(), names.clone(), definition_log);
         let shift = scenario.start.as_millis() - wall_ms();
         let starts_on_old_build =
             plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
         let newest = if starts_on_old_build { Level::BASELINE } else { Level::NEWEST };
         let (mut cluster, exits) =
             Cluster::new(scenario.nodes, newest, scenario.time_scale, recorder.clone(), names, shift);
-        cluster.webhook_secret = webhook_secret;
+        (cluster.webhook_secret, cluster.has_secrets) = (webhook_secret, has_secrets);
         cluster.preferred_zone.clone_from(&scenario.preferred_zone);
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
         cluster.auth_enabled = auth_rng.is_some();
         let broker = Broker::new(seed, recorder.clone());
-        cluster.connector = Some(Arc::new(broker.clone()));
+        cluster.connector = Some(Arc::new(Brokers::new(Arc::new(broker.clone()), stand_ins.clone())));
         let receiver = start_receiver(recorder.clone());
         for id in 1..=u64::from(scenario.nodes) {
             cluster.add(NodeId(id));
@@ -196,6 +205,9 @@ impl World {
 
         let reader = Handle::current().create_node().name("reader").ip(READER).build();
         create_namespace(&mut nemesis, &reader, namespace, &recorder).await;
+        if let Some(warm_up) = scenario.warm_up {
+            nemesis.wait(warm_up.to_std().saturating_sub(started.elapsed())).await;
+        }
         let clients = ClientMachine::start(&recorder, namespace);
         let operations = generate::all_operations(&scenario, plan.operations, receiver::ADDRESS);
         let operations = if starts_on_old_build { generate::strip_newer_features(operations) } else { operations };
@@ -210,6 +222,7 @@ impl World {
         let jobs = WorkloadMachine::jobs(&scenario, seed, &recorder);
         let recovery = WorkloadMachine::recovery(&scenario, seed, &recorder);
         let others: Vec<_> = [calendars, events, jobs, recovery].into_iter().flatten().collect();
+        let definitions = WorkloadMachine::definitions(&scenario, stand_ins, receiver);
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;
 
@@ -226,6 +239,7 @@ impl World {
         workflows.iter().for_each(WorkflowMachine::stop);
         others.iter().for_each(WorkloadMachine::stop);
         let converged = converge::wait(&mut nemesis, &nodes, bound, &recorder).await;
+        definitions.iter().for_each(WorkloadMachine::stop);
         if let Some(churn) = churn
             && converged
         {
@@ -237,7 +251,7 @@ impl World {
         if let Some(workflows) = workflows {
             finish_workload("workflow", workflows.task, &mut nemesis, &recorder).await;
         }
-        for other in others {
+        for other in others.into_iter().chain(definitions) {
             finish_workload(other.name, other.task, &mut nemesis, &recorder).await;
         }
         // Operators retry failed membership changes for a long time. Wait for them, or the final phase could send
@@ -362,7 +376,8 @@ fn start_receiver(recorder: Recorder) -> Receiver {
     let machine =
         Handle::current().create_node().name("receiver").ip("10.0.9.1".parse().expect("a valid IP address")).build();
     for address in [receiver::ADDRESS, receiver::OTHER_ADDRESS] {
-        machine.spawn(receiver::serve(address, receiver.clone()));
+        let respond = |receiver: Receiver, request, from| async move { receiver.respond(request, from).await };
+        machine.spawn(receiver::serve(address, receiver.clone(), respond));
     }
     receiver
 }

@@ -14,13 +14,14 @@ use campanile_seam::sim::{self, Applied, Execution, Grant, Row};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::calendar_log::CalendarLog;
+use super::definition_log::DefinitionLog;
 use super::event_log::EventLog;
 use super::run_stages::StageTracker;
 use super::workflow_log::WorkflowLog;
 use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, WorkEvent};
 use crate::postconditions::{CheckResult, Tracker};
 use crate::workload::recorder::Recorder;
-use crate::workload::{auth, calendars, events, jobs, namespace_churn, recovery, workers, workflows};
+use crate::workload::{auth, calendars, definitions, events, jobs, namespace_churn, recovery, workers, workflows};
 
 /// A leader's own lease is recorded again only after it has been extended by this many microseconds.
 const MIN_LEASE_EXTENSION_US: u64 = 500;
@@ -90,7 +91,7 @@ impl Gauges {
 }
 
 /// Installs the hooks that record events from now on.
-pub fn start(recorder: Recorder, node_ids: NodeIds) -> Gauges {
+pub fn start(recorder: Recorder, node_ids: NodeIds, mut definition_log: Option<DefinitionLog>) -> Gauges {
     watch_panics(recorder.clone(), node_ids.clone());
     watch_messages(recorder.clone(), node_ids.clone());
     let gauges = Gauges::default();
@@ -115,6 +116,7 @@ pub fn start(recorder: Recorder, node_ids: NodeIds) -> Gauges {
             workflow_log.record_changes(&recorder, &applied);
             calendar_log.record_changes(&recorder, &applied);
             event_log.record_changes(&recorder, &applied);
+            definition_log.iter_mut().for_each(|log| log.record_changes(&recorder, &applied));
             let CheckResult { held, violations } =
                 tracker.check_entry(index, applied.entry, applied.replies, applied.rows);
             counters.postconditions.fetch_add(held, Ordering::Relaxed);
@@ -176,8 +178,8 @@ fn watch_messages(recorder: Recorder, node_ids: NodeIds) {
     });
 }
 
-/// Records an entry and its rows. Omits the rows of `ignored_tasks`, which belong to the namespace churn, worker,
-/// auth, workflow, calendar, event, job and recovery workloads.
+/// Records an entry and its rows. Omits the rows of `ignored_tasks`, which belong to the workloads that have a
+/// namespace of their own.
 fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut BTreeSet<TaskId>) {
     let index = applied.index;
     ignored_tasks.extend(applied.rows.iter().filter_map(|row| {
@@ -192,6 +194,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
                     events::NAMESPACE,
                     jobs::NAMESPACE,
                     recovery::NAMESPACE,
+                    definitions::NAMESPACE,
                 ]
                 .contains(&task.namespace.as_str()) =>
             {

@@ -1,4 +1,4 @@
-//! The machines of the calendar, event, job and recovery workloads.
+//! The machines of the calendar, event, job and recovery workloads, and of a scenario's definitions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use madsim::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use super::api_addresses;
+use super::{api_addresses, receiver};
 use crate::scenario::Scenario;
+use crate::workload::definitions::{self, StandIns};
 use crate::workload::events::Broker;
+use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
 use crate::workload::{calendars, events, generate, jobs, recovery};
 
@@ -42,6 +44,21 @@ impl WorkloadMachine {
     pub fn recovery(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
         let (rng, nodes) = (generate::recovery_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
         Some(Self::start("recovery", "10.0.8.8", |stop| recovery::run(nodes, rng, recorder.clone(), stop)))
+    }
+
+    /// Starts the workload of the scenario's definitions, if it has any.
+    pub fn definitions(scenario: &Scenario, stand_ins: StandIns, receiver: Receiver) -> Option<Self> {
+        let (nodes, jobs) = (api_addresses(scenario.nodes).collect(), scenario.workload.jobs.clone());
+        let for_webhooks = stand_ins.clone();
+        let respond = move |receiver, request, _| {
+            let stand_ins = for_webhooks.clone();
+            async move { stand_ins.respond(request, &receiver).await }
+        };
+        let run = |stop| async move {
+            campanile_seam::spawn(receiver::serve(receiver::STAND_IN_ADDRESS, receiver, respond));
+            definitions::run(nodes, jobs, stand_ins, stop).await;
+        };
+        (!scenario.workload.definitions.is_empty()).then(|| Self::start("definitions", "10.0.9.3", run))
     }
 
     fn start<F>(name: &'static str, ip: &str, run: impl FnOnce(Arc<AtomicBool>) -> F) -> Self

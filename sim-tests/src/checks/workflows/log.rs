@@ -87,7 +87,7 @@ impl<'h> Log<'h> {
                 WorkflowEvent::StepStarted { run, step } => log.start(t, position, *run, Some(step), report),
                 WorkflowEvent::Ended { run, state, .. } => log.end(position, *run, *state),
                 WorkflowEvent::Accepted { run, request } => log.accept(*run, request),
-                WorkflowEvent::Received { run, payload, output } => {
+                WorkflowEvent::Received { run, payload, output, .. } => {
                     let data = (value(payload.as_ref()), value(Some(output)));
                     let is_same =
                         log.runs.get_mut(run).is_some_and(|run| *run.data.get_or_insert(data.clone()) == data);

@@ -167,7 +167,7 @@ fn a_step_gets_its_payload() {
     let received = |n: u32| {
         let (payload, output) = (Some(Json::from_value(&json!({"n": n}))), Json::from_value(&Value::Null));
         let case = pair(json!({"with": {"n": "payload.n"}})).ran("a", 11, Succeeded).start("b", 12);
-        case.event(WorkflowEvent::Received { run: run(12), payload, output }).end(12, Succeeded)
+        case.event(WorkflowEvent::Received { run: run(12), payload, output, is_refused: false }).end(12, Succeeded)
     };
     accepts(NAME, received(1).ends(RunState::Succeeded));
     refuses(NAME, received(2).ends(RunState::Succeeded));

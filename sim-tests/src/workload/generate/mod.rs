@@ -3,6 +3,7 @@
 pub mod calendars;
 #[cfg(test)]
 mod coverage_tests;
+mod definitions;
 pub mod events;
 mod faults;
 mod final_phase;
@@ -82,9 +83,15 @@ pub fn nodes(scenario: &Scenario, seed: u64) -> u32 {
     }
 }
 
-/// Returns the scenario with the cluster size and start time that the seed selects.
+/// Returns the scenario with the cluster size, start time and definitions that the seed selects.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Scenario {
-    Scenario { start: start(scenario, seed), nodes: nodes(scenario, seed), ..scenario.clone() }
+    let mut resolved = Scenario { start: start(scenario, seed), nodes: nodes(scenario, seed), ..scenario.clone() };
+    let Scenario { start, span, workload, .. } = &mut resolved;
+    let mut rng = faults::variant_stream(seed, *b"defined-");
+    if rng.random_range(0..100) < std::mem::take(&mut workload.random_definitions) {
+        (workload.definitions, workload.jobs) = definitions::definitions(*start, *span, &mut rng);
+    }
+    resolved
 }
 
 /// Returns the nodes' signing secret for tasks that have none of their own. One seed in three has one.

@@ -81,7 +81,8 @@ impl Targets {
             && (is_in(&script.fail) || (attempt == 1 && is_in(&script.fail_once)));
         let output = labels.iter().find_map(|label| script.outputs.get(label)).or(payload.as_ref()).cloned();
         let output = output.unwrap_or_else(|| Json::from_value(&serde_json::Value::Null));
-        self.recorder.record(Event::Workflow(WorkflowEvent::Received { run, payload, output: output.clone() }));
+        let received = WorkflowEvent::Received { run, payload, output: output.clone(), is_refused: fails };
+        self.recorder.record(Event::Workflow(received));
         Some(Attempt { takes: script.step_time.to_std(), output: (!fails).then_some(output) })
     }
 

@@ -13,6 +13,7 @@ use campanile_store::{RowCounts, StoreResult, View};
 
 use super::{Incarnation, NodeExit, NodeSummary};
 use crate::history::{Event, Members, NodeEvent, RaftState, Rows, STOP_REQUESTED, TaskRows};
+use crate::workload::definitions;
 use crate::workload::recorder::Recorder;
 use crate::world::livelock;
 
@@ -121,7 +122,9 @@ async fn poll(
         let status = replica.status();
         let leadership = *replica.leadership().borrow();
         let view = replica.store().view();
-        let live_runs = view.counts().map_or(0, |counts| counts.live_runs);
+        // A scenario's definitions may keep runs waiting for days. Their own checker judges those.
+        let defined = view.namespace(definitions::NAMESPACE).ok().flatten().map_or(0, |it| it.counts.live_runs);
+        let live_runs = view.counts().map_or(0, |counts| counts.live_runs - defined);
         let summary = NodeSummary {
             term: leadership.term,
             is_leader: leadership.is_leader,

@@ -1,0 +1,117 @@
+//! Records what the log does to a scenario's own tasks and their runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use campanile_model::{Origin, Run, RunId, TaskId, TaskState, TaskStatus};
+use campanile_seam::sim::{Applied, Detail, Row};
+
+use crate::history::{CreatedTask, DefinitionEvent, Event, Owner, RunCause, StartedRun};
+use crate::scenario::Scenario;
+use crate::scenario::jobs::step_label;
+use crate::workload::definitions::{self, StandIns};
+use crate::workload::recorder::Recorder;
+use crate::workload::workflows;
+
+/// The label of the one-time task that delivers a run's callback.
+const CALLBACK_LABEL: &str = "campanile/callback-of";
+
+pub struct DefinitionLog {
+    /// The owner of each of the scenario's tasks, by namespace and name.
+    owners: BTreeMap<(String, String), Owner>,
+    stand_ins: StandIns,
+    /// The version and status of each task that is followed, including the unnamed ones for parts and callbacks.
+    tasks: BTreeMap<TaskId, (u32, TaskStatus)>,
+    callbacks: BTreeMap<TaskId, RunId>,
+    started: BTreeSet<RunId>,
+    ended: BTreeSet<RunId>,
+}
+
+impl DefinitionLog {
+    /// Returns `None` if the scenario has no tasks of its own. `namespace` is that of the clients.
+    pub fn new(scenario: &Scenario, namespace: &str, stand_ins: StandIns) -> Option<Self> {
+        let own = |namespace: &str, name: &String, owner| ((namespace.to_owned(), name.clone()), owner);
+        let workload = &scenario.workload;
+        let owners: BTreeMap<_, _> = (workload.tasks.keys().map(|name| own(namespace, name, Owner::Clients)))
+            .chain(workload.definitions.tasks.keys().map(|name| own(definitions::NAMESPACE, name, Owner::Definitions)))
+            .chain(workload.workflows.keys().map(|name| own(workflows::NAMESPACE, name, Owner::Workflows)))
+            .collect();
+        let (tasks, callbacks, started, ended) = Default::default();
+        (!owners.is_empty()).then_some(Self { owners, stand_ins, tasks, callbacks, started, ended })
+    }
+
+    pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {
+        let mut events = Vec::new();
+        for row in &applied.rows {
+            let Row::Task(task) = row else { continue };
+            events.extend(self.task_change(task, applied));
+        }
+        for row in &applied.rows {
+            match row {
+                Row::Run(run) if self.tasks.contains_key(&run.task) => self.add_run_changes(run, &mut events),
+                Row::Lapse(lapse) if self.tasks.contains_key(&lapse.task) && lapse.version == 1 => {
+                    let (task, first, last, count, reason) =
+                        (lapse.task, lapse.first, lapse.last, lapse.count, lapse.reason);
+                    events.push(DefinitionEvent::Skipped { task, first, last, count, reason });
+                }
+                _ => {}
+            }
+        }
+        events.into_iter().for_each(|event| recorder.record(Event::Definition(event)));
+    }
+
+    fn task_change(&mut self, row: &TaskState, applied: &Applied<'_>) -> Option<DefinitionEvent> {
+        let (task, state) = (row.id, (row.version, row.status));
+        if let Some(before) = self.tasks.get_mut(&task) {
+            let has_changed = std::mem::replace(before, state) != state && row.status != TaskStatus::Finished;
+            return (has_changed && !row.name.is_empty()).then_some(DefinitionEvent::Changed { task });
+        }
+        let owner = self.owners.get(&(row.namespace.clone(), row.name.clone())).copied();
+        if owner.is_none() && row.namespace != definitions::NAMESPACE {
+            return None;
+        }
+        self.tasks.insert(task, state);
+        let spec = applied.rows.iter().find_map(|row| match row {
+            Row::Detail(Detail::Spec(other, _, spec)) if *other == task => Some(spec),
+            _ => None,
+        })?;
+        self.callbacks.extend(spec.labels.get(CALLBACK_LABEL).and_then(|run| Some((task, run.parse().ok()?))));
+        let (name, namespace, spec) = (row.name.clone(), row.namespace.clone(), (**spec).clone());
+        let created =
+            CreatedTask { task, name, namespace, owner: owner?, status: row.status, at: row.created_at, spec };
+        Some(DefinitionEvent::Created(Box::new(created)))
+    }
+
+    fn add_run_changes(&mut self, row: &Run, events: &mut Vec<DefinitionEvent>) {
+        let run = row.id;
+        if self.started.insert(run) {
+            if let Some(link) = row.step().filter(|link| row.target_kind() == "publish" && !link.key.is_undo()) {
+                self.stand_ins.note_step(run, step_label(&link.workflow, &link.step));
+            }
+            let (occurrence, cause, is_parent) = (row.occurrence(), self.cause(row), row.is_parent());
+            let (version, due_at, retry_of) = (row.version, row.due_at, row.retry_of);
+            let started = StartedRun { run, occurrence, version, due_at, cause, is_parent, retry_of };
+            events.push(DefinitionEvent::Started(Box::new(started)));
+        }
+        if row.state.is_finished() && self.ended.insert(run) {
+            let error = row.details.error.as_ref().or(row.attempts.last().map(|last| &last.error));
+            events.push(DefinitionEvent::Ended { run, state: row.state, error: error.cloned().unwrap_or_default() });
+        } else if row.retry_at.is_some() {
+            events.push(DefinitionEvent::Delayed { run });
+        }
+    }
+
+    fn cause(&self, run: &Run) -> RunCause {
+        let part = run.part().map(|part| RunCause::PartOf(part.of));
+        let callback = || self.callbacks.get(&run.task).map(|of| RunCause::CallbackOf(*of));
+        let step = || {
+            let link = run.step()?;
+            Some(if link.is_owned { RunCause::TargetStep(link.into()) } else { RunCause::TaskStep(link.into()) })
+        };
+        let successor = || run.flow.as_ref()?.caused_by.map(RunCause::SuccessorOf);
+        part.or_else(callback).or_else(step).or_else(successor).unwrap_or(match run.origin {
+            Origin::Schedule => RunCause::Schedule,
+            Origin::Manual(_) => RunCause::Hand,
+            Origin::Event(_) => RunCause::Event,
+        })
+    }
+}
