@@ -33,7 +33,7 @@ keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campa
 
 .PHONY: build install package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage \
 	jobs brokers operations openapi sdks grpc plugins console console-test generate compat sim sim-build sim-unit stories scenarios \
-	regressions sweep cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
+	regressions sweep sim-usage cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
 	@$(call announce,24)
@@ -71,7 +71,7 @@ check-sim: stories
 # Each stage is a target. The simulator's stages run beside the others, at a lower priority.
 test: tools
 	@$(VENV)/python scripts/stages.py lint test-build unit doc-tests pytest \
-		--beside lint-sim sim-build stories scenarios regressions sweep cost
+		--beside lint-sim sim-build stories scenarios regressions sweep sim-usage cost
 
 test-long: tools
 	@SEEDS=300 $(VENV)/python scripts/stages.py compat --beside sim-build hunt sweep
@@ -151,7 +151,7 @@ sim-build: tools
 sim-unit: tools
 	$(sim-cargo) test --release --locked --lib -p campanile-server
 
-sim: stories scenarios regressions sweep cost
+sim: stories scenarios regressions sweep sim-usage cost
 
 # Runs the corpus seeds and their variants first, then the other seeds. 60 seeds reach all but two or three coverage
 # marks. A longer sweep must reach all of them, and saves its progress so that it can resume.
@@ -159,6 +159,9 @@ sweep: sim-build
 	@mkdir -p target/sim/failures
 	"$(SIMULATOR)" sweep --seeds $(SEEDS) --corpus sim-tests/corpus.toml --keep target/sim/failures \
 		$(if $(filter 60 300,$(SEEDS)),,--require-marks --resume target/sim/sweep-$(SEEDS).json)
+
+sim-usage: sim-build
+	SIMULATOR="$(SIMULATOR)" $(VENV)/pytest --dist=load sim-tests/tests/usage
 
 cost: sim-build
 	"$(SIMULATOR)" cost

@@ -8,6 +8,7 @@ use campanile_model::{
 use super::*;
 use crate::history::{Delivery, FORMAT, Header, Source, Timed};
 use crate::scenario::Expect;
+use crate::scenario::Scenario;
 
 const EPOCH: i64 = 1_767_571_200_000;
 
@@ -28,6 +29,7 @@ fn history(events: Vec<(u64, Event)>) -> History {
             webhook_secret: None,
             namespace: campanile_model::DEFAULT_NAMESPACE.to_owned(),
             left_out: Vec::new(),
+            asked: None,
         },
         events: events.into_iter().map(|(ms, event)| Timed { t: ms * 1000, event }).collect(),
     }
@@ -81,6 +83,10 @@ fn delivery(number: u64, attempt: u32) -> Event {
     })
 }
 
+fn refused(delivery: u64) -> Event {
+    Event::Answer { delivery, status: 503, retry_after: None }
+}
+
 fn skipped(reason: Reason) -> Event {
     let first = Timestamp::from_millis(EPOCH);
     Event::Skipped { index: 9, task: TaskId(1), version: 1, first, last: first, count: 3, reason }
@@ -89,7 +95,7 @@ fn skipped(reason: Reason) -> Event {
 /// Returns the names of the violated expectations.
 fn violated(expect: Expect, events: Vec<(u64, Event)>) -> Vec<String> {
     let scenario = Scenario { expect, ..Scenario::default() };
-    match check(&scenario, &history(events)) {
+    match check(&scenario.expect, &history(events)) {
         Finding::Violated(violations) => violations.into_iter().map(|violation| violation.invariant).collect(),
         Finding::Held { .. } => Vec::new(),
         Finding::NotApplicable { needs } => panic!("needs {needs}"),
@@ -114,7 +120,9 @@ fn violated_expectations_are_reported_by_name() {
         (&no_missed, vec![(1000, skipped(Reason::Paused)), (1000, skipped(Reason::Overlap))], None),
         (&no_missed, vec![(1000, skipped(Reason::Coalesced))], Some("no_missed")),
         (&no_missed, vec![(1000, skipped(Reason::BeyondWindow))], Some("no_missed")),
-        (&no_repeats, vec![(1000, delivery(1, 1)), (2000, delivery(2, 2))], None),
+        (&no_repeats, vec![(1000, delivery(1, 1)), (1001, refused(1)), (2000, delivery(2, 2))], None),
+        // The first attempt timed out, so the receiver may have done its work.
+        (&no_repeats, vec![(1000, delivery(1, 1)), (2000, delivery(2, 2))], Some("no_repeats")),
         (&marks, vec![(1000, mark_hit("lane_full", 2))], None),
         (&marks, vec![(1000, mark_hit("lane_full", 0)), (1000, mark_hit("keys_full", 1))], Some("marks")),
         (&no_repeats, vec![(1000, delivery(1, 1)), (2000, delivery(2, 1))], Some("no_repeats")),
@@ -145,7 +153,9 @@ fn violated_expectations_are_reported_by_name() {
     ] {
         assert_eq!(violated(expect.clone(), vec![(9000, mark_hit("lane_full", 1))]), [name]);
     }
-    let all = serde_json::to_value(Expect { max_lateness: Some(Millis(1)), ..marks }).unwrap();
+    let all =
+        serde_json::to_value(Expect { max_lateness: Some(Millis(1)), max_arrival_lateness: Some(Millis(1)), ..marks })
+            .unwrap();
     assert!(NAMES.iter().all(|name| all.get(name).is_some()));
 }
 
@@ -153,7 +163,7 @@ fn violated_expectations_are_reported_by_name() {
 fn a_requested_final_phase_must_run() {
     let is_missing = |final_phase, events| {
         let scenario = Scenario { final_phase, ..Scenario::default() };
-        missing_final_phase(&scenario, &history(events)).is_some()
+        missing_final_phase(scenario.final_phase, &history(events)).is_some()
     };
     let healed = || (1000, Event::Healed { nodes: vec![NodeId(1)] });
     let converged = |ms| (ms, Event::Converged);

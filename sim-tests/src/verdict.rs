@@ -1,6 +1,11 @@
 //! The results of checking a history.
 
+use std::collections::BTreeMap;
+
+use campanile_model::{RunId, TaskId};
 use serde::{Deserialize, Serialize};
+
+use crate::history::{Event, History};
 
 /// A broken invariant or expectation, with the evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +44,36 @@ impl Verdict {
             Finding::Violated(violations) => violations.as_slice(),
             _ => &[],
         })
+    }
+
+    /// Adds a task's name to each violation that has only the id of the task, or of one of its runs or occurrences.
+    pub fn name_tasks(&mut self, history: &History) {
+        if self.holds() {
+            return;
+        }
+        let (mut names, mut tasks) = (BTreeMap::new(), BTreeMap::new());
+        for timed in &history.events {
+            match &timed.event {
+                Event::Task(row) => _ = names.insert(row.task, &row.name),
+                Event::FinalTask { task } => _ = names.insert(task.id, &task.name),
+                Event::Run(row) => _ = tasks.insert(row.run, row.occurrence.task),
+                Event::FinalRun { run } => _ = tasks.insert(run.id, run.task_id),
+                _ => {}
+            }
+        }
+        let task_of =
+            |word: &str| word.parse::<TaskId>().ok().or_else(|| tasks.get(&word.parse::<RunId>().ok()?).copied());
+        for (_, finding) in &mut self.findings {
+            let Finding::Violated(violations) = finding else { continue };
+            for Violation { what, .. } in violations {
+                let name = what.split(|c: char| !c.is_ascii_alphanumeric()).find_map(|word| names.get(&task_of(word)?));
+                if let Some(name) =
+                    name.filter(|name| !what.contains(&format!("{name:?}")) && !what.contains(&format!("({name})")))
+                {
+                    *what = format!("task {name:?}: {what}");
+                }
+            }
+        }
     }
 
     pub fn holds(&self) -> bool {

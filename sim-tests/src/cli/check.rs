@@ -11,7 +11,7 @@ use super::case::Case;
 use super::output::{Output, write_file};
 use super::run::{check_history, junit_cases};
 use crate::exit::ExitOutcome;
-use crate::history::{self, History, Source};
+use crate::history::{self, Asked, History, Source};
 use crate::report::{self, RunDetails, Summary};
 use crate::scenario;
 
@@ -19,7 +19,7 @@ use crate::scenario;
 pub struct Check {
     /// History file, as written by `run --history`
     history: PathBuf,
-    /// Also check the expectations of this scenario
+    /// Check the expectations of this scenario, instead of those in the history
     #[arg(long, value_name = "FILE")]
     scenario: Option<PathBuf>,
     /// Write the verdict as JUnit XML, for CI
@@ -34,7 +34,7 @@ pub struct Report {
     /// The HTML file to write
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Also check the expectations of this scenario
+    /// Check the expectations of this scenario, instead of those in the history
     #[arg(long, value_name = "FILE")]
     scenario: Option<PathBuf>,
 }
@@ -61,9 +61,13 @@ impl Report {
 
 fn read_and_check(file: &Path, scenario: Option<&Path>) -> Result<(History, Summary)> {
     let opened = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let history = history::read(BufReader::new(opened)).with_context(|| file.display().to_string())?;
-    let parsed_scenario = scenario.map(scenario::read).transpose()?;
-    let verdict = check_history(&history, parsed_scenario.as_ref());
+    let mut history = history::read(BufReader::new(opened)).with_context(|| file.display().to_string())?;
+    if let Some(given) = scenario.map(scenario::read).transpose()? {
+        // Only a history that names its tasks has the events that count them.
+        let tasks = history.header.asked.take().map(|asked| asked.tasks).unwrap_or_default();
+        history.header.asked = Some(Asked { tasks, ..Asked::of(&given) });
+    }
+    let verdict = check_history(&history);
     let header = &history.header;
     // A replay command needs the scenario file, unless the scenario is the default one. The history has only its name.
     let replayable = scenario.is_some() || header.scenario == "default";
@@ -71,7 +75,7 @@ fn read_and_check(file: &Path, scenario: Option<&Path>) -> Result<(History, Summ
         Case { scenario: scenario.map(Path::to_path_buf), planted: header.planted.clone() }.replay_command(seed)
     });
     let facts =
-        RunDetails { time_scale: parsed_scenario.map(|scenario| scenario.time_scale), replay, ..RunDetails::default() };
+        RunDetails { time_scale: header.asked.as_ref().map(|asked| asked.time_scale), replay, ..RunDetails::default() };
     let summary = Summary::new(&history, &verdict, facts);
     Ok((history, summary))
 }

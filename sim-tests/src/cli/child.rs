@@ -1,10 +1,13 @@
 //! Runs one seed in a child process and reads its verdict.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
 use std::os::unix::process::{ExitStatusExt, parent_id};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -125,6 +128,28 @@ impl Simulator {
     }
 }
 
+/// Calls `work` for each item, `jobs` at a time or one per core, and returns the results in order. Stops at an error.
+pub fn in_parallel<T: Sync, R: Send>(
+    items: &[T],
+    jobs: Option<usize>,
+    work: impl Fn(&T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
+    let jobs = jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)).max(1);
+    let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+    let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < items.len());
+    thread::scope(|scope| {
+        for _ in 0..jobs.min(items.len()) {
+            scope.spawn(|| {
+                while let Some(index) = take() {
+                    let result = work(&items[index]).inspect_err(|_| next.store(items.len(), Ordering::Relaxed));
+                    results.lock().unwrap_or_else(PoisonError::into_inner).insert(index, result);
+                }
+            });
+        }
+    });
+    results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+}
+
 /// A running child process whose output is captured.
 pub struct Process(Child);
 
@@ -234,7 +259,10 @@ impl TrialResult {
     pub fn describe(&self) -> String {
         match self {
             Self::Completed(summary) => match summary.violations().min_by_key(|violation| violation.t) {
-                Some(first) => format!("{}: {} (at {:.3} s)", first.invariant, first.what, first.t as f64 / 1e6),
+                Some(first) => {
+                    let what = campanile_definitions::sanitize(&first.what, false);
+                    format!("{}: {what} (at {:.3} s)", first.invariant, first.t as f64 / 1e6)
+                }
                 None => "held".into(),
             },
             Self::Crashed { status, stderr } => {

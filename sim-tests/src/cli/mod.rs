@@ -1,4 +1,4 @@
-//! The `campanile-sim` command line: run, sweep, replay and shrink seeds, and check stored histories.
+//! The `campanile-sim` command line: test definitions, run, sweep, replay and shrink seeds, and check stored histories.
 //!
 //! madsim allows only one seed per process, so commands that need several start this program as child processes.
 
@@ -21,6 +21,7 @@ mod shrink;
 mod simulator;
 mod speed;
 mod sweep;
+mod test;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -48,6 +49,8 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Test definitions or a crontab under faults, without a scenario
+    Test(test::Test),
     /// Simulate one seed and check the result
     Run(run::Run),
     /// Run scenario files, trying further seeds until each hits the coverage marks it expects
@@ -97,7 +100,11 @@ pub fn main() -> ExitCode {
             let text = format!("{error:#}");
             eprintln!(
                 "{}",
-                if json { serde_json::json!({ "error": text }).to_string() } else { format!("error: {text}") }
+                if json {
+                    serde_json::json!({ "error": text }).to_string()
+                } else {
+                    format!("error: {}", campanile_definitions::sanitize(&text, true))
+                }
             );
             ExitCode::from(2)
         }
@@ -108,6 +115,7 @@ fn dispatch(cli: Cli) -> Result<ExitOutcome> {
     let out = Output { json: cli.json };
     let simulator = || Simulator::new(cli.simulator.clone());
     match cli.command {
+        Command::Test(test) => test.execute(simulator, out),
         Command::Run(run) => run.execute(out),
         Command::Play(play) => play.execute(&simulator()?, out),
         Command::Sweep(sweep) => sweep.execute(&simulator()?, out),

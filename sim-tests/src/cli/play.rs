@@ -1,21 +1,19 @@
 //! The `play` command, which runs scenario files until each hits the coverage marks that it expects.
 //!
 //! Whether a seed hits a mark is a matter of chance and changes with the product's code, so a scenario that misses its
-//! marks is retried with a few more seeds. Its other expectations, and all invariants, must hold under every seed
-//! tried.
+//! marks is retried with a few more seeds, and so is one with a fault that has not taken place. Its other expectations,
+//! and all invariants, must hold under every seed tried.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
-use std::thread;
 
 use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
 use super::case::{Case, read_scenario};
-use super::child::{Simulator, Trial, TrialResult};
+use super::child::{Simulator, Trial, TrialResult, in_parallel};
 use super::output::Output;
 use crate::exit::ExitOutcome;
 use crate::report;
@@ -42,38 +40,21 @@ struct PlayResult {
     held: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    never_ran: Vec<String>,
     replay: String,
 }
 
 impl Play {
     pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
-        let jobs = self.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)).max(1);
-        let next = AtomicUsize::new(0);
-        let mut results: Vec<PlayResult> = Vec::new();
-        thread::scope(|scope| {
-            let (sender, receiver) = mpsc::channel();
-            for _ in 0..jobs {
-                let sender = sender.clone();
-                scope.spawn(|| {
-                    let sender = sender;
-                    while let Some(file) = self.files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        // The receiver is gone after an error.
-                        if sender.send(self.play_file(file, simulator)).is_err() {
-                            break;
-                        }
-                    }
-                });
+        let done = AtomicUsize::new(0);
+        let mut results = in_parallel(&self.files, self.jobs, |file| {
+            let (played, result) = self.play_file(file, simulator)?;
+            if !played.held {
+                out.note(&format!("{}\n{}\n", describe(&result), played.replay));
             }
-            drop(sender);
-            for played in receiver {
-                let (played, result) = played?;
-                if !played.held {
-                    out.note(&format!("{}\n{}\n", describe(&result), played.replay));
-                }
-                results.push(played);
-                out.progress(&format!("{} of {} played", results.len(), self.files.len()));
-            }
-            anyhow::Ok(())
+            out.progress(&format!("{} of {} played", done.fetch_add(1, Ordering::Relaxed) + 1, self.files.len()));
+            Ok(played)
         })?;
         out.progress("");
         results.sort_by(|a, b| a.scenario.cmp(&b.scenario));
@@ -83,17 +64,26 @@ impl Play {
 
     fn play_file(&self, file: &Path, simulator: &Simulator) -> Result<(PlayResult, TrialResult)> {
         let first = read_scenario(Some(file))?.seed.unwrap_or(1);
-        let mut tried = 0;
+        let (mut tried, mut absent_faults) = (0, None::<Vec<String>>);
         loop {
             let seed = first + tried;
             tried += 1;
             let result = simulator.run(&Trial { scenario: Some(file), seed, ..Trial::default() })?;
-            if tried < self.seeds && result.failed_checks() == ["marks"] {
+            let (mut absent, mut never_ran) = (Vec::new(), Vec::new());
+            if let TrialResult::Completed(summary) = &result {
+                absent = absent_faults.take().unwrap_or_else(|| summary.absent_faults.clone());
+                absent.retain(|fault| summary.absent_faults.contains(fault));
+                never_ran.extend(report::tasks::never_ran(&summary.tasks));
+            }
+            if tried < self.seeds && (result.failed_checks() == ["marks"] || result.passed() && !absent.is_empty()) {
+                absent_faults = Some(absent);
                 continue;
             }
             let replay = Case { scenario: Some(file.into()), planted: None }.replay_command(seed);
-            let why = (!result.passed()).then(|| result.describe());
-            return Ok((PlayResult { scenario: file.into(), seed, tried, held: result.passed(), why, replay }, result));
+            let absent = absent.first().map(|fault| format!("the fault {fault} took place in no seed"));
+            let why = (!result.passed()).then(|| result.describe()).or(absent);
+            let (scenario, held) = (file.into(), why.is_none());
+            return Ok((PlayResult { scenario, seed, tried, held, why, never_ran, replay }, result));
         }
     }
 }
@@ -112,6 +102,9 @@ fn text(results: &[PlayResult]) -> String {
     for PlayResult { scenario, why, tried, .. } in failed {
         let seeds = if *tried > 1 { format!(", with {tried} seeds") } else { String::new() };
         let _ = writeln!(text, "  {}{seeds}: {}", scenario.display(), why.as_deref().unwrap_or_default());
+    }
+    for PlayResult { scenario, never_ran, .. } in results.iter().filter(|played| !played.never_ran.is_empty()) {
+        let _ = writeln!(text, "  {}: {}", scenario.display(), never_ran.join("; "));
     }
     text
 }

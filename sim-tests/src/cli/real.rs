@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use campanile_model::Millis;
+use campanile_model::{Millis, Target, TaskSpec};
 use clap::Args;
 
 use super::case::{read_scenario, shell_quote};
@@ -38,6 +38,19 @@ impl Real {
         let line = self.command_line();
         let mut scenario = read_scenario(self.scenario.as_deref())?;
         anyhow::ensure!(scenario.workload.workflows.is_empty(), "`workflows` can be checked only in a simulation");
+        let definitions = std::mem::take(&mut scenario.workload.definitions);
+        let is_webhook = |name: &String, spec: &TaskSpec| {
+            matches!(spec.target, Target::Http(_))
+                && spec.calendars().is_empty()
+                && !definitions.states.contains_key(name)
+        };
+        if let Some((name, _)) = definitions.tasks.iter().find(|(name, spec)| !is_webhook(name, spec)) {
+            anyhow::bail!(
+                "task {name:?} can be checked only in a simulation: `real` runs active webhooks without calendars"
+            );
+        }
+        anyhow::ensure!(scenario.workload.jobs.is_empty(), "`jobs` can be checked only in a simulation");
+        scenario.workload.tasks.extend(definitions.tasks);
         scenario.workload.workers |= self.scenario.is_none();
         if let Some(span) = self.span {
             scenario.span = span;
@@ -53,7 +66,7 @@ impl Real {
             replay: Some(format!("{line} --seed {seed}")),
             ..RunDetails::default()
         };
-        let verdict = check_history(&result.history, Some(&job.scenario));
+        let verdict = check_history(&result.history);
         let summary = Summary::new(&result.history, &verdict, facts);
         self.files.write(&result.history, &summary)?;
         out.print(&summary, report::text)?;

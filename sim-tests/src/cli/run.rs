@@ -71,7 +71,7 @@ impl Run {
             work: Some(simulated.work),
             replay: Some(self.case.replay_command(seed)),
         };
-        let verdict = check_history(&simulated.history, Some(&job.scenario));
+        let verdict = check_history(&simulated.history);
         simulated.history.add_messages(simulated.messages, &verdict);
         let summary = Summary::new(&simulated.history, &verdict, facts);
         self.files.write(&simulated.history, &summary)?;
@@ -85,15 +85,18 @@ fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
-/// Checks the invariants and, if the scenario is known, its expectations.
-pub fn check_history(history: &History, scenario: Option<&Scenario>) -> Verdict {
+/// Checks the invariants, and the expectations that the history carries.
+pub fn check_history(history: &History) -> Verdict {
     let mut verdict = checks::check(history);
-    if let Some(scenario) = scenario.filter(|scenario| scenario.expect != Default::default()) {
-        verdict.findings.push(("expectations", expectations::check(scenario, history)));
+    if let Some(asked) = &history.header.asked {
+        if asked.expect != Default::default() {
+            verdict.findings.push(("expectations", expectations::check(&asked.expect, history)));
+        }
+        if let Some(missing) = expectations::missing_final_phase(asked.final_phase, history) {
+            verdict.findings.push(("closing", Finding::Violated(vec![missing])));
+        }
     }
-    if let Some(missing) = scenario.and_then(|scenario| expectations::missing_final_phase(scenario, history)) {
-        verdict.findings.push(("closing", Finding::Violated(vec![missing])));
-    }
+    verdict.name_tasks(history);
     verdict
 }
 
@@ -117,7 +120,8 @@ fn suite_name(summary: &Summary) -> String {
     format!("{}{seed}", summary.scenario)
 }
 
-/// Returns one JUnit case for each checker, and a skipped case for each kind of fault that was not injected.
+/// Returns one JUnit case for each checker, and a skipped case for each kind of fault that was not injected and each
+/// task that never ran.
 pub fn junit_cases(summary: &Summary) -> Vec<report::Case> {
     let replay = summary.facts.replay.as_deref().unwrap_or_default();
     let seconds = summary.facts.real_ms.map_or(0.0, |ms| ms as f64 / 1000.0) / summary.findings.len().max(1) as f64;
@@ -140,5 +144,6 @@ pub fn junit_cases(summary: &Summary) -> Vec<report::Case> {
         skipped: Some(skipped.why.clone()),
         ..Default::default()
     });
-    summary.findings.iter().map(case).chain(skipped_faults).collect()
+    let idle = report::tasks::never_ran(&summary.tasks).map(report::Case::skipped);
+    summary.findings.iter().map(case).chain(skipped_faults).chain(idle).collect()
 }

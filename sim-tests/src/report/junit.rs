@@ -11,6 +11,15 @@ pub struct Case {
     pub failure: Option<(String, String)>,
     /// Why the case was skipped.
     pub skipped: Option<String>,
+    /// What a case that passed has to say.
+    pub output: String,
+}
+
+impl Case {
+    /// Returns a skipped case whose name is also its reason.
+    pub fn skipped(why: String) -> Self {
+        Self { name: why.clone(), skipped: Some(why), ..Self::default() }
+    }
 }
 
 /// Renders `cases` as one test suite.
@@ -38,7 +47,8 @@ pub fn junit(suite: &str, cases: &[Case]) -> String {
                 format!("<failure message=\"{}\">{}</failure>", escape_xml(why), escape_xml(details))
             }
             (None, Some(why)) => format!("<skipped message=\"{}\"/>", escape_xml(why)),
-            (None, None) => String::new(),
+            (None, None) if case.output.is_empty() => String::new(),
+            (None, None) => format!("<system-out>{}</system-out>", escape_xml(&case.output)),
         };
         let _ = if inside.is_empty() { writeln!(out, "/>") } else { writeln!(out, ">{inside}</testcase>") };
     }

@@ -3,6 +3,7 @@
 mod html;
 mod junit;
 mod summary;
+pub mod tasks;
 mod text;
 mod timeline;
 

@@ -166,21 +166,28 @@ function draw() {
     hover.push({ left: x(m.t) - 2, right: x(m.t) + slant + 2, top: Math.min(y1, end), bottom: Math.max(y1, end), rank: 2,
       tip: `${seconds(m.t)}\nnode ${m.from} to node ${m.to}: ${m.what}${m.dropped ? '\ndropped' : ''}` });
   }
+  // The room that the labels take. One that would overprint another is left to the tooltip.
+  const taken = [];
   const upright = (t, cls, text, y) => {
     if (!inView(t, t)) return;
     make('line', { x1: x(t), x2: x(t), y1: 20, y2: layout.bottom, class: cls }, group);
     const left = x(t) > width - 110;
-    make('text', { x: x(t) + (left ? -4 : 4), y, 'text-anchor': left ? 'end' : 'start', class: 'faint' }, group, text);
+    const wide = text.length * 7 + 8;
+    const from = left ? x(t) - wide : x(t);
+    if (!taken.some((other) => Math.abs(other.y - y) < 11 && other.from < from + wide && from < other.to)) {
+      taken.push({ y, from, to: from + wide });
+      make('text', { x: x(t) + (left ? -4 : 4), y, 'text-anchor': left ? 'end' : 'start', class: 'faint' }, group, text);
+    }
     hover.push({ left: x(t) - 3, right: x(t) + 3, top: 20, bottom: TOP, rank: 9, tip: `${seconds(t)}\n${text}` });
   };
-  for (const t of data.healed) upright(t, 'phase', 'healed', 27);
-  for (const t of data.converged) upright(t, 'phase', 'converged', layout.faults + 10);
   const seen = new Set();
   for (const v of data.violations) {
     const px = Math.round(x(v.t));
     if (!seen.has(px)) upright(v.t, 'violation', v.invariant, 27);
     seen.add(px);
   }
+  for (const t of data.healed) upright(t, 'phase', 'healed', 27);
+  for (const t of data.converged) upright(t, 'phase', 'converged', layout.faults + 10);
   const cursor = make('line', { y1: 20, y2: layout.bottom, x1: -9, x2: -9, class: 'cursor' }, chart);
   chart.cursorLine = cursor;
   el('range').textContent = `${seconds(view.from)} to ${seconds(view.to)} · ${clock(view.from)}`;

@@ -1,11 +1,14 @@
 //! The summary of a checked history. `--json` prints it, and a sweep reads it from each child process.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use campanile_model::{Target, TaskSpec};
 use serde::{Deserialize, Serialize};
 
+use super::tasks::{self, JobOutcome, TaskLine};
+use crate::checks::Account;
 use crate::expectations;
-use crate::history::{ChangeOutcome, Event, History, NodeEvent, OmittedFault, Outcome, Source};
+use crate::history::{ChangeOutcome, Event, History, NodeEvent, OmittedFault, Outcome, Owner, Source};
 use crate::job::WorkCounts;
 use crate::plan::Bounds;
 use crate::scenario::TimeScale;
@@ -50,6 +53,17 @@ pub struct Summary {
     /// Faults that were requested but not injected, or not as requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<OmittedFault>,
+    /// The faults that the scenario lists and that never took place, such as `kill at 10s`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub absent_faults: Vec<String>,
+    /// The scenario's own tasks, by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<TaskLine>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<JobOutcome>,
+    /// The history does not say what its scenario expected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_expectations: bool,
     /// How often each coverage mark was hit.
     pub marks: BTreeMap<String, u64>,
     /// Log commands by kind, including kinds with a count of zero.
@@ -123,7 +137,7 @@ pub enum Judgement {
 
 impl Summary {
     pub fn new(history: &History, verdict: &Verdict, facts: RunDetails) -> Self {
-        let header = &history.header;
+        let (header, account) = (&history.header, Account::new(history));
         let mut summary = Self {
             held: verdict.holds(),
             version: header.version.clone(),
@@ -145,11 +159,26 @@ impl Summary {
             faults: BTreeMap::new(),
             bounds: header.bounds.clone(),
             left_out: header.left_out.clone(),
+            absent_faults: absent_faults(history, &account),
+            tasks: TaskLine::all(&account),
+            jobs: JobOutcome::all(&account),
+            lacks_expectations: header.asked.is_none(),
             marks: BTreeMap::new(),
             commands: BTreeMap::new(),
             findings: verdict.findings.iter().map(|(name, finding)| FindingLine::new(name, finding)).collect(),
         };
         summary.count(history);
+        for task in account.tasks.values().filter(|task| task.created.owner == Owner::Definitions) {
+            for (id, run) in task.runs.iter().map(|id| (id, &account.runs[id])) {
+                let late = account.fire_lateness(run);
+                summary.fired += u64::from(late.is_some());
+                summary.worst_lateness_ms = summary.worst_lateness_ms.max(late);
+                summary.deliveries += account.arrivals_of(*id).len() as u64;
+            }
+            task.skipped
+                .iter()
+                .for_each(|range| *summary.lapsed.entry(json_name(&range.reason)).or_default() += range.count);
+        }
         summary
     }
 
@@ -203,6 +232,14 @@ impl Summary {
         names
     }
 
+    /// Returns a phrase for each task that never ran, and for each listed fault or failure that never took place.
+    pub fn not_exercised(&self) -> Vec<String> {
+        let faults = self.absent_faults.iter().map(|fault| format!("the fault {fault} never took place"));
+        let jobs = self.jobs.iter().filter(|job| !job.is_reached);
+        let jobs: BTreeSet<String> = jobs.map(|job| format!("a job never reached {}", job.stops_at)).collect();
+        tasks::never_ran(&self.tasks).chain(faults).chain(jobs).collect()
+    }
+
     /// Simulated seconds per real second.
     pub fn speed(&self) -> Option<f64> {
         let real = self.facts.real_ms.filter(|ms| *ms > 0)?;
@@ -219,6 +256,23 @@ impl FindingLine {
         };
         Self { name: name.into(), judgement }
     }
+}
+
+fn absent_faults(history: &History, account: &Account) -> Vec<String> {
+    let mut absent: Vec<_> = history.header.asked.iter().flat_map(|asked| &asked.faults).collect();
+    let is_webhook = |target: &Target| matches!(target, Target::Http(_));
+    let has_webhooks = |spec: &TaskSpec| spec.callback.is_some() || spec.targets().any(is_webhook);
+    let has_receiver = account.tasks.values().any(|task| has_webhooks(&task.created.spec))
+        || history.events.iter().any(|timed| matches!(timed.event, Event::Invoke { .. } | Event::Deliver(_)));
+    for timed in &history.events {
+        if let Event::FaultBegins { planned, .. } = &timed.event
+            && (has_receiver || !planned.fault.name().starts_with("receiver_"))
+            && let Some(index) = absent.iter().position(|listed| *listed == planned)
+        {
+            absent.remove(index);
+        }
+    }
+    absent.iter().map(|planned| format!("{} at {}", planned.fault.name(), planned.at)).collect()
 }
 
 /// Returns the string that a value serializes to in JSON.

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::{Judgement, Outcomes, Summary};
+use campanile_definitions::sanitize;
+
+use super::{Judgement, Outcomes, Summary, tasks};
 use crate::history::{OmittedFault, Source};
 use crate::scenario::TimeScale;
 
@@ -14,7 +16,7 @@ pub fn text(summary: &Summary) -> String {
     let mut out = String::new();
     // Writing to a string does not fail.
     let _ = write(summary, &mut out);
-    out
+    sanitize(&out, true)
 }
 
 fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
@@ -52,12 +54,22 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
         writeln!(out, "  no checks ran")?;
     }
     writeln!(out)?;
+    if !summary.tasks.is_empty() {
+        writeln!(out, "{}", tasks::table(&summary.tasks))?;
+    }
+    for job in summary.jobs.iter().filter(|job| !job.left_done.is_empty()) {
+        let (verb, left) =
+            (if job.is_cancelled { "a cancel at" } else { "a failure of" }, Vec::from_iter(job.left_done.clone()));
+        writeln!(out, "  left done   after {verb} {}: {}", job.stops_at, left.join(", "))?;
+    }
     let late = summary.worst_lateness_ms.map_or_else(String::new, |ms| format!(", the worst {ms} ms late"));
     writeln!(out, "  fired       {}{late}", summary.fired)?;
     if !summary.lapsed.is_empty() {
         writeln!(out, "  not fired   {}", format_counts(&summary.lapsed))?;
     }
-    writeln!(out, "  delivered   {}", summary.deliveries)?;
+    let late = summary.tasks.iter().filter_map(|task| task.worst_arrival_lateness_ms).max();
+    let late = late.map_or_else(String::new, |ms| format!(", the worst {ms} ms late"));
+    writeln!(out, "  delivered   {}{late}", summary.deliveries)?;
     let not_sent = if summary.not_sent == 0 { String::new() } else { format!(", {} not sent", summary.not_sent) };
     writeln!(out, "  operations  {}{not_sent}", outcomes(&summary.operations))?;
     if summary.changes != Outcomes::default() {
@@ -86,7 +98,9 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
     }
     writeln!(out)?;
     let Some(first) = summary.violations().min_by_key(|violation| violation.t) else {
-        return writeln!(out, "Held.");
+        let mut gaps = summary.not_exercised();
+        gaps.extend(summary.lacks_expectations.then(|| "the history has no expectations; name its --scenario".into()));
+        return if gaps.is_empty() { writeln!(out, "Held.") } else { writeln!(out, "Held, but {}.", gaps.join("; ")) };
     };
     writeln!(
         out,

@@ -22,6 +22,9 @@ use crate::report;
 use pool::{Pool, SeedResult};
 use state::{Failure, Identity, State};
 
+/// A sweep that is not about coverage marks lists those that it missed only if they are this few.
+const MAX_LISTED_MARKS: usize = 5;
+
 #[derive(Args)]
 pub struct Sweep {
     #[command(flatten)]
@@ -150,14 +153,15 @@ impl Sweep {
             write_file(file, &report::junit(&format!("sweep of {}", scenario.name), &self.junit_cases(&state)))?;
         }
         out.progress("");
-        out.print(&state, |state| self.text(state))?;
+        // Only the generated workloads are meant to exercise every checker, and a planted bug may leave one idle.
+        let needs_all_checkers = self.case.planted.is_none() && scenario.final_phase && scenario.is_generated();
+        out.print(&state, |state| self.text(state, needs_all_checkers))?;
         let has_missed = state.never_hit().chain(state.never_written()).next().is_some();
         let marks_missed = self.require_marks && has_missed;
-        // A planted bug may leave a checker with nothing to check.
-        let has_idle_checker =
-            self.case.planted.is_none() && scenario.final_phase && state.idle_checkers().next().is_some();
+        let has_gap =
+            needs_all_checkers && state.idle_checkers().next().is_some() || state.never_injected().count() > 0;
         Ok(ExitOutcome::from_passed(
-            state.failures.is_empty() && state.differing.is_empty() && !marks_missed && !has_idle_checker,
+            state.failures.is_empty() && state.differing.is_empty() && !marks_missed && !has_gap,
         ))
     }
 
@@ -178,6 +182,9 @@ impl Sweep {
         let mut next = Vec::new();
         if let super::child::TrialResult::Completed(summary) = &result {
             state.record_checked(&summary.findings);
+            report::tasks::merge(&mut state.tasks, summary.tasks.clone());
+            let absent = state.absent_faults.get_or_insert_with(|| summary.absent_faults.clone());
+            absent.retain(|fault| summary.absent_faults.contains(fault));
             state.simulated_ms += summary.facts.simulated_ms.unwrap_or(0);
             for (mark, count) in &summary.marks {
                 *state.marks.entry(mark.clone()).or_default() += count;
@@ -198,7 +205,7 @@ impl Sweep {
         next
     }
 
-    fn text(&self, state: &State) -> String {
+    fn text(&self, state: &State, needs_all_checkers: bool) -> String {
         let mut text = String::new();
         let mut push_line = |line: String| text += &(line + "\n");
         let (count, seconds) = (state.count(), state.seconds.max(0.001));
@@ -217,20 +224,27 @@ impl Sweep {
         }
         let hit = state.marks.values().filter(|count| **count > 0).count();
         push_line(format!("{hit} of {} marks hit", state.marks.len()));
-        for mark in state.never_hit() {
-            push_line(format!("  never hit: {mark}"));
+        let is_about_marks = self.require_marks || self.corpus_out.is_some();
+        if is_about_marks || state.never_hit().count() <= MAX_LISTED_MARKS {
+            state.never_hit().for_each(|mark| push_line(format!("  never hit: {mark}")));
         }
-        for command in state.never_written() {
-            push_line(format!("  never written to the log: {command}"));
+        if is_about_marks {
+            state.never_written().for_each(|command| push_line(format!("  never written to the log: {command}")));
+            for (mark, seeds) in state.reached.rare_marks() {
+                push_line(format!("  rare: {mark}, seeds that hit it: {seeds}"));
+            }
         }
-        for (mark, seeds) in state.reached.rare_marks() {
-            push_line(format!("  rare: {mark}, seeds that hit it: {seeds}"));
+        let checkers = state.checked.values().filter(|checked| **checked > 0).count();
+        push_line(format!("{checkers} checkers checked {} items", state.checked.values().sum::<u64>()));
+        state
+            .idle_checkers()
+            .filter(|_| needs_all_checkers)
+            .for_each(|name| push_line(format!("  checked nothing: {name}")));
+        if !state.tasks.is_empty() {
+            push_line(format!("\n{}", report::tasks::table(&state.tasks)));
         }
-        let counts: Vec<String> = state.checked.iter().map(|(name, checked)| format!("{name} {checked}")).collect();
-        push_line(format!("Items checked: {}", counts.join(", ")));
-        for name in state.idle_checkers() {
-            push_line(format!("  checked nothing: {name}"));
-        }
+        report::tasks::never_ran(&state.tasks).for_each(|gap| push_line(format!("Not exercised: {gap}")));
+        state.never_injected().for_each(|gap| push_line(format!("FAILED: {gap}")));
         text
     }
 
@@ -252,6 +266,8 @@ impl Sweep {
         cases.extend(state.differing.iter().map(|seed| {
             failed(format!("seed {seed} runs the same again"), "the traces differ", &self.case.replay_command(*seed))
         }));
+        cases.extend(state.never_injected().map(|why| failed(why.clone(), &why, "")));
+        cases.extend(report::tasks::never_ran(&state.tasks).map(report::Case::skipped));
         if self.require_marks {
             cases.extend(state.never_hit().map(|mark| failed(format!("mark {mark}"), "never hit", "")));
             cases.extend(state.never_written().map(|name| failed(format!("command {name}"), "never written", "")));

@@ -138,5 +138,15 @@ fn lock(queue: &Mutex<VecDeque<u64>>) -> MutexGuard<'_, VecDeque<u64>> {
 
 /// Returns whether to rerun a passing seed. This depends only on the seed, so a resumed sweep picks the same ones.
 fn is_sampled(seed: u64, percent: u64) -> bool {
-    seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32 & 0xffff < percent * 0x10000 / 100
+    let sampled_until = |seed: u64| (u128::from(seed) * u128::from(percent)).div_ceil(100);
+    percent > 0 && seed.checked_sub(1).is_none_or(|before| sampled_until(before) < sampled_until(seed))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_share_of_reruns_is_rounded_up() {
+        let sampled = |last, percent| (1..=last).filter(|seed| super::is_sampled(*seed, percent)).count();
+        assert_eq!([sampled(8, 20), sampled(1, 2), sampled(200, 2), sampled(9, 100), sampled(9, 0)], [2, 1, 4, 9, 0]);
+    }
 }

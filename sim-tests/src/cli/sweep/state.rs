@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cli::corpus::Coverage;
 use crate::cli::output::write_file;
+use crate::report::tasks::TaskLine;
 use crate::report::{FindingLine, Judgement};
 
 /// Commands that no seed is expected to write to the log, each with the reason.
@@ -48,6 +49,12 @@ pub struct State {
     /// Which seeds hit which coverage marks.
     #[serde(default)]
     pub reached: Coverage,
+    /// The scenario's own tasks, summed over all seeds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<TaskLine>,
+    /// The faults that the scenario lists and that took place in no seed. `None` until a seed has a verdict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub absent_faults: Option<Vec<String>>,
     pub simulated_ms: u64,
     pub seconds: f64,
 }
@@ -84,6 +91,8 @@ impl State {
             commands: BTreeMap::new(),
             checked: BTreeMap::new(),
             reached: Coverage::default(),
+            tasks: Vec::new(),
+            absent_faults: None,
             simulated_ms: 0,
             seconds: 0.0,
         }
@@ -141,10 +150,18 @@ impl State {
         }
     }
 
-    /// Returns the checkers that have checked nothing, once enough seeds have run to rule out chance.
+    /// Returns the checkers that have checked nothing, once enough seeds have run to rule out chance. Those that
+    /// count a scenario's own tasks have work only if it has tasks of their kind.
     pub fn idle_checkers(&self) -> impl Iterator<Item = &str> {
         let enough_seeds = self.count() >= IDLE_THRESHOLD_SEEDS;
-        self.checked.iter().filter(move |(_, checked)| enough_seeds && **checked == 0).map(|(name, _)| name.as_str())
+        let idle = self.checked.iter().filter(move |(_, checked)| enough_seeds && **checked == 0);
+        idle.map(|(name, _)| name.as_str())
+            .filter(|name| !crate::checks::OUTSIDE.iter().any(|(other, _)| other == name))
+    }
+
+    /// Returns a phrase for each listed fault that no seed injected.
+    pub fn never_injected(&self) -> impl Iterator<Item = String> {
+        self.absent_faults.iter().flatten().map(|fault| format!("the fault {fault} took place in no seed"))
     }
 
     /// Returns the coverage marks that no seed has hit, except those in `NEVER_HIT`.
