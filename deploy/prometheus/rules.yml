@@ -64,6 +64,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no keys of {{ $labels.issuer }}, and rejects its tokens."
+      # For daily backups. A task that has never succeeded counts from its creation.
+      - alert: CampanileBackupOld
+        expr: max by (job, namespace, task) (campanile_backup_age_seconds) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup task {{ $labels.namespace }}/{{ $labels.task }} has not succeeded for over 26 hours."
   - name: campanile-runs
     rules:
       - alert: CampanileRunsFailing

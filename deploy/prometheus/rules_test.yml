@@ -95,3 +95,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, namespace: "n", queue: q}
             exp_annotations: {summary: Replay or purge the dead letters of n/q.}
+
+  - name: backups, whose age only the leader reports
+    interval: 1m
+    input_series:
+      - {series: 'campanile_backup_age_seconds{instance="a",namespace="n",task="old"}', values: 93600+60x17 stale}
+      - {series: 'campanile_backup_age_seconds{instance="b",namespace="n",task="old"}', values: _x18 94680+60x2}
+      - {series: 'campanile_backup_age_seconds{namespace="n",task="ok-slow"}', values: 86400+60x20}
+      - {series: 'campanile_backup_age_seconds{namespace="n",task="ok-again"}', values: 100000+60x18 0 60}
+    alert_rule_test:
+      - alertname: CampanileBackupOld
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: "n", task: old}
+            exp_annotations: {summary: The backup task n/old has not succeeded for over 26 hours.}
