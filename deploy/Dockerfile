@@ -12,15 +12,19 @@ RUN --mount=type=cache,target=/root/.cache/campanile \
     make build && install --strip target/release/campanile /usr/local/bin/
 
 FROM debian:bookworm-slim
+# The health check needs curl, and the Helm chart's restore needs the base image's perl.
 # A new volume takes its owner from the directory that it is mounted on.
-RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates libstdc++6 \
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl libstdc++6 \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 10001 --user-group --home-dir /var/lib/campanile --shell /usr/sbin/nologin campanile \
     && install -d -m 750 -o campanile -g campanile /etc/campanile /var/lib/campanile
 COPY --from=build /usr/local/bin/campanile /usr/local/bin/
+COPY deploy/healthcheck.sh /usr/local/bin/campanile-healthcheck
 COPY LICENSE /usr/share/doc/campanile/copyright
 COPY server/dist/licenses.txt /usr/share/doc/campanile/console-licenses.txt
 USER 10001:10001
 EXPOSE 7701 7801
+VOLUME /var/lib/campanile
+HEALTHCHECK --interval=10s --timeout=10s --start-period=600s --retries=6 CMD ["campanile-healthcheck"]
 ENTRYPOINT ["campanile"]
 CMD ["serve", "--config", "/etc/campanile/campanile.toml"]

@@ -30,6 +30,7 @@ services:
   init:
     <<: *container
     command: [init, /etc/campanile, --cluster, *cluster]
+    healthcheck: {disable: true}
     volumes: ["keys:/etc/campanile"]
 
   node1:
