@@ -22,6 +22,7 @@ from support import BINARY, Case
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 CHART = REPOSITORY / "deploy/helm/campanile"
+HEALTHCHECK = REPOSITORY / "deploy/healthcheck.sh"
 
 
 def output(*command, **variables):
@@ -29,6 +30,13 @@ def output(*command, **variables):
     if result.returncode != 0:
         raise AssertionError(f"{command} failed:\n{result.stdout}{result.stderr}")
     return result.stdout
+
+
+def path_with_binary(directory):
+    """Returns a PATH in which `campanile` is the binary under test, as in the image."""
+    (directory / "bin").mkdir()
+    (directory / "bin/campanile").symlink_to(BINARY)
+    return f"{directory / 'bin'}{os.pathsep}{os.environ['PATH']}"
 
 
 @pytest.mark.long
@@ -107,7 +115,10 @@ class Containers(Case):
         return re.sub(r"/(etc|var/lib)/campanile", lambda path: f"{self.directory}{path[0]}", text)
 
     def check_cluster(self, containers, hosts, keys):
-        """`containers` has the arguments and variables of nodes 1 to 3. `keys` is None for an insecure cluster."""
+        """`containers` has the arguments and variables of nodes 1 to 3. `keys` is None for an insecure cluster.
+
+        Returns the ports of their APIs.
+        """
         ports = free_ports(6)
         cluster = ",".join(f"{n + 1}={HOST}:{ports[n + 3]}" for n in range(3))
         for n, (arguments, variables) in enumerate(containers):
@@ -140,8 +151,24 @@ class Containers(Case):
         for port in ports[:3]:
             wait_for("/readyz", lambda port=port: status(port, "/readyz") == 200)
             self.assertEqual((status(port, "/livez"), status(port, "/v1/cluster")), (200, 401 if keys else 200))
+        return ports[:3]
 
 
+@pytest.mark.requires("curl")
+class HealthCheck(Case):
+    def test_it_finds_the_address_in_the_file_and_fails_without_the_node(self):
+        self.start()
+        config = self.directory / "campanile.toml"
+        settings = {"node": 1, "data": "data", "listen": f"{HOST}:{self.node.port}", "cluster": f"1={HOST}:7801"}
+        config.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))
+        variables = {"CAMPANILE_CONFIG": str(config), "PATH": path_with_binary(self.directory)}
+        output(HEALTHCHECK, **variables)
+        self.node.stop()
+        with self.assertRaisesRegex(AssertionError, f"port {self.node.port}"):
+            output(HEALTHCHECK, **variables)
+
+
+@pytest.mark.requires("curl")
 class Compose(Containers):
     def check(self, security):
         text = (REPOSITORY / "deploy/compose.yaml").read_text()
@@ -152,7 +179,8 @@ class Compose(Containers):
         for _ in range(2):
             output(BINARY, *map(self.moved, init["command"]))
         containers = [(service["command"], service["environment"]) for service in services.values()]
-        self.check_cluster(containers, services, None if security else self.directory / "etc/campanile")
+        ports = self.check_cluster(containers, services, None if security else self.directory / "etc/campanile")
+        output(HEALTHCHECK, CAMPANILE_LISTEN=f"0.0.0.0:{ports[0]}")
 
     def test_secure_by_default(self):
         self.check(None)
@@ -195,7 +223,7 @@ class Helm(Containers):
             self.assertIn("0 chart(s) failed", output("helm", "lint", "--strict", CHART, "-f", self.values(**values)))
             manifests = self.directory / "manifests.yaml"
             manifests.write_text(self.template(**values))
-            self.assertEqual(output("kubernetes-validate", "--strict", manifests).count("passed"), 4)
+            self.assertEqual(output("kubernetes-validate", "--strict", manifests).count("passed"), 5)
 
     def test_security_must_be_chosen(self):
         for values in ({}, {"keysSecret": "keys", "insecure": True}):
@@ -206,13 +234,19 @@ class Helm(Containers):
         pods = self.pods(keysSecret="keys")
         keys, secret = self.directory / "keys", self.directory / "etc/campanile/keys"
         cluster = ",".join(f"{n + 1}={host}:7801" for n, host in enumerate(self.HOSTS))
-        output(BINARY, "init", keys, "--cluster", cluster)
+        service = "jobs-client.ops.svc.cluster.local"
+        listen = ",".join(f"{n}={service}:770{n}" for n in (1, 2, 3))
+        output(BINARY, "init", keys, "--cluster", cluster, "--listen", listen)
         secret.mkdir()
         for name in ("ca.pem", "tokens.toml", "secrets.toml"):
             shutil.copy(keys / name, secret)
         for file in keys.glob("node-*/node.*"):
             shutil.copy(file, secret / f"{file.parent.name}{file.suffix}")
-        self.check_cluster(pods, self.HOSTS, keys)
+        ports = self.check_cluster(pods, self.HOSTS, keys)
+        tls = ssl.create_default_context(cafile=keys / "ca.pem")
+        for port, host in zip(ports, self.HOSTS, strict=True):
+            for name in (host, service):
+                tls.wrap_socket(socket.create_connection((HOST, port)), server_hostname=name).close()
 
     def test_insecure(self):
         self.check_cluster(self.pods(insecure=True), self.HOSTS, None)

@@ -3,7 +3,11 @@ image:
   repository: ""
   # The default is the chart's appVersion.
   tag: ""
+  # Always, IfNotPresent or Never. The default is that of Kubernetes.
+  pullPolicy: ""
   pullSecrets: []
+# Added to image.pullSecrets.
+imagePullSecrets: []
 
 # Set exactly one of these two.
 # An existing Secret with files from `campanile init`: ca.pem, tokens.toml, secrets.toml, node-ID.pem and node-ID.key.
@@ -24,9 +28,32 @@ config:
 #   "2": {node: 4, join: true, zone: eu-west-1c}
 pods: {}
 
+# Makes a new cluster from a backup. The volumes must be empty.
+restore:
+  # One backup (LOCATION/ID) or a location, in S3 or on a volume of extraVolumeMounts.
+  source: ""
+  # No schedule fires until `campanile cluster resume`.
+  hold: false
+  # skip, fire_once or fire_all. The default is each task's catch_up.
+  catchUp: ""
+
 # More variables, such as OTEL_* and AWS_*, in the format of a container's `env` and `envFrom`.
 env: []
 envFrom: []
+
+serviceAccount:
+  create: false
+  # The default is the release's name if `create` is set, and otherwise the namespace's default account.
+  name: ""
+  # Such as eks.amazonaws.com/role-arn.
+  annotations: {}
+  # Mounts a token for the Kubernetes API. The node does not need one.
+  automountToken: false
+
+# The service RELEASE-client, which lists only the ready pods.
+clientService:
+  type: ClusterIP
+  annotations: {}
 
 storage:
   size: 10Gi
@@ -41,9 +68,23 @@ resources:
 spread:
   kubernetes.io/hostname: DoNotSchedule
   topology.kubernetes.io/zone: ScheduleAnyway
+# Replaces `spread`. A constraint without a labelSelector selects the release's pods.
+topologySpreadConstraints: []
+
+# With IfHealthyBudget, a pod that is not ready can block the drain of its machine.
+unhealthyPodEvictionPolicy: AlwaysAllow
 
 # Must be longer than drain_timeout.
 terminationGracePeriodSeconds: 60
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+podLabels: {}
+affinity: {}
+priorityClassName: ""
+
+# In the format of a pod. The init containers run before the restore. The node and the restore get the mounts.
+initContainers: []
+extraContainers: []
+extraVolumes: []
+extraVolumeMounts: []

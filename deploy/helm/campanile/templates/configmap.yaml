@@ -1,6 +1,12 @@
 {{- if eq (empty .Values.keysSecret) (empty .Values.insecure) }}
   {{- fail "set either keysSecret (a Secret with the files from `campanile init`) or insecure=true" }}
 {{- end }}
+{{- $usual := dict "replicaCount" "replicas" "serviceAccountName" "serviceAccount.name" "extraEnv" "env" "extraEnvFrom" "envFrom" }}
+{{- range $wrong, $right := $usual }}
+  {{- if hasKey $.Values $wrong }}
+    {{- fail (printf "this chart has no value %s: use %s" $wrong $right) }}
+  {{- end }}
+{{- end }}
 {{- $name := .Release.Name }}
 {{- $domain := printf "%s.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
 {{- $pods := list }}
@@ -17,6 +23,9 @@ metadata:
   name: {{ $name }}
   labels: {{ include "campanile.labels" . }}
 data:
+  {{- /* Also without restore.source, because pods of the previous revision may still run it. */}}
+  restore.pl: |
+    {{- .Files.Get "files/restore.pl" | trim | nindent 4 }}
   {{- range $ordinal, $pod := $pods }}
   {{- $base := dict "cluster" (join "," $members) "listen" "0.0.0.0:7701" "peer" "0.0.0.0:7801" }}
   {{- /* A subdirectory, because the volume's root belongs to root and may contain lost+found. */}}

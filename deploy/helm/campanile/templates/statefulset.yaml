@@ -1,5 +1,8 @@
 {{- $labels := include "campanile.labels" . }}
-{{- $repository := required "set image.repository to an image built from deploy/Dockerfile" .Values.image.repository }}
+{{- /* `helm upgrade --reuse-values` leaves out the defaults of values that the installed chart did not have. */}}
+{{- $restore := .Values.restore | default dict }}
+{{- $account := .Values.serviceAccount | default dict }}
+{{- $config := "/etc/campanile/config/$(POD_NAME).toml" }}
 {{- $scheme := ternary "HTTP" "HTTPS" .Values.insecure }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -15,23 +18,39 @@ spec:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{ merge (fromYaml $labels) (.Values.podLabels | default dict) | toJson }}
       {{- $checksum := dict "checksum/config" (toJson .Values.config | sha256sum) }}
       annotations: {{ merge $checksum .Values.podAnnotations | toJson }}
     spec:
-      automountServiceAccountToken: false
+      {{- if or $account.create $account.name }}
+      serviceAccountName: {{ $account.name | default .Release.Name | quote }}
+      {{- end }}
+      automountServiceAccountToken: {{ $account.automountToken | default false }}
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+      {{- with concat (.Values.image.pullSecrets | default list) (.Values.imagePullSecrets | default list) }}
+      imagePullSecrets: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
       topologySpreadConstraints:
+        {{- range .Values.topologySpreadConstraints }}
+        {{- $selector := .labelSelector | default (dict "matchLabels" (fromYaml $labels)) }}
+        - {{ set (deepCopy .) "labelSelector" $selector | toJson }}
+        {{- else }}
         {{- range $key, $action := .Values.spread }}
         - topologyKey: {{ $key }}
           maxSkew: 1
           whenUnsatisfiable: {{ $action }}
           labelSelector:
             matchLabels: {{ $labels }}
+        {{- end }}
         {{- end }}
       securityContext:
         runAsNonRoot: true
@@ -40,17 +59,31 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      {{- if or .Values.initContainers $restore.source }}
+      initContainers:
+        {{- range .Values.initContainers }}
+        - {{ toJson . }}
+        {{- end }}
+        {{- if $restore.source }}
+        - name: restore
+          command: [perl, /etc/campanile/config/restore.pl]
+          args:
+            - {{ quote $config }}
+            - {{ quote $restore.source }}
+            {{- if $restore.hold }}
+            - --hold
+            {{- end }}
+            {{- with $restore.catchUp }}
+            - --catch-up={{ . }}
+            {{- end }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          {{- include "campanile.container" . | nindent 10 }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: campanile
-          image: {{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
-          args: [serve, "--config=/etc/campanile/config/$(POD_NAME).toml"]
-          env:
-            - name: POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            {{- range .Values.env }}
-            - {{ toJson . }}
-            {{- end }}
-          envFrom: {{ toJson .Values.envFrom }}
+          args: [serve, "--config={{ $config }}"]
+          {{- include "campanile.container" . | nindent 10 }}
           ports:
             - {name: api, containerPort: 7701}
             - {name: peer, containerPort: 7801}
@@ -66,23 +99,17 @@ spec:
             httpGet: {path: /readyz, port: api, scheme: {{ $scheme }}}
             periodSeconds: 5
             timeoutSeconds: 3
-          resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/campanile}
-            - {name: tmp, mountPath: /tmp}
-            - {name: config, mountPath: /etc/campanile/config, readOnly: true}
-            {{- if .Values.keysSecret }}
-            - {name: keys, mountPath: /etc/campanile/keys, readOnly: true}
-            {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
         - {name: config, configMap: {name: {{ .Release.Name }}}}
         {{- with .Values.keysSecret }}
         - {name: keys, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}

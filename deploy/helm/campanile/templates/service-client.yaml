@@ -1,0 +1,12 @@
+{{- $service := .Values.clientService | default dict }}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-client
+  labels: {{ include "campanile.labels" . }}
+  annotations: {{ $service.annotations | default dict | toJson }}
+spec:
+  type: {{ $service.type | default "ClusterIP" }}
+  selector: {{ include "campanile.labels" . }}
+  ports:
+    - {name: api, port: 7701}

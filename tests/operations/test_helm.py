@@ -1,0 +1,133 @@
+"""The values of the Helm chart, and the objects that they give."""
+
+import json
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+import yaml
+
+from test_packages import CHART, output
+
+pytestmark = pytest.mark.requires("helm")
+
+LABELS = {"app.kubernetes.io/name": "campanile", "app.kubernetes.io/instance": "jobs"}
+EVERYTHING = {
+    "image": {"repository": "campanile", "pullPolicy": "Always", "pullSecrets": [{"name": "first"}]},
+    "imagePullSecrets": [{"name": "second"}],
+    "restore": {"source": "s3://backups/prod", "hold": True, "catchUp": "skip"},
+    "env": [{"name": "AWS_REGION", "value": "eu-west-1"}],
+    "envFrom": [{"secretRef": {"name": "aws"}}],
+    "serviceAccount": {"create": True, "annotations": {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/jobs"}},
+    "clientService": {"type": "NodePort", "annotations": {"team": "ops"}},
+    "topologySpreadConstraints": [{"topologyKey": "rack", "maxSkew": 2, "whenUnsatisfiable": "DoNotSchedule"}],
+    "podLabels": {"team": "ops", "app.kubernetes.io/name": "other"},
+    "podAnnotations": {"team": "ops"},
+    "priorityClassName": "system-cluster-critical",
+    "affinity": {"nodeAffinity": {}},
+    "initContainers": [{"name": "download", "image": "tools"}],
+    "extraContainers": [{"name": "proxy", "image": "tools"}],
+    "extraVolumes": [{"name": "backups", "persistentVolumeClaim": {"claimName": "backups"}}],
+    "extraVolumeMounts": [{"name": "backups", "mountPath": "/backups"}],
+}
+"""Values that use every extension point."""
+
+
+def template(values, *options, chart=CHART):
+    with tempfile.NamedTemporaryFile("w") as file:
+        json.dump({"image": {"repository": "campanile"}, "insecure": "keysSecret" not in values, **values}, file)
+        file.flush()
+        return output("helm", "template", "jobs", chart, "--namespace", "ops", "--values", file.name, *options)
+
+
+def render(values, *options, chart=CHART):
+    """Returns the objects by `KIND/NAME`."""
+    objects = yaml.safe_load_all(template(values, *options, chart=chart))
+    return {f"{found['kind']}/{found['metadata']['name']}": found for found in objects}
+
+
+def pod(objects):
+    return objects["StatefulSet/jobs"]["spec"]["template"]["spec"]
+
+
+def test_every_extension_point_reaches_a_valid_object(tmp_path: Path):
+    (tmp_path / "all.yaml").write_text(template(EVERYTHING))
+    assert output("kubernetes-validate", "--strict", tmp_path / "all.yaml").count("passed") == 6
+
+    objects = render(EVERYTHING)
+    metadata, spec = objects["StatefulSet/jobs"]["spec"]["template"]["metadata"], pod(objects)
+    assert metadata["labels"] == LABELS | {"team": "ops"}
+    assert metadata["annotations"]["team"] == "ops"
+    assert objects["ServiceAccount/jobs"]["metadata"]["annotations"] == EVERYTHING["serviceAccount"]["annotations"]
+    assert spec["serviceAccountName"] == "jobs"
+    assert spec["imagePullSecrets"] == [{"name": "first"}, {"name": "second"}]
+    assert (spec["priorityClassName"], spec["affinity"]) == (EVERYTHING["priorityClassName"], EVERYTHING["affinity"])
+    (constraint,) = EVERYTHING["topologySpreadConstraints"]
+    assert spec["topologySpreadConstraints"] == [constraint | {"labelSelector": {"matchLabels": LABELS}}]
+    assert spec["volumes"][-1:] == EVERYTHING["extraVolumes"]
+
+    (download, restore), (node, proxy) = spec["initContainers"], spec["containers"]
+    assert ([download], [proxy]) == (EVERYTHING["initContainers"], EVERYTHING["extraContainers"])
+    assert restore["args"][1:] == ["s3://backups/prod", "--hold", "--catch-up=skip"]
+    for key in ("image", "imagePullPolicy", "env", "envFrom", "volumeMounts", "securityContext"):
+        assert restore[key] == node[key]
+    for key, value in [("env", "env"), ("envFrom", "envFrom"), ("volumeMounts", "extraVolumeMounts")]:
+        assert node[key][-1:] == EVERYTHING[value]
+
+
+def test_an_existing_service_account_is_not_created():
+    objects = render({"serviceAccount": {"name": "ours"}})
+    assert pod(objects)["serviceAccountName"] == "ours"
+    assert not any(name.startswith("ServiceAccount/") for name in objects)
+
+
+def test_the_eviction_policy_is_set_where_kubernetes_has_it():
+    for version, policy in [("1.26.0", None), ("1.31.2-eks-1", "AlwaysAllow")]:
+        budget = render({}, "--kube-version", version)["PodDisruptionBudget/jobs"]
+        assert budget["spec"].get("unhealthyPodEvictionPolicy") == policy
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"replicaCount": 5}, "no value replicaCount: use replicas"),
+        ({"serviceAccountName": "ours"}, "use serviceAccount.name"),
+        ({"serviceAccount": {"annotations": {"a": "b"}}}, "needs serviceAccount.create"),
+        ({"persistence": {}}, "persistence"),
+        ({"storage": {"class": "ssd"}}, "class"),
+        ({"replicas": "three"}, "replicas"),
+        ({"pods": {"jobs-0": {"zone": "a"}}}, "jobs-0"),
+        ({"restore": {"from": "/backups"}}, "from"),
+        ({"restore": {"source": "backups"}}, "source"),
+        ({"restore": {"hold": "false"}}, "hold"),
+        ({"restore": {"catchUp": "all"}}, "catchUp"),
+        ({"env": {"AWS_REGION": "eu-west-1"}}, "env"),
+    ],
+)
+def test_a_wrong_value_is_refused(values, message):
+    with pytest.raises(AssertionError, match=f"(?s)failed:.*{message}"):
+        template(values)
+
+
+def test_loosely_typed_values_are_accepted():
+    values = {
+        "image": {"repository": "campanile", "tag": 7},
+        "replicas": "5",
+        "resources": None,
+        "spread": {"kubernetes.io/hostname": None},
+        "global": {"team": "ops"},
+    }
+    objects = render(values)
+    assert objects["StatefulSet/jobs"]["spec"]["replicas"] == 5
+    assert pod(objects)["containers"][0]["image"] == "campanile:7"
+    assert len(pod(objects)["topologySpreadConstraints"]) == 1
+
+
+def test_an_upgrade_that_reuses_the_values_of_the_first_chart_needs_no_newer_default(tmp_path: Path):
+    first = "image keysSecret insecure replicas clusterDomain config pods env envFrom storage resources spread"
+    first += " terminationGracePeriodSeconds podAnnotations nodeSelector tolerations"
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    defaults = yaml.safe_load((CHART / "values.yaml").read_text())
+    (chart / "values.yaml").write_text(json.dumps({key: defaults[key] for key in first.split()}))
+    assert render({}, chart=chart) == render({})
