@@ -66,6 +66,22 @@ impl Calendar {
         Ok(calendar)
     }
 
+    /// Returns the lists of dated entries that have nothing from `at` on, each with its last day. The lists of a holiday
+    /// file end some day, and later holidays are then working days.
+    pub fn lists_ending_before(&self, at: Timestamp) -> Vec<(&'static str, Date)> {
+        let day = |at: Timestamp| local(at, self.zone().unwrap_or(&TimeZone::UTC)).map(|(day, _)| day);
+        let last_day = |dates: &Dates| dates.ranges.last().map(|(_, last)| *last);
+        // A single window is a freeze or an outage, and is meant to pass.
+        let last_window = self.windows.last().filter(|_| self.windows.len() > 1).and_then(|(_, until)| day(*until));
+        let listed = if last_window > last_day(&self.dates) {
+            ("windows", last_window)
+        } else {
+            ("dates", last_day(&self.dates))
+        };
+        let lists = [listed, ("except_dates", last_day(&self.except_dates))].into_iter();
+        lists.filter_map(|(field, last)| Some((field, last.filter(|last| Some(*last) < day(at))?))).collect()
+    }
+
     fn has_any_day(&self) -> bool {
         let days_from = |first: Date| std::iter::successors(Some(first), |day| day.tomorrow().ok());
         let listed =
@@ -186,6 +202,11 @@ fn check_size(spec: &CalendarSpec) -> Result<(), Rejection> {
     if entries > limits::CALENDAR_ENTRIES {
         let message = format!("the calendar has {entries} entries; the limit is {}", limits::CALENDAR_ENTRIES);
         return Err(Rejection::new(Code::LimitExceeded, message));
+    }
+    let is_long = |(day, title): (&String, &String)| day.len().max(title.len()) > limits::CALENDAR_TITLE_BYTES;
+    if spec.titles.len() > entries || spec.titles.iter().any(is_long) {
+        let message = format!("each entry may have one title of up to {} bytes", limits::CALENDAR_TITLE_BYTES);
+        return Err(Rejection::new(Code::LimitExceeded, message).with_field("titles"));
     }
     if spec.hours.len() > limits::CALENDAR_HOURS {
         let message = format!("there are {} ranges; the limit is {}", spec.hours.len(), limits::CALENDAR_HOURS);

@@ -1,13 +1,14 @@
 //! Applies calendars to one schedule: which instants they allow, and where `shift` moves an excluded occurrence.
 //!
 //! A working day is a day that the calendars allow at least in part. An occurrence on any other day stays an
-//! occurrence, which does not fire. With `shift`, it also adds an occurrence on the nearest working day.
+//! occurrence, which does not fire. With `shift`, it also adds an occurrence on the nearest working day, at the time of
+//! day that the schedule names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use campanile_model::{CalendarChange, CalendarRules, Code, Millis, Rejection, Shift, Timestamp, limits};
-use jiff::civil::{Date, Time};
+use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 
 use crate::calendar::Calendar;
@@ -22,11 +23,23 @@ pub struct Calendars {
     pub change: CalendarChange,
 }
 
+/// A schedule without its calendars.
+pub(crate) trait Nominal {
+    /// Returns the first occurrence after an instant.
+    fn next_after(&self, after: Timestamp) -> Option<Timestamp>;
+
+    /// Returns the local time that the schedule names for an occurrence, even if a clock change skips that time.
+    fn local_time(&self, at: Timestamp) -> Option<DateTime>;
+
+    /// Returns the instant at which the schedule fires for a local time.
+    fn instant(&self, local: DateTime) -> Option<Timestamp>;
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Filter {
     only_in: Vec<Arc<Calendar>>,
     except_in: Vec<Arc<Calendar>>,
-    shift: Option<Shift>,
+    pub shift: Option<Shift>,
     /// The schedule's zone.
     zone: TimeZone,
     /// The zone of the days that `shift` counts: that of the first calendar that has one, or else the schedule's.
@@ -60,12 +73,40 @@ impl Filter {
         boundaries.min().unwrap_or(Timestamp::LAST)
     }
 
-    /// Returns the first occurrence after `after`, whether it is the schedule's own or a shifted one. `own` returns
-    /// the schedule's first occurrence after an instant.
-    pub fn next_after(&self, after: Timestamp, own: impl Fn(Timestamp) -> Option<Timestamp>) -> Option<Timestamp> {
-        let next_own = own(after);
-        let shifted = self.shift.and_then(|shift| self.next_shifted(shift, after, next_own, &own));
+    /// Returns the first occurrence after `after`, whether it is the schedule's own or a shifted one.
+    pub fn next_after(&self, after: Timestamp, own: &impl Nominal) -> Option<Timestamp> {
+        let next_own = own.next_after(after);
+        let shifted = self.shift.and_then(|shift| self.next_shifted(shift, after, next_own, own));
         next_own.into_iter().chain(shifted).min()
+    }
+
+    /// Returns when one of the schedule's own occurrences fires, if it does.
+    pub fn firing_of(&self, at: Timestamp, own: &impl Nominal) -> Option<Timestamp> {
+        if self.allows(at) {
+            return Some(at);
+        }
+        let day = self.local(at)?.0;
+        let target =
+            days_from(day, self.shift?).find(|day| self.is_working_day(*day)).filter(|target| *target != day)?;
+        self.moved(at, target, own).filter(|moved| self.allows(*moved))
+    }
+
+    /// Returns the schedule's own occurrences that are shifted to `at`.
+    pub fn shifted_to(&self, at: Timestamp, own: &impl Nominal) -> Vec<Timestamp> {
+        let Some((shift, (target, _))) = self.shift.zip(self.local(at)) else { return Vec::new() };
+        let on_day = |day| {
+            let moves = self.moves_from(day, target, just_before(at), own)?;
+            let margin = self.margin(day, target)?;
+            let near = moves.take_while(move |(_, moved)| *moved <= at.saturating_add(margin));
+            Some(near.filter(move |(_, moved)| *moved == at).map(|(nominal, _)| nominal))
+        };
+        self.days_moving_to(target, shift).filter_map(on_day).flatten().collect()
+    }
+
+    /// Returns the days off whose occurrences move to a working day.
+    fn days_moving_to(&self, target: Date, shift: Shift) -> impl Iterator<Item = Date> {
+        let opposite = if shift == Shift::Next { Shift::Previous } else { Shift::Next };
+        days_from(target, opposite).skip(1).take_while(|day| !self.is_working_day(*day))
     }
 
     /// Returns the first shifted occurrence after `after`, unless it comes after `next_own` anyway.
@@ -78,53 +119,72 @@ impl Filter {
         shift: Shift,
         after: Timestamp,
         next_own: Option<Timestamp>,
-        own: &impl Fn(Timestamp) -> Option<Timestamp>,
+        own: &impl Nominal,
     ) -> Option<Timestamp> {
         let today = self.local(after)?.0;
         let own_day = next_own.and_then(|at| self.local(at)).map(|(day, _)| day);
-        let (search_from, opposite) = match shift {
-            Shift::Next => (today, Shift::Previous),
-            Shift::Previous => (own_day?, Shift::Next),
-        };
+        let search_from = if shift == Shift::Next { today } else { own_day? };
         let is_between = |day: &Date| *day >= today && own_day.is_none_or(|own_day| *day <= own_day);
         let target = days_from(search_from, shift).take_while(is_between).find(|day| self.is_working_day(*day))?;
-        let days_off = days_from(target, opposite).skip(1).take_while(|day| !self.is_working_day(*day));
-        days_off.filter_map(|day| self.first_moved(day, target, after, own)).min()
+        self.days_moving_to(target, shift).filter_map(|day| self.first_moved(day, target, after, own)).min()
     }
 
     /// Returns the first instant after `after` that an occurrence on `day` has when it moves to `target`.
-    fn first_moved(
-        &self,
-        day: Date,
-        target: Date,
-        after: Timestamp,
-        own: &impl Fn(Timestamp) -> Option<Timestamp>,
-    ) -> Option<Timestamp> {
-        let ((start, end), (target_start, target_end)) = (self.span(day)?, self.span(target)?);
-        // When a clock changes on either day, moving does not keep the order of nearby occurrences.
-        let is_plain = [end.since(start), target_end.since(target_start)] == [Millis::from_days(1); 2];
-        let margin = if is_plain { Millis(0) } else { CLOCK_CHANGE_MAX };
-        let from = if after < target_start { start } else { start.saturating_add(after.since(target_start)) };
+    fn first_moved(&self, day: Date, target: Date, after: Timestamp, own: &impl Nominal) -> Option<Timestamp> {
+        let margin = self.margin(day, target)?;
         let mut first: Option<Timestamp> = None;
-        // A calendar in another zone may allow a part of the day. An occurrence in that part fires, and does not move.
-        let next_excluded = |mut after: Timestamp| -> Option<Timestamp> {
-            loop {
-                let at = own(after).filter(|at| *at < end)?;
-                if !self.allows(at) {
-                    return Some(at);
-                }
-                after = just_before(self.next_boundary(at));
-            }
-        };
-        let earliest = next_excluded(just_before(from.saturating_sub(margin).max(start)));
-        for at in std::iter::successors(earliest, |at| next_excluded(*at)) {
-            let moved = self.instant(target, self.local(at)?.1)?;
+        for (_, moved) in self.moves_from(day, target, after, own)? {
             first = first.into_iter().chain(Some(moved).filter(|moved| *moved > after)).min();
             if first.is_some_and(|first| moved >= first.saturating_add(margin)) {
                 break;
             }
         }
         first
+    }
+
+    /// Returns how far moving may change the order of nearby occurrences, because a clock changes.
+    fn margin(&self, day: Date, target: Date) -> Option<Millis> {
+        let ((start, end), (target_start, target_end)) = (self.span(day)?, self.span(target)?);
+        let difference = |at: Timestamp| {
+            at.to_jiff().map(|at| self.zone.to_offset(at).seconds() - self.day_zone.to_offset(at).seconds())
+        };
+        let is_plain = [end.since(start), target_end.since(target_start)] == [Millis::from_days(1); 2]
+            && [end, target_start, target_end].into_iter().all(|at| difference(at) == difference(start));
+        Some(if is_plain { Millis(0) } else { CLOCK_CHANGE_MAX })
+    }
+
+    /// Returns the excluded occurrences of `day`, each with its instant on `target`. Those that are clearly not after
+    /// `after` there are passed over.
+    fn moves_from(
+        &self,
+        day: Date,
+        target: Date,
+        after: Timestamp,
+        own: &impl Nominal,
+    ) -> Option<impl Iterator<Item = (Timestamp, Timestamp)>> {
+        let ((start, end), (target_start, _)) = (self.span(day)?, self.span(target)?);
+        let from = if after < target_start { start } else { start.saturating_add(after.since(target_start)) };
+        // A calendar in another zone may allow a part of the day. An occurrence in that part fires, and does not move.
+        let next_excluded = move |mut after: Timestamp| -> Option<Timestamp> {
+            loop {
+                let at = own.next_after(after).filter(|at| *at < end)?;
+                if !self.allows(at) {
+                    return Some(at);
+                }
+                after = just_before(self.next_boundary(at));
+            }
+        };
+        let earliest = next_excluded(just_before(from.saturating_sub(self.margin(day, target)?).max(start)));
+        let excluded = std::iter::successors(earliest, move |at| next_excluded(*at));
+        Some(excluded.filter_map(move |at| Some((at, self.moved(at, target, own)?))))
+    }
+
+    /// Moves an occurrence by whole days on the schedule's clock, so that it meets the schedule's own occurrence there.
+    /// If that misses the day, it moves on the calendar's clock.
+    fn moved(&self, at: Timestamp, target: Date, own: &impl Nominal) -> Option<Timestamp> {
+        let ((day, time), (start, end)) = (self.local(at)?, self.span(target)?);
+        let moved = own.instant(own.local_time(at)?.checked_add(target.since(day).ok()?).ok()?)?;
+        if (start..end).contains(&moved) { Some(moved) } else { self.instant(target, time) }
     }
 
     fn is_working_day(&self, day: Date) -> bool {

@@ -4,13 +4,15 @@
 //! same instants.
 
 use campanile_model::{
-    CalendarChange, CalendarRules, Code, Dst, Millis, Next, Rejection, Schedule, TaskSpec, Timestamp, limits,
+    CalendarChange, CalendarRules, Code, Covered, Dst, Millis, Next, Rejection, Schedule, TaskSpec, Timestamp, limits,
 };
 use jiff::tz::TimeZone;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+mod nominal;
+
 use crate::cron::{self, Cron};
-use crate::filter::{Calendars, Filter, just_before};
+use crate::filter::{Calendars, Filter, Nominal, just_before};
 use crate::repeat::Repeat;
 use crate::zone;
 
@@ -41,7 +43,7 @@ impl Anchors {
 #[derive(Clone, Debug)]
 pub struct Plan {
     rules: Vec<Rule>,
-    /// Present if any schedule names calendars.
+    /// Present if any schedule names calendars, or has had an occurrence run ahead of its time.
     calendars: Option<Box<PlanCalendars>>,
     version_at: Timestamp,
     since: Timestamp,
@@ -57,6 +59,7 @@ struct PlanCalendars {
     /// One for each rule.
     filters: Vec<Option<Filter>>,
     change: CalendarChange,
+    covered: Covered,
 }
 
 /// How many excluded spans of time the search for an occurrence that fires passes. Each is at most a day long, or
@@ -125,7 +128,8 @@ impl Plan {
             filter.transpose().map_err(|rejection| in_schedule(index, rejection))
         });
         let filters = filters.collect::<Result<_, _>>()?;
-        self.calendars = Some(Box::new(PlanCalendars { filters, change: calendars.change }));
+        self.calendars =
+            Some(Box::new(PlanCalendars { filters, change: calendars.change, covered: Covered::default() }));
         Ok(self)
     }
 
@@ -141,12 +145,14 @@ impl Plan {
 
     /// Returns the change after which the plan's calendars were read, if it uses any.
     pub fn calendar_change(&self) -> Option<CalendarChange> {
-        self.calendars.as_ref().map(|calendars| calendars.change)
+        let calendars = self.calendars.as_ref().filter(|calendars| calendars.filters.iter().any(Option::is_some));
+        calendars.map(|calendars| calendars.change)
     }
 
     /// Returns the plan as if the task had existed since before `from`. An `every` keeps its phase.
     #[must_use]
     pub fn reaching_back_to(mut self, from: Timestamp) -> Self {
+        self = self.with_covered(&Covered::default());
         self.since = self.since.min(just_before(from));
         // An occurrence from before `from` may shift to a time after it.
         let earliest = from.saturating_sub(Millis::from_days(limits::SHIFT_DAYS as u64 + 1)).max(self.start_at);
@@ -181,7 +187,12 @@ impl Plan {
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let after = after.max(just_before(self.start_at));
         let candidates = (0..self.rules.len()).filter_map(|index| self.next_of_rule(index, after));
-        candidates.min().filter(|next| *next < self.end_at)
+        // An occurrence that has run at another time is excluded at its own.
+        let covered =
+            self.calendars.iter().flat_map(|calendars| &calendars.covered.0).filter(|range| range.last > after);
+        let covered =
+            covered.filter_map(|range| self.all_own(range.schedule as usize).next_after(after.max(self.since)));
+        candidates.chain(covered).min().filter(|next| *next < self.end_at)
     }
 
     fn filter(&self, index: usize) -> Option<&Filter> {
@@ -189,13 +200,12 @@ impl Plan {
     }
 
     fn next_of_rule(&self, index: usize, after: Timestamp) -> Option<Timestamp> {
-        let rule = &self.rules[index];
-        let Some(filter) = self.filter(index) else { return rule.next_after(after, self.since) };
-        // An occurrence from before this version may shift to a time after it, but none from outside the task's bounds.
-        let own = |after: Timestamp| {
-            rule.next_after(after.max(just_before(self.start_at)), Timestamp::MIN).filter(|at| *at < self.end_at)
-        };
-        filter.next_after(after.max(self.since), own)
+        let own = self.own(index);
+        match self.filter(index) {
+            Some(filter) => filter.next_after(after.max(self.since), &own),
+            None if own.has_covered() => own.next_after(after.max(self.since)),
+            None => self.rules[index].next_after(after, self.since),
+        }
     }
 
     /// Returns whether calendars exclude an occurrence.

@@ -9,6 +9,7 @@
 //! the offset) or at its fixed offset. Hours and smaller units are exact.
 
 use campanile_model::{Code, Millis, Rejection, Timestamp, limits};
+use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Unit, Zoned};
 
@@ -78,6 +79,14 @@ impl Repeat {
     fn nth(&self, k: i64) -> Option<Timestamp> {
         let at = self.start.checked_add(self.period.checked_mul(k).ok()?).ok()?;
         Some(Timestamp::from_jiff(at.timestamp()))
+    }
+
+    /// Returns the local time that an occurrence stands for. A gap may have moved it from the start's time of day.
+    pub fn local_time(&self, at: jiff::Timestamp) -> DateTime {
+        let local = self.zone().to_datetime(at);
+        let named = local.date().to_datetime(self.start.time());
+        let counts_days = self.period.years(0).months(0).weeks(0).days(0).is_zero();
+        if counts_days && self.zone().to_timestamp(named).is_ok_and(|moved| moved == at) { named } else { local }
     }
 
     pub fn zone(&self) -> &TimeZone {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::Timestamp;
 
 /// A named set of days and windows. Its days are `weekdays` and `dates`, without `except_dates`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -33,6 +33,13 @@ pub struct CalendarSpec {
     pub windows: Vec<TimeWindow>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// Names for the entries of `dates` and `except_dates`. A response has them only with `include=titles`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub titles: BTreeMap<String, String>,
+}
+
+crate::internal::codec::extended_layout! {
+    CalendarSpec, [time_zone, weekdays, dates, except_dates, hours, windows, labels], [titles]
 }
 
 /// The time from `from` up to, but not including, `until`.

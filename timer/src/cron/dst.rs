@@ -45,6 +45,11 @@ impl Rules {
     }
 }
 
+/// Returns whether a time in a gap fires at the end of the gap.
+pub(super) fn fires_after_gap(pattern: &Pattern, dst: Dst) -> bool {
+    Rules::new(dst, pattern.follows_clock).after_gap
+}
+
 /// A clock change, with the local times before and after it.
 #[derive(Clone, Copy, Debug)]
 struct Change {

@@ -14,7 +14,9 @@ mod syntax;
 mod words;
 
 use campanile_model::{Code, Dst, Rejection, Schedule, Timestamp};
-use jiff::tz::TimeZone;
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
+use jiff::tz::{AmbiguousOffset, TimeZone};
 
 use crate::zone;
 use pattern::Pattern;
@@ -48,6 +50,25 @@ impl Cron {
         let second = after.max(YEAR_ONE).as_millis().div_euclid(1000);
         let after = jiff::Timestamp::from_second(second).ok()?;
         dst::next_after(&self.pattern, &self.zone, self.dst, after).map(Timestamp::from_jiff)
+    }
+
+    /// Returns the local time that an occurrence stands for. One at the end of a gap may stand for a time in the gap.
+    pub fn local_time(&self, at: jiff::Timestamp) -> Option<DateTime> {
+        let before = at.checked_sub(SignedDuration::from_secs(1)).ok()?;
+        let (local, gap_start) = (self.zone.to_datetime(at), self.zone.to_offset(before).to_datetime(at));
+        let is_moved = gap_start < local && dst::fires_after_gap(&self.pattern, self.dst);
+        let skipped = is_moved.then(|| self.pattern.next(gap_start, local.year())).flatten();
+        Some(skipped.map_or(local, |skipped| skipped.min(local)))
+    }
+
+    /// Returns the instant of a local time: the end of its gap, or the first pass of its fold.
+    pub fn instant(&self, local: DateTime) -> Option<jiff::Timestamp> {
+        let instants = self.zone.to_ambiguous_timestamp(local);
+        let earlier = instants.earlier().ok()?;
+        match instants.offset() {
+            AmbiguousOffset::Gap { .. } => self.zone.following(earlier).next().map(|change| change.timestamp()),
+            _ => Some(earlier),
+        }
     }
 }
 

@@ -37,7 +37,7 @@ impl Environment {
         match name {
             "MAILTO" | "MAILFROM" if value.is_empty() => {}
             "MAILTO" | "MAILFROM" => {
-                let hint = "`campanile run logs` shows a command's output, and `callback` reports its result";
+                let hint = "an alert rule mails failures with their output: see `campanile alert put --help`";
                 return Ok(Some(format!("no mail is sent; {hint}")));
             }
             // cron does not allow changing these either.
@@ -229,7 +229,7 @@ mod tests {
         let entries = parse_system("\nMAILTO=root\n@daily root a\n@daily root b\n", "UTC", Dst::Vixie);
         let warnings = entries.into_iter().map(|entry| entry.unwrap().warnings).collect::<Vec<_>>();
         let [warning] = &warnings[0][..] else { panic!("{warnings:?}") };
-        assert!(warning.starts_with("MAILTO=root on line 2: ") && warning.contains("run logs"), "{warning}");
+        assert!(warning.starts_with("MAILTO=root on line 2: ") && warning.contains("alert put"), "{warning}");
         assert!(warnings[1].is_empty(), "only the first task gets the warning: {warnings:?}");
     }
 }

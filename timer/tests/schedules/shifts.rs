@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Dst, Millis, Schedule, Shift, Timestamp};
+use campanile_model::{Covered, Dst, Millis, Schedule, Shift, Timestamp};
 use campanile_timer::{Plan, zone};
 use jiff::ToSpan;
 use jiff::civil::Date;
+use jiff::tz::{AmbiguousOffset, TimeZone};
 use proptest::prelude::*;
 
 use super::support::{anchors, cron, instant, limited, spec, with_calendars};
@@ -58,6 +59,27 @@ impl Case {
         with_calendars(&spec(vec![schedule]), CREATED)
     }
 
+    /// Moves an occurrence to a day. It keeps the time that its schedule names, on that schedule's clock.
+    fn moved(&self, at: Timestamp, day: Date) -> Timestamp {
+        let (zone, exact) = (zone::find(self.zone).unwrap(), at.to_jiff().unwrap());
+        let local = zone.to_datetime(exact);
+        let Schedule::Cron { expression, .. } = &self.base else {
+            let hours = 24 * day.since(local.date()).unwrap().get_days();
+            let in_utc = Some(exact + hours.hours()).filter(|moved| zone.to_datetime(*moved).date() == day);
+            return Timestamp::from_jiff(in_utc.unwrap_or(zone.to_timestamp(day.to_datetime(local.time())).unwrap()));
+        };
+        // At the end of a gap, the first time that the expression names since the gap began.
+        let clock = Plan::of(&[cron(expression, "UTC", Dst::Twice)], anchors(CREATED)).unwrap();
+        let before = TimeZone::UTC.to_timestamp(zone.to_datetime(exact - 1.second())).unwrap();
+        let named =
+            TimeZone::UTC.to_datetime(clock.next_after(Timestamp::from_jiff(before)).unwrap().to_jiff().unwrap());
+        let mut wanted = day.to_datetime(named.min(local).time());
+        while matches!(zone.to_ambiguous_timestamp(wanted).offset(), AmbiguousOffset::Gap { .. }) {
+            wanted += 1.minute();
+        }
+        Timestamp::from_jiff(zone.to_timestamp(wanted).unwrap())
+    }
+
     /// Returns the occurrences after `from` and before `until`, each with whether it fires.
     fn oracle(&self, from: Timestamp, until: Timestamp) -> Vec<(Timestamp, bool)> {
         let zone = zone::find(self.zone).unwrap();
@@ -65,14 +87,12 @@ impl Case {
         let reach = Millis::from_days(40);
         let mut all = BTreeMap::new();
         for at in occurrences(&plan, from.saturating_sub(reach), until.saturating_add(reach)) {
-            let local = zone.to_datetime(at.to_jiff().unwrap());
-            all.insert(at, self.is_working(local.date()));
-            if let Some(shift) = self.shift {
+            let own_day = zone.to_datetime(at.to_jiff().unwrap()).date();
+            all.insert(at, self.is_working(own_day));
+            if let Some(shift) = self.shift.filter(|_| !self.is_working(own_day)) {
                 let step = if shift == Shift::Next { 1_i64.day() } else { (-1_i64).day() };
-                let day = local.date().series(step).find(|day| self.is_working(*day)).unwrap();
-                if day != local.date() {
-                    all.insert(Timestamp::from_jiff(zone.to_timestamp(day.to_datetime(local.time())).unwrap()), true);
-                }
+                let day = own_day.series(step).find(|day| self.is_working(*day)).unwrap();
+                all.insert(self.moved(at, day), true);
             }
         }
         all.into_iter().filter(|(at, _)| from < *at && *at < until).collect()
@@ -99,7 +119,49 @@ fn cases() -> impl Strategy<Value = Case> {
     })
 }
 
+#[test]
+fn a_daily_time_in_a_gap_runs_once_a_day() {
+    for (weekdays, shift) in [(0b001_1111, Shift::Next), (0b001_1111, Shift::Previous), (0b101_1111, Shift::Next)] {
+        let (zone, first_day) = ("Europe/Berlin", Date::constant(2027, 3, 22));
+        let (base, holidays) = (cron("30 2 * * *", zone, Dst::Vixie), vec![first_day - 30.days()]);
+        let plan = Case { zone, first_day, base, weekdays, holidays, shift: Some(shift) }.plan();
+        let firings = plan.firings(instant("2027-03-22T00:00:00Z")).map(|next| next.scheduled_at);
+        let count = firings.take_while(|at| *at < instant("2027-04-04T12:00:00Z")).count();
+        assert_eq!(count, 2 * weekdays.count_ones() as usize, "{weekdays:b} {shift:?}");
+    }
+}
+
 proptest! {
+    /// Counts from outside: one monthly occurrence, in the weeks of a clock change, while its holidays keep changing.
+    #[test]
+    fn an_occurrence_runs_once_or_is_reported_whatever_the_edits(
+        change in 0..CHANGES.len(),
+        hour in 0..24,
+        is_next in any::<bool>(),
+        edits in prop::collection::vec((1..72_u64, prop::collection::vec(4..11_i64, 1..6)), 1..12),
+    ) {
+        let (zone, first_day) = (CHANGES[change].0, CHANGES[change].1.parse::<Date>().unwrap());
+        let base = cron(&format!("30 {hour} {} * *", (first_day + 7.days()).day()), zone, Dst::Vixie);
+        let shift = Some(if is_next { Shift::Next } else { Shift::Previous });
+        let plan_with = |days: &[i64], covered: &Covered| {
+            let holidays = days.iter().map(|days| first_day + days.days()).collect();
+            Case { zone, first_day, base: base.clone(), weekdays: 127, holidays, shift }.plan().with_covered(covered)
+        };
+        let (mut now, mut covered) = (instant(&format!("{first_day}T00:00:00Z")), Covered::default());
+        let (end, mut holidays, mut fires, mut reports) = (now.saturating_add(Millis::from_days(20)), vec![7], 0, 0);
+        for (hours, new) in edits.into_iter().chain([(1000, vec![7])]) {
+            let until = now.saturating_add(Millis::from_hours(hours)).min(end);
+            while let Some(next) = plan_with(&holidays, &covered).firings(now).next().filter(|next| next.scheduled_at <= until) {
+                plan_with(&holidays, &covered).cover(next.scheduled_at, &mut covered);
+                (now, fires) = (next.scheduled_at, fires + 1);
+            }
+            now = until;
+            reports += plan_with(&holidays, &covered).dropped_by(&plan_with(&new, &covered), now).len();
+            holidays = new;
+        }
+        prop_assert!(fires == 1 || (fires == 0 && reports > 0), "{} fires, {} reports", fires, reports);
+    }
+
     #[test]
     fn a_plan_agrees_with_the_oracle(case in cases(), minutes in 0..14 * 1440_u64) {
         let from = instant(&format!("{}T00:00:00Z", case.first_day));
