@@ -25,6 +25,7 @@ fn fires() -> Entry {
         decision: Decision::Fire,
         next: Some(next(n + 60_000)),
         calendars: Default::default(),
+        covered: Default::default(),
     };
     Entry { time: START, commands: vec![Command::Fire { lines: (0..ITEMS).map(item).collect() }] }
 }
@@ -50,6 +51,8 @@ fn puts() -> Entry {
                 period: None,
                 spread: n,
                 calendars: Default::default(),
+                covered: Default::default(),
+                dropped: None,
             }),
             author: None,
             rollback_of: None,

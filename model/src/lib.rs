@@ -51,10 +51,11 @@ pub use {
     base::ids::LogPosition,
     deprecated::*,
     internal::{
-        access::*, alert::*, audit::*, backfill::*, calendar::*, cluster::*, codec, command::*, history::*, inbox::*,
-        job::*, namespace::*, own_event::*, plugin::*, run::*, secret::*, source::*, state::*, tokens::*, work::*,
-        workflow::*,
+        access::*, alert::*, audit::*, backfill::*, calendar::*, cluster::*, codec, command::*, history::*,
+        identity::*, inbox::*, job::*, namespace::*, own_event::*, plugin::*, run::*, secret::*, source::*, state::*,
+        tokens::*, work::*, workflow::*,
     },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},
+    spec::references::*,
 };

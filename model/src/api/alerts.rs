@@ -25,7 +25,7 @@ pub struct AlertRuleView {
     /// The number of notifications that are still to be sent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unsent: u64,
-    /// Why the oldest of them could not be sent.
+    /// Why the oldest of them could not be sent, why the latest was given up, or that the rule is full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -35,6 +35,8 @@ impl AlertRuleView {
     pub fn new(name: String, rule: AlertRule, alerts: Vec<Alert>, now: Timestamp) -> Self {
         let silenced_until = rule.silenced_until.filter(|_| rule.is_silenced(now));
         let AlertRule { spec, firing, unsent, error, .. } = rule;
+        let full = || format!("the rule is full: it has {firing} alerts, and further ones get no notification");
+        let error = error.or_else(|| (firing >= crate::limits::ALERTS_FIRING).then(full));
         let (alerts, unsent) = (alerts.into_iter().map(Into::into).collect(), unsent.end - unsent.start);
         Self { name, spec, firing, alerts, silenced_until, unsent, error }
     }
@@ -113,4 +115,17 @@ impl Silence {
     pub fn new(span: Millis) -> Self {
         Self { span }
     }
+}
+
+/// The result of sending a test notification.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct AlertTest {
+    /// Whether the receiver has accepted it.
+    pub delivered: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<super::Warning>,
 }

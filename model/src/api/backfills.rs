@@ -17,6 +17,9 @@ pub struct BackfillRequest {
     /// Also runs the occurrences that have already fired.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub again: bool,
+    /// Runs only the occurrences that have fired and not succeeded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed: bool,
     /// How fast runs start. Default: `10/s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<Rate>,
@@ -24,7 +27,7 @@ pub struct BackfillRequest {
 
 impl BackfillRequest {
     pub fn new(from: Timestamp, to: Option<Timestamp>) -> Self {
-        Self { from, to, again: false, rate: None }
+        Self { from, to, again: false, failed: false, rate: None }
     }
 }
 
@@ -39,6 +42,8 @@ pub struct BackfillPreview {
     pub already_fired: u32,
     /// How many occurrences are left out because they may have fired: retention has compacted that part of the ledger.
     pub unknown: u32,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<super::Warning>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +82,9 @@ pub struct BackfillView {
     pub by: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Only in the response that starts it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<super::Warning>,
 }
 
 impl From<Backfill> for BackfillView {
@@ -89,6 +97,21 @@ impl From<Backfill> for BackfillView {
         let Backfill { id, from, to, rate, total, started, deduplicated, left_out, created_at, ended_at, .. } =
             backfill;
         let (by, _, reason) = super::history::split(backfill.author);
-        Self { id, state, from, to, rate, total, started, deduplicated, left_out, created_at, ended_at, by, reason }
+        Self {
+            id,
+            state,
+            from,
+            to,
+            rate,
+            total,
+            started,
+            deduplicated,
+            left_out,
+            created_at,
+            ended_at,
+            by,
+            reason,
+            warnings: Vec::new(),
+        }
     }
 }

@@ -47,10 +47,12 @@ impl<'de> Deserialize<'de> for CalendarView {
 pub struct CalendarWritten {
     pub name: String,
     pub change: Change,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<super::Warning>,
 }
 
 impl CalendarWritten {
     pub fn new(name: String, change: Change) -> Self {
-        Self { name, change }
+        Self { name, change, warnings: Vec::new() }
     }
 }

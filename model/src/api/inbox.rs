@@ -122,10 +122,12 @@ impl HookView {
 pub struct Written {
     pub name: String,
     pub change: Change,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<super::Warning>,
 }
 
 impl Written {
     pub fn new(name: String, change: Change) -> Self {
-        Self { name, change }
+        Self { name, change, warnings: Vec::new() }
     }
 }

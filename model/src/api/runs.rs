@@ -70,6 +70,9 @@ pub struct RunView {
     /// The stack trace of the latest failure that had one. Present only in responses for a single run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// The end of the output of a command's latest failed attempt. Present only in responses for a single run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output_tail: Option<String>,
     /// Why the run ended without an attempt. The errors of attempts are in `attempts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -159,6 +162,7 @@ impl RunView {
             delayed: run.is_delayed(),
             labels: run.details.labels.clone(),
             stack: None,
+            output_tail: None,
             error: run.details.error.clone(),
             steps: None,
             paused: false,

@@ -199,7 +199,8 @@ impl Origin {
 }
 
 /// One time a task is due; the unit of exactly-once and the idempotency key of its run.
-/// Text form: `t81923-1763697600000`, or `t81923-1763697600000-m1` for a manual trigger or an event.
+/// Text form: `t81923-1763697600000`, or `t81923-1763697600000-m1` for a manual trigger. For work that other work or an
+/// event has caused, both numbers after the task are a hash of that cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct OccurrenceId {
     pub task: TaskId,

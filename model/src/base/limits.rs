@@ -281,6 +281,10 @@ pub const CALENDAR_HOURS: usize = 48;
 pub const SCHEDULE_CALENDARS: usize = 8;
 /// Days that `shift` moves an occurrence. If no working day is that near, the occurrence is only skipped.
 pub const SHIFT_DAYS: usize = 100;
+/// Length of the title of a calendar's entry, in bytes.
+pub const CALENDAR_TITLE_BYTES: usize = 100;
+/// How long before its last listed day a calendar is reported as running out.
+pub const CALENDAR_NOTICE: Millis = Millis::from_days(60);
 /// Occurrences in the range of one backfill.
 pub const BACKFILL_OCCURRENCES: usize = 10_000;
 /// Runs per second that one backfill may start.
@@ -363,6 +367,16 @@ pub const NOTIFICATIONS: u64 = 2000;
 pub const NOTIFICATION_KEPT: Millis = Millis::from_days(1);
 /// Runs of one task that a condition judges.
 pub const ALERT_RUNS: u32 = 100;
+/// Alerts of one rule beyond which one-time tasks share a single alert.
+pub const ONE_TIME_ALERTS: u32 = 100;
+/// Notifications that one grouped message holds.
+pub const NOTIFICATION_GROUP: usize = 100;
+/// Recipients of a mail, and further addresses of an Alertmanager.
+pub const ALERT_RECIPIENTS: usize = 20;
+/// Size of the template of a notification's body, in bytes.
+pub const ALERT_BODY_BYTES: usize = 16 << 10;
+/// The end of a failed command's output that is replicated, in bytes.
+pub const OUTPUT_TAIL_BYTES: usize = 4 << 10;
 /// The longest silence, and the longest span in a condition.
 pub const ALERT_SPAN_MAX: Millis = Millis::from_days(400);
 /// Largest `keep` of a backup target.

@@ -2,8 +2,8 @@
 
 use bincode::{Decode, Encode};
 
-use super::codec::Versioned;
-use crate::{AlertSpec, AlertSubject, Timestamp};
+use super::codec::{Versioned, extended_layout};
+use crate::{AlertSpec, AlertSubject, Labels, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct AlertRule {
@@ -15,7 +15,7 @@ pub struct AlertRule {
     /// The numbers of the notifications that are still to be sent. They start at the log position of the rule's
     /// creation, so that an earlier rule of the same name has only lower ones.
     pub unsent: std::ops::Range<u64>,
-    /// Why the oldest of them could not be sent.
+    /// Why the oldest of them could not be sent, or why the latest was given up.
     pub error: Option<String>,
 }
 
@@ -43,11 +43,23 @@ impl Versioned for Alert {
     const NAME: &'static str = "alert";
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notification {
     pub alert: Alert,
     pub is_resolved: bool,
     pub at: Timestamp,
+    /// For mail and templates: the end of the failed command's output.
+    pub output: Option<String>,
+    /// For an Alertmanager: the earlier labels of the rule, under which the alert ends.
+    pub labels: Option<Labels>,
+}
+
+extended_layout! { Notification, [alert, is_resolved, at], [output, labels] }
+
+impl Notification {
+    pub fn new(alert: Alert, is_resolved: bool, at: Timestamp) -> Self {
+        Self { alert, is_resolved, at, output: None, labels: None }
+    }
 }
 
 impl Versioned for Notification {

@@ -203,13 +203,12 @@ impl crate::TaskSpec {
     pub fn extra_rights(&self) -> Vec<Right> {
         let is_exec = self.targets().any(|target| matches!(target, Target::Exec(_)));
         let captures = self.targets().any(|target| matches!(target, Target::Http(http) if http.capture));
-        // A backup has the data of all namespaces.
-        let backs_up = self.targets().any(|target| matches!(target, Target::Backup(_)));
         let candidates = [
             (is_exec, Right::Exec),
             (self.reaches_denied(), Right::Reach),
             (captures, Right::Capture),
-            (backs_up, Right::Cluster),
+            // A backup has the data of all namespaces.
+            (self.backs_up(), Right::Cluster),
         ];
         candidates.into_iter().filter_map(|(is_needed, right)| is_needed.then_some(right)).collect()
     }

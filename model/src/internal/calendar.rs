@@ -17,6 +17,20 @@ impl Versioned for CalendarRow {
     const NAME: &'static str = "calendar";
 }
 
+/// The recent occurrences of a task's schedules with calendars that have run, at their own times or shifted. A change of
+/// the calendars must not make them run again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Covered(pub Vec<CoveredRange>);
+
+/// Consecutive occurrences of one schedule, by their times before any shift.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct CoveredRange {
+    /// The position among the task's schedules.
+    pub schedule: u32,
+    pub first: Timestamp,
+    pub last: Timestamp,
+}
+
 /// The last change to any calendar of a namespace. A proposal that was computed from calendars names its revision, and
 /// is refused once there is another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]

@@ -15,6 +15,17 @@ pub struct Author {
     pub reason: Option<String>,
 }
 
+impl Author {
+    /// Returns the author of what the cluster does by itself.
+    pub fn cluster(reason: String) -> Self {
+        Self { name: "cluster".into(), from: None, reason: Some(reason) }
+    }
+
+    pub fn is_cluster(&self) -> bool {
+        self.name == "cluster" && self.from.is_none() && self.reason.is_some()
+    }
+}
+
 /// The part of a task's row that summarizes its history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TaskHistory {
@@ -52,6 +63,28 @@ impl Results {
             RunState::Cancelled => {}
             _ => self.failures = self.failures.saturating_add(1),
         }
+    }
+}
+
+/// Which of a task's latest runs failed, in the order of their ends. Cancelled runs do not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RecentResults {
+    /// One bit for each run. The lowest is the latest run.
+    failed: u128,
+    count: u8,
+}
+
+impl RecentResults {
+    pub fn record(&mut self, state: RunState) {
+        if state != RunState::Cancelled {
+            self.failed = self.failed << 1 | u128::from(state != RunState::Succeeded);
+            self.count = self.count.saturating_add(1);
+        }
+    }
+
+    /// Returns how many of the latest `runs` failed, if that many are recorded.
+    pub fn failures(self, runs: u32) -> Option<u32> {
+        (runs <= self.count.into()).then(|| (self.failed << (u128::BITS - runs.clamp(1, u128::BITS))).count_ones())
     }
 }
 

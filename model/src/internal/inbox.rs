@@ -4,11 +4,11 @@
 
 use bincode::{Decode, Encode};
 
-use super::codec::Versioned;
-use crate::{CloudEvent, EventWait, Json, Millis, TaskId, Timestamp, Trigger};
+use super::codec::{Versioned, extended_layout};
+use crate::{CloudEvent, EventWait, Json, Millis, OccurrenceId, TaskId, Timestamp, Trigger, WorkCause};
 
 /// The progress of a namespace's events. A missing row equals the default.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Inbox {
     /// The number of the next event.
     pub next: u64,
@@ -32,9 +32,33 @@ pub struct Inbox {
     pub retired_from: Option<u64>,
     /// The cluster's own events that found the inbox full, and events that could not be kept for a step.
     pub dropped: u64,
+    /// The number of the first event after the latest restore, and after the first.
+    pub restored_from: u64,
+    pub first_restored_from: u64,
 }
 
+extended_layout! {
+    Inbox, [next, cursor, kept_from, sent, own, pending, next_due, indexed, indexed_own, revision, retired_from, dropped],
+    [restored_from, first_restored_from]
+}
+
+/// How far the numbers that readers see jump with each restore. The old cluster may have gone on after the backup.
+const NUMBER_JUMP: u64 = 1 << 40;
+
 impl Inbox {
+    /// Returns the number under which readers see an event, in a cluster that has been restored this many times.
+    pub fn shown_number(&self, number: u64, restores: u32) -> u64 {
+        number + NUMBER_JUMP * u64::from(restores.saturating_sub((number < self.restored_from).into()))
+    }
+
+    /// The inverse of [`Self::shown_number`]. A number that was lost in a restore leads to the first event after it. A
+    /// reader that has missed several restores may get events again.
+    pub fn stored_number(&self, shown: u64, restores: u32) -> u64 {
+        let has_missed_several = shown / NUMBER_JUMP + 1 < u64::from(restores);
+        let lost_from = if has_missed_several { self.first_restored_from } else { self.restored_from };
+        shown.checked_sub(NUMBER_JUMP * u64::from(restores)).unwrap_or((shown % NUMBER_JUMP).min(lost_from))
+    }
+
     /// Returns how many events have yet to be matched.
     pub fn backlog(&self) -> u64 {
         self.next - self.cursor.event
@@ -72,9 +96,26 @@ pub struct StoredEvent {
     pub depth: u8,
     /// The caller that sent the event, or the [`crate::RunDetails::starters`] of the run that it is about.
     pub starters: Vec<String>,
+    /// For an own event: the run or the missed occurrence that it is about.
+    pub about: Option<OccurrenceId>,
 }
 
-crate::internal::codec::extended_layout! { StoredEvent, [event, accepted_at, depth], [starters] }
+impl StoredEvent {
+    /// Returns what makes the event's runs the same work as others. `window` is that of its namespace.
+    pub fn work_cause(&self, window: Millis) -> WorkCause<'_> {
+        let CloudEvent { source, id, kind, attributes, .. } = &self.event;
+        match (self.about, attributes.get("time")) {
+            (Some(about), _) => WorkCause::OwnEvent { kind, about },
+            (None, Some(time)) => WorkCause::Event { source, id, time: time.as_str() },
+            (None, None) => {
+                let period = self.accepted_at.as_millis().unsigned_abs() / window.0.max(1);
+                WorkCause::UntimedEvent { source, id, window, period }
+            }
+        }
+    }
+}
+
+extended_layout! { StoredEvent, [event, accepted_at, depth], [starters, about] }
 
 impl Versioned for StoredEvent {
     const NAME: &'static str = "event";
@@ -191,18 +232,32 @@ impl EventKey {
 }
 
 /// How a match waits before it fires.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delay {
     pub wait: Millis,
     pub debounce: Option<EventKey>,
     pub unless: Option<(EventWait, EventKey)>,
+    /// The latest [`crate::Gap::restores`] whose gap is part of the match's due time.
+    pub restores: u32,
 }
+
+extended_layout! { Delay, [wait, debounce, unless], [restores] }
 
 /// A match that waits. It has a copy of its event, which the inbox may drop meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct DelayedMatch {
     pub event: StoredEvent,
     pub delay: Delay,
+}
+
+impl DelayedMatch {
+    /// Returns when a match that is stored under `due_at` fires. One that a later event can cancel does not count the gap
+    /// of a restore, in which that event may have been lost.
+    pub fn fires_at(&self, due_at: Timestamp, gap: Option<crate::Gap>) -> Timestamp {
+        let Delay { debounce, unless, restores, .. } = &self.delay;
+        let gap = gap.filter(|gap| *restores < gap.restores && (debounce.is_some() || unless.is_some()));
+        gap.map_or(due_at, |gap| due_at.saturating_add(gap.after(self.event.accepted_at)))
+    }
 }
 
 impl Versioned for DelayedMatch {

@@ -63,6 +63,14 @@ pub struct RunDetails {
     pub is_undone: bool,
     /// The steps of other workflow runs that were deduplicated, and have taken this run's result.
     pub sharers: Vec<(RunId, crate::StepKey)>,
+    /// The id that was derived from the run's [`crate::WorkCause`].
+    pub occurrence: Option<OccurrenceId>,
+    /// How many times the run itself has been retried.
+    pub retries: u32,
+    /// How much later its `deadline` and `start_by` end, because of restores.
+    pub extension: Millis,
+    /// For a run that a backfill has delayed: how many more runs may wait in turn instead of meeting `overlap`.
+    pub may_delay: u8,
 }
 
 /// A job that is not due yet. It has the id of its run, but is in no queue, ledger or count of live runs.

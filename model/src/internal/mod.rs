@@ -13,6 +13,7 @@ pub(crate) mod command;
 #[cfg(feature = "fixtures")]
 pub mod fixtures;
 pub(crate) mod history;
+pub(crate) mod identity;
 pub(crate) mod inbox;
 pub(crate) mod job;
 pub(crate) mod level;

@@ -75,7 +75,13 @@ impl Versioned for Run {
 }
 
 impl Run {
+    /// Returns the id by which a receiver or a worker recognises a repeat.
     pub fn occurrence(&self) -> OccurrenceId {
+        self.details.occurrence.unwrap_or_else(|| self.numbered_occurrence())
+    }
+
+    /// Returns the id that the run has unless one was derived from its cause.
+    pub fn numbered_occurrence(&self) -> OccurrenceId {
         // The steps of a workflow run share their task and time. A run's position in the log is no task's id, so it
         // makes the occurrence unique.
         let task = if self.owned_step().is_some() { TaskId::at(self.id.place()) } else { self.task };
@@ -296,7 +302,7 @@ impl Run {
     /// Returns the first instant at which a waiting run is too late to start, by its `deadline` or `start_by`.
     pub fn expires_at(&self) -> Option<Timestamp> {
         let deadline = self.ends_by().filter(|_| self.is_in_queue() || self.waits_for_limit());
-        let last = deadline.into_iter().chain(self.starts_by().map(|span| self.due_at.saturating_add(span))).min();
+        let last = deadline.into_iter().chain(self.starts_by().map(|span| self.start_limit(span))).min();
         // The run may still start at exactly the deadline.
         last.map(|last| last.saturating_add(Millis(1)))
     }
@@ -306,7 +312,17 @@ impl Run {
     pub fn ends_by(&self) -> Option<Timestamp> {
         let queue_deadline = self.work.as_ref().and_then(|work| work.route.deadline);
         let deadline = queue_deadline.or_else(|| self.flow.as_ref()?.flow.deadline);
-        deadline.map(|deadline| self.fired_at.saturating_add(deadline))
+        deadline.map(|deadline| self.end_limit(deadline))
+    }
+
+    /// Returns when a `deadline` of this length passes.
+    pub fn end_limit(&self, deadline: Millis) -> Timestamp {
+        self.fired_at.saturating_add(deadline).saturating_add(self.details.extension)
+    }
+
+    /// Returns when a `start_by` of this length passes.
+    pub fn start_limit(&self, start_by: Millis) -> Timestamp {
+        self.due_at.saturating_add(start_by).saturating_add(self.details.extension)
     }
 
     /// Returns the [`crate::TaskSpec::start_by`] of a pending run that has never started.
@@ -317,7 +333,7 @@ impl Run {
 
     /// Returns the state that the run ends in when it expires: `Missed` if `start_by` comes first, otherwise `Failed`.
     pub fn expiry_state(&self) -> RunState {
-        let begins_by = self.starts_by().map(|span| self.due_at.saturating_add(span));
+        let begins_by = self.starts_by().map(|span| self.start_limit(span));
         let is_missed = begins_by.is_some_and(|last| self.ends_by().is_none_or(|until| last <= until));
         if is_missed { RunState::Missed } else { RunState::Failed }
     }

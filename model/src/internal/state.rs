@@ -37,6 +37,7 @@ pub struct TaskState {
     /// The watermark: every scheduled occurrence at or before this instant is in the ledger, and none will be added
     /// there.
     pub decided_until: Timestamp,
+    pub details: codec::Marked<TaskDetails>,
     /// Stable hash that spreads `jitter` and cron's `~`.
     pub spread: u64,
     /// Fires left, if limited.
@@ -81,6 +82,15 @@ pub struct TaskState {
     pub flow: Trailing<RunPolicy>,
 }
 
+/// The fields that a [`TaskState`] has from level 17 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct TaskDetails {
+    /// For a part or a callback that has not fired: the id of its run.
+    pub occurrence: Option<Box<crate::OccurrenceId>>,
+    pub recent: crate::RecentResults,
+    pub covered: crate::Covered,
+}
+
 /// The value of [`TaskState::route`] for a version 1 row, which lacks it.
 const NO_ROUTE: Option<QueueBinding> = None;
 
@@ -102,6 +112,12 @@ impl TaskState {
     /// Returns whether this row must be updated when a run ends.
     pub fn tracks_runs(&self) -> bool {
         tracks_runs(self.overlap, self.pause_on_failure, self.on_finish)
+    }
+
+    /// Returns whether the task's target is a backup, or a workflow, whose steps may be.
+    pub fn may_back_up(&self) -> bool {
+        self.route.as_ref().is_some_and(|route| route.queue == crate::BACKUP_QUEUE)
+            || self.flow.as_ref().is_some_and(|flow| flow.is_workflow)
     }
 
     /// Returns whether events can fire the task. Such a task never finishes.

@@ -1,15 +1,15 @@
 //! Alert rules: what to watch, when to fire, and where to send notifications.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::is_default;
-use crate::{Labels, Millis, Ratio};
+use crate::codec::{extended_layout, is_default};
+use crate::{Json, Labels, Level, Millis, Rate, Ratio, secrets};
 
 /// A rule. It has one alert for each task, queue or node that meets its condition.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -17,6 +17,9 @@ pub struct AlertSpec {
     #[serde(rename = "match", default, skip_serializing_if = "is_default")]
     pub selector: AlertSelector,
     pub when: AlertCondition,
+    /// How long the condition must hold before the alert fires.
+    #[serde(rename = "for", default, skip_serializing_if = "Option::is_none")]
+    pub holds_for: Option<Millis>,
     /// Without it, alerts are only listed and sent as events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notify: Option<AlertReceiver>,
@@ -24,10 +27,33 @@ pub struct AlertSpec {
     pub labels: Labels,
 }
 
+extended_layout! { AlertSpec, [selector, when, notify, labels], [holds_for] }
+
 impl AlertSpec {
     /// Creates a rule for the whole namespace, without a receiver.
     pub fn new(when: AlertCondition) -> Self {
-        Self { selector: AlertSelector::default(), when, notify: None, labels: Labels::new() }
+        Self { selector: AlertSelector::default(), when, holds_for: None, notify: None, labels: Labels::new() }
+    }
+
+    /// Returns the feature level that the rule needs.
+    #[doc(hidden)]
+    pub fn since(&self) -> Level {
+        let is_new = |to: &AlertReceiver| {
+            let released = AlertReceiver { headers: to.headers.clone(), ..AlertReceiver::new(&to.url, to.format) };
+            *to != released || secrets::reference(&to.url).is_some()
+        };
+        if self.holds_for.is_some() || self.notify.as_ref().is_some_and(is_new) { Level::V17 } else { Level::V16 }
+    }
+
+    /// Returns the secrets that the rule's notifications need.
+    #[doc(hidden)]
+    pub fn named_secrets(&self) -> BTreeSet<&str> {
+        let Some(to) = &self.notify else { return BTreeSet::new() };
+        let password = to.mail.iter().flat_map(|mail| &mail.password);
+        let texts = to.urls().chain(to.headers.values()).chain(password).map(String::as_str);
+        // JSON has no `{{` outside its strings.
+        let texts = texts.chain(to.body.as_ref().map(Json::as_str));
+        texts.flat_map(secrets::parts).filter_map(|(_, name)| name).collect()
     }
 }
 
@@ -117,24 +143,67 @@ impl Default for Anomaly {
 }
 
 /// Where a rule's notifications are posted.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct AlertReceiver {
-    /// Its path and its query may contain `{{ secrets.NAME }}`.
+    /// It may be `{{ secrets.NAME }}`, or have that in its path and its query. For mail, `smtp://HOST:PORT`, or `smtps://`
+    /// for a server that starts with TLS.
     pub url: String,
     #[serde(default)]
     pub format: AlertFormat,
     /// Credentials must be references to secrets, as in `Bearer {{ secrets.NAME }}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "super::secrets::texts")]
     pub headers: BTreeMap<String, String>,
+    /// The other members of an Alertmanager cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_urls: Vec<String>,
+    /// A JSON object or list to post instead of the format's body. Its strings may have placeholders such as
+    /// `{{ summary }}`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body: Option<Json>,
+    /// Collects notifications for this long, and sends them as one message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<Millis>,
+    /// How fast messages are sent. Default: `1/s` for Slack and mail, `15/m` for DingTalk, and otherwise no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<Rate>,
+    /// Sends mail instead of posting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mail: Option<AlertMail>,
 }
+
+extended_layout! { AlertReceiver, [url, format, headers], [other_urls, body, group, rate, mail] }
 
 impl AlertReceiver {
     pub fn new(url: impl Into<String>, format: AlertFormat) -> Self {
-        Self { url: url.into(), format, headers: BTreeMap::new() }
+        let (url, headers, other_urls) = (url.into(), BTreeMap::new(), Vec::new());
+        Self { url, format, headers, other_urls, body: None, group: None, rate: None, mail: None }
     }
+
+    #[doc(hidden)]
+    pub fn urls(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.url).chain(&self.other_urls)
+    }
+}
+
+/// The sender and the recipients of mail, and how the server is used.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AlertMail {
+    pub from: String,
+    pub to: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub username: Option<String>,
+    /// A reference to a secret: `{{ secrets.NAME }}`.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "super::secrets::text")]
+    pub password: Option<String>,
+    /// Sends without TLS, and so without a login.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub plaintext: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]

@@ -8,6 +8,7 @@ pub(crate) mod flow;
 pub(crate) mod graph;
 pub(crate) mod parts;
 pub(crate) mod plugin;
+pub(crate) mod references;
 pub(crate) mod schedule;
 pub mod secrets;
 pub(crate) mod target;

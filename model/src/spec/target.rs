@@ -440,7 +440,7 @@ fn is_false(value: &bool) -> bool {
 }
 
 /// Where a node writes a backup. Writing such a task requires the `cluster` permission.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -450,14 +450,19 @@ pub struct BackupTarget {
     /// After a backup, all but this many of the backups there are deleted. Default: 7.
     #[serde(default = "default_keep")]
     pub keep: u32,
+    /// Backups of at most this age are kept too, however many they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_for: Option<crate::Millis>,
     /// Only nodes that have all of these labels write it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
 }
 
+extended_layout! { BackupTarget, [to, keep, labels], [keep_for] }
+
 impl BackupTarget {
     pub fn new(to: impl Into<String>) -> Self {
-        Self { to: to.into(), keep: default_keep(), labels: Labels::new() }
+        Self { to: to.into(), keep: default_keep(), keep_for: None, labels: Labels::new() }
     }
 }
 

@@ -201,7 +201,9 @@ impl TaskSpec {
             http.templates || http.body != crate::BodyFormat::Json || http.oauth2.is_some() || http.capture_text
         };
         let is_new_target = |target: &Target| {
-            target.has_templates() || matches!(target, Target::Exec(exec) if exec.capture_text || !exec.vars.is_empty())
+            target.has_templates()
+                || matches!(target, Target::Backup(backup) if backup.keep_for.is_some())
+                || matches!(target, Target::Exec(exec) if exec.capture_text || !exec.vars.is_empty())
         };
         if self.description.is_some()
             || limits.any(Concurrency::is_ordered)
@@ -312,6 +314,18 @@ impl TaskSpec {
     /// Returns whether the task has one schedule that fires once. Its ledger entry is then kept in the task's own row.
     pub fn is_one_shot(&self) -> bool {
         self.schedules.len() == 1 && self.schedules[0].is_once() && self.triggers.is_empty()
+    }
+
+    /// Returns whether two definitions have the same times and the same `remaining`, so that an update keeps the count.
+    #[doc(hidden)]
+    pub fn has_same_fires(&self, other: &Self) -> bool {
+        self.has_same_times(other) && self.remaining == other.remaining
+    }
+
+    /// Returns whether the task or one of its steps writes backups.
+    #[doc(hidden)]
+    pub fn backs_up(&self) -> bool {
+        self.targets().any(|target| matches!(target, Target::Backup(_)))
     }
 
     /// Returns whether the task is finished once its schedules have no occurrence left.

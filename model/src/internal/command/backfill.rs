@@ -1,11 +1,10 @@
 //! Clients' commands on backfills.
 
-use bincode::{Decode, Encode};
-
 use super::task::{Idempotency, TaskName};
-use crate::{Author, Rate, TaskId, Timestamp};
+use crate::internal::codec::extended_layout;
+use crate::{Author, Covered, Rate, TaskId, Timestamp};
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartBackfill {
     pub task: TaskName,
     /// The task's id and the id of its latest ended backfill when `times` was computed. The command is a conflict if
@@ -19,4 +18,8 @@ pub struct StartBackfill {
     pub rate: Rate,
     pub author: Option<Author>,
     pub idempotency: Option<Idempotency>,
+    /// The task's version and `decided_until`, and the occurrences that it has covered once `times` have run.
+    pub covered: Option<(u32, Timestamp, Covered)>,
 }
+
+extended_layout! { StartBackfill, [task, expected, from, to, times, left_out, rate, author, idempotency], [covered] }

@@ -37,7 +37,12 @@ pub enum EventAction {
 
 impl EventAction {
     pub(super) fn weight(&self) -> usize {
-        2 + if let Self::Send(events) = self { intake_weight(events.len()) } else { 0 }
+        2 + match self {
+            Self::Send(events) => intake_weight(events.len()),
+            // An audit row for each secret.
+            Self::SetAlert { spec: Some(spec), .. } => spec.named_secrets().len(),
+            _ => 0,
+        }
     }
 }
 
@@ -61,6 +66,8 @@ pub enum EventStep {
     Alerts { rule: String, findings: Vec<crate::AlertFinding> },
     /// Removes a rule's notifications before the number `next`, and records why that one could not be sent.
     Notified { rule: String, next: u64, error: Option<String> },
+    /// Removes alerts without an event or a notification: their one-time tasks are going, and nothing has recovered.
+    DropAlerts { rule: String, subjects: Vec<crate::AlertSubject> },
 }
 
 impl EventStep {
@@ -73,6 +80,7 @@ impl EventStep {
             Self::Tidy => EVENT_STEP + EVENT_TRIM_STEP,
             Self::Read(read) => intake_weight(read.messages.len()),
             Self::Alerts { findings, .. } => findings.len(),
+            Self::DropAlerts { subjects, .. } => subjects.len(),
             Self::Notified { .. } => 0,
         }
     }

@@ -16,9 +16,11 @@ pub struct FireItem {
     pub next: Option<Next>,
     /// For a task that uses calendars: the [`crate::CalendarChange::revision`] that the decision was made from.
     pub calendars: crate::LogPosition,
+    /// Unless it is empty: the task's [`crate::TaskDetails::covered`] if the occurrence fires.
+    pub covered: crate::Covered,
 }
 
-crate::internal::codec::extended_layout! { FireItem, [task, version, scheduled_at, decision, next], [calendars] }
+crate::internal::codec::extended_layout! { FireItem, [task, version, scheduled_at, decision, next], [calendars], [covered] }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Decision {

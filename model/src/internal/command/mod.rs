@@ -364,10 +364,22 @@ impl Command {
             Self::ResumeSkipping(_) | Self::ReplaceFileToken { .. } => Level::V16,
             Self::Workflow(command) => command.action.since(),
             Self::Evaluations { .. } => Level::V16,
+            Self::PutCalendar { calendar, .. } if !calendar.titles.is_empty() => Level::V17,
+            Self::EventAction { action, .. } if let EventAction::SetAlert { spec: Some(spec), .. } = &**action => {
+                spec.since()
+            }
+            Self::EventStep { step, .. } if matches!(**step, EventStep::DropAlerts { .. }) => Level::V17,
             Self::PutCalendar { .. } | Self::DeleteCalendar { .. } | Self::RearmTasks { .. } => Level::V16,
+            Self::StartBackfill(start) if start.covered.is_some() => Level::V17,
             Self::StartBackfill(_) | Self::CancelBackfill { .. } | Self::AdvanceBackfill { .. } => Level::V16,
             Self::IndexRuns { .. } | Self::AddQueueToSet { .. } => Level::V16,
             Self::EventAction { .. } | Self::EventStep { .. } | Self::SetBroker { .. } => Level::V16,
+            Self::ClusterStep(step)
+                if let crate::ClusterStep::SetNode { info, .. } = &**step
+                    && info.commands.is_some() =>
+            {
+                Level::V17
+            }
             Self::ResumeCluster | Self::ClusterStep(_) => Level::V16,
             Self::CompactLedger { .. } | Self::StartDelayed { .. } | Self::RescheduleRun { .. } => Level::V17,
             Self::StartRun(start) if start.options.is_some() || matches!(start.what, RunSource::Forced(_)) => {
@@ -467,6 +479,8 @@ impl Command {
             Self::TrimAudit { max_rows, .. } => 2 + *max_rows as usize,
             Self::RearmTasks { items, .. } => 2 + items.len(),
             Self::AdvanceBackfill { .. } => 4 * crate::BACKFILL_STEP,
+            Self::ClusterStep(step) if matches!(**step, crate::ClusterStep::SetNode { .. }) => 2,
+            Self::ResumeCluster | Self::ClusterStep(_) => 4 * crate::RESUME_STEP,
             Self::IndexRuns { max_runs } => 2 + *max_runs as usize,
             Self::EventAction { action, .. } => action.weight(),
             Self::EventStep { step, .. } => step.weight(),
@@ -507,8 +521,6 @@ impl Command {
             | Self::StartBackfill(_)
             | Self::CancelBackfill { .. }
             | Self::AddQueueToSet { .. }
-            | Self::ResumeCluster
-            | Self::ClusterStep(_)
             | Self::SetBroker { .. }
             | Self::Workflow(_)
             | Self::RescheduleRun { .. }

@@ -70,9 +70,13 @@ pub struct PreparedPut {
     pub spread: u64,
     /// See [`crate::FireItem::calendars`].
     pub calendars: crate::LogPosition,
+    /// In the gap of a restore: the last of the overdue occurrences that the new times drop, and their number.
+    pub dropped: Option<(Timestamp, u64)>,
+    /// See [`crate::TaskDetails::covered`].
+    pub covered: crate::Covered,
 }
 
-extended_layout! { PreparedPut, [expected, unchanged, since, next, period, spread], [calendars] }
+extended_layout! { PreparedPut, [expected, unchanged, since, next, period, spread], [calendars], [dropped, covered] }
 
 impl PreparedPut {
     /// Returns the placeholder that passes a restored task's watermark to the leader. If the put creates the task,

@@ -29,11 +29,13 @@ pub struct GraphHeader {
     /// Whether the list of undos also has the steps that may start child workflows. It does from level 17 on.
     pub undoes_children: bool,
     pub cleanup_timeout: Option<Millis>,
+    /// Whether a step waits for a signal. It is set from level 17 on.
+    pub has_signals: bool,
 }
 
 extended_layout! {
     GraphHeader, [steps, all_steps, parallel, fail_fast, has_output, roots, finally_roots, first_undo], [event_steps],
-    [undoes_children, cleanup_timeout]
+    [undoes_children, cleanup_timeout, has_signals]
 }
 
 impl Versioned for GraphHeader {
@@ -231,6 +233,7 @@ impl CompiledWorkflow {
             first_undo: None,
             event_steps: (0..).zip(&steps).filter_map(|(number, (step, _))| step.event().and(Some(number))).collect(),
             undoes_children: level >= Level::V17,
+            has_signals: level >= Level::V17 && workflow.all_steps().any(|(_, step)| step.signal.is_some()),
             cleanup_timeout: workflow.cleanup_timeout,
         };
         for number in graph.order {

@@ -149,10 +149,13 @@ pub struct WorkflowContext {
     pub cause: Option<Box<crate::Cause>>,
     /// The number of the first event that the run's steps see. 0 if no step waits for events.
     pub events_from: u64,
+    /// The run's id, from which those of its steps are derived. `None` if it began below level 17.
+    pub occurrence: Option<crate::OccurrenceId>,
 }
 
 extended_layout! {
-    WorkflowContext, [task, version, namespace, name, scheduled_at, origin, trace, starters], [cause, events_from]
+    WorkflowContext, [task, version, namespace, name, scheduled_at, origin, trace, starters], [cause, events_from],
+    [occurrence]
 }
 
 /// The run from which a retry keeps results.
