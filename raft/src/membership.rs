@@ -262,13 +262,13 @@ impl Inner {
         result.is_ok()
     }
 
-    /// Whether the state has a row for the node, which means that it is or was a member.
+    /// Whether the state has a row for the node, which means that it is or was a member of this cluster.
     fn has_node_row(&self, node: NodeId) -> Result<bool, MembershipError> {
         if !self.leadership.borrow().ready {
             return Err(MembershipError::NoLeader);
         }
         let rows = self.store.view().nodes().map_err(|error| MembershipError::Refused(error.to_string()))?;
-        Ok(rows.iter().any(|row| row.id == node))
+        Ok(rows.iter().any(|row| row.id == node && row.incarnation != campanile_model::RESTORED_INCARNATION))
     }
 
     async fn record_removal(&self, node: NodeId) -> Result<(), MembershipError> {

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use campanile_model::{CatchUpPolicy, ClusterStep, Command, Entry, Level, NodeId, Partition, codec};
+use campanile_model::{
+    BACKUP_QUEUE, CatchUpPolicy, ClusterStep, Command, Entry, Level, NodeId, Partition, TaskState, codec,
+};
 use campanile_store::engine::Disk;
 use campanile_store::{Loader, Store, StoreError, format_1};
 
@@ -106,14 +108,22 @@ fn open_state(disk: Arc<dyn Disk>) -> Result<Store, RestoreError> {
     if store.level() > Level::NEWEST { Err(RestoreError::TooNew(store.level())) } else { Ok(store) }
 }
 
-/// Makes a disk that has a state and no log the disk of `node` in a new cluster. Returns the cluster's id, and the
-/// number of its tasks.
+/// A restored cluster.
+pub struct Begun {
+    pub cluster: ClusterId,
+    pub level: Level,
+    pub tasks: u64,
+    /// Describes the tasks that write backups.
+    pub backup_tasks: Vec<String>,
+}
+
+/// Makes a disk that has a state and no log the disk of `node` in a new cluster.
 pub fn begin_cluster(
     disk: Arc<dyn Disk>,
     source: Source,
     node: NodeId,
     options: &Options,
-) -> Result<(ClusterId, u64), RestoreError> {
+) -> Result<Begun, RestoreError> {
     let (store, Options { members, hold, catch_up }) = (open_state(disk.clone())?, options.clone());
     let level = store.level().max(if hold || catch_up.is_some() { Level::V16 } else { Level::BASELINE });
     let raises = (store.level().0 + 1..=level.0).map(|to| Command::RaiseLevel { to: Level(to) });
@@ -137,5 +147,13 @@ pub fn begin_cluster(
     let cluster = source.cluster.successor(&seed);
     offline::begin_after(&*disk, PARTITION, last)?;
     identity::write_restored(&*disk, node, cluster, last.index)?;
-    Ok((cluster, store.view().counts()?.tasks))
+    let view = store.view();
+    let describe = |task: TaskState| format!("task {:?} of namespace {}", task.display_name(), task.namespace);
+    let mut backup_tasks: Vec<String> = view.backup_tasks()?.into_iter().map(describe).collect();
+    // Below level 17 such tasks are not listed, but their namespaces have the queue.
+    for (namespace, queue, _) in view.first_queues(usize::MAX)? {
+        backup_tasks
+            .extend((queue == BACKUP_QUEUE && level < Level::V17).then(|| format!("a task of namespace {namespace}")));
+    }
+    Ok(Begun { cluster, level, tasks: view.counts()?.tasks, backup_tasks })
 }

@@ -19,6 +19,17 @@ pub struct Rules {
 }
 
 impl Rules {
+    /// Returns whether the rules appear to allow a command. Links cannot be followed here, except for the usual ones from
+    /// `/bin` to `/usr/bin` and the like.
+    pub fn may_allow(&self, exec: &ExecTarget) -> bool {
+        fn unified(path: &str) -> &str {
+            path.strip_prefix("/usr").unwrap_or(path)
+        }
+        let program = unified(exec.argv.first().map_or("", String::as_str));
+        let matches = |pattern: &String| Pattern::new(unified(pattern)).is_ok_and(|pattern| pattern.matches(program));
+        if exec.shell { self.shell } else { self.programs.iter().any(matches) }
+    }
+
     /// Validates a pattern for `programs`. At run time, an invalid pattern silently matches nothing.
     pub fn check_pattern(pattern: &str) -> Result<(), String> {
         Pattern::new(pattern).map(drop).map_err(|error| format!("{pattern}: {}", error.msg))

@@ -75,6 +75,8 @@ impl Harness {
                 period: None,
                 spread: 7,
                 calendars: Default::default(),
+                covered: Default::default(),
+                dropped: None,
             }),
             author: None,
             rollback_of: None,
@@ -97,6 +99,7 @@ impl Harness {
                 decision: Decision::Fire,
                 next,
                 calendars: Default::default(),
+                covered: Default::default(),
             }
         });
         let items: Vec<FireItem> = items.collect();

@@ -62,6 +62,8 @@ pub enum Effect {
     InboxChanged { namespace: String },
     /// A source or a broker was written or deleted.
     SourcesChanged,
+    /// A restored cluster has resumed, so waiting runs can be claimed.
+    Resumed,
     /// An alert rule, its alerts or its notifications have changed.
     AlertsChanged,
     /// A delayed job has a new due time.
@@ -122,7 +124,7 @@ impl Effect {
             Self::ShardsMoved => Hint::ShardsMoved,
             Self::EvaluationNeeded { .. } => Hint::EvaluationNeeded,
             Self::BackgroundWork | Self::InboxChanged { .. } | Self::SourcesChanged => Hint::BackgroundWork,
-            Self::AlertsChanged | Self::JobDelayed | Self::Activity { .. } => Hint::BackgroundWork,
+            Self::AlertsChanged | Self::JobDelayed | Self::Resumed | Self::Activity { .. } => Hint::BackgroundWork,
         }
     }
 }

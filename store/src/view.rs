@@ -10,6 +10,7 @@ mod history;
 mod integrity;
 mod jobs;
 mod lists;
+mod restore;
 mod retention;
 #[cfg(madsim)]
 mod row_counts;
@@ -465,6 +466,11 @@ impl View {
 
     pub fn restored(&self) -> Option<campanile_model::Restored> {
         self.inner.globals.restored.0
+    }
+
+    /// Returns how many restores the state has been through from level 17 on.
+    pub fn restores(&self) -> u32 {
+        self.restored().and_then(|restored| restored.gap).map_or(0, |gap| gap.restores)
     }
 
     /// Returns whether this is a restored cluster that may not fire yet.

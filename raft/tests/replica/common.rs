@@ -35,6 +35,8 @@ impl Prepare for PrepareManual {
                     period: None,
                     spread: 0,
                     calendars: Default::default(),
+                    covered: Default::default(),
+                    dropped: None,
                 });
             }
         }

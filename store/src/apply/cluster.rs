@@ -1,10 +1,12 @@
 //! Applies `NodeUp`, `NodeLost`, `MoveShards` and `NodeRemoved`: which node owns each shard, and the fence below which
-//! a node's outcomes are rejected. Also applies the commands that begin and resume a restored cluster.
+//! a node's outcomes are rejected.
 //!
 //! A node's row is never removed. After the node has left, its fence still rejects late reports, and the row shows that
 //! its id has been used.
 
-use campanile_model::{ClusterStep, Code, NodeId, NodeInfo, NodeState, Reply, Restored, ShardId, ShardOwner, Token};
+use campanile_model::{
+    ClusterStep, Code, NodeId, NodeInfo, NodeState, RESTORED_INCARNATION, Reply, Restored, ShardId, ShardOwner, Token,
+};
 use campanile_seam::planted;
 
 use super::context::{Apply, ApplyResult, reject};
@@ -50,7 +52,7 @@ impl Apply<'_> {
     /// Records that a node id has been used. Raft handles the membership change, and the node's shards move when it is
     /// reported lost.
     pub fn node_removed(&mut self, id: NodeId) -> ApplyResult {
-        if !self.cached.nodes.contains_key(&id) {
+        if self.cached.nodes.get(&id).is_none_or(|node| node.incarnation == RESTORED_INCARNATION) {
             let fence = Token::at(self.next_log_position());
             self.set_node(NodeState { id, fence, ..NodeState::default() });
         }
@@ -60,11 +62,10 @@ impl Apply<'_> {
     pub fn handle_cluster_step(&mut self, step: &ClusterStep) -> ApplyResult {
         match *step {
             ClusterStep::Restore { hold, catch_up } => {
-                let restored = Restored { hold, catch_up, resumed_at: None };
-                self.cached.globals.restored.0 = (hold || catch_up.is_some()).then_some(restored);
+                self.begin_restore(hold, catch_up);
                 schema::delete_named_rows::<NodeInfo>(self.overlay, self.partition, "", "");
             }
-            ClusterStep::StartFiring if self.cached.globals.restored.is_some_and(|restored| !restored.hold) => {
+            ClusterStep::StartFiring if self.cached.globals.restored.is_some_and(Restored::resumes_itself) => {
                 return self.resume_cluster();
             }
             ClusterStep::StartFiring => {}
@@ -75,16 +76,7 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// Ends the gap of a restored cluster. Does nothing if the cluster is firing already.
-    pub fn resume_cluster(&mut self) -> ApplyResult {
-        if let Some(Restored { resumed_at: end @ None, .. }) = &mut self.cached.globals.restored.0 {
-            *end = Some(self.time);
-            self.emit(Effect::SourcesChanged);
-        }
-        Ok(Reply::Done)
-    }
-
-    fn set_node(&mut self, node: NodeState) {
+    pub fn set_node(&mut self, node: NodeState) {
         // Runs that this entry admits from here on need a token above the fence.
         self.shared_position = None;
         schema::put_node(self.overlay, self.partition, &node);

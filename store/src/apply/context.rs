@@ -2,8 +2,8 @@
 //! rejections.
 
 use campanile_model::{
-    Code, Level, LogPosition, NodeId, Partition, Rejection, Reply, Run, ShardId, ShardOwner, TaskChange, TaskId,
-    TaskName, TaskReply, TaskState, Timestamp, Token,
+    Code, Gap, Level, LogPosition, NodeId, OccurrenceId, Partition, Rejection, Reply, Restored, Run, ShardId,
+    ShardOwner, TaskChange, TaskId, TaskName, TaskReply, TaskState, TaskStatus, Timestamp, Token, WorkCause,
 };
 use campanile_seam::{planted, probe_row, sometimes};
 
@@ -98,6 +98,21 @@ impl<'a> Apply<'a> {
         self.cached.globals.level
     }
 
+    /// Returns the id of a task's work for a cause. Below level 17 it has none.
+    pub fn derived_id(&self, task: TaskId, cause: WorkCause<'_>) -> Option<OccurrenceId> {
+        (self.level() >= Level::V17).then(|| cause.id(task))
+    }
+
+    /// Returns the gap of the latest restore.
+    pub fn gap(&self) -> Option<Gap> {
+        self.cached.globals.restored.and_then(|restored| restored.gap)
+    }
+
+    /// Returns whether this is a restored cluster whose gap has not ended.
+    pub fn is_in_gap(&self) -> bool {
+        self.cached.globals.restored.is_some_and(Restored::is_in_gap)
+    }
+
     /// Returns the text that an attempt record stores for `error`.
     pub fn error_text(&self, error: AttemptError<'_>) -> String {
         legacy::attempt_error(self.level(), error)
@@ -172,6 +187,11 @@ impl<'a> Apply<'a> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Like [`Self::check_nothing_due`], but an active task's occurrences in the gap of a restore may stay undecided.
+    pub fn check_settled(&self, task: &TaskState) -> ApplyResult<()> {
+        if self.is_in_gap() && task.status == TaskStatus::Active { Ok(()) } else { self.check_nothing_due(task) }
     }
 
     /// Builds the reply to a task change that cancelled `cancelled` buffered runs.

@@ -18,6 +18,7 @@ mod dispatch;
 mod events;
 mod limits;
 mod notice;
+mod restore;
 mod retention;
 mod runs;
 mod tasks;

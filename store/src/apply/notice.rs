@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    AttemptResult, Chain, Evaluation, Json, RetrySource, Run, RunId, RunState, StepKey, StepState, Timestamp, Token,
+    AttemptResult, Chain, Evaluation, Gap, Json, RetrySource, Run, RunId, RunState, StepKey, StepState, Timestamp,
+    Token,
 };
 
 use crate::engine::Read;
@@ -26,6 +27,11 @@ pub(crate) enum Notice {
     },
     /// The run, or a run above it, is no longer paused.
     Resumed,
+    /// The cluster is being resumed after a restore.
+    Restored {
+        gap: Gap,
+        fired_at: Timestamp,
+    },
     /// The run itself has ended.
     Ended,
     /// A run that a step waits for has ended.

@@ -157,6 +157,8 @@ impl Machine {
             period,
             spread: 7,
             calendars: Default::default(),
+            covered: Default::default(),
+            dropped: None,
         };
         let begins = TaskStatus::Active;
         PutTask {
@@ -202,6 +204,7 @@ impl Machine {
             decision,
             next: next_occurrence,
             calendars: Default::default(),
+            covered: Default::default(),
         }
     }
 

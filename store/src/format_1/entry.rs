@@ -3,9 +3,9 @@
 use bincode::Decode;
 use campanile_model::codec::{self, CodecError};
 use campanile_model::{
-    AttemptItem, Command, DEFAULT_NAMESPACE, DeleteTask, Entry, FireItem, Idempotency, LogPosition, Millis, Next,
-    NodeId, Outcome, OutcomeItem, PauseTask, PreparedPut, PutMode, PutTask, ResumeTask, RunId, ShardId, TaskId,
-    TaskName, TaskSpec, TaskStatus, Timestamp, Token, TriggerTask,
+    AttemptItem, Command, DEFAULT_NAMESPACE, DeleteTask, Entry, FireItem, Idempotency, Millis, Next, NodeId, Outcome,
+    OutcomeItem, PauseTask, PreparedPut, PutMode, PutTask, ResumeTask, RunId, ShardId, TaskId, TaskName, TaskSpec,
+    TaskStatus, Timestamp, Token, TriggerTask,
 };
 
 const NAME: &str = "log entry of format 1";
@@ -70,7 +70,7 @@ fn command(old: OldCommand, time: Timestamp) -> Command {
                 next,
                 period,
                 spread,
-                calendars: LogPosition::default(),
+                ..PreparedPut::default()
             });
             let (spec, begins) = (*spec, TaskStatus::Active);
             let put = PutTask { task, spec, mode, begins, idempotency, prepared, author: None, rollback_of: None };

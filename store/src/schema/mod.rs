@@ -12,6 +12,7 @@
 mod access;
 mod audit;
 mod backfills;
+mod backup_tasks;
 mod calendars;
 mod counts;
 mod delayed;
@@ -47,6 +48,7 @@ mod workers;
 pub(crate) use access::*;
 pub use audit::*;
 pub use backfills::*;
+pub use backup_tasks::*;
 pub use calendars::*;
 pub use counts::*;
 pub use delayed::*;
@@ -80,7 +82,7 @@ pub use workers::*;
 use crate::engine::Family;
 
 /// Every family of the state database, in the order in which the digest reads them.
-pub const FAMILIES: [Family; 28] = [
+pub const FAMILIES: [Family; 29] = [
     META,
     NAMES,
     TASKS,
@@ -109,4 +111,5 @@ pub const FAMILIES: [Family; 28] = [
     DELAYED,
     FAILURES,
     RUN_LABELS,
+    BACKUP_TASKS,
 ];

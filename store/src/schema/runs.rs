@@ -25,7 +25,7 @@ pub fn run_key(id: RunId) -> [u8; 8] {
 }
 
 /// Returns the run whose key ends `bytes`, which are from `family`.
-pub(super) fn parse_run_suffix(family: Family, bytes: &[u8]) -> StoreResult<RunId> {
+pub(crate) fn parse_run_suffix(family: Family, bytes: &[u8]) -> StoreResult<RunId> {
     bytes.last_chunk().map(|id| RunId(u64::from_be_bytes(*id))).ok_or_else(|| bad_key(family, bytes))
 }
 
@@ -42,7 +42,7 @@ pub enum RunBlob {
     Workers,
     /// For a dead letter, the id of the run that last replayed it.
     Replay,
-    /// The stack trace of the latest failure that had one.
+    /// The stack trace of the latest failure that had one, or the end of a failed command's output.
     Stack,
 }
 

@@ -130,6 +130,12 @@ pub(crate) fn next_step_timer(
     Ok(timer.map(|(at, step)| (decode_instant(at), step)))
 }
 
+pub(crate) fn step_timers(read: &dyn Read, run: RunId) -> StoreResult<Vec<(Timestamp, StepKey)>> {
+    let first = key(run, TIMER, &[]);
+    let timers = scan(read, run, &first, TIMER).map(|row| parse_pair_key(&row?.0));
+    timers.map(|timer| timer.map(|(at, step)| (decode_instant(at), step))).collect()
+}
+
 pub(crate) fn put_step_timer(overlay: &mut Overlay, run: RunId, at: Timestamp, step: StepKey) {
     overlay.put(STEPS, pair_key(run, TIMER, encode_instant(at), step), Vec::new());
 }

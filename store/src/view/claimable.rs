@@ -5,12 +5,15 @@ use campanile_model::{Labels, Millis, Timestamp};
 use super::View;
 use crate::error::StoreResult;
 
+/// How often claims look for the resume of a restored cluster.
+const HOLD_POLL: Millis = Millis(250);
+
 /// What a queue has for a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claimable {
     /// The number of waiting runs that the queue's pause, rate and concurrency limit let go now.
     pub runs: u64,
-    /// If only the rate holds waiting runs back: the time until it lets the next one go.
+    /// If only the rate or a hold keeps waiting runs back: when to look again.
     pub opens_in: Option<Millis>,
 }
 
@@ -26,6 +29,9 @@ impl View {
     ) -> StoreResult<Option<Claimable>> {
         let Some(row) = self.queue_for_claim(namespace, queue)? else { return Ok(None) };
         let (waiting, allowed) = (labels.map_or(row.waiting, |labels| row.waiting_for(labels)), row.allows(now));
+        if self.is_held() {
+            return Ok(Some(Claimable { runs: 0, opens_in: (waiting > 0).then_some(HOLD_POLL) }));
+        }
         let opens_in = if waiting > 0 && allowed == 0 { row.opens_in(now) } else { None };
         Ok(Some(Claimable { runs: waiting.min(allowed), opens_in }))
     }

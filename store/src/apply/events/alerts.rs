@@ -3,15 +3,17 @@
 //! The leader judges the conditions. An alert's row, its event and its notification are written by one command, and only
 //! if the row changes, so each happens once however often leaders report the same finding.
 
+use std::mem::discriminant;
+
 use campanile_model::api::AlertMessage;
 use campanile_model::{
-    Alert, AlertFinding, AlertRule, AlertSpec, Code, Millis, Notification, OwnEventData, OwnEventType, Reply, Stored,
-    limits,
+    Alert, AlertFinding, AlertFormat, AlertRule, AlertSpec, AlertSubject, Code, Level, Millis, Notification,
+    OwnEventData, OwnEventType, Reply, RunState, Stored, TaskName, limits,
 };
 
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
-use crate::schema;
+use crate::schema::{self, RunBlob};
 
 impl Apply<'_> {
     fn existing_rule(&self, namespace: &str, name: &str) -> ApplyResult<AlertRule> {
@@ -34,11 +36,22 @@ impl Apply<'_> {
             return Ok(Reply::Stored(Stored::Deleted));
         };
         self.check_namespace_open(namespace)?;
+        let is_other_condition = |rule: AlertRule| discriminant(&rule.spec.when) != discriminant(&spec.when);
+        if self.level() >= Level::V17 && self.named_row::<AlertRule>(namespace, name)?.is_some_and(is_other_condition) {
+            // The new condition may never have evidence about the subjects of the old one.
+            let alerts = schema::alerts(&self.read(), self.partition, (namespace, name), usize::MAX)?;
+            let ended: Vec<AlertFinding> = alerts.into_iter().map(|alert| (alert.subject, None)).collect();
+            self.record_findings(namespace, name, &ended)?;
+        }
         let (rule, change) = match self.named_row::<AlertRule>(namespace, name)? {
             Some(rule) if rule.spec == spec => return Ok(Reply::Stored(Stored::Unchanged)),
             Some(mut rule) => {
                 if spec.notify.is_none() {
                     self.drop_notifications(namespace, name, &mut rule, u64::MAX);
+                }
+                let to_alertmanager = spec.notify.as_ref().is_some_and(|to| to.format == AlertFormat::Alertmanager);
+                if to_alertmanager && spec.labels != rule.spec.labels && self.level() >= Level::V17 {
+                    self.relabel_alerts(namespace, name, &mut rule)?;
                 }
                 (AlertRule { spec, error: None, ..rule }, Stored::Updated)
             }
@@ -52,6 +65,34 @@ impl Apply<'_> {
         };
         self.save_rule(namespace, name, Some(&rule));
         Ok(Reply::Stored(change))
+    }
+
+    /// Ends the firing alerts under the rule's current labels, which identify them in an Alertmanager, and fires them
+    /// under its next ones.
+    fn relabel_alerts(&mut self, namespace: &str, name: &str, rule: &mut AlertRule) -> ApplyResult<()> {
+        let alerts = schema::alerts(&self.read(), self.partition, (namespace, name), usize::MAX)?;
+        for alert in alerts.into_iter().filter(|alert| alert.is_announced) {
+            let firing = Notification::new(alert, false, self.time);
+            let ended = Notification { is_resolved: true, labels: Some(rule.spec.labels.clone()), ..firing.clone() };
+            self.add_notification(namespace, name, rule, &firing);
+            self.add_notification(namespace, name, rule, &ended);
+        }
+        Ok(())
+    }
+
+    /// Returns the number of alerts that were removed.
+    pub(super) fn drop_alerts(&mut self, namespace: &str, name: &str, subjects: &[AlertSubject]) -> ApplyResult<u32> {
+        let mut rule = self.existing_rule(namespace, name)?;
+        let before = rule.firing;
+        for subject in subjects {
+            let key = schema::name_in_rule(name, subject);
+            if self.named_row::<Alert>(namespace, &key)?.is_some() {
+                schema::set_named_row::<Alert>(self.overlay, self.partition, (namespace, &key), None);
+                rule.firing -= 1;
+            }
+        }
+        self.save_rule(namespace, name, Some(&rule));
+        Ok(before - rule.firing)
     }
 
     /// Deletes the alerts and the notifications whose names start with `prefix`.
@@ -95,7 +136,7 @@ impl Apply<'_> {
             changed += 1;
             schema::set_named_row(self.overlay, self.partition, (namespace, &key), (!is_resolved).then_some(&alert));
             if alert.is_announced {
-                self.announce_alert(namespace, name, &mut rule, &Notification { alert, is_resolved, at: self.time })?;
+                self.announce_alert(namespace, name, &mut rule, Notification::new(alert, is_resolved, self.time))?;
             }
         }
         if changed > 0 {
@@ -109,20 +150,46 @@ impl Apply<'_> {
         namespace: &str,
         name: &str,
         rule: &mut AlertRule,
-        notification: &Notification,
+        mut notification: Notification,
     ) -> ApplyResult<()> {
         let kind = if notification.is_resolved { OwnEventType::AlertResolved } else { OwnEventType::AlertFiring };
-        let data = OwnEventData::Alert(AlertMessage::new((namespace, name), &rule.spec, notification));
+        let data = OwnEventData::Alert(AlertMessage::new((namespace, name), &rule.spec, &notification));
         if self.check_namespace_open(namespace).is_ok() {
-            self.announce(namespace, kind, (name, None), &data);
+            self.announce(namespace, kind, (name, None), None, &data);
         }
-        if rule.spec.notify.is_some() {
-            let key = schema::notification_name(name, rule.unsent.end);
-            schema::set_named_row(self.overlay, self.partition, (namespace, &key), Some(notification));
-            rule.unsent.end += 1;
-            self.drop_notifications(namespace, name, rule, rule.unsent.end.saturating_sub(limits::NOTIFICATIONS));
+        let Some(receiver) = &rule.spec.notify else { return Ok(()) };
+        if let AlertSubject::Task(task) = &notification.alert.subject
+            && (receiver.mail.is_some() || receiver.body.is_some())
+            && !notification.is_resolved
+        {
+            notification.output =
+                self.last_failure(&TaskName { namespace: namespace.to_owned(), name: task.clone() })?;
         }
+        self.add_notification(namespace, name, rule, &notification);
         Ok(())
+    }
+
+    /// Returns the end of the output or of the stack trace of a task's latest run, if that has failed.
+    fn last_failure(&self, task: &TaskName) -> ApplyResult<Option<String>> {
+        let read = self.read();
+        let Some(task) = schema::find_task(&read, self.partition, task)? else { return Ok(None) };
+        let last = task.history.results.last.map(|(run, ..)| run).or(task.one_shot_run.map(|(_, run)| run));
+        let run = last.map(|run| schema::finished_run(&read, run)).transpose()?.flatten();
+        let Some(run) = run.filter(|run| run.state != RunState::Succeeded && run.details.has_stack) else {
+            return Ok(None);
+        };
+        let text = schema::run_blob(&read, run.id, RunBlob::Stack)?;
+        let text: Option<String> = text.and_then(|text| campanile_model::json::Text::of(text.as_str()).read().ok());
+        Ok(text.map(|text| {
+            text[text.ceil_char_boundary(text.len().saturating_sub(limits::OUTPUT_TAIL_BYTES))..].to_owned()
+        }))
+    }
+
+    fn add_notification(&mut self, namespace: &str, name: &str, rule: &mut AlertRule, notification: &Notification) {
+        let key = schema::notification_name(name, rule.unsent.end);
+        schema::set_named_row(self.overlay, self.partition, (namespace, &key), Some(notification));
+        rule.unsent.end += 1;
+        self.drop_notifications(namespace, name, rule, rule.unsent.end.saturating_sub(limits::NOTIFICATIONS));
     }
 
     /// Deletes a rule's notifications before the number `next`.

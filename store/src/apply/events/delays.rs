@@ -34,21 +34,24 @@ impl Apply<'_> {
             return Ok(());
         }
         let id = DelayedId { due_at: stored.accepted_at.saturating_add(delay.wait), task: task.id, event: number };
-        schema::set_delayed_match(
-            self.overlay,
-            key,
-            id,
-            Some(&DelayedMatch { event: stored.clone(), delay: delay.clone() }),
-        );
+        self.store_delayed(namespace, id, DelayedMatch { event: stored.clone(), delay: delay.clone() })
+    }
+
+    fn store_delayed(&mut self, namespace: &str, mut id: DelayedId, mut delayed: DelayedMatch) -> StoreResult<()> {
+        let key = self.inbox_key(namespace);
+        id.due_at = delayed.fires_at(id.due_at, self.gap());
+        delayed.delay.restores = self.gap().map_or(0, |gap| gap.restores);
+        schema::set_delayed_match(self.overlay, key, id, Some(&delayed));
+        let delay = &delayed.delay;
         delay
             .debounce
             .into_iter()
-            .for_each(|debounce| schema::set_debounced(self.overlay, key, task.id, debounce, Some(id)));
+            .for_each(|debounce| schema::set_debounced(self.overlay, key, id.task, debounce, Some(id)));
         if let Some((unless, value)) = &delay.unless {
             self.add_wait(
                 namespace,
                 unless,
-                Wait { key: Some(*value), from: number + 1, waiter: Waiter::Delayed(id) },
+                Wait { key: Some(*value), from: id.event + 1, waiter: Waiter::Delayed(id) },
             )?;
         }
         let inbox = self.inbox_mut(namespace);
@@ -72,7 +75,7 @@ impl Apply<'_> {
         reason: Reason,
     ) -> StoreResult<()> {
         let delayed = schema::delayed_match(&self.read(), self.inbox_key(&task.namespace), id)?;
-        if let Some(delayed) = delayed.filter(|_| by.accepted_at < id.due_at) {
+        if let Some(delayed) = delayed.filter(|delayed| by.accepted_at < delayed.fires_at(id.due_at, self.gap())) {
             sometimes!(DelayedMatchCancelled);
             self.remove_delayed(&task.namespace, id, &delayed.delay)?;
             let detail = format!("by event {} from {}", by.event.id, by.event.source);
@@ -112,7 +115,9 @@ impl Apply<'_> {
                 return Ok(done as u32);
             };
             self.remove_delayed(namespace, id, &delayed.delay)?;
-            if let Some(mut task) = self.undeleted_task(id.task)? {
+            if delayed.fires_at(id.due_at, self.gap()) > id.due_at {
+                self.store_delayed(namespace, id, delayed)?;
+            } else if let Some(mut task) = self.undeleted_task(id.task)? {
                 sometimes!(DelayedMatchFired);
                 if task.status == TaskStatus::Paused {
                     self.record_unfired(&mut task, &delayed.event, Reason::Paused, "");

@@ -53,6 +53,8 @@ impl Apply<'_> {
         };
         input.workflow = WorkflowStart { events_from: Some(events_from), ..WorkflowStart::default() };
         input.details.starters.clone_from(&stored.starters);
+        let window = self.cached.namespaces[&task.namespace].row.quota().window();
+        input.details.occurrence = self.derived_id(task.id, stored.work_cause(window));
         let has_dedup = task.flow.as_ref().is_some_and(|flow| flow.dedup.is_some());
         let dedup = has_dedup.then(|| input.policy_for(task)?.dedup).flatten();
         let origin = Origin::Event(task.triggers.wrapping_add(1));

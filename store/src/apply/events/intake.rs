@@ -64,7 +64,7 @@ impl Apply<'_> {
         self.check_room(namespace, new.len() as u64, matching as u64)?;
         for (event, identity) in new {
             let starters = self.caller.iter().cloned().collect();
-            let stored = StoredEvent { event: event.clone(), accepted_at: self.time, depth: 0, starters };
+            let stored = StoredEvent { event: event.clone(), accepted_at: self.time, depth: 0, starters, about: None };
             let is_next = self.inbox(namespace).backlog() == 0;
             let number = self.store_event(namespace, &stored);
             schema::set_accepted_event(self.overlay, key, identity, Some(AcceptedEvent { number, at: self.time }));

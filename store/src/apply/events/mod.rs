@@ -51,6 +51,7 @@ impl Apply<'_> {
             EventStep::Tidy => u32::from(self.tidy_inbox(namespace)?),
             EventStep::Read(read) => return self.record_read(namespace, read),
             EventStep::Alerts { rule, findings } => self.record_findings(namespace, rule, findings)?,
+            EventStep::DropAlerts { rule, subjects } => self.drop_alerts(namespace, rule, subjects)?,
             EventStep::Notified { rule, next, error } => self.record_notified(namespace, rule, *next, error.clone())?,
         };
         Ok(Reply::Lines { done })

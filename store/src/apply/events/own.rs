@@ -2,7 +2,8 @@
 
 use campanile_model::api::EndedRun;
 use campanile_model::{
-    OwnEventData, OwnEventType, Reason, Run, RunState, StoredEvent, TaskChange, TaskState, Timestamp, limits,
+    Level, OccurrenceId, Origin, OwnEventData, OwnEventType, Reason, Run, RunState, StoredEvent, TaskChange, TaskState,
+    Timestamp, limits,
 };
 use campanile_seam::sometimes;
 
@@ -31,7 +32,7 @@ impl Apply<'_> {
                 if run.may_have_output() { schema::run_blob(&self.read(), run.id, RunBlob::Output)? } else { None };
             OwnEventData::Run(EndedRun::new(run, task.clone(), output))
         };
-        self.announce(namespace, kind, (task, Some(run)), &data);
+        self.announce(namespace, kind, (task, Some(run)), Some(run.occurrence()), &data);
         Ok(())
     }
 
@@ -47,7 +48,8 @@ impl Apply<'_> {
         if self.is_listened_for(&task.namespace, kind)? {
             let name = &task.display_name();
             let data = OwnEventData::Missed { task: name, reason, scheduled_at, last, count };
-            self.announce(&task.namespace, kind, (name, None), &data);
+            let about = OccurrenceId { task: task.id, scheduled_at, origin: Origin::Schedule };
+            self.announce(&task.namespace, kind, (name, None), Some(about), &data);
         }
         Ok(())
     }
@@ -57,7 +59,7 @@ impl Apply<'_> {
         if self.is_listened_for(&task.namespace, kind)? {
             let name = &task.display_name();
             let data = OwnEventData::Changed { task: name, id: task.id, version: task.version, change };
-            self.announce(&task.namespace, kind, (name, None), &data);
+            self.announce(&task.namespace, kind, (name, None), None, &data);
         }
         Ok(())
     }
@@ -74,6 +76,7 @@ impl Apply<'_> {
         namespace: &str,
         kind: OwnEventType,
         (name, run): (&str, Option<&Run>),
+        about: Option<OccurrenceId>,
         data: &OwnEventData<'_>,
     ) {
         let inbox = self.inbox(namespace);
@@ -85,7 +88,8 @@ impl Apply<'_> {
         let event = kind.event(inbox.next, self.time, name, data);
         let depth = run.and_then(Run::cause).map_or(0, |cause| cause.depth).saturating_add(1);
         let starters = run.map(|run| run.details.starters.clone()).unwrap_or_default();
-        self.store_event(namespace, &StoredEvent { event, accepted_at: self.time, depth, starters });
+        let about = about.filter(|_| self.level() >= Level::V17);
+        self.store_event(namespace, &StoredEvent { event, accepted_at: self.time, depth, starters, about });
         self.inbox_mut(namespace).own += 1;
     }
 }

@@ -152,7 +152,7 @@ impl Apply<'_> {
         let spec = crate::lookups::run_spec(&self.read(), run.definition_key())?;
         // A run past its deadline is given up when its timer expires.
         let within_deadline =
-            |spec: TaskSpec| spec.deadline.is_none_or(|deadline| self.time.since(run.fired_at) <= deadline);
+            |spec: TaskSpec| spec.deadline.is_none_or(|deadline| self.time <= run.end_limit(deadline));
         if spec.is_some_and(within_deadline) {
             let token = Token::at(self.next_log_position());
             self.start_attempt(run, token)?;

@@ -4,8 +4,8 @@
 //! A job was acknowledged, so nothing may reject it later. If it cannot start, its run ends and says why.
 
 use campanile_model::{
-    Code, DELAYED_STEP, Dedup, DedupMode, DelayTimer, DelayedJob, Due, Millis, Origin, Overlap, Reply, RunContext,
-    RunId, RunState, TaskId, TaskState, Timestamp, limits,
+    Code, DELAYED_STEP, Dedup, DedupMode, DelayTimer, DelayedJob, Due, Leftover, Millis, Origin, Overlap, Reply,
+    RunContext, RunId, RunState, TaskId, TaskState, Timestamp, limits,
 };
 use campanile_seam::sometimes;
 
@@ -151,6 +151,12 @@ impl Apply<'_> {
     fn start_job(&mut self, mut task: TaskState, job: &DelayedJob) -> ApplyResult<()> {
         sometimes!(DelayedJobStarted);
         let mut input = self.take_job(job, &task.namespace)?;
+        if let Some(restored) = self.cached.globals.restored.filter(|restored| restored.covers(job.due_at))
+            && restored.may_have_sent(job.submitted_at, &schema::required_spec(&self.read(), task.id, task.version)?)
+        {
+            input.details.error = Some(Leftover::AtMostOnce.reason().to_owned());
+            return self.end_job(task, job, input, RunState::Failed);
+        }
         match self.resolve_run_keys(&task, input.payload.as_ref()) {
             Ok(keys) => input.carried = Some(RunContext { trace: job.trace.clone(), ..keys }),
             Err(ApplyError::Rejected(rejection)) => {

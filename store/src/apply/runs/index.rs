@@ -57,6 +57,9 @@ impl Apply<'_> {
         let is_recorded = self.level() >= Level::V16 && !is_only_run;
         if is_recorded {
             task.history.results.record(run.id, run.state, self.time);
+            if self.level() >= Level::V17 {
+                task.details.recent.record(run.state);
+            }
         }
         is_recorded
     }

@@ -33,7 +33,7 @@ impl Apply<'_> {
     pub fn start_manual_run(&mut self, mut task: TaskState, input: &RunInput) -> ApplyResult {
         let flow = input.policy_for(&task);
         self.check_run_keys(&task.namespace, flow.as_ref())?;
-        let dedup = flow.and_then(|flow| flow.dedup);
+        let dedup = flow.and_then(|flow| flow.dedup).filter(|_| !input.takes_no_dedup_key);
         if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), Origin::Manual(0), self.time)?
             && (input.retry_of.is_none() || schema::is_live(&self.read(), holder.run)?)
         {

@@ -19,10 +19,10 @@ mod retries;
 use super::notice::{Notice, WorkflowStart};
 use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
-    AttemptRecord, AttemptResult, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, Millis, NodeId, OnEndState,
-    OnFinish, Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Run, RunContext, RunDetails, RunId,
-    RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskState, TaskStatus, Timestamp, Token,
-    WorkerName, limits,
+    AttemptRecord, AttemptResult, Author, BACKUP_QUEUE, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, Millis,
+    NodeId, OnEndState, OnFinish, Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Run, RunContext,
+    RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskState, TaskStatus,
+    Timestamp, Token, WorkerName, limits,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -59,7 +59,7 @@ pub(super) struct RunInput {
     /// For a delayed job: the id that it already has.
     pub id: Option<RunId>,
     pub details: RunDetails,
-    /// The run ends at once, so it must leave its `dedup` key to others.
+    /// The run ignores its `dedup` key, and leaves it to others.
     pub takes_no_dedup_key: bool,
     /// The run is a workflow step's, which has already waited for room in the quota of live runs.
     pub has_quota: bool,
@@ -95,10 +95,6 @@ const MAX_STARTERS: usize = 16;
 /// The reason of a pause that a receiver has caused. Like the other reason, it is stored.
 const GONE: &str = "the receiver answered 410 Gone";
 
-fn paused_by_cluster(reason: String) -> campanile_model::Author {
-    campanile_model::Author { name: "cluster".into(), from: None, reason: Some(reason) }
-}
-
 /// Whether another run may be added to the task's list of live runs. Only `allow` and `skip` need a cap: the other
 /// overlap policies need the complete list, and bound it themselves.
 fn can_track_run(task: &TaskState) -> bool {
@@ -112,9 +108,14 @@ impl Apply<'_> {
         if task.live.is_empty() {
             return Ok(OverlapDecision::StartNow);
         }
+        let starts_beside = task.overlap == Overlap::Skip && matches!(origin, Origin::Manual(_));
+        if self.backfill_delay(task)? > 0 && !starts_beside {
+            return Ok(OverlapDecision::Buffer);
+        }
         Ok(match task.overlap {
             Overlap::Allow => OverlapDecision::StartNow,
-            Overlap::Skip if !matches!(origin, Origin::Manual(_)) => OverlapDecision::Skip(Reason::Overlap),
+            Overlap::Skip if !starts_beside => OverlapDecision::Skip(Reason::Overlap),
+            Overlap::Skip if self.has_runs_behind_backfill(task)? => OverlapDecision::Buffer,
             Overlap::Skip => OverlapDecision::StartNow,
             Overlap::BufferOne => {
                 self.cancel_buffered_runs(task)?;
@@ -140,6 +141,12 @@ impl Apply<'_> {
                 if awaits_cleanup { OverlapDecision::Buffer } else { OverlapDecision::StartNow }
             }
         })
+    }
+
+    /// Returns whether runs of a task with `overlap: skip` are buffered, and the list has room for another.
+    fn has_runs_behind_backfill(&self, task: &TaskState) -> StoreResult<bool> {
+        let last = task.live.last().filter(|_| task.history.backfills > 0 && can_track_run(task));
+        last.map_or(Ok(false), |last| Ok(schema::required_live_run(&self.read(), *last)?.is_buffered()))
     }
 
     /// Whether the task has the maximum number of buffered runs. They are at the end of the list, so one lookup is
@@ -197,7 +204,17 @@ impl Apply<'_> {
         let run = self.new_run(new);
         let is_counted = self.level() >= Level::V17 && !(task.one_shot && origin == Origin::Schedule);
         let starters = self.starters_of(input);
-        let details = Marked(RunDetails { is_counted, turn: run.details.turn, starters, ..input.details.clone() });
+        let occurrence = match input.details.occurrence {
+            None if origin == Origin::Schedule => task.details.occurrence.take().map(|id| *id),
+            derived => derived,
+        };
+        let may_delay = if is_buffered { self.backfill_delay(task)? } else { 0 };
+        let turn = run.details.turn;
+        let details = Marked(RunDetails { is_counted, turn, starters, occurrence, may_delay, ..input.details.clone() });
+        if task.route.as_ref().is_some_and(|route| route.queue == BACKUP_QUEUE) && task.status != TaskStatus::Deleted {
+            // The task may be from before level 17.
+            self.set_backup_task(task.id, true);
+        }
         let run = Run { retry_of: input.retry_of, details, ..run };
         schema::put_run_labels(self.overlay, &task.namespace, run.id, &run.details.labels);
         if run.counts_while_live() {
@@ -474,9 +491,9 @@ impl Apply<'_> {
     }
 
     /// Updates the count of consecutive failures, and pauses the task at its limit or on a 410. Ignores runs of older
-    /// versions, which may have had another target.
+    /// versions, which may have had another target, and those of backfills.
     fn count_failure(&mut self, task: &mut TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
-        if run.version != task.version {
+        if run.version != task.version || (run.is_backfill() && self.level() >= Level::V17) {
             return Ok(());
         }
         match run.state {
@@ -487,7 +504,7 @@ impl Apply<'_> {
         let limit_met = task.pause_on_failure.is_some_and(|limit| task.failures >= limit);
         if task.status == TaskStatus::Active && (gone || limit_met) {
             let reason = if gone { GONE.into() } else { format!("{} runs in a row have failed", task.failures) };
-            self.set_paused(task, Some(&paused_by_cluster(reason)))?;
+            self.set_paused(task, Some(&Author::cluster(reason)))?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use campanile_model::api::EndedRun;
 use campanile_model::{
     AttemptItem, Code, Counts, HttpTarget, Json, Labels, Level, Millis, Next, OnEndState, PreparedPut, PutMode,
     PutTask, Ratio, Rejection, Reply, Retry, Run, RunContext, RunId, RunState, Schedule, Target, TaskId, TaskName,
-    TaskSpec, TaskState, TaskStatus, limits,
+    TaskSpec, TaskState, TaskStatus, WorkCause, limits,
 };
 use campanile_seam::sometimes;
 
@@ -96,6 +96,8 @@ impl Apply<'_> {
             let context = Some(RunContext { trace, cause, ..context });
             let mut input = RunInput { payload, caused_by, carried: context, ..RunInput::default() };
             input.details.starters.clone_from(&run.details.starters);
+            input.details.occurrence =
+                self.derived_id(task.id, WorkCause::Successor { of: run.occurrence(), state: run.state });
             self.start_manual_run(task, &input)
         });
         match started {
@@ -123,26 +125,24 @@ impl Apply<'_> {
         }
         spec.labels.insert("campanile/callback-of".to_owned(), run.id.to_string());
         spec.carried = Some(context).filter(|context| *context != RunContext::default()).map(Box::new);
-        self.make_one_shot(&task.namespace, spec)
+        let of = run.occurrence();
+        self.make_one_shot(&task.namespace, spec, of.task, WorkCause::Callback { of, state: run.state })
     }
 
-    /// Creates an unnamed one-shot task that is due now.
-    pub fn make_one_shot(&mut self, namespace: &str, spec: TaskSpec) -> TaskId {
+    /// Creates an unnamed one-shot task that is due now, and does the work of `owner` for a cause.
+    pub fn make_one_shot(&mut self, namespace: &str, spec: TaskSpec, owner: TaskId, cause: WorkCause<'_>) -> TaskId {
         let task = TaskName { namespace: namespace.to_owned(), name: String::new() };
         let (mode, begins) = (PutMode::Create, TaskStatus::Active);
         let next = Some(Next { scheduled_at: self.time, due_at: self.time });
-        let prepared = PreparedPut {
-            expected: None,
-            unchanged: false,
-            since: self.time,
-            next,
-            period: None,
-            spread: 0,
-            calendars: Default::default(),
-        };
+        let prepared = PreparedPut { since: self.time, next, ..PreparedPut::default() };
         let put =
             PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
-        self.create_task(&put, &prepared).id
+        let mut task = self.create_task(&put, &prepared);
+        if let Some(id) = self.derived_id(owner, cause) {
+            task.details.occurrence = Some(Box::new(id));
+            self.save_task(&task);
+        }
+        task.id
     }
 
     /// Rejects a definition whose successors lead back to the same task, or include too many tasks.

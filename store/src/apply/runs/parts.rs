@@ -7,7 +7,7 @@
 use campanile_model::{
     AttemptItem, CatchUp, CatchUpPolicy, Counts, FanOut, Inherited, Json, Labels, Level, Millis, OnEndState, Origin,
     Outcome, PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Run, RunContext, RunState,
-    Schedule, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkerOrder, WorkerState,
+    Schedule, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkCause, WorkerOrder, WorkerState,
     labels_match, limits, parse_node_worker,
 };
 use campanile_seam::{knob, sometimes};
@@ -135,7 +135,10 @@ impl Apply<'_> {
                 }
                 spec.for_worker = Some(worker.clone());
             }
-            let part_task = self.make_one_shot(&task.namespace, spec);
+            let of = run.occurrence();
+            let cause =
+                for_worker.map_or(WorkCause::Shard { of, index, total }, |worker| WorkCause::Broadcast { of, worker });
+            let part_task = self.make_one_shot(&task.namespace, spec, of.task, cause);
             first = first.or(Some(part_task));
         }
         if let Some(parts) = run.flow.as_mut().and_then(|flow| flow.parts.as_mut()) {
@@ -164,7 +167,7 @@ impl Apply<'_> {
         if id != part.task
             && let Some(mut task) = schema::task(&self.read(), id)?.filter(is_current)
         {
-            self.set_paused(&mut task, Some(&super::paused_by_cluster(super::GONE.into())))?;
+            self.set_paused(&mut task, Some(&campanile_model::Author::cluster(super::GONE.into())))?;
             self.save_task(&task);
         }
         Ok(())
@@ -217,15 +220,7 @@ impl Apply<'_> {
             rollback_of: None,
         };
         let TaskState { since, spread, .. } = task;
-        let prepared = PreparedPut {
-            expected: None,
-            unchanged: false,
-            since,
-            next: None,
-            period: None,
-            spread,
-            calendars: Default::default(),
-        };
+        let prepared = PreparedPut { since, spread, ..PreparedPut::default() };
         self.update_task(&mut task, &put, &prepared)?;
         Ok(task)
     }

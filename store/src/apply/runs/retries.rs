@@ -2,7 +2,8 @@
 //! the newest can be retried, unless the caller forces it, or the work is no workflow and has not succeeded yet.
 
 use campanile_model::{
-    Code, Json, Level, Reply, RetryRun, RetrySteps, Run, RunDetails, RunId, RunState, StepLink, TaskState, TaskStatus,
+    Code, Json, Level, OccurrenceId, Reply, RetryRun, RetrySteps, Run, RunDetails, RunId, RunState, StepLink,
+    TaskState, TaskStatus, WorkCause,
 };
 
 use super::RunInput;
@@ -63,6 +64,9 @@ impl Apply<'_> {
             input.payload = schema::run_blob(&self.read(), id, RunBlob::Payload)?;
             input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
         }
+        if kind != RetryKind::Forced {
+            input.details.occurrence = self.retry_id(&run, input.payload.as_ref());
+        }
         let context = input.carried.get_or_insert_default();
         let passed_on = run.passed_on();
         (context.trace, context.cause) = (context.trace.take().or(passed_on.trace), passed_on.cause);
@@ -88,6 +92,13 @@ impl Apply<'_> {
             }
         }
         Ok(reply)
+    }
+
+    /// Returns the id of a run's next retry. Repeating a run that has succeeded is new work, whose id is not derived.
+    pub fn retry_id(&self, run: &Run, payload: Option<&Json>) -> Option<OccurrenceId> {
+        let of = run.occurrence();
+        let cause = WorkCause::Retry { of, earlier: run.details.retries, payload };
+        self.derived_id(of.task, cause).filter(|_| run.state != RunState::Succeeded)
     }
 
     /// Returns the newest retry of a run that is no workflow, if it has ended without success. Another retry of the run
@@ -120,6 +131,7 @@ impl Apply<'_> {
             return Ok(());
         }
         run.details.retried_as = Some(retry);
+        run.details.retries += 1;
         schema::put_finished_run(self.overlay, &run);
         self.restored_run(&run)?.map_or(Ok(()), |restored| self.record_retry(restored, retry, namespace))
     }

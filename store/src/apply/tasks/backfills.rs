@@ -4,7 +4,8 @@
 //! repeated or late step starts no run twice, and none too early.
 
 use campanile_model::{
-    BACKFILL_STEP, Backfill, Backfills, Code, Overlap, Reply, StartBackfill, TaskId, TaskName, TaskState, limits,
+    BACKFILL_STEP, Backfill, Backfills, Code, Level, Overlap, Reply, StartBackfill, TaskId, TaskName, TaskState,
+    WorkCause, limits,
 };
 use campanile_seam::knob;
 
@@ -20,6 +21,9 @@ const SLACK_MICROS: i64 = 100_000;
 /// How long a backfill waits after a run was rejected, for example by a quota, in microseconds.
 const BLOCKED_MICROS: i64 = 1_000_000;
 
+/// How many runs in a row may wait for the delay that one run of a backfill has caused to pass.
+const DELAYED_RUNS: u8 = 16;
+
 /// Returns whether a task's backfill must wait for a live run. Only `overlap: allow` lets its runs overlap.
 pub fn backfill_waits(task: &TaskState) -> bool {
     task.overlap != Overlap::Allow && !task.live.is_empty()
@@ -27,7 +31,8 @@ pub fn backfill_waits(task: &TaskState) -> bool {
 
 impl Apply<'_> {
     pub fn start_backfill(&mut self, start: &StartBackfill) -> ApplyResult {
-        let StartBackfill { task: name, expected, from, to, times, left_out, rate, author, idempotency } = start;
+        let StartBackfill { task: name, expected, from, to, times, left_out, rate, author, idempotency, covered } =
+            start;
         self.check_namespace(&name.namespace)?;
         if let Some(reply) = self.stored_reply(&name.namespace, idempotency.as_ref())? {
             return Ok(reply);
@@ -38,6 +43,11 @@ impl Apply<'_> {
             return reject(Code::Conflict, "the task changed while the backfill was being prepared; try again");
         }
         task.history.backfills += 1;
+        if let Some((version, decided_until, covered)) = covered
+            && (*version, *decided_until) == (task.version, task.decided_until)
+        {
+            task.details.covered.clone_from(covered);
+        }
         let backfill = Backfill {
             id: task.history.backfills,
             from: *from,
@@ -65,6 +75,21 @@ impl Apply<'_> {
         let reply = Reply::Lines { done: task.history.backfills };
         self.store_reply(&name.namespace, idempotency.as_ref(), &reply)?;
         Ok(reply)
+    }
+
+    /// Returns the [`campanile_model::RunDetails::may_delay`] of a new run that waits its turn because of a backfill, or 0
+    /// if the task's `overlap` decides. Such a run is neither skipped nor cancelled, and cancels nothing.
+    pub fn backfill_delay(&self, task: &TaskState) -> StoreResult<u8> {
+        let may_wait = matches!(task.overlap, Overlap::Skip | Overlap::BufferOne | Overlap::CancelOther)
+            && task.history.backfills > 0
+            && task.live.len() < knob!(TrackedRuns, limits::TRACKED_RUNS)
+            && self.level() >= Level::V17;
+        let Some((first, last)) = task.live.first().zip(task.live.last()).filter(|_| may_wait) else { return Ok(0) };
+        // A backfill starts a run only while none is live.
+        if schema::required_live_run(&self.read(), *first)?.is_backfill() {
+            return Ok(DELAYED_RUNS);
+        }
+        Ok(schema::required_live_run(&self.read(), *last)?.details.may_delay.saturating_sub(1))
     }
 
     fn check_may_backfill(&self, task: &TaskState) -> ApplyResult<()> {
@@ -104,7 +129,12 @@ impl Apply<'_> {
             if next > now || backfill_waits(&task) {
                 break;
             }
-            match self.start_manual_run(task, &RunInput { scheduled_at: Some(at), ..RunInput::default() }) {
+            let mut input = RunInput { scheduled_at: Some(at), ..RunInput::default() };
+            let cause = WorkCause::Backfill { id: backfill.id, created_at: backfill.created_at, at };
+            input.details.occurrence = self.derived_id(id, cause);
+            // All days have the key of the live schedule, and would drop each other and its occurrences.
+            input.takes_no_dedup_key = self.level() >= Level::V17;
+            match self.start_manual_run(task, &input) {
                 Ok(Reply::Deduplicated(_)) => backfill.deduplicated += 1,
                 Ok(_) => backfill.started += 1,
                 Err(ApplyError::Rejected(_)) => {

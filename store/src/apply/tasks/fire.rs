@@ -55,7 +55,12 @@ impl Apply<'_> {
             task.decided_until
         );
         match item.decision {
-            Decision::Fire => self.fire_occurrence(&mut task, next)?,
+            Decision::Fire => {
+                self.fire_occurrence(&mut task, next)?;
+                if !item.covered.0.is_empty() {
+                    task.details.covered.clone_from(&item.covered);
+                }
+            }
             Decision::Lapse { last, count, reason } => {
                 self.record_skipped(&mut task, scheduled_at, last, count, reason)?;
             }

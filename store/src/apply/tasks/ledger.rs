@@ -93,6 +93,7 @@ impl Apply<'_> {
             payload: None,
             flow,
         });
+        run.details.occurrence = task.details.occurrence.take().map(|id| *id);
         (run.state, run.finished_at) = (RunState::Missed, Some(self.time));
         run.details.error = Some(format!("it was {} late, which its catch_up does not allow", self.time.since(at)));
         schema::put_finished_run(self.overlay, &run);

@@ -19,7 +19,7 @@ impl Apply<'_> {
             TaskStatus::Finished => return reject_finished(&task),
             TaskStatus::Active | TaskStatus::Deleted => {}
         }
-        self.check_nothing_due(&task)?;
+        self.check_settled(&task)?;
         let cancelled = self.set_paused(&mut task, pause.author.as_deref())?;
         self.save_task(&task);
         Ok(self.task_reply(&task, TaskChange::Paused, cancelled))
@@ -79,7 +79,7 @@ impl Apply<'_> {
     pub fn delete_task(&mut self, delete: &DeleteTask) -> ApplyResult {
         let mut task = self.existing_task(&delete.task)?;
         check_version(&task, delete.if_version)?;
-        self.check_nothing_due(&task)?;
+        self.check_settled(&task)?;
         if self.cancel_jobs_of(task.id, delete.cancel_runs)? {
             task = schema::required_task(&self.read(), task.id)?;
         }
@@ -97,6 +97,7 @@ impl Apply<'_> {
         schema::delete_task_name(self.overlay, &task);
         self.release_calendars(&task)?;
         self.stop_backfill(&task)?;
+        self.forget_backup_task(&task)?;
         self.retire_triggers(&mut task)?;
         self.announce_change(&task, TaskChange::Deleted)?;
         self.update_counts(&task.namespace, |counts| counts.tasks -= 1);

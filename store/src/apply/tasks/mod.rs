@@ -1,6 +1,7 @@
 //! Commands on tasks: definitions and their versions, fires, the ledger and operators' actions.
 
 pub(crate) mod backfills;
+mod backups;
 mod calendars;
 mod fire;
 pub(crate) mod history;

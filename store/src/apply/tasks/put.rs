@@ -2,8 +2,8 @@
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    Code, Counts, Next, OnFinish, Overlap, PreparedPut, PutMode, PutTask, QueueBinding, Run, RunPolicy, Tally,
-    TaskChange, TaskId, TaskState, TaskStatus, Timestamp, limits,
+    Code, Counts, Level, Next, OnFinish, Overlap, PreparedPut, PutMode, PutTask, QueueBinding, Reason, Run, RunPolicy,
+    Tally, TaskChange, TaskId, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::knob;
 
@@ -95,6 +95,7 @@ impl Apply<'_> {
             since: self.time,
             next: None,
             decided_until: Timestamp::MIN,
+            details: Default::default(),
             spread: prepared.spread,
             remaining: None,
             triggers: 0,
@@ -122,15 +123,24 @@ impl Apply<'_> {
         schema::put_task_name(self.overlay, &task);
         self.update_counts(&task.namespace, |counts| counts.tasks += 1);
         self.record_version(&mut task, put);
-        self.set_version(&mut task, put, prepared);
+        self.set_version(&mut task, put, prepared, put.spec.remaining);
         task
     }
 
     /// Gives the task a new version. Returns the number of buffered runs that this cancels.
     pub fn update_task(&mut self, task: &mut TaskState, put: &PutTask, prepared: &PreparedPut) -> ApplyResult<u32> {
-        self.check_nothing_due(task)?;
+        self.check_settled(task)?;
         // A held occurrence stays if the times stay. Otherwise it is recorded as paused.
         let (mut decided_until, mut skips_held) = (task.decided_until, false);
+        let overdue = task.next.filter(|next| task.status == TaskStatus::Active && next.due_at <= self.time);
+        let dropped = overdue.zip(prepared.dropped).filter(|(first, (last, _))| first.scheduled_at <= *last);
+        if let Some((_, (last, _))) = dropped {
+            decided_until = last;
+        } else if self.is_in_gap()
+            && overdue.is_some_and(|first| prepared.next.is_none_or(|next| next.scheduled_at > first.scheduled_at))
+        {
+            return reject(Code::Conflict, "the task came due while the write was being prepared; try again");
+        }
         if let Some(held) = task.overdue_held(self.level(), self.time) {
             let current = schema::required_spec(&self.read(), task.id, task.version)?;
             skips_held = !current.has_same_times(&put.spec) || put.spec.remaining == Some(0);
@@ -146,6 +156,17 @@ impl Apply<'_> {
         if skips_held {
             self.skip_held(task)?;
         }
+        if let Some((first, (last, count))) = dropped {
+            // A one-time task is moved or withdrawn on purpose, so it leaves no dead letter.
+            let reason = if task.one_shot { Reason::Paused } else { Reason::PolicySkip };
+            self.record_skipped(task, first.scheduled_at, last, count, reason)?;
+            task.decided_until = last;
+        }
+        let keeps_count = self.level() >= Level::V17
+            && put.spec.remaining.is_some()
+            && schema::required_spec(&self.read(), task.id, task.version)?.has_same_fires(&put.spec);
+        let remaining = if keeps_count { task.remaining } else { put.spec.remaining };
+        self.forget_backup_task(task)?;
         let cancelled = self.cancel_buffered_occurrences(task)?;
         if matches!(put.spec.overlap, Overlap::Allow | Overlap::Skip) {
             self.release_buffered_runs(task)?;
@@ -164,18 +185,19 @@ impl Apply<'_> {
             live.sort_by_key(Run::turn);
             task.live = live.iter().map(|run| run.id).collect();
         }
-        self.set_version(task, put, prepared);
+        self.set_version(task, put, prepared, remaining);
         Ok(cancelled)
     }
 
     /// Stores the definition as the task's next version, and copies the settings that `apply` needs into the task's
     /// row.
-    fn set_version(&mut self, task: &mut TaskState, put: &PutTask, prepared: &PreparedPut) {
+    fn set_version(&mut self, task: &mut TaskState, put: &PutTask, prepared: &PreparedPut, remaining: Option<u32>) {
         let spec = &put.spec;
         task.version += 1;
         task.version_at = self.time;
         task.since = prepared.since;
-        task.remaining = spec.remaining;
+        task.remaining = remaining;
+        task.details.covered.clone_from(&prepared.covered);
         task.failures = 0;
         task.one_shot = spec.is_one_shot();
         task.period = prepared.period;
@@ -187,13 +209,16 @@ impl Apply<'_> {
         task.route = QueueBinding::of(&task.namespace, spec);
         task.flow = Trailing(RunPolicy::of(spec));
         task.open_line = None;
-        task.next = prepared.next.filter(|_| spec.remaining != Some(0));
+        task.next = prepared.next.filter(|_| remaining != Some(0));
         task.decided_until = task.decided_until.max(initial_watermark(self.time, task.next));
         if !task.tracks_runs() {
             task.live.clear();
         }
         schema::put_spec(self.overlay, task.id, task.version, spec);
         self.set_calendar_user(task, spec, true);
+        if spec.backs_up() {
+            self.set_backup_task(task.id, true);
+        }
 
         // The schedules have no occurrence left. A task without schedules, or with triggers, stays active.
         let exhausted = task.next.is_none() && spec.can_finish();

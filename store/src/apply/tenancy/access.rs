@@ -3,9 +3,12 @@
 //! This module never authorizes: the receiving node and the leader have both checked the caller's permissions. An audit
 //! row is written in the same batch as its change, and no command edits an existing row.
 
+use std::collections::BTreeSet;
+
 use campanile_model::{
-    AccessToken, Actor, AuditRow, Authenticated, Code, Command, Level, NamespaceChange, PutTask, Replacement, Reply,
-    Right, Role, Secret, SecretHash, TaskChange, TaskId, TaskReply, TaskState, Timestamp, built_in_role, limits,
+    AccessToken, Actor, AuditRow, Authenticated, Code, Command, EventAction, Level, NamespaceChange, Replacement,
+    Reply, Right, Role, Secret, SecretHash, Stored, TaskChange, TaskId, TaskReply, TaskState, Timestamp, built_in_role,
+    limits,
 };
 use campanile_seam::sometimes;
 
@@ -70,26 +73,41 @@ impl Apply<'_> {
                 refused: rejection_code,
                 count: 1,
             })?;
-            if let (Command::PutTask(put), Some((id, version))) = (&request.command, task) {
-                self.audit_secrets_used(&request.by, put, *id, version)?;
+            match (&request.command, task) {
+                (Command::PutTask(put), Some((id, version))) if self.level() >= Level::V16 => {
+                    let name = if put.task.name.is_empty() { id.to_string() } else { put.task.name.clone() };
+                    let secrets = put.spec.named_secrets();
+                    self.audit_secrets_used(&request.by, &put.task.namespace, (&name, Some(version)), secrets)?;
+                }
+                (Command::EventAction { namespace, action }, _)
+                    if let EventAction::SetAlert { name, spec: Some(spec) } = &**action
+                        && matches!(reply, Reply::Stored(Stored::Created | Stored::Updated))
+                        && self.level() >= Level::V17 =>
+                {
+                    let name = format!("alert rule {name}");
+                    self.audit_secrets_used(&request.by, namespace, (&name, None), spec.named_secrets())?;
+                }
+                _ => {}
             }
         }
         Ok(reply)
     }
 
-    /// Writes a row for each secret that a new version of a task names.
-    fn audit_secrets_used(&mut self, by: &Actor, put: &PutTask, id: TaskId, version: u32) -> StoreResult<()> {
-        if self.cached.globals.level < Level::V16 {
-            return Ok(());
-        }
-        let task = if put.task.name.is_empty() { id.to_string() } else { put.task.name.clone() };
-        for secret in put.spec.named_secrets() {
+    /// Writes a row for each secret that an alert rule or a new version of a task names.
+    fn audit_secrets_used(
+        &mut self,
+        by: &Actor,
+        namespace: &str,
+        (user, version): (&str, Option<u32>),
+        secrets: BTreeSet<&str>,
+    ) -> StoreResult<()> {
+        for secret in secrets {
             self.write_audit_row(AuditRow {
                 by: by.clone(),
                 did: "use_secret".into(),
-                namespace: Some(put.task.namespace.clone()),
-                to: format!("{} ({task})", truncate(secret, limits::ACCESS_NAME_BYTES)),
-                version: Some(version),
+                namespace: Some(namespace.to_owned()),
+                to: format!("{} ({user})", truncate(secret, limits::ACCESS_NAME_BYTES)),
+                version,
                 refused: None,
                 count: 1,
             })?;

@@ -210,6 +210,9 @@ impl Apply<'_> {
         if to == Level::V16 {
             self.start_indexing()?;
         }
+        if to == Level::V17 {
+            self.open_gap(None);
+        }
         Ok(Reply::Lines { done: 1 })
     }
 }

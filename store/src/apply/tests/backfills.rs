@@ -9,6 +9,7 @@ use crate::apply::testing::*;
 pub(super) fn start(m: &mut Machine, id: TaskId, secs: &[i64], rate: &str) -> Reply {
     let (task, times) = (m.task(id), secs.iter().map(|secs| at(*secs)).collect::<Vec<_>>());
     m.run(Command::StartBackfill(Box::new(StartBackfill {
+        covered: None,
         task: named(&task.name),
         expected: (id, task.history.backfills),
         from: at(-3600),

@@ -39,8 +39,12 @@ pub(super) fn script_events() -> Machine {
     step(&mut m, EventStep::Read(messages));
     let failure = SourceRead { position: Err("down".into()), ..read(&m, 2) };
     step(&mut m, EventStep::Read(failure));
-    let delay =
-        Delay { wait: Millis(61_000), debounce: Some(EventKey(1)), unless: Some((payment.clone(), EventKey(2))) };
+    let delay = Delay {
+        wait: Millis(61_000),
+        debounce: Some(EventKey(1)),
+        unless: Some((payment.clone(), EventKey(2))),
+        restores: 0,
+    };
     match_next(&mut m, vec![(delayed, Match::Delay(Box::new(delay)))]);
     send(&mut m, "payment", "4");
     match_next(&mut m, vec![(Candidate::Listener(ListenerId::of(&payment)), Match::Key(EventKey(3)))]);

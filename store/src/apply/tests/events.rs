@@ -103,7 +103,12 @@ fn a_delayed_match_waits_for_earlier_events_that_may_withdraw_it() {
     let mut m = Machine::new();
     let (id, payment) = (filtered(&mut m), EventWait::on("payment"));
     send(&mut m, "order", "1");
-    let delay = Delay { wait: Millis::from_secs(10), debounce: None, unless: Some((payment.clone(), EventKey(0))) };
+    let delay = Delay {
+        wait: Millis::from_secs(10),
+        debounce: None,
+        unless: Some((payment.clone(), EventKey(0))),
+        restores: 0,
+    };
     match_next(&mut m, vec![(Candidate::Task(id), Match::Delay(Box::new(delay)))]);
     m.now = at(9);
     send(&mut m, "payment", "2");

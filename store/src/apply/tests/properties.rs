@@ -285,6 +285,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                 decision: Decision::Fire,
                 next: next_occurrence,
                 calendars: Default::default(),
+                covered: Default::default(),
             };
             // The first item makes the second one stale.
             Command::Fire { lines: vec![item.clone(), item] }
@@ -305,6 +306,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                 decision,
                 next: next_occurrence,
                 calendars: Default::default(),
+                covered: Default::default(),
             };
             Command::Fire { lines: vec![item] }
         }

@@ -120,6 +120,7 @@ impl Driver<'_, '_> {
             ..RunInput::default()
         };
         input.details.starters.clone_from(&self.run.context.starters);
+        input.details.occurrence = self.step_id(task.id, key, row.rounds, payload.as_ref())?;
         if task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
             if self.run.ancestors.len() >= limits::WORKFLOW_DEPTH {
                 let message = format!("child workflows may be at most {} levels deep", limits::WORKFLOW_DEPTH);

@@ -189,13 +189,18 @@ impl Apply<'_> {
         // A forced retry shares its results with a run that has succeeded.
         let seals = run.state == RunState::Succeeded || lookups::retried_as(&self.read(), &run)?.is_some();
         let chain = Chain { seals, only_undoes: retry.only_undoes, ..Chain::default() };
+        let mut details = self.inherited_details(&run);
+        // Steps that a person names run again on purpose.
+        if !retry.force && retry.from.is_empty() && !retry.only_undoes {
+            details.occurrence = self.retry_id(&run, payload.as_ref());
+        }
         let input = RunInput {
             payload,
             carried: Some(context),
             retry_of: Some(id),
             version: Some((version, policy)),
             workflow: WorkflowStart { retry: Some(source), chain, ..WorkflowStart::default() },
-            details: self.inherited_details(&run),
+            details,
             ..RunInput::default()
         };
         let reply = self.start_manual_run(task, &input)?;

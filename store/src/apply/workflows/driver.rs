@@ -4,8 +4,8 @@
 use std::rc::Rc;
 
 use campanile_model::{
-    CompiledStep, Json, Level, LogPosition, Millis, Phase, RunId, StepKey, StepPart, StepRow, StepStage, Timestamp,
-    WorkflowRun,
+    CompiledStep, Gap, Json, Level, LogPosition, Millis, Phase, RunId, StepKey, StepPart, StepRow, StepStage,
+    Timestamp, WorkflowRun,
 };
 use campanile_seam::sometimes;
 
@@ -83,6 +83,7 @@ impl<'d, 'a> Driver<'d, 'a> {
             Notice::Started(token) => (self.run.token, self.run.wake_at) = (Some(token), None),
             Notice::Cancel { stop_by } => self.cancel(stop_by, "the run was cancelled"),
             Notice::Resumed => self.run.sweep = Some((0, 0)),
+            Notice::Restored { gap, fired_at } => self.extend_waits(gap, fired_at)?,
             Notice::Ended => self.force(),
             Notice::RunEnded(key, result) => self.on_run_ended(key, result)?,
             Notice::Signalled(step) => self.accept_signal(step)?,
@@ -100,11 +101,12 @@ impl<'d, 'a> Driver<'d, 'a> {
         let has_permit = self.run.graph.parallel.is_none_or(|max| self.run.permits < max);
         let may_start = self.run.token.is_some() && self.run.phase != Phase::Keeping && !self.is_paused;
         let has_room = self.has_room_for_run();
-        if self.deadline().is_some_and(|deadline| deadline <= now) {
+        let is_due = |at: &Timestamp| *at <= now && !self.apply.is_in_gap();
+        if self.deadline().as_ref().is_some_and(is_due) {
             self.pass_deadline();
         } else if let Some(position) = self.run.sweep {
             self.sweep(position)?;
-        } else if let Some(at) = self.run.next_timer.filter(|at| *at <= now) {
+        } else if let Some(at) = self.run.next_timer.filter(is_due) {
             self.expire_timer(at)?;
         } else if let Some(position) = self.run.counting.take().or_else(|| Some((self.run.ended.pop_first()?, 0))) {
             self.count_into_successors(position)?;
@@ -136,6 +138,25 @@ impl<'d, 'a> Driver<'d, 'a> {
     /// Returns the deadline while it applies: from the run's start until its undos or `finally` steps begin.
     fn deadline(&self) -> Option<Timestamp> {
         self.run.deadline.filter(|_| self.run.token.is_some() && self.run.phase <= Phase::Output)
+    }
+
+    /// Moves the deadline and the timeouts of steps past the gap of a restore. Sleeps end on time.
+    fn extend_waits(&mut self, gap: Gap, fired_at: Timestamp) -> StoreResult<()> {
+        let cleanup_by = self.run.cleanup_by;
+        for limit in [&mut self.run.deadline, &mut self.run.cleanup_by].into_iter().flatten() {
+            *limit = limit.saturating_add(gap.after(fired_at));
+        }
+        for (at, key) in schema::step_timers(&self.apply.read(), self.run.id)? {
+            let mut row = self.row(key)?;
+            let until = match row.stage {
+                _ if Some(at) == cleanup_by => self.run.cleanup_by,
+                StepStage::Sleeping | StepStage::Delayed => continue,
+                _ => Some(at.saturating_add(gap.after(row.started_at.unwrap_or(fired_at)))),
+            };
+            self.set_timer(key, &mut row, until);
+            self.put_row(key, &row);
+        }
+        Ok(())
     }
 
     /// Writes the run, and arms its timer for the next time at which it has work.

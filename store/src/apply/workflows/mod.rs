@@ -89,6 +89,7 @@ impl Apply<'_> {
             starters,
             cause,
             events_from,
+            occurrence: (self.level() >= Level::V17).then(|| run.occurrence()),
         };
         let mut workflow = WorkflowRun {
             ready: graph.roots.clone(),

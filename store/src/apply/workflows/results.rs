@@ -177,7 +177,9 @@ impl Driver<'_, '_> {
                 self.end(key, row, StepState::Failed, format!("timed out: no signal arrived within {timeout}"))
             }
             (StepStage::AwaitingEvent(_), _) => {
-                let last = row.started_at.unwrap_or_default().saturating_add(timeout);
+                let started_at = row.started_at.unwrap_or_default();
+                let gap = self.apply.gap().map(|gap| gap.after(started_at)).unwrap_or_default();
+                let last = started_at.saturating_add(timeout).saturating_add(gap);
                 if self.is_level_17() && self.apply.has_unmatched_event(&self.run.context.namespace, last)? {
                     self.set_timer(key, &mut row, Some(self.apply.time.saturating_add(UNMATCHED_POLL)));
                     self.put_row(key, &row);

@@ -1,9 +1,10 @@
 //! Starts steps, items and undos: their runs, sleeps and waits.
 
 use campanile_model::{
-    Action, ActionKind, Code, Concurrency, Counts, EventKey, FairnessBucket, Inherited, Json, Millis, Phase,
-    QueueBinding, Rejection, RunContext, RunId, RunPolicy, RunPolicyState, StepKey, StepLink, StepPart, StepRecord,
-    StepRow, StepStage, StepState, TaskName, TaskSpec, Timestamp, Token, limits, templates, text,
+    Action, ActionKind, Code, Concurrency, Counts, EventKey, FairnessBucket, Inherited, Json, Millis, OccurrenceId,
+    Phase, QueueBinding, Rejection, RunContext, RunId, RunPolicy, RunPolicyState, StepKey, StepLink, StepPart,
+    StepRecord, StepRow, StepStage, StepState, TaskId, TaskName, TaskSpec, Timestamp, Token, WorkCause, limits,
+    templates, text,
 };
 
 use super::driver::{Driver, LIMIT_POLL};
@@ -145,7 +146,7 @@ impl Driver<'_, '_> {
             }
             ActionKind::Target(spec) => {
                 row.record.is_sealed = false;
-                (StepStage::Started, Some(self.start_owned_run(key, spec, payload)?), None)
+                (StepStage::Started, Some(self.start_owned_run(key, row.rounds, spec, payload)?), None)
             }
             ActionKind::Task(name) => {
                 let (stage, run) = self.trigger_task(key, row, name, payload)?;
@@ -191,8 +192,29 @@ impl Driver<'_, '_> {
         })
     }
 
+    /// Returns the id of the work that `task` does for one round of a step, an item or an undo.
+    pub fn step_id(
+        &mut self,
+        task: TaskId,
+        key: StepKey,
+        round: u32,
+        payload: Option<&Json>,
+    ) -> StoreResult<Option<OccurrenceId>> {
+        let Some(of) = self.run.context.occurrence else { return Ok(None) };
+        let name = &self.definition(key.step)?.name;
+        let takes_input = self.run.graph.has_signals || !self.run.graph.event_steps.is_empty();
+        let payload = payload.filter(|_| takes_input || matches!(key.part, StepPart::Item(_) | StepPart::ItemUndo(_)));
+        Ok(Some(WorkCause::Step { of, name, part: key.part, round, payload }.id(task)))
+    }
+
     /// Starts the run of a step that has a `target`. Without a payload, the run uses the workflow's.
-    fn start_owned_run(&mut self, key: StepKey, spec: &TaskSpec, payload: Option<Json>) -> ApplyResult<RunId> {
+    fn start_owned_run(
+        &mut self,
+        key: StepKey,
+        round: u32,
+        spec: &TaskSpec,
+        payload: Option<Json>,
+    ) -> ApplyResult<RunId> {
         let name = TaskName { namespace: self.run.context.namespace.clone(), name: self.run.context.name.clone() };
         let namespace = &name.namespace;
         self.apply.check_namespace_open(namespace)?;
@@ -217,7 +239,7 @@ impl Driver<'_, '_> {
             route.share = context.fair.as_deref().map_or(route.share, FairnessBucket::of);
         }
         let (task, version) = self.run.version();
-        let run = self.apply.new_run(NewRun {
+        let mut run = self.apply.new_run(NewRun {
             id: None,
             task,
             version,
@@ -228,6 +250,7 @@ impl Driver<'_, '_> {
             payload: payload.as_ref(),
             flow: Some(RunPolicyState { flow: policy, namespace: namespace.clone(), ..RunPolicyState::default() }),
         });
+        run.details.occurrence = self.step_id(task, key, round, payload.as_ref())?;
         let id = run.id;
         self.apply.update_counts(namespace, |counts| counts.live_runs += 1);
         self.apply.start_attempt(run, Token::at(id.place()))?;

@@ -119,7 +119,7 @@ impl Driver<'_, '_> {
         };
         let mut task = schema::required_task(&self.apply.read(), earlier.task)?;
         let chain = Chain { only_undoes: true, ..Chain::default() };
-        let input = RunInput {
+        let mut input = RunInput {
             payload: schema::run_blob(&self.apply.read(), child.id, RunBlob::Payload)?,
             carried: Some(self.run_context(key, child.context.name.clone(), RunContext::default(), false)?),
             retry_of: Some(child.id),
@@ -127,6 +127,7 @@ impl Driver<'_, '_> {
             workflow: WorkflowStart { retry: Some(source), chain, ..self.child_start(&[]) },
             ..RunInput::default()
         };
+        input.details.occurrence = self.step_id(task.id, key, 0, input.payload.as_ref())?;
         task.triggers = task.triggers.wrapping_add(1);
         let (now, origin) = (self.apply.time, Origin::Manual(task.triggers));
         let started = self.apply.start_run(&mut task, now, now, origin, false, &input)?;
@@ -190,7 +191,7 @@ impl Driver<'_, '_> {
 
     /// Returns whether the undos or the `finally` steps have used up the workflow's `cleanup_timeout`.
     pub fn is_out_of_time(&self) -> bool {
-        self.run.cleanup_by.is_some_and(|by| by <= self.apply.time)
+        self.run.cleanup_by.is_some_and(|by| by <= self.apply.time) && !self.apply.is_in_gap()
     }
 
     /// Returns the error of a step that [`Self::is_out_of_time`].

@@ -1,0 +1,37 @@
+//! Reads the tasks that write backups, and what a resume would fire.
+
+use campanile_model::{DelayedMatch, TaskId, TaskState, TaskStatus, Timestamp};
+
+use super::View;
+use crate::error::StoreResult;
+use crate::schema::{self, DelayedId, InboxKey};
+
+impl View {
+    /// Lists the tasks that write backups. One that was written below level 17 is listed from its next run on.
+    pub fn backup_tasks(&self) -> StoreResult<Vec<TaskState>> {
+        let tasks = self.tasks(&schema::backup_tasks(self.read())?)?;
+        Ok(tasks.into_iter().flatten().filter(|task| task.status != TaskStatus::Deleted).collect())
+    }
+
+    pub fn is_backup_task(&self, task: &TaskState) -> StoreResult<bool> {
+        Ok(task.may_back_up() && (task.route.is_some() || schema::is_backup_task(self.read(), task.id)?))
+    }
+
+    /// Visits a namespace's delayed matches that are stored as due by `until`, each with its task and that time.
+    pub fn visit_due_matches(
+        &self,
+        namespace: &str,
+        until: Timestamp,
+        mut visit: impl FnMut(TaskId, Timestamp, DelayedMatch) -> StoreResult<()>,
+    ) -> StoreResult<()> {
+        let key = InboxKey { partition: self.partition(), namespace };
+        let mut from = DelayedId::first_at(Timestamp::MIN);
+        while let Some((id, delayed)) =
+            schema::next_delayed_match(self.read(), key, from)?.filter(|(id, _)| id.due_at <= until)
+        {
+            visit(id.task, id.due_at, delayed)?;
+            from = DelayedId { event: id.event + 1, ..id };
+        }
+        Ok(())
+    }
+}
