@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ureq::Agent;
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::http::StatusCode;
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 
 use crate::Result;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a client that follows no redirects, and uses the proxy that the environment names. If `ca_file` is given, it
-/// trusts only the certificates there.
+/// trusts only the certificates there. Otherwise it trusts those of the system, or without any the built-in ones.
 pub fn http_agent(timeout: Duration, ca_file: Option<String>) -> Result<Agent> {
     let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
     let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
@@ -23,7 +24,48 @@ pub fn http_agent(timeout: Duration, ca_file: Option<String>) -> Result<Agent> {
             return Err(format!("{file} has no certificate in PEM"));
         }
         tls = tls.root_certs(RootCerts::new_with_certs(&certificates));
+    } else {
+        let system = rustls_native_certs::load_native_certs().certs;
+        let certificates: Vec<_> = system.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
+        if !certificates.is_empty() {
+            tls = tls.root_certs(RootCerts::new_with_certs(&certificates));
+        }
     }
     let config = Agent::config_builder().tls_config(tls.build()).http_status_as_error(false).max_redirects(0);
     Ok(config.timeout_connect(Some(CONNECT_TIMEOUT)).timeout_global(Some(timeout)).build().into())
+}
+
+/// Returns a client for a service on the same machine or its network link, which no proxy could reach.
+pub(crate) fn direct_agent(timeout: Duration) -> Agent {
+    let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
+    let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider).build();
+    let config = Agent::config_builder().tls_config(tls).http_status_as_error(false).max_redirects(0).proxy(None);
+    config.timeout_global(Some(timeout)).build().into()
+}
+
+/// Returns the first of these environment variables that has a value.
+pub(crate) fn variable(names: &[&str]) -> Option<String> {
+    names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+}
+
+/// Returns the text of the first element with this name in a response of AWS.
+pub(crate) fn element(xml: &str, name: &str) -> Option<String> {
+    let text = xml.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0;
+    let entities = [
+        ("&lt;", "<"),
+        ("&gt;", ">"),
+        ("&quot;", "\""),
+        ("&#34;", "\""),
+        ("&apos;", "'"),
+        ("&#39;", "'"),
+        ("&amp;", "&"),
+    ];
+    Some(entities.iter().fold(text.trim().to_owned(), |text, (entity, plain)| text.replace(entity, plain)))
+}
+
+/// Describes a response of AWS that is an error, with the server's own code and explanation.
+pub(crate) fn describe_error(status: StatusCode, body: &str) -> String {
+    let code = element(body, "Code").map(|code| format!(" ({code:.64})")).unwrap_or_default();
+    let message = element(body, "Message").map(|message| format!(": {message:.400}")).unwrap_or_default();
+    format!("the server answered {status}{code}{message}").replace(char::is_control, " ")
 }

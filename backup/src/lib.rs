@@ -3,6 +3,7 @@
 //! A location has a folder for each backup, with the pages of a dump in parts, and a manifest. The manifest is written
 //! last, so a backup without one is incomplete. Every call blocks. Errors are sentences for users.
 
+mod credentials;
 mod directory;
 mod http;
 mod id;

@@ -82,9 +82,10 @@ impl Location {
         move |error| format!("backup {}: {error}", self.path_of(&backup.id))
     }
 
-    pub fn manifest(&self, backup: &Backup) -> Result<Manifest> {
+    /// Fails if the manifest cannot be read. The inner error is for one that is damaged.
+    pub fn manifest(&self, backup: &Backup) -> Result<Result<Manifest>> {
         let content = self.storage.read(&format!("{}{}", backup.folder(), manifest::FILE))?;
-        Manifest::decode(&content).map_err(self.about(backup))
+        Ok(Manifest::decode(&content).map_err(self.about(backup)))
     }
 
     /// Reads a whole backup and checks it. `progress` gets the bytes that were read, and their total.
@@ -94,7 +95,7 @@ impl Location {
         each: impl FnMut(DumpPage) -> Result<()>,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Manifest> {
-        let manifest = self.manifest(backup)?;
+        let manifest = self.manifest(backup)??;
         parts::read_pages((&*self.storage, &backup.folder()), &manifest, each, progress).map_err(self.about(backup))?;
         Ok(manifest)
     }
@@ -111,29 +112,31 @@ impl Location {
         if backups.iter().any(|backup| backup.id == id) {
             return Err(format!("{} exists already; try again", self.path_of(&id)));
         }
-        // A damaged backup must not prevent new ones, so its manifest is passed over.
+        // A damaged or archived backup must not prevent new ones, so its manifest is passed over.
         for backup in backups.iter().rev().filter(|backup| backup.is_complete()) {
-            let content = self.storage.read(&format!("{}{}", backup.folder(), manifest::FILE))?;
-            match Manifest::decode(&content) {
-                Ok(manifest) if manifest.cluster_id != dump.cluster_id => {
+            match self.manifest(backup) {
+                Err(error) if !error.contains("(InvalidObjectState)") => return Err(error),
+                Ok(Ok(manifest)) if manifest.cluster_id != dump.cluster_id => {
                     return Err(format!(
                         "{} has the backups of another cluster, {}; choose another place for those of cluster {}",
                         self.name, manifest.cluster_id, dump.cluster_id
                     ));
                 }
-                Ok(_) => break,
-                Err(_) => {}
+                Ok(Ok(_)) => break,
+                Ok(Err(_)) | Err(_) => {}
             }
         }
         Ok(Writer::new(&*self.storage, id, dump))
     }
 
-    /// Deletes all but the newest `keep` complete backups, and old incomplete ones. Returns how many it has deleted.
-    pub fn prune(&self, keep: usize, now: Timestamp) -> Result<usize> {
+    /// Deletes the complete backups that are neither among the newest `keep` nor younger than `keep_for`, and old
+    /// incomplete ones. Returns how many it has deleted.
+    pub fn prune(&self, keep: usize, keep_for: Option<Millis>, now: Timestamp) -> Result<usize> {
         let (complete, incomplete): (Vec<_>, Vec<_>) = self.list()?.into_iter().partition(Backup::is_complete);
         let oldest_kept = id_of(now.saturating_sub(INCOMPLETE_KEPT), 0);
         let abandoned = incomplete.into_iter().filter(|backup| backup.id < oldest_kept);
-        let doomed: Vec<Backup> = complete.into_iter().rev().skip(keep).chain(abandoned).collect();
+        let is_old = |backup: &Backup| keep_for.is_none_or(|age| backup.id < id_of(now.saturating_sub(age), 0));
+        let doomed: Vec<Backup> = complete.into_iter().rev().skip(keep).filter(is_old).chain(abandoned).collect();
         for backup in &doomed {
             // The manifest goes first, so that what is left after an interruption does not look complete.
             let (manifests, parts): (Vec<_>, Vec<_>) = backup.files.iter().partition(|name| *name == manifest::FILE);

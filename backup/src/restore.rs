@@ -5,12 +5,12 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::Path;
 use std::sync::Arc;
 
-use campanile_model::NodeId;
-use campanile_raft::restore::{self as raft, Options, Source};
+use campanile_model::{Level, NodeId};
+use campanile_raft::restore::{self as raft, Begun, Options, Source};
 use campanile_store::Loader;
 use campanile_store::engine::{Disk, FsDisk};
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -31,6 +31,8 @@ pub struct Restored {
     pub source: String,
     pub source_index: u64,
     pub cluster_id: String,
+    /// The digits of the cluster id that tell this restore from any other.
+    pub fingerprint: String,
     pub tasks: u64,
     pub warnings: Vec<String>,
 }
@@ -100,11 +102,36 @@ fn restore_in(
         Source { cluster, index: manifest.index }
     };
     let begun = raft::begin_cluster(open_disk(&built)?, source, node, options);
-    let (cluster, tasks) = begun.map_err(|error| format!("cannot restore from {name}: {error}"))?;
+    let Begun { cluster, tasks, level, backup_tasks } =
+        begun.map_err(|error| format!("cannot restore from {name}: {error}"))?;
+    if level < Level::V17 {
+        warnings.push(format!(
+            "the source has feature level {level}, so its deadlines and waits count the time until the nodes start"
+        ));
+    }
+    warnings.extend(backup_tasks.iter().map(|task| {
+        format!("{task} writes backups to a location of the old cluster, which refuses the new one; give it another")
+    }));
+    take_owner(&built, &fs::metadata(data).map_err(cannot("read", data))?)
+        .map_err(cannot("change the owner of", &built))?;
     for file in NODE_FILES {
         fs::rename(built.join(file), data.join(file)).map_err(cannot("create", &data.join(file)))?;
     }
-    Ok(Restored { source: name, source_index: source.index, cluster_id: cluster.to_string(), tasks, warnings })
+    let cluster_id = cluster.to_string();
+    // All clusters that are restored from one share the other digits.
+    let fingerprint = cluster_id[8..16].to_owned();
+    Ok(Restored { source: name, source_index: source.index, cluster_id, fingerprint, tasks, warnings })
+}
+
+/// Gives files to the owner of the data directory, if root is restoring them. The node runs as that user.
+fn take_owner(path: &Path, directory: &fs::Metadata) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() || directory.uid() == 0 {
+        return Ok(());
+    }
+    if path.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| take_owner(&entry?.path(), directory))?;
+    }
+    lchown(path, Some(directory.uid()), Some(directory.gid()))
 }
 
 /// Copies a node's files. Fails if the node is running, and keeps it from starting meanwhile.

@@ -1,13 +1,19 @@
-//! Backup files in an S3 bucket. The standard `AWS_*` variables configure it, and nothing else is asked for keys.
+//! Backup files in an S3 bucket. The standard `AWS_*` variables configure it.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest, Md5};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use ureq::Agent;
 use ureq::http::{Method, Request};
 
 use crate::Result;
+use crate::credentials::{Keys, Source};
+use crate::http::{describe_error, element, variable};
 use crate::storage::{MAX_FILE_BYTES, Storage};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -19,12 +25,11 @@ pub struct S3 {
     bucket: Bucket,
     /// Empty, or ends with a slash.
     prefix: String,
-    credentials: Credentials,
+    source: Source,
+    keys: RefCell<Option<Keys>>,
+    /// The headers that ask the server to encrypt a file.
+    encryption: Vec<(&'static str, String)>,
     agent: Agent,
-}
-
-fn variable(names: &[&str]) -> Option<String> {
-    names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
 }
 
 impl S3 {
@@ -34,48 +39,76 @@ impl S3 {
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c)) {
             return Err(format!("{name:?} is not the name of a bucket; write s3://BUCKET/PREFIX"));
         }
-        let keys = variable(&["AWS_ACCESS_KEY_ID"]).zip(variable(&["AWS_SECRET_ACCESS_KEY"]));
-        let credentials = match (
-            keys.ok_or("S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?,
-            variable(&["AWS_SESSION_TOKEN"]),
-        ) {
-            ((key, secret), Some(token)) => Credentials::new_with_token(key, secret, token),
-            ((key, secret), None) => Credentials::new(key, secret),
-        };
         let region = variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned());
         let endpoint = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]);
         // A certificate for `*.s3.REGION.amazonaws.com` does not cover a name with dots.
-        let style = if endpoint.is_some() || name.contains('.') { UrlStyle::Path } else { UrlStyle::VirtualHost };
+        let is_virtual = variable(&["AWS_VIRTUAL_HOSTED_STYLE_REQUEST"])
+            .map_or(endpoint.is_none() && !name.contains('.'), |value| value.eq_ignore_ascii_case("true"));
+        let style = if is_virtual { UrlStyle::VirtualHost } else { UrlStyle::Path };
         let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
         let bucket = endpoint.parse().ok().and_then(|url| Bucket::new(url, style, name.to_owned(), region).ok());
         let bucket = bucket.ok_or_else(|| format!("the S3 endpoint {endpoint:?} is not an http or https URL"))?;
         let prefix = prefix.split('/').filter(|part| !part.is_empty()).map(|part| format!("{part}/")).collect();
+        let key = variable(&["AWS_SSE_KMS_KEY_ID"]);
+        let algorithm =
+            variable(&["AWS_SERVER_SIDE_ENCRYPTION"]).or_else(|| key.as_ref().map(|_| "aws:kms".to_owned()));
+        let encryption =
+            [("x-amz-server-side-encryption", algorithm), ("x-amz-server-side-encryption-aws-kms-key-id", key)];
         Ok(Self {
             bucket,
             prefix,
-            credentials,
+            source: Source::from_env()?,
+            keys: RefCell::default(),
+            encryption: encryption.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
             agent: crate::http_agent(REQUEST_TIMEOUT, variable(&["AWS_CA_BUNDLE"]))?,
         })
     }
 
+    /// Returns the keys, and renews them if they are about to expire.
+    fn credentials(&self) -> Result<Credentials> {
+        let mut cached = self.keys.borrow_mut();
+        let keys = cached
+            .take()
+            .filter(Keys::is_fresh)
+            .map_or_else(|| self.source.keys(&self.agent, self.bucket.region()), Ok)?;
+        Ok(cached.insert(keys).credentials())
+    }
+
     /// Sends a request, and retries it while the server is unreachable or busy. Errors never have the signed URL.
-    fn send<'a>(&self, (method, path): (Method, &str), action: &impl S3Action<'a>, body: &[u8]) -> Result<Vec<u8>> {
+    fn send<'a>(&self, (method, path): (Method, &str), mut action: impl S3Action<'a>, body: &[u8]) -> Result<Vec<u8>> {
+        let mut headers = Vec::new();
+        if method == Method::PUT {
+            headers.push(("content-md5", STANDARD.encode(Md5::digest(body))));
+            headers.extend(self.encryption.clone());
+        }
+        headers.iter().for_each(|(name, value)| action.headers_mut().insert(*name, value.clone()));
         let (url, mut delays) = (action.sign(SIGNATURE_LIFETIME), RETRY_DELAYS.into_iter());
         let exchange = || -> std::result::Result<_, ureq::Error> {
             let request = Request::builder().method(&method).uri(url.as_str());
-            let mut response = if method == Method::PUT {
+            let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+            let response = if method == Method::PUT {
                 self.agent.run(request.body(body)?)
             } else {
                 self.agent.run(request.body(())?)
-            }?;
-            Ok((response.status(), response.body_mut().with_config().limit(MAX_FILE_BYTES).read_to_vec()?))
+            };
+            let (head, mut body) = response?.into_parts();
+            Ok((head, body.with_config().limit(MAX_FILE_BYTES).read_to_vec()?))
         };
         loop {
             let (error, is_temporary) = match exchange() {
-                Ok((status, body)) if status.is_success() => return Ok(body),
-                Ok((status, body)) => {
-                    let is_temporary = status.is_server_error() || [408, 429].contains(&status.as_u16());
-                    (format!("the server answered {status}{}", error_code(&body)), is_temporary)
+                Ok((head, body)) if head.status.is_success() => return Ok(body),
+                Ok((head, body)) => {
+                    let body = String::from_utf8_lossy(&body);
+                    let is_temporary = head.status.is_server_error()
+                        || [408, 429].contains(&head.status.as_u16())
+                        || element(&body, "Code")
+                            .is_some_and(|code| ["RequestTimeout", "BadDigest"].contains(&code.as_str()));
+                    let region = head.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
+                    let region = region.map(str::to_owned).or_else(|| element(&body, "Region"));
+                    let advice = region
+                        .filter(|region| region != self.bucket.region())
+                        .map(|region| format!("; the bucket is in the region {region:.64}, so set AWS_REGION to that"));
+                    (describe_error(head.status, &body) + &advice.unwrap_or_default(), is_temporary)
                 }
                 Err(error) => (format!("no answer from {}: {error}", self.bucket.base_url()), true),
             };
@@ -93,21 +126,15 @@ impl S3 {
     }
 }
 
-/// Returns the code in the body of an error, in parentheses.
-fn error_code(body: &[u8]) -> String {
-    let text = String::from_utf8_lossy(body);
-    let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
-    code.map(|(code, _)| format!(" ({code:.64})")).unwrap_or_default()
-}
-
 impl Storage for S3 {
     fn list(&self) -> Result<Vec<String>> {
         let (mut paths, mut token) = (Vec::new(), None::<String>);
         loop {
-            let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
+            let credentials = self.credentials()?;
+            let mut action = self.bucket.list_objects_v2(Some(&credentials));
             action.with_prefix(&self.prefix);
             token.into_iter().for_each(|token| action.with_continuation_token(token));
-            let body = self.send((Method::GET, ""), &action, &[])?;
+            let body = self.send((Method::GET, ""), action, &[])?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body));
             let page = page.map_err(|error| format!("the S3 server's list of files is invalid: {error}"))?;
             paths
@@ -120,16 +147,16 @@ impl Storage for S3 {
     }
 
     fn read(&self, path: &str) -> Result<Vec<u8>> {
-        self.send((Method::GET, path), &self.bucket.get_object(Some(&self.credentials), &self.key(path)), &[])
+        self.send((Method::GET, path), self.bucket.get_object(Some(&self.credentials()?), &self.key(path)), &[])
     }
 
     fn write(&self, path: &str, content: &[u8]) -> Result<()> {
-        self.send((Method::PUT, path), &self.bucket.put_object(Some(&self.credentials), &self.key(path)), content)
+        self.send((Method::PUT, path), self.bucket.put_object(Some(&self.credentials()?), &self.key(path)), content)
             .map(drop)
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        self.send((Method::DELETE, path), &self.bucket.delete_object(Some(&self.credentials), &self.key(path)), &[])
+        self.send((Method::DELETE, path), self.bucket.delete_object(Some(&self.credentials()?), &self.key(path)), &[])
             .map(drop)
     }
 }
