@@ -57,7 +57,7 @@ impl Drop for OpenGuard {
 }
 
 /// A plain or TLS byte stream.
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// A connection to a receiver, which watches the response bytes for what hyper does not report.
@@ -137,7 +137,7 @@ impl Connector {
         proxy.basic_auth().cloned()
     }
 
-    async fn open(&self, host: &str, address: &str) -> io::Result<seam::Stream> {
+    pub(super) async fn open(&self, host: &str, address: &str) -> io::Result<seam::Stream> {
         let Some(policy) = &self.policy else { return seam::connect(address, CONNECT_TIMEOUT).await };
         connect_first(policy, host, seam::resolve(address, CONNECT_TIMEOUT).await?).await
     }
@@ -192,19 +192,24 @@ impl Connector {
                 ..ReceiverStream::new(stream, &self.open)
             }));
         }
-        #[cfg(madsim)]
-        return Err(invalid("TLS is not part of the simulated build"));
-        #[cfg(not(madsim))]
-        {
-            let name = tokio_rustls::rustls::pki_types::ServerName::try_from(strip_brackets(host).to_owned())
-                .map_err(|_| invalid("the host is not a valid TLS server name"))?;
-            let connector = tokio_rustls::TlsConnector::from(self.egress.tls(strip_brackets(host)));
-            match seam::timeout(CONNECT_TIMEOUT, connector.connect(name, stream)).await {
-                Some(stream) => {
-                    Ok(TokioIo::new(ReceiverStream::new(stream.map_err(seam::tls::unwrap_explanation)?, &self.open)))
-                }
-                None => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out")),
-            }
+        Ok(TokioIo::new(ReceiverStream::new(self.start_tls(host, stream).await?, &self.open)))
+    }
+
+    #[cfg(madsim)]
+    pub(super) async fn start_tls(&self, _: &str, _: impl Io + 'static) -> io::Result<Box<dyn Io>> {
+        Err(io::Error::new(io::ErrorKind::InvalidInput, "TLS is not part of the simulated build"))
+    }
+
+    #[cfg(not(madsim))]
+    pub(super) async fn start_tls(&self, host: &str, stream: impl Io + 'static) -> io::Result<Box<dyn Io>> {
+        let name =
+            tokio_rustls::rustls::pki_types::ServerName::try_from(strip_brackets(host).to_owned()).map_err(|_| {
+                io::Error::new(io::ErrorKind::InvalidInput, format!("{host} is not a valid TLS server name"))
+            })?;
+        let connector = tokio_rustls::TlsConnector::from(self.egress.tls(strip_brackets(host)));
+        match seam::timeout(CONNECT_TIMEOUT, connector.connect(name, stream)).await {
+            Some(stream) => Ok(Box::new(stream.map_err(seam::tls::unwrap_explanation)?)),
+            None => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out")),
         }
     }
 }

@@ -3,7 +3,11 @@
 pub(crate) mod config;
 pub(crate) mod connect;
 pub(crate) mod network_policy;
+mod refusal;
+mod smtp;
 
 pub use config::{Egress, Proxies, ReceiverTls};
 pub(crate) use connect::{Connector, root_cause};
 pub use network_policy::{DENIED as DENIED_NETWORKS, NetworkPolicy, Networks, parse_network};
+pub(crate) use refusal::Refusal;
+pub(crate) use smtp::{Mail, MailServer};

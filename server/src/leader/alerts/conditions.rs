@@ -1,8 +1,9 @@
-//! Judges the conditions about a task. Each function returns why its condition holds, or `None` if it does not.
+//! Judges the conditions about a task. Only evidence of health is [`Verdict::Clear`]: a read that was cut short
+//! shows nothing.
 
 use campanile_model::{
-    AlertCondition, AlertRule, Anomaly, FailureRate, Kind, Millis, Origin, QueueStage, Run, RunState, TaskState,
-    TaskStatus, Timestamp, limits, text,
+    AlertCondition, AlertRule, Anomaly, Author, FailureRate, Kind, Millis, Origin, QueueStage, Run, RunState,
+    TaskState, TaskStatus, Timestamp, limits, text,
 };
 use campanile_store::{LedgerQuery, RunQuery, StoreResult, View};
 
@@ -13,6 +14,8 @@ use crate::definition::ANOMALY_MIN_RUNS;
 const MISSED_LINGERS: Millis = Millis::from_secs(5);
 /// The runs that are read beyond those to judge, because some are live or cancelled.
 const SPARE_RUNS: usize = 20;
+/// The most runs of one task that are read for one condition.
+const MAX_RUNS_READ: usize = 2000;
 /// Turns the median absolute deviation of a normal distribution into its standard deviation.
 const MAD_TO_DEVIATION: f64 = 1.4826;
 /// The least deviation, as a share of the median and in milliseconds. Without it, a task whose runs all take the same
@@ -20,11 +23,26 @@ const MAD_TO_DEVIATION: f64 = 1.4826;
 const MIN_DEVIATION: (f64, f64) = (0.1, 50.0);
 const ERROR_BYTES: usize = 300;
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The condition holds, for this reason.
+    Holds(String),
+    Clear,
+    /// An alert neither fires nor resolves.
+    Unknown,
+}
+
+impl From<Option<String>> for Verdict {
+    fn from(why: Option<String>) -> Self {
+        why.map_or(Self::Clear, Self::Holds)
+    }
+}
+
 /// A task as one round sees it.
 pub struct Subject<'a> {
     pub view: &'a View,
     pub task: &'a TaskState,
-    /// The task's oldest live runs, as far as the round has read them.
+    /// The task's old live runs that the round has read.
     pub old_runs: &'a [Run],
     pub now: Timestamp,
 }
@@ -35,64 +53,88 @@ pub fn rounded(span: Millis) -> Millis {
 }
 
 impl Subject<'_> {
-    pub fn judge(&self, rule: &AlertRule) -> StoreResult<Option<String>> {
+    pub fn judge(&self, rule: &AlertRule) -> StoreResult<Verdict> {
         match rule.spec.when {
             AlertCondition::ConsecutiveFailures(count) => self.consecutive_failures(count),
             AlertCondition::FailureRate(rate) => self.failure_rate(rate),
             AlertCondition::Missed(_) => self.missed(rule.created_at),
             AlertCondition::NotStartedWithin(span) => self.overdue(span, "started", |run| !run.has_begun()),
-            AlertCondition::NotFinishedWithin(span) => self.overdue(span, "finished", |_| true),
-            AlertCondition::NoSuccessFor(span) => self.no_success(span),
+            AlertCondition::NotFinishedWithin(span) => self.overdue(span, "finished", Run::is_listed),
+            AlertCondition::NoSuccessFor(span) => self.no_success(span, rule.spec.selector.task.is_some()),
             AlertCondition::Lateness(span) => self.lateness(span),
             AlertCondition::Anomaly(anomaly) => self.anomaly(anomaly),
-            AlertCondition::QueueAge(_) | AlertCondition::NodeDown(_) => Ok(None),
+            AlertCondition::QueueAge(_) | AlertCondition::NodeDown(_) => Ok(Verdict::Clear),
         }
     }
 
-    /// Reads the task's latest runs, newest first.
-    fn runs(&self, state: Option<RunState>, max: usize) -> StoreResult<Vec<Run>> {
-        if self.task.tally.fired == 0 {
-            return Ok(Vec::new());
+    /// Reads the latest `count` of the task's runs that are wanted, newest first. Returns `None` if too many others are
+    /// in the way.
+    fn latest(&self, count: usize, is_wanted: impl Fn(&Run) -> bool) -> StoreResult<Option<Vec<Run>>> {
+        let mut query = RunQuery { state: None, after: None, max: count + SPARE_RUNS };
+        let (mut found, mut read) = (Vec::new(), 0);
+        while self.task.tally.fired > 0 && found.len() < count {
+            if read >= MAX_RUNS_READ {
+                return Ok(None);
+            }
+            let page = self.view.runs_of(self.task.id, &query)?;
+            found.extend(page.items.into_iter().filter(&is_wanted));
+            read += query.max;
+            let Some(next) = page.next else { break };
+            query = RunQuery { after: Some(next), max: read, ..query };
         }
-        Ok(self.view.runs_of(self.task.id, &RunQuery { state, after: None, max })?.items)
+        found.truncate(count);
+        Ok(Some(found))
     }
 
-    fn consecutive_failures(&self, count: u32) -> StoreResult<Option<String>> {
+    fn consecutive_failures(&self, count: u32) -> StoreResult<Verdict> {
         let results = self.view.results(self.task)?;
-        let Some((last, ..)) = results.last.filter(|_| results.failures >= count) else { return Ok(None) };
+        // A task that was created again under the same name has shown nothing yet.
+        let Some((last, ..)) = results.last else { return Ok(Verdict::Unknown) };
+        if results.failures < count {
+            return Ok(Verdict::Clear);
+        }
         let error = self.view.run(last)?.and_then(|mut run| run.attempts.pop()).map(|attempt| attempt.error);
         let error =
             error.filter(|error| !error.is_empty()).map(|error| format!(": {}", text::shorten(error, ERROR_BYTES)));
-        Ok(Some(match (results.failures, error.unwrap_or_default()) {
+        Ok(Verdict::Holds(match (results.failures, error.unwrap_or_default()) {
             (1, error) => format!("run {last} failed{error}"),
             (failures, error) => format!("{failures} runs in a row failed, the last of them {last}{error}"),
         }))
     }
 
-    fn failure_rate(&self, FailureRate { ratio, runs, .. }: FailureRate) -> StoreResult<Option<String>> {
-        let states = self.runs(None, runs as usize + SPARE_RUNS)?.into_iter().map(|run| run.state);
-        let judged: Vec<_> =
-            states.filter(|state| state.is_finished() && *state != RunState::Cancelled).take(runs as usize).collect();
-        let failed = judged.iter().filter(|state| **state != RunState::Succeeded).count() as u32;
-        let holds = judged.len() == runs as usize && failed * 1000 >= ratio.0 * runs;
-        Ok(holds.then(|| format!("{failed} of the last {runs} runs failed")))
+    fn failure_rate(&self, FailureRate { ratio, runs, .. }: FailureRate) -> StoreResult<Verdict> {
+        let failed = match self.task.details.recent.failures(runs) {
+            Some(failed) => failed,
+            // The task's runs may be from before level 17.
+            None => {
+                match self.latest(runs as usize, |run| run.state.is_finished() && run.state != RunState::Cancelled)? {
+                    Some(judged) if judged.len() == runs as usize => {
+                        judged.iter().filter(|run| run.state != RunState::Succeeded).count() as u32
+                    }
+                    _ => return Ok(Verdict::Unknown),
+                }
+            }
+        };
+        Ok((failed * 1000 >= ratio.0 * runs).then(|| format!("{failed} of the last {runs} runs failed")).into())
     }
 
     /// Ignores what was missed before `since`.
-    fn missed(&self, since: Timestamp) -> StoreResult<Option<String>> {
+    fn missed(&self, since: Timestamp) -> StoreResult<Verdict> {
         let tally = &self.task.tally;
         if tally.beyond_window + tally.policy_skip + tally.coalesced + tally.not_started == 0 {
-            return Ok(None);
+            return Ok(Verdict::Clear);
         }
         let max = limits::ALERT_RUNS as usize;
         let query = LedgerQuery { from: Some(since), until: None, newest_first: true, after: None, max };
         // A range of missed occurrences can grow past entries that are newer than its start.
         let (mut missed, mut on_time) = (None, Timestamp::MIN);
+        let mut has_fired_on_time = false;
         for entry in self.view.ledger(self.task.id, &query)?.items {
             match entry.run.map(|run| self.view.run(run)).transpose()?.flatten() {
                 Some(run) if run.state != RunState::Missed => {
                     let is_on_time =
                         run.origin == Origin::Schedule && run.fired_at.since(run.due_at) <= self.task.grace;
+                    has_fired_on_time |= is_on_time;
                     if is_on_time && self.now.since(run.fired_at) >= MISSED_LINGERS {
                         on_time = on_time.max(entry.last);
                     }
@@ -101,52 +143,95 @@ impl Subject<'_> {
                 _ => missed = missed.max(Some(entry.last)),
             }
         }
-        Ok(missed.filter(|missed| *missed > on_time).map(|at| format!("the occurrence of {at} was missed")))
-    }
-
-    /// Finds a live run that `is_behind` long after it was due, or an occurrence that has not even fired.
-    fn overdue(&self, span: Millis, verb: &str, is_behind: fn(&Run) -> bool) -> StoreResult<Option<String>> {
-        // A backfill's runs are due when they fire.
-        let is_overdue = |due_at: Timestamp| self.now.since(due_at) > span;
-        let tracked = self.view.live_among(&self.task.live[..self.task.live.len().min(SPARE_RUNS)])?;
-        let latest = self.runs(None, SPARE_RUNS)?;
-        let mut runs = self.old_runs.iter().chain(&tracked).chain(latest.iter().rev());
-        if let Some(run) = runs.find(|run| !run.state.is_finished() && is_behind(run) && is_overdue(run.due_at)) {
-            return Ok(Some(format!("run {} was due at {}, and has not {verb} within {span}", run.id, run.due_at)));
-        }
-        let unfired = self.task.next.filter(|next| self.task.status == TaskStatus::Active && is_overdue(next.due_at));
-        Ok(unfired.map(|next| format!("the occurrence of {} has not fired within {span}", next.due_at)))
-    }
-
-    fn no_success(&self, span: Millis) -> StoreResult<Option<String>> {
-        if self.task.status != TaskStatus::Active || self.task.one_shot {
-            return Ok(None);
-        }
-        Ok(match self.view.results(self.task)?.last_success {
-            last if self.now.since(last.unwrap_or(self.task.created_at)) <= span => None,
-            Some(last) => Some(format!("no run has succeeded for more than {span}; the last did at {last}")),
-            None => Some(format!("no run has succeeded for more than {span}")),
+        Ok(match missed {
+            Some(at) if at > on_time => Verdict::Holds(format!("the occurrence of {at} was missed")),
+            // Other entries or retention may have pushed the missed occurrence out of sight.
+            _ if has_fired_on_time => Verdict::Clear,
+            _ => Verdict::Unknown,
         })
     }
 
-    fn lateness(&self, span: Millis) -> StoreResult<Option<String>> {
-        let latest = self.runs(None, SPARE_RUNS)?.into_iter().find(|run| run.origin == Origin::Schedule);
-        let late = latest.map(|run| (run.id, run.fired_at.since(run.due_at))).filter(|(_, late)| *late > span);
-        Ok(late.map(|(run, late)| format!("run {run} fired {} after it was due", rounded(late))))
+    /// Finds a live run that `is_behind` long after it was due, or an occurrence that has not even fired. Other runs may
+    /// be behind too: the evaluator resolves the alert only after it has read all.
+    fn overdue(&self, span: Millis, verb: &str, is_behind: fn(&Run) -> bool) -> StoreResult<Verdict> {
+        // A backfill's runs are due when they fire.
+        let is_overdue = |due_at: Timestamp| self.now.since(due_at) > span;
+        let tracked = self.view.live_among(&self.task.live[..self.task.live.len().min(SPARE_RUNS)])?;
+        let latest = self.latest(SPARE_RUNS, |_| true)?.unwrap_or_default();
+        let mut runs = self.old_runs.iter().chain(&tracked).chain(latest.iter().rev());
+        if let Some(run) = runs.find(|run| !run.state.is_finished() && is_behind(run) && is_overdue(run.due_at)) {
+            let name = match run.owned_step() {
+                Some(link) => format!("step {:?} of run {}", link.step, link.run),
+                None => format!("run {}", run.id),
+            };
+            return Ok(Verdict::Holds(format!("{name} was due at {}, and has not {verb} within {span}", run.due_at)));
+        }
+        let unfired = self.task.next.filter(|next| self.task.status == TaskStatus::Active && is_overdue(next.due_at));
+        if let Some(next) = unfired {
+            return Ok(Verdict::Holds(format!("the occurrence of {} has not fired within {span}", next.due_at)));
+        }
+        // A run that has run out of time is no longer behind, but nothing has caught up.
+        let has_expired = |run: &Run| {
+            let limit = run.expires_at().into_iter().chain(run.ends_by()).min();
+            run.state == RunState::Missed
+                || (run.state != RunState::Succeeded
+                    && limit.zip(run.finished_at).is_some_and(|(limit, end)| limit <= end))
+        };
+        Ok(if latest.first().is_some_and(has_expired) { Verdict::Unknown } else { Verdict::Clear })
     }
 
-    fn anomaly(&self, Anomaly { deviations, runs, .. }: Anomaly) -> StoreResult<Option<String>> {
-        let runs = self.runs(None, runs as usize + SPARE_RUNS).map(|latest| {
-            latest
-                .into_iter()
-                .filter(|run| run.state == RunState::Succeeded)
-                .take(runs as usize + 1)
-                .collect::<Vec<_>>()
-        })?;
+    fn no_success(&self, span: Millis, is_named: bool) -> StoreResult<Verdict> {
+        let task = self.task;
+        let results = self.view.results(task)?;
+        let has_succeeded = results.last_success.is_some_and(|last| self.now.since(last) <= span);
+        if has_succeeded || task.one_shot {
+            return Ok(Verdict::Clear);
+        }
+        if task.status == TaskStatus::Finished {
+            return Ok(if results.failures > 0 { Verdict::Unknown } else { Verdict::Clear });
+        }
+        let pauses = if task.history.has_pauses { self.view.pauses(task.id)?.0 } else { Vec::new() };
+        let is_by_cluster =
+            pauses.last().is_some_and(|(pause, _)| pause.author.as_ref().is_some_and(Author::is_cluster));
+        if task.status == TaskStatus::Paused && !is_by_cluster {
+            return Ok(Verdict::Clear);
+        }
+        let Some(spec) = self.view.spec(task.id, task.version)? else { return Ok(Verdict::Unknown) };
+        // Without a schedule, nothing says that a run is due, unless the rule names the task and it has run before.
+        if spec.schedules.is_empty() && results.failures == 0 && !(is_named && task.tally.fired > 0) {
+            return Ok(Verdict::Clear);
+        }
+        let resumed_at = pauses.iter().rev().find_map(|(_, resume)| resume.as_ref()).map(|resume| resume.at);
+        // The current version may be the first with a schedule.
+        let is_untried =
+            !spec.schedules.is_empty() && task.tally.fired == task.tally.triggered && results.failures == 0;
+        let defined_at = if is_untried { task.version_at } else { task.created_at };
+        let expected_since = resumed_at.into_iter().chain(spec.start_at).fold(defined_at, Timestamp::max);
+        if self.now.since(expected_since) <= span {
+            return Ok(Verdict::Unknown);
+        }
+        let last = results.last_success.map(|last| format!("; the last did at {last}")).unwrap_or_default();
+        let pause = if task.status == TaskStatus::Paused { "; the cluster has paused the task" } else { "" };
+        Ok(Verdict::Holds(format!("no run has succeeded for more than {span}{last}{pause}")))
+    }
+
+    fn lateness(&self, span: Millis) -> StoreResult<Verdict> {
+        let has_scheduled_runs = self.task.tally.fired > self.task.tally.triggered;
+        let latest = if has_scheduled_runs { self.latest(1, |run| run.origin == Origin::Schedule)? } else { None };
+        let Some(run) = latest.into_iter().flatten().next() else { return Ok(Verdict::Unknown) };
+        let late = run.fired_at.since(run.due_at);
+        Ok((late > span).then(|| format!("run {} fired {} after it was due", run.id, rounded(late))).into())
+    }
+
+    fn anomaly(&self, Anomaly { deviations, runs, .. }: Anomaly) -> StoreResult<Verdict> {
+        let runs = self.latest(runs as usize + 1, |run| run.state == RunState::Succeeded)?.unwrap_or_default();
         let durations: Vec<Millis> = runs.iter().map(duration).collect();
-        let explained =
-            durations.split_first().and_then(|(last, earlier)| explain_outlier(*last, earlier, deviations.into()));
-        Ok(explained.map(|why| format!("run {} {why}", runs[0].id)))
+        Ok(match durations.split_first().filter(|(_, earlier)| earlier.len() >= ANOMALY_MIN_RUNS as usize) {
+            Some((last, earlier)) => {
+                explain_outlier(*last, earlier, deviations.into()).map(|why| format!("run {} {why}", runs[0].id)).into()
+            }
+            None => Verdict::Unknown,
+        })
     }
 }
 

@@ -4,8 +4,15 @@
 mod conditions;
 mod evaluator;
 mod formats;
+mod memory;
 mod notifier;
+mod round;
 mod rules;
+mod sender;
+#[cfg(all(test, not(madsim)))]
+mod tests;
 
 pub use evaluator::evaluate;
 pub use notifier::notify;
+pub use rules::selects;
+pub use sender::send;
