@@ -1,12 +1,17 @@
 //! Client methods for alert rules.
 
-use campanile_model::api::{AlertRuleView, Page, Silence, Written};
+use std::time::Duration;
+
+use campanile_model::api::{AlertRuleView, AlertTest, Page, Silence, Written};
 use campanile_model::{AlertSpec, Millis};
 use http::Method;
 
 use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::error::Result;
+
+/// A node waits half a minute for a mail server.
+const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Client {
     fn alert_path(&self, name: &str, rest: &'static str) -> String {
@@ -37,6 +42,12 @@ impl Client {
     pub async fn silence_alert(&self, name: &str, span: Millis) -> Result<AlertRuleView> {
         let call = Call::new(Method::POST, self.alert_path(name, "/silence"), Idempotency::Idempotent);
         self.send(call.json(&Silence::new(span))?).await?.json()
+    }
+
+    /// Sends a test notification to the receiver of an alert rule.
+    pub async fn test_alert(&self, name: &str) -> Result<AlertTest> {
+        let call = Call::new(Method::POST, self.alert_path(name, "/test"), Idempotency::NonIdempotent);
+        self.send(call.min_timeout(TEST_TIMEOUT)).await?.json()
     }
 
     /// Ends the silence of an alert rule.

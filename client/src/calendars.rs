@@ -27,6 +27,14 @@ impl Client {
         }
     }
 
+    /// Returns a calendar with the titles of its days, if the cluster knows about titles.
+    pub async fn get_calendar_with_titles(&self, name: &str) -> Result<CalendarView> {
+        match self.send(Call::get(format!("{}?include=titles", self.calendar_path(name)))).await {
+            Err(error) if is_unknown_field(&error) => self.get_calendar(name).await,
+            response => response?.json(),
+        }
+    }
+
     /// Returns a calendar.
     pub async fn get_calendar(&self, name: &str) -> Result<CalendarView> {
         self.send(Call::get(self.calendar_path(name))).await?.json()
@@ -34,7 +42,22 @@ impl Client {
 
     /// Creates or replaces a calendar. Writing a definition that equals the current one changes nothing.
     pub async fn put_calendar(&self, name: &str, spec: &CalendarSpec) -> Result<CalendarWritten> {
-        self.send(Call::new(Method::PUT, self.calendar_path(name), Idempotency::Idempotent).json(spec)?).await?.json()
+        let put = |spec| Call::new(Method::PUT, self.calendar_path(name), Idempotency::Idempotent).json(spec);
+        let mut untitled = spec.clone();
+        untitled.titles.clear();
+        match self.send(put(spec)?).await {
+            // A node of an earlier release knows no titles.
+            Err(error) if is_unknown_field(&error) && !spec.titles.is_empty() => {
+                self.send(put(&untitled)?).await?.json()
+            }
+            response => response?.json(),
+        }
+    }
+
+    /// Returns what [`put_calendar`](Self::put_calendar) would answer now, and changes nothing.
+    pub async fn check_calendar(&self, name: &str, spec: &CalendarSpec) -> Result<CalendarWritten> {
+        let target = format!("{}?dry_run=true", self.calendar_path(name));
+        self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(spec)?).await?.json()
     }
 
     /// Deletes a calendar that no task uses. If a response is lost and the call is retried, it may fail with
@@ -42,4 +65,8 @@ impl Client {
     pub async fn delete_calendar(&self, name: &str) -> Result<()> {
         self.send(Call::new(Method::DELETE, self.calendar_path(name), Idempotency::Idempotent)).await.map(drop)
     }
+}
+
+fn is_unknown_field(error: &crate::Error) -> bool {
+    error.code() == Some(campanile_model::Code::UnknownField.as_str())
 }

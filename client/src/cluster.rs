@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use campanile_model::NodeId;
-use campanile_model::api::{AddNode, ClusterView, DigestView, Dump, TransferLeader};
+use campanile_model::api::{AddNode, ClusterView, DigestView, Dump, Finding, Page, ResumePreview, TransferLeader};
 use http::Method;
 
 use crate::call::{Call, Idempotency};
@@ -50,6 +50,25 @@ impl Client {
     /// Starts the firing of a cluster that was restored with `--hold`.
     pub async fn resume_cluster(&self) -> Result<ClusterView> {
         self.send(Call::new(Method::POST, "/v1/cluster/resume".into(), Idempotency::Idempotent)).await?.json()
+    }
+
+    /// Returns what [`resume_cluster`](Self::resume_cluster) would do now.
+    pub async fn preview_resume(&self) -> Result<ResumePreview> {
+        self.send(Call::get("/v1/cluster/resume/preview".into()).min_timeout(MEMBERSHIP_TIMEOUT)).await?.json()
+    }
+
+    /// Returns what keeps the definitions of the client's namespace from working, up to about `max` findings.
+    pub async fn list_findings(&self, max: usize) -> Result<Vec<Finding>> {
+        let (mut findings, mut page_token) = (Vec::new(), None);
+        loop {
+            let target = self.namespace_path().literal("/findings").query("page_token", page_token);
+            let page: Page<_> = self.send(Call::get(target.finish())).await?.json()?;
+            findings.extend(page.items);
+            page_token = page.next_page_token;
+            if page_token.is_none() || findings.len() >= max {
+                return Ok(findings);
+            }
+        }
     }
 
     /// Has the responding node keep its current state readable, for a backup.

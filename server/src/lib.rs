@@ -27,6 +27,8 @@ mod transport;
 
 pub use auth::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
 pub use campanile_runner::Rules;
+#[doc(hidden)]
+pub use definition::calendar_warnings;
 pub use definition::json_errors::humanize;
 pub use definition::{check_alert, check_broker, check_hook, check_source, unify_urls};
 pub use egress::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};

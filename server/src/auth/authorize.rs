@@ -1,11 +1,12 @@
 //! The leader's check of a command against its actor's permissions, just before the command is appended.
 
 use campanile_model::{
-    Authenticated, Code, Command, Rejection, RetrySteps, Right, Rights, RunId, TaskState, Timestamp, WorkflowAction,
-    WorkflowCommand, parse_private_queue,
+    Authenticated, BACKUP_QUEUE, Code, Command, DeleteTask, PauseTask, Rejection, ResumeTask, RetrySteps, Right,
+    Rights, RunId, RunSource, TaskName, TaskState, Timestamp, TriggerTask, WorkflowAction, WorkflowCommand,
+    parse_private_queue,
 };
 use campanile_seam::{planted, sometimes};
-use campanile_store::View;
+use campanile_store::{StoreResult, View};
 
 use super::principal::Principal;
 use super::{Auth, principal, rights, storage_error};
@@ -32,6 +33,12 @@ impl Auth {
         for right in command.extra_rights() {
             principal::check(&rights, right, action.namespace)?;
         }
+        if let Err(mut refused) = principal::check(&rights, Right::Cluster, None)
+            && concerns_backups(view, command).map_err(storage_error)?
+        {
+            refused.message += "; the request concerns a task that writes backups";
+            return Err(refused);
+        }
         check_command(view, &rights, command)
     }
 
@@ -51,6 +58,48 @@ impl Auth {
         }
 
         principal::check(&state.rights(view, now, by.actor())?, right, namespace)
+    }
+}
+
+/// Returns whether a command starts, changes or stops backups. Each new one may delete an older one.
+fn concerns_backups(view: &View, command: &Command) -> StoreResult<bool> {
+    let is_named = |namespace: &str, name: &str| {
+        let task = view.find_task(&TaskName { namespace: namespace.to_owned(), name: name.to_owned() })?;
+        task.map_or(Ok(false), |task| view.is_backup_task(&task))
+    };
+    let is_run = |namespace: &str, run: RunId| {
+        view.run_or_delayed(run)?.map_or(Ok(false), |run| is_named(namespace, &run.task.to_string()))
+    };
+    match command {
+        Command::PutTask(put) => {
+            let triggered = put.spec.references().into_iter().filter_map(|reference| reference.task());
+            for name in triggered.chain([put.task.name.as_str()]).filter(|name| !name.is_empty()) {
+                if is_named(&put.task.namespace, name)? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        }
+        Command::PauseTask(PauseTask { task, .. })
+        | Command::ResumeTask(ResumeTask { task, .. })
+        | Command::ResumeSkipping(ResumeTask { task, .. })
+        | Command::DeleteTask(DeleteTask { task, .. })
+        | Command::TriggerTask(TriggerTask { task, .. }) => is_named(&task.namespace, &task.name),
+        Command::StartBackfill(start) => is_named(&start.task.namespace, &start.task.name),
+        Command::StartRun(start) => match &start.what {
+            RunSource::Task(name) => is_named(&start.namespace, name),
+            RunSource::Again(run) | RunSource::Letter(run) | RunSource::Forced(run) => is_run(&start.namespace, *run),
+        },
+        Command::RetryRun(retry) => is_run(&retry.namespace, retry.run),
+        Command::Workflow(command) => is_run(&command.namespace, command.run),
+        Command::CancelRun { namespace, run } | Command::StopRun { namespace, run, .. } => is_run(namespace, *run),
+        Command::PutQueue { queue, .. } | Command::DeleteQueue { queue, .. } => Ok(queue == BACKUP_QUEUE),
+        Command::PutCalendar { namespace, name, .. } => {
+            let tasks = view.backup_tasks()?.into_iter().filter(|task| task.namespace == *namespace);
+            let specs = view.specs(&tasks.map(|task| (task.id, task.version)).collect::<Vec<_>>())?;
+            Ok(specs.iter().flatten().any(|spec| spec.calendars().iter().any(|used| *used == name.as_str())))
+        }
+        _ => Ok(false),
     }
 }
 

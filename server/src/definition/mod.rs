@@ -28,13 +28,14 @@ use campanile_timer::{Anchors, Plan, unify_zone};
 
 use crate::auth::check_no_token;
 use crate::secrets::vault::is_sealed;
-pub use alerts::{ANOMALY_MIN_RUNS, check_alert};
+pub use alerts::{ANOMALY_MIN_RUNS, alert_placeholder, check_alert};
 pub use brokers::{check_broker, check_source};
 pub use expressions::field_of_level_17;
 use json_errors::{invalid_body, invalid_json};
 pub use plugins::{hook_task, read_plugin};
 use policies::check_policies;
 pub use triggers::check_hook;
+pub use warnings::calendar_warnings;
 use warnings::warnings;
 pub use warnings::{PastInstants, spent_delays};
 use webhook::check_http;
@@ -62,6 +63,14 @@ impl Definition {
     pub fn stored(spec: TaskSpec) -> Self {
         let (bytes, initial_status) = (spec.bytes(), TaskStatus::Active);
         Self { name: None, id: None, spec, bytes, initial_status, decided_until: None, warnings: Vec::new() }
+    }
+
+    pub(crate) fn is_in_set(&self) -> bool {
+        self.spec.labels.contains_key(campanile_model::SET_LABEL)
+    }
+
+    pub(crate) fn leave_set(&mut self) {
+        self.spec.labels.remove(campanile_model::SET_LABEL);
     }
 
     pub fn into_spec(self) -> TaskSpec {

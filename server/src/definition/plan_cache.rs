@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use campanile_model::{Rejection, TaskId, TaskSpec, TaskState};
 use campanile_seam::{knob, probe_fill, sometimes};
 use campanile_store::{StoreError, View};
-use campanile_timer::{Anchors, Plan};
+use campanile_timer::{Anchors, Calendars, Plan};
 
 use super::calendar_cache::CalendarCache;
 use super::spec_cache::SpecCache;
@@ -79,11 +79,14 @@ impl PlanCache {
     /// Compiles the definition of a task's current version, without caching it.
     pub fn compile(&self, view: &View, state: &TaskState, spec: TaskSpec) -> Result<CompiledTask, PlanError> {
         let TaskState { id: task, version, created_at, version_at, since, spread, .. } = *state;
+        // A version that was written during a hold keeps the due times of the occurrences that were waiting.
+        let version_at =
+            if view.restored().is_some_and(|restored| restored.has_changed(state)) { since } else { version_at };
         let unusable = |source| PlanError::Compile { task, version, source };
         let plan =
             Plan::compile_existing(&spec, Anchors { created_at, version_at, since, spread }).map_err(unusable)?;
         let plan = self.with_calendars(view, &state.namespace, &spec, plan)?.map_err(unusable)?;
-        Ok(CompiledTask { spec, plan })
+        Ok(CompiledTask { spec, plan: plan.with_covered(&state.details.covered) })
     }
 
     /// Applies the namespace's calendars to the plan of `spec`. Fails with a rejection if one is missing.
@@ -97,12 +100,24 @@ impl PlanCache {
         if spec.calendars().is_empty() {
             return Ok(Ok(plan));
         }
+        Ok(self
+            .calendars(view, namespace, spec)?
+            .and_then(|calendars| plan.with_calendars(&spec.schedules, &calendars)))
+    }
+
+    /// Returns those of a definition's calendars that exist.
+    pub fn calendars(
+        &self,
+        view: &View,
+        namespace: &str,
+        spec: &TaskSpec,
+    ) -> Result<Result<Calendars, Rejection>, StoreError> {
         let mut cache = self.calendars.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.clear_if_full() {
             // Plans keep their calendars in memory too.
             self.entries().clear();
         }
-        Ok(cache.get(view, namespace, spec)?.and_then(|calendars| plan.with_calendars(&spec.schedules, &calendars)))
+        cache.get(view, namespace, spec)
     }
 
     /// Returns whether this build can use the task's definition.

@@ -4,11 +4,19 @@ use std::collections::BTreeSet;
 
 use campanile_model::api::Warning;
 use campanile_model::json::Text;
-use campanile_model::{Millis, Overlap, Schedule, TaskChange, TaskReply, TaskSpec, TaskStatus, Timestamp};
+use campanile_model::{
+    CalendarSpec, Millis, Overlap, Schedule, TaskChange, TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
+};
+use campanile_timer::Calendar;
 
-/// Warns about surprising cron expressions, for both a new task and an update.
-pub(super) fn warnings(spec: &TaskSpec) -> Vec<Warning> {
+/// Warns about surprising schedules, for both a new task and an update.
+pub fn warnings(spec: &TaskSpec) -> Vec<Warning> {
     let of_schedule = |(position, schedule): (usize, &Schedule)| -> Vec<Warning> {
+        if matches!(schedule.base(), Schedule::Repeat(text) if !text.starts_with('R')) {
+            let message = "an interval without R fires once, at its start; to fire throughout it, use `every` or `cron` \
+                           with `start_at` and `end_at`";
+            return vec![Warning::new("fires_once", message).with_field(format!("schedules[{position}].repeat"))];
+        }
         let Schedule::Cron { expression, .. } = schedule.base() else { return Vec::new() };
         let warning = |message| Warning {
             code: "as_in_cron".into(),
@@ -18,6 +26,18 @@ pub(super) fn warnings(spec: &TaskSpec) -> Vec<Warning> {
         campanile_timer::cron_warnings(expression).into_iter().map(warning).collect()
     };
     spec.schedules.iter().enumerate().flat_map(of_schedule).chain(unused_by_workflow(spec)).collect()
+}
+
+/// Warns about a calendar whose listed days have run out, or soon will.
+pub fn calendar_warnings(spec: &CalendarSpec, now: Timestamp) -> Vec<Warning> {
+    let Ok(calendar) = Calendar::compile(spec) else { return Vec::new() };
+    let warning = |(field, last)| {
+        let message = format!(
+            "the calendar runs out: the last of its `{field}` is on {last}; add later days, or remove those that have passed"
+        );
+        Warning::new("calendar_runs_out", message).with_field(field)
+    };
+    calendar.lists_ending_before(now.saturating_add(limits::CALENDAR_NOTICE)).into_iter().map(warning).collect()
 }
 
 /// Warns about policies of attempts that a workflow's task sets, although only its steps make attempts.

@@ -124,6 +124,8 @@ pub struct Dispatcher {
     ended_inbox: mpsc::Receiver<(RunId, Token)>,
     /// This node's fence: the lowest token that it may send. `None` unless the log lists this incarnation as up.
     fence: Option<Token>,
+    /// Whether this is a restored cluster that has not resumed.
+    is_held: bool,
     queues: HostQueues,
     /// The attempts in flight, by run.
     in_flight: BTreeMap<RunId, InFlight>,
@@ -206,6 +208,7 @@ impl Dispatcher {
             ended,
             ended_inbox,
             fence: None,
+            is_held: false,
             in_flight: BTreeMap::new(),
             reported: BTreeMap::new(),
             seen_index: 0,
@@ -305,7 +308,9 @@ impl Dispatcher {
     }
 
     fn may_deliver(&self) -> bool {
-        self.fence.is_some() && self.replica.may_deliver(self.effects.cursor().current_index(self.seen_index))
+        self.fence.is_some()
+            && !self.is_held
+            && self.replica.may_deliver(self.effects.cursor().current_index(self.seen_index))
     }
 
     fn on_effects(&mut self, event: EffectEvent) -> Result<(), StoreError> {
@@ -357,6 +362,7 @@ impl Dispatcher {
     fn resync(&mut self) -> Result<(), StoreError> {
         let view = self.replica.store().view();
         self.seen_index = view.index();
+        self.is_held = view.is_held();
         let incarnation = self.replica.incarnation();
         let row = view.nodes()?.into_iter().find(|node| node.id == self.config.node);
         let current = row.filter(|row| row.up && row.incarnation == incarnation).map(|row| row.fence);
@@ -382,8 +388,12 @@ impl Dispatcher {
 
     /// Starts as many attempts as the limits and the lease allow.
     fn send(&mut self) -> Result<(), StoreError> {
+        if self.is_held && !self.replica.store().view().is_held() {
+            // The resume has extended the deadlines of the queued attempts.
+            self.resync()?;
+        }
         self.metrics.delivery_lease_held.set(i64::from(self.may_deliver()));
-        if self.fence.is_none() || self.draining.as_ref().is_some_and(|draining| draining.owns_shards) {
+        if self.fence.is_none() || self.is_held || self.draining.as_ref().is_some_and(|draining| draining.owns_shards) {
             return Ok(());
         }
         self.reload_if_keys_changed();
@@ -410,7 +420,7 @@ impl Dispatcher {
             && let Some((run, token, result)) = self.queues.pop_expired(now)
         {
             let field = if result == Outcome::Missed { "start_by" } else { "deadline" };
-            let error = format!("it not sent before the run's {field} had passed");
+            let error = format!("it was not sent before the run's {field} had passed");
             self.metrics.count_attempt(&result);
             self.reported.insert(run, token);
             permit.send(OutcomeItem { run, token, result, status: None, error, output: None });

@@ -138,9 +138,9 @@ impl Dispatcher {
             }
             let namespace = destination.namespace.clone();
             let deadline = spec.deadline;
-            let ends_by = deadline.map(|deadline| now + run.fired_at.saturating_add(deadline).since(time).to_std());
+            let ends_by = deadline.map(|deadline| now + run.end_limit(deadline).since(time).to_std());
             let start_by = spec.start_by.filter(|_| run.attempt == 1);
-            let starts_by = start_by.map(|span| now + run.due_at.saturating_add(span).since(time).to_std());
+            let starts_by = start_by.map(|span| now + run.start_limit(span).since(time).to_std());
             attempts.push((destination, Attempt { run, spec, task_name, namespace, ends_by, starts_by }));
         }
         Ok(attempts)

@@ -6,12 +6,14 @@ use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Instant;
 
 use campanile_model::api::RetryAsked;
-use campanile_model::{BackupTarget, Completion, ExecTarget, HandlerTarget, Json, Millis, PublishTarget, limits};
+use campanile_model::{
+    BackupTarget, Completion, ExecTarget, HandlerTarget, Json, Millis, PublishTarget, RunId, limits,
+};
 use campanile_runner::{self as runner, End, Program, Rules, Stream};
 use campanile_seam::{Clock, Threads, panic_message, sometimes};
 use futures::FutureExt;
@@ -85,6 +87,8 @@ pub(super) struct Backends {
     #[cfg(feature = "plugins")]
     pub plugins: Arc<crate::executor::plugins::Plugins>,
     pub logs: Logs,
+    /// The ends of the output of failed commands, until they are reported.
+    pub tails: Mutex<BTreeMap<RunId, String>>,
     pub clock: Clock,
     /// The threads of the embedding service. Handlers run there.
     pub threads: Threads,
@@ -92,6 +96,10 @@ pub(super) struct Backends {
 }
 
 impl Backends {
+    pub fn tails(&self) -> MutexGuard<'_, BTreeMap<RunId, String>> {
+        self.tails.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Runs a command, and redacts `secrets` from its output. Returns `None` if the lease was lost, so that there is
     /// nothing to report.
     pub async fn exec(
@@ -157,7 +165,12 @@ impl Backends {
                 let output = captured.output(secrets, true);
                 Some(output.map_or_else(|error| failed(error, RetryAsked::Never), succeeded))
             }
-            (completion, _) => Some(completion),
+            (completion, _) => {
+                if matches!(completion, Completion::Failed { .. }) {
+                    self.tails().insert(claimed.run.id, log.tail());
+                }
+                Some(completion)
+            }
         }
     }
 

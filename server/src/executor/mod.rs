@@ -179,7 +179,7 @@ pub fn is_relevant(effect: &Effect) -> bool {
     match effect {
         // Other queues are for external workers.
         Effect::QueueReady { queue, .. } => queue.starts_with('@'),
-        effect => matches!(effect, Effect::WorkerModeChanged { .. } | Effect::WorkCancelled { .. }),
+        effect => matches!(effect, Effect::WorkerModeChanged { .. } | Effect::WorkCancelled { .. } | Effect::Resumed),
     }
 }
 
@@ -207,6 +207,7 @@ impl Executor {
             runner::Commands::new(config.runner.clone(), config.rules.clone(), clock.clone(), on_isolation)
         };
         let backends = Backends {
+            tails: Default::default(),
             commands: commands.map(runner),
             handlers,
             backups,
@@ -267,7 +268,7 @@ impl Executor {
                 }
                 Some(call) = self.calls.next(), if !self.calls.is_empty() => self.on_call_result(call),
                 event = self.effects.next() => match event {
-                    Some(EffectEvent::Effects(effects)) => effects.list.iter().for_each(|effect| self.on_effect(effect)),
+                    Some(EffectEvent::Effects(effects)) => effects.list.iter().try_for_each(|effect| self.on_effect(effect))?,
                     Some(EffectEvent::Lagged { .. }) => self.scan_queues()?,
                     None => break,
                 },
@@ -286,15 +287,15 @@ impl Executor {
         Ok(())
     }
 
-    fn on_effect(&mut self, effect: &Effect) {
+    fn on_effect(&mut self, effect: &Effect) -> Result<(), StoreError> {
         match effect {
             Effect::QueueReady { namespace, queue, selectors } => {
-                let Some(queue) = self.served_queue(queue) else { return };
+                let Some(queue) = self.served_queue(queue) else { return Ok(()) };
                 if self.served.entry(namespace.clone()).or_default().insert(queue.clone()) {
                     self.next_registration = self.clock.instant();
                 }
                 if !selectors.is_empty() && !selectors.iter().any(|selectors| labels_match(selectors, &self.labels)) {
-                    return;
+                    return Ok(());
                 }
                 let queue = (namespace.clone(), queue);
                 let delay = CLAIM_DELAY_PER_RUN
@@ -316,8 +317,10 @@ impl Executor {
                     running.deadline.send_modify(|deadline| deadline.cancel(by));
                 }
             }
+            Effect::Resumed => self.scan_queues()?,
             _ => {}
         }
+        Ok(())
     }
 
     /// Returns when a cancelled run must have ended. The cancellation may have set its own grace period.
@@ -430,14 +433,22 @@ impl Executor {
     /// Reports the results of finished attempts to the log.
     fn report_results(&mut self) {
         let mut by_namespace: BTreeMap<&str, Vec<CompleteItem>> = BTreeMap::new();
+        let has_tails = self.service.replica.levels().current() >= campanile_model::Level::V17;
+        let mut tails = self.backends.tails();
+        tails.retain(|run, _| self.running.contains_key(run));
         for (run, running) in &self.running {
             if let Some(completion) = running.completion.clone().filter(|_| !self.reporting.contains(run)) {
                 let items = by_namespace.entry(&running.namespace).or_default();
                 if items.len() < limits::CLAIM_RUNS as usize {
-                    items.push(CompleteItem::new(*run, running.token, completion));
+                    let stack = tails.get(run).filter(|_| has_tails && matches!(completion, Completion::Failed { .. }));
+                    items.push(CompleteItem {
+                        stack: stack.cloned(),
+                        ..CompleteItem::new(*run, running.token, completion)
+                    });
                 }
             }
         }
+        drop(tails);
         for (namespace, items) in by_namespace {
             let runs: Vec<_> = items.iter().map(|item| (item.run, item.token)).collect();
             self.reporting.extend(runs.iter().map(|(run, _)| *run));

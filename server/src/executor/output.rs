@@ -1,7 +1,7 @@
 //! Captured output of commands. The node that ran a command keeps the beginning and the end of its output, in order of
 //! arrival.
 //!
-//! Output is not part of the replicated state. It can be followed while the command runs. Afterwards it is a file,
+//! Output is not part of the replicated state, apart from the tail of a failed attempt. It can be followed while the command runs. Afterwards it is a file,
 //! until newer files evict it.
 
 pub(crate) mod capture;
@@ -126,6 +126,22 @@ impl LiveLog {
             self.log().add(stream, &redacted, self.read.load(Ordering::Relaxed));
             self.updates.send_modify(|updates| *updates += 1);
         }
+    }
+
+    /// Returns the end of the output, in which secrets are masked.
+    pub fn tail(&self) -> String {
+        let log = self.log();
+        let mut bytes: Vec<u8> = log
+            .chunks
+            .iter()
+            .rev()
+            .flat_map(|chunk| chunk.bytes.iter().rev())
+            .take(limits::OUTPUT_TAIL_BYTES)
+            .copied()
+            .collect();
+        bytes.reverse();
+        let text = String::from_utf8_lossy(&bytes).replace(|c: char| c.is_control() && !"\n\t".contains(c), "");
+        text[text.ceil_char_boundary(text.len().saturating_sub(limits::OUTPUT_TAIL_BYTES))..].to_owned()
     }
 
     fn read(&self) -> Log {

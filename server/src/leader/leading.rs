@@ -30,7 +30,7 @@ where
 /// in any other cluster.
 pub async fn wait_for_resume(replica: &Replica) {
     while let Some(restored) = replica.store().view().restored().filter(|restored| restored.resumed_at.is_none()) {
-        if !restored.hold {
+        if restored.resumes_itself() {
             // The loop repeats a proposal that has failed.
             let start = Command::ClusterStep(Box::new(ClusterStep::StartFiring));
             drop(replica.propose_as_leader(Lane::Backlog, vec![start]).await);

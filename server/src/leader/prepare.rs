@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use campanile_model::api::RetryAsked;
 use campanile_model::{
-    Claim, Code, Command, Complete, CompleteItem, Completion, FireItem, HttpTarget, Idempotency, Json, Level, Millis,
-    PreparedPut, PutMode, PutTask, Rejection, RetryRun, RunContext, RunSource, Schedule, StartRun, Target, TaskName,
-    TaskSpec, TaskState, TaskStatus, Timestamp, WorkerOrder, limits, templates,
+    Claim, Code, Command, Complete, CompleteItem, Completion, Covered, FireItem, HttpTarget, Idempotency, Json, Level,
+    Millis, PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, RunContext, RunSource, Schedule, StartRun,
+    Target, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, WorkerOrder, limits, templates,
 };
 use campanile_raft::{Prepare, Prepared};
 use campanile_seam::{knob, planted};
@@ -24,7 +24,7 @@ use crate::definition::plan_cache::{CompiledTask, PlanCache, PlanError};
 use crate::definition::unify_urls;
 use crate::node_commands::node_commands;
 use crate::policy::attempt::{self, ResultKind, SendResult};
-use crate::policy::occurrence::{decide, decided_until, uses_up_fires};
+use crate::policy::occurrence::{count_overdue, covered_after_update, decide, decided_until, uses_up_fires};
 use crate::secrets::redact;
 use crate::secrets::vault::Vault;
 
@@ -103,12 +103,21 @@ impl Preparer {
                 Some(PreparedPut { expected, unchanged: true, since, next, period, spread, ..PreparedPut::default() });
             return Ok(());
         }
-        proposal.settle(&compiled, &current)?;
+        // In the gap of a restore, overdue occurrences wait for the resume if the times stay. Otherwise `apply` records
+        // them together with the update, which it may still reject.
+        let is_waiting = proposal.waits_for_resume(&current);
+        let keeps_times = compiled.spec.has_same_times(&put.spec) && put.spec.remaining != Some(0);
+        let keeps_overdue = is_waiting && keeps_times;
+        let dropped = (is_waiting && !keeps_times).then(|| count_overdue(&current, &compiled.plan, time)).flatten();
+        if !is_waiting {
+            proposal.settle(&compiled, &current)?;
+        }
         // `apply` records a held occurrence as paused if the update does not keep it.
-        let keeps_held = compiled.spec.has_same_times(&put.spec) && put.spec.remaining != Some(0);
-        let skipped = current.overdue_held(level, time).filter(|_| !keeps_held);
+        let skipped = current.overdue_held(level, time).filter(|_| !keeps_times);
         let decided_until = skipped
-            .map_or(current.decided_until, |occurrence| occurrence.scheduled_at)
+            .map(|occurrence| occurrence.scheduled_at)
+            .or(dropped.map(|(last, _)| last))
+            .unwrap_or(current.decided_until)
             .max(decided_until(&current, &proposal.settled));
         let is_used_up = uses_up_fires(&current, &proposal.settled);
         let jittered = pending_occurrence(&current, &compiled, &put.spec, decided_until)
@@ -116,13 +125,23 @@ impl Preparer {
         let delay_start = delay_anchor(&current, &compiled, &put.spec, decided_until).filter(|_| !is_used_up);
         let TaskState { created_at, spread, .. } = current;
         let since = delay_start.or_else(|| jittered.map(|jittered| jittered.saturating_sub(Millis(1)))).unwrap_or(time);
-        let anchors = Anchors { created_at, version_at: time, since, spread };
+        let since = if keeps_overdue { current.since } else { since };
+        let is_in_gap = proposal.view.restored().is_some_and(Restored::is_in_gap);
+        let anchors = Anchors { created_at, version_at: if is_in_gap { since } else { time }, since, spread };
         // Unchanged schedules are allowed to have no occurrences left.
         let same_schedules = put.spec.schedules == compiled.spec.schedules;
         let plan = self.plan_of(proposal.view, put, anchors, !same_schedules)?;
-        let is_finished = stays_finished(&current, &compiled.spec, &put.spec, &proposal.settled);
+        let covered = if level >= Level::V17 {
+            covered_after_update(&current, &proposal.settled, &compiled.spec, &put.spec)
+        } else {
+            Covered::default()
+        };
+        let plan = plan.with_covered(&covered);
+        let is_counted_out =
+            level >= Level::V17 && current.remaining == Some(0) && compiled.spec.has_same_fires(&put.spec);
+        let is_finished = is_counted_out || stays_finished(&current, &compiled.spec, &put.spec, &proposal.settled);
         let next = plan.first(decided_until).filter(|_| !is_finished);
-        put.prepared = Some(PreparedPut { expected, since, next, spread, ..prepared_from(&plan) });
+        put.prepared = Some(PreparedPut { expected, since, next, spread, dropped, covered, ..prepared_from(&plan) });
         Ok(())
     }
 
@@ -282,7 +301,8 @@ impl Preparer {
 
     /// Settles the due occurrences of a task that is about to be paused, resumed or deleted.
     fn settle_named(&self, proposal: &mut Preparation<'_>, task: &TaskName, is_delete: bool) -> Result<(), Rejection> {
-        let current = proposal.view.find_task(task).map_err(storage_error)?.filter(|current| proposal.is_due(current));
+        let current = proposal.view.find_task(task).map_err(storage_error)?;
+        let current = current.filter(|current| proposal.is_due(current) && !proposal.waits_for_resume(current));
         // `apply` rejects the command if the task does not exist.
         let Some(current) = current else { return Ok(()) };
         let compiled = if is_delete {
@@ -436,11 +456,17 @@ impl Preparation<'_> {
             && !task.is_held(self.view.level())
     }
 
+    /// Returns whether a task has overdue occurrences that only the resume of a restored cluster decides.
+    fn waits_for_resume(&self, task: &TaskState) -> bool {
+        self.view.restored().is_some_and(Restored::is_in_gap) && task.status == TaskStatus::Active && self.is_due(task)
+    }
+
     fn settle(&mut self, compiled: &CompiledTask, task: &TaskState) -> Result<(), Rejection> {
         if !self.is_due(task) {
             return Ok(());
         }
-        let decisions = decide(task, &compiled.spec, &compiled.plan, self.time, self.view.restored());
+        let decisions =
+            decide(task, &compiled.spec, &compiled.plan, self.time, self.view.restored(), self.view.level());
         let limit = knob!(CatchUpPerEntry, limits::CATCH_UP_PER_ENTRY);
         if decisions.more || self.settled.len() + decisions.lines.len() > limit {
             return Err(Rejection::new(

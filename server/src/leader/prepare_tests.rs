@@ -124,8 +124,17 @@ fn cancelling_delete_is_rejected_for_an_oversized_ledger() {
     let first = now.saturating_add(Millis(90_000));
     let next = Some(Next { scheduled_at: first, due_at: first });
     let (expected, unchanged, period, spread) = (None, false, None, 0);
-    put.prepared =
-        Some(PreparedPut { expected, unchanged, since: now, next, period, spread, calendars: Default::default() });
+    put.prepared = Some(PreparedPut {
+        expected,
+        unchanged,
+        since: now,
+        next,
+        period,
+        spread,
+        calendars: Default::default(),
+        covered: Default::default(),
+        dropped: None,
+    });
     let task = TaskName { namespace: "default".into(), name: "a".into() };
     let trigger = campanile_model::TriggerTask { task: task.clone(), idempotency: None };
     let mut applier = store.applier();
@@ -240,7 +249,7 @@ fn warnings_about_past_instants_match_the_fires() {
         let view = store.view();
         let task = view.task(reply.id).expect("the read succeeds").expect("the task exists");
         let compiled = preparer.plans.get(&view, &task).expect("the schedules compile");
-        let lines = decide(&task, &compiled.spec, &compiled.plan, time, None).lines;
+        let lines = decide(&task, &compiled.spec, &compiled.plan, time, None, view.level()).lines;
         let fires = lines.iter().filter(|line| line.decision == campanile_model::Decision::Fire).count();
         (warned, fires.min(task.remaining.map_or(usize::MAX, |left| left as usize)))
     };
@@ -288,8 +297,17 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
     let Command::PutTask(mut put) = create("a", cron("from the future")) else { panic!("a put") };
     let next = Some(Next { scheduled_at: now, due_at: now });
     let (expected, unchanged, period, spread) = (None, false, None, 0);
-    put.prepared =
-        Some(PreparedPut { expected, unchanged, since: now, next, period, spread, calendars: Default::default() });
+    put.prepared = Some(PreparedPut {
+        expected,
+        unchanged,
+        since: now,
+        next,
+        period,
+        spread,
+        calendars: Default::default(),
+        covered: Default::default(),
+        dropped: None,
+    });
     let time = now.saturating_sub(Millis(1000));
     let mut applier = store.applier();
     applier

@@ -19,25 +19,35 @@ const MAX_SKEW_MS: f64 = 100.0;
 
 /// Runs until the node stops. `beat` is the interval of the nodes' heartbeats.
 pub async fn run(replica: Replica, info: NodeInfo, beat: Duration) -> StoreResult<()> {
-    record(&replica, &info, beat).await?;
-    match info.preferred_zone.filter(|preferred| info.zone.as_ref() != Some(preferred)) {
-        Some(zone) => while_leading(&replica, || hand_over(&replica, &zone, beat)).await,
-        None => std::future::pending().await,
+    let lead = async {
+        match info.preferred_zone.as_ref().filter(|preferred| info.zone.as_ref() != Some(preferred)) {
+            Some(zone) => while_leading(&replica, || hand_over(&replica, zone, beat)).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        Err(error) = record(&replica, &info, beat) => Err(error),
+        result = lead => result,
     }
 }
 
+/// Writes what the node reports to the log, and the part that needs level 17 once the cluster has reached it.
 async fn record(replica: &Replica, info: &NodeInfo, beat: Duration) -> StoreResult<()> {
     let node = replica.node_id();
-    while replica.store().view().named("", &node.to_string())?.as_ref() != Some(info) {
-        if replica.levels().current() >= Level::V16 && replica.status().leader.is_some() && !replica.is_removed() {
-            let step = Box::new(ClusterStep::SetNode { node, info: info.clone() });
-            if replica.propose(Lane::Api, vec![Command::ClusterStep(step)]).await.is_ok() {
-                break;
-            }
+    loop {
+        let level = replica.levels().current();
+        let info = NodeInfo { commands: info.commands.clone().filter(|_| level >= Level::V17), ..info.clone() };
+        let mut is_recorded = replica.store().view().named("", &node.to_string())?.as_ref() == Some(&info);
+        if !is_recorded && level >= Level::V16 && replica.status().leader.is_some() && !replica.is_removed() {
+            let step = Box::new(ClusterStep::SetNode { node, info });
+            is_recorded = replica.propose(Lane::Api, vec![Command::ClusterStep(step)]).await.is_ok();
+        }
+        if is_recorded && level >= Level::V17 {
+            return Ok(());
         }
         replica.clock().sleep(beat).await;
     }
-    Ok(())
 }
 
 async fn hand_over(replica: &Replica, zone: &str, beat: Duration) -> StoreResult<()> {

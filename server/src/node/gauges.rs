@@ -59,6 +59,7 @@ pub async fn watch(
         metrics.tasks.set(counts.tasks as i64);
         metrics.live_runs.set(counts.live_runs as i64);
         metrics.held.set(view.is_held().into());
+        metrics.backups.set(if leads { view.backup_tasks()? } else { Vec::new() }, clock.now());
         let mut namespaces: Vec<_> = view.namespaces()?.into_iter().map(|(name, row)| (name, row.counts)).collect();
         namespaces.sort_by_key(|(_, counts)| Reverse((counts.tasks, counts.live_runs)));
         metrics.runs.set_namespaces(&namespaces);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use campanile_model::{NodeInfo, ZONE_LABEL};
+use campanile_model::{AllowedCommands, NodeInfo, ZONE_LABEL};
 use campanile_raft::{Replica, ReplicaConfig, RunQuery, RunQueryReply};
 use campanile_seam::{self as seam, Clock, Supervisor, ThreadPool, Threads, knob};
 use campanile_store::StoreError;
@@ -162,16 +162,14 @@ impl Node {
         start(&consensus, supervisor, "evaluator", crate::leader::workflows::run(replica.clone(), clock.clone()));
         start(&consensus, supervisor, "inboxes", crate::events::inbox::run(replica.clone(), clock.clone()));
         start(&scans, supervisor, "alerts", crate::leader::alerts::evaluate(replica.clone(), metrics.clone()));
-        let notifying = replica.clone();
-        start(&deliveries, supervisor, "notifications", async move {
-            let Ok(targets) = targets.await else { return Ok(()) };
-            crate::leader::alerts::notify(notifying, targets).await
-        });
         start(&deliveries, supervisor, "observer", observer::run(replica.clone(), metrics.clone(), tracer.clone()));
         let info = NodeInfo {
             api: config.replica.api_advertise.clone(),
             zone: config.labels.get(ZONE_LABEL).cloned(),
             preferred_zone: config.preferred_zone.clone(),
+            commands: Some(config.commands.as_ref().map_or_else(AllowedCommands::default, |commands| {
+                AllowedCommands { programs: commands.rules.programs.clone(), shell: commands.rules.shell }
+            })),
         };
         start(
             &consensus,
@@ -222,6 +220,13 @@ impl Node {
             requests_per_caller: config.requests_per_caller,
             tracer,
             preferred_zone: config.preferred_zone.clone(),
+        });
+        let (notifying, testing) = (replica.clone(), service.clone());
+        start(&deliveries, supervisor, "notifications", async move {
+            let Ok(targets) = targets.await else { return Ok(()) };
+            testing.targets.get_or_init(|| targets.clone());
+            drop(testing);
+            crate::leader::alerts::notify(notifying, targets).await
         });
         let executor_effects =
             replica.subscribe("executor", knob!(ExecutorEffects, executor::EFFECT_BUFFER), executor::is_relevant);

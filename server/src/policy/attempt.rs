@@ -126,8 +126,7 @@ fn has_attempts_left(run: &Run, spec: &TaskSpec) -> bool {
 
 /// Returns the run's deadline.
 fn deadline_of(run: &Run, spec: &TaskSpec) -> Option<Timestamp> {
-    let deadline = spec.deadline?;
-    Some(run.fired_at.saturating_add(deadline))
+    spec.deadline.map(|deadline| run.end_limit(deadline))
 }
 
 /// Returns whether the run's deadline has passed.

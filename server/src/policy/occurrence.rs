@@ -5,8 +5,8 @@
 //! The functions are pure: the time is an argument, and nothing is written.
 
 use campanile_model::{
-    CatchUp, CatchUpPolicy, Decision, FireItem, Millis, Next, Reason, Restored, TaskSpec, TaskState, TaskStatus,
-    Timestamp, limits,
+    CatchUp, CatchUpPolicy, Covered, CoveredRange, Decision, FireItem, Level, LogPosition, Millis, Next, Reason,
+    Restored, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::{knob, sometimes};
 use campanile_timer::{Plan, following};
@@ -25,7 +25,14 @@ pub struct Decisions {
 
 /// Decides every occurrence of `task` that is due at `now`, up to [`limits::CATCH_UP_PER_ENTRY`]. For a paused task
 /// with a fixed period, all are counted at once, without that limit.
-pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp, restored: Option<Restored>) -> Decisions {
+pub fn decide(
+    task: &TaskState,
+    spec: &TaskSpec,
+    plan: &Plan,
+    now: Timestamp,
+    restored: Option<Restored>,
+    level: Level,
+) -> Decisions {
     let mut occurrences = Vec::new();
     let rearm = rearm_item(task, plan);
     let mut next = rearm.as_ref().map_or(task.next, |item| item.next);
@@ -56,7 +63,7 @@ pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp, re
         } else if plan.excludes(occurrence.scheduled_at) {
             Some(Reason::Calendar)
         } else {
-            match restored.and_then(|restored| restored.policy_at(occurrence.due_at)) {
+            match restored.and_then(|restored| restored.policy_at(occurrence.due_at, task, spec)) {
                 Some(CatchUpPolicy::Skip) => Some(Reason::PolicySkip),
                 Some(policy) => {
                     skip_reason(&CatchUp { grace: Millis(0), window: Millis(u64::MAX), policy }, occurrence, plan, now)
@@ -67,7 +74,14 @@ pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp, re
         push(&mut decisions.lines, task, *occurrence, reason, after);
     }
     let revision = plan.calendar_change().unwrap_or_default().revision;
-    decisions.lines.iter_mut().for_each(|item| item.calendars = revision);
+    let mut covered = task.details.covered.clone();
+    for item in &mut decisions.lines {
+        item.calendars = revision;
+        if item.decision == Decision::Fire && revision != LogPosition::default() && level >= Level::V17 {
+            plan.cover(item.scheduled_at, &mut covered);
+            item.covered.clone_from(&covered);
+        }
+    }
     decisions
 }
 
@@ -79,7 +93,15 @@ pub fn rearm_item(task: &TaskState, plan: &Plan) -> Option<FireItem> {
     let next = plan.next(task.decided_until.max(change.at));
     let is_stale = scheduled_at > change.at && next.is_none_or(|next| next.scheduled_at != scheduled_at);
     let (version, decision, calendars) = (task.version, Decision::Rearm, change.revision);
-    is_stale.then_some(FireItem { task: task.id, version, scheduled_at, decision, next, calendars })
+    is_stale.then_some(FireItem {
+        task: task.id,
+        version,
+        scheduled_at,
+        decision,
+        next,
+        calendars,
+        covered: Covered::default(),
+    })
 }
 
 /// Skips all due occurrences of a paused fixed-period task in one item. They may span a long time, so they are counted,
@@ -93,7 +115,15 @@ fn skip_paused(task: &TaskState, first: Next, period: Millis, now: Timestamp) ->
     let last = Next { scheduled_at: later(first.scheduled_at), due_at: later(first.due_at) };
     let decision = Decision::Lapse { last: last.scheduled_at, count: further + 1, reason: Reason::Paused };
     let (scheduled_at, next) = (first.scheduled_at, following(last, period));
-    Some(FireItem { task: task.id, version: task.version, scheduled_at, decision, next, calendars: Default::default() })
+    Some(FireItem {
+        task: task.id,
+        version: task.version,
+        scheduled_at,
+        decision,
+        next,
+        calendars: Default::default(),
+        covered: Covered::default(),
+    })
 }
 
 /// Returns the last occurrence of `task` that `lines` decide. The task ends with the last of its remaining fires, and
@@ -113,6 +143,33 @@ pub fn decided_until(task: &TaskState, lines: &[FireItem]) -> Timestamp {
         }
     }
     until
+}
+
+/// Returns the last occurrence of a task that is due at `now`, and the number of those that are.
+pub fn count_overdue(task: &TaskState, plan: &Plan, now: Timestamp) -> Option<(Timestamp, u64)> {
+    let occurrences = std::iter::successors(task.next, |next| plan.next(next.scheduled_at));
+    let overdue = occurrences.take_while(|next| next.due_at <= now).take(SKIPS_WHILE_HELD);
+    overdue.map(|next| next.scheduled_at).zip(1..).last()
+}
+
+/// Returns which occurrences of a task's new schedules have run already. `lines` are decided ahead of the update.
+pub fn covered_after_update(task: &TaskState, lines: &[FireItem], old: &TaskSpec, new: &TaskSpec) -> Covered {
+    let latest = lines.iter().rfind(|line| line.task == task.id && !line.covered.0.is_empty());
+    let earlier = latest.map_or(&task.details.covered, |line| &line.covered);
+    let mut covered = Covered::default();
+    let last = task.decided_until.max(decided_until(task, lines));
+    for (schedule, written) in (0..).zip(&new.schedules) {
+        let Some((before, same)) = (0..).zip(&old.schedules).find(|(_, same)| same.base() == written.base()) else {
+            continue;
+        };
+        let may_shift = written.calendars().is_some();
+        if may_shift && same.calendars().is_none() {
+            covered.0.push(CoveredRange { schedule, first: task.since, last });
+        }
+        let ranges = earlier.0.iter().filter(|range| range.schedule == before && (may_shift || range.last > last));
+        covered.0.extend(ranges.map(|range| CoveredRange { schedule, ..*range }));
+    }
+    covered
 }
 
 /// Returns whether `lines` use up the task's remaining fires.
@@ -167,6 +224,7 @@ fn push(lines: &mut Vec<FireItem>, task: &TaskState, occurrence: Next, reason: O
         decision,
         next: after,
         calendars: Default::default(),
+        covered: Covered::default(),
     });
 }
 
@@ -224,20 +282,28 @@ mod tests {
             flow: Default::default(),
             history: Default::default(),
             events: Default::default(),
+            details: Default::default(),
         };
         (task, spec, plan)
     }
 
     /// Decides in a cluster that was not restored.
     fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) -> Decisions {
-        super::decide(task, spec, plan, now, None)
+        super::decide(task, spec, plan, now, None, Level::NEWEST)
     }
 
     #[test]
     fn a_restore_sets_the_policy_for_its_gap_only() {
         let (task, spec, plan) = every("30s", policy(CatchUpPolicy::FireAll));
         let decisions = |catch_up, resumed_at| {
-            describe(&super::decide(&task, &spec, &plan, at(125), Some(Restored { hold: true, catch_up, resumed_at })))
+            describe(&super::decide(
+                &task,
+                &spec,
+                &plan,
+                at(125),
+                Some(Restored { hold: true, catch_up, resumed_at, gap: None }),
+                Level::NEWEST,
+            ))
         };
         assert_eq!(decisions(Some(CatchUpPolicy::Skip), Some(at(100))), ["PolicySkip@30..90x3", "F@120"]);
         assert_eq!(decisions(Some(CatchUpPolicy::FireOnce), Some(at(125))), ["Coalesced@30..90x3", "F@120"]);

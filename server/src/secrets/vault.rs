@@ -94,6 +94,8 @@ impl Vault {
             return Err(VaultError::NoActive(keys.active));
         }
         let generation = self.generation() + 1;
+        // The next scan finds out whether the new keys of these ids are the right ones.
+        self.missing_ids().retain(|id| !by_id.contains_key(id));
         let ciphers = Ciphers { generation, active: keys.active.clone(), by_id, source: keys };
         *self.ciphers.write().unwrap_or_else(PoisonError::into_inner) = Some(ciphers);
         Ok(true)
@@ -151,10 +153,11 @@ impl Vault {
         })
     }
 
-    /// Adds the id of the key that sealed `text` to `missing`, if this vault lacks that key.
+    /// Adds the id of the key that sealed `text` to `missing`, if this vault lacks that key, or has another of that id.
     pub fn find_missing(&self, text: &str, missing: &mut BTreeSet<String>) {
         if let Some((id, _)) = split(text)
-            && !self.has_key(id)
+            && !missing.contains(id)
+            && (!self.has_key(id) || self.open(text).is_err())
         {
             record_missing(missing, id);
         }
@@ -167,8 +170,7 @@ impl Vault {
 
     /// Returns the ids of the missing keys: those found by the last scan, and those needed since.
     pub fn missing(&self) -> BTreeSet<String> {
-        let recorded = self.missing_ids().clone();
-        recorded.into_iter().filter(|id| !self.has_key(id)).collect()
+        self.missing_ids().clone()
     }
 
     /// Replaces the missing key ids with the result of a full scan.
@@ -213,7 +215,7 @@ impl Vault {
 
     /// Returns why a secret of the definition cannot be resealed with the active key, if there is such a secret.
     pub fn lost(&self, spec: &mut TaskSpec, level: Level) -> Option<String> {
-        literal_secrets(spec, level).find_map(|text| self.reseal(text).err())
+        literal_secrets(spec, level).find_map(|text| self.open(text).err())
     }
 
     /// Returns whether the command has a secret that this vault would seal. Kept because a release exported it.
@@ -363,6 +365,22 @@ impl Secrets {
     pub fn fill_in_url(&self, namespace: &str, url: &str) -> Result<String, String> {
         let bare: String = parts(url).into_iter().filter(|(_, name)| name.is_none()).map(|(part, _)| part).collect();
         self.fill(&self.replica.store().view(), namespace, Some(&bare), url, |secret| percent_encode(&secret))
+    }
+
+    /// Returns the URL of an alert's receiver. It may be one secret as a whole.
+    pub fn fill_in_receiver(&self, namespace: &str, url: &str) -> Result<String, String> {
+        let Some(name) = reference(url) else { return self.fill_in_url(namespace, url) };
+        let url =
+            self.vault.open(&find_secret(&self.replica.store().view(), namespace, name)?.value)?.trim().to_owned();
+        if !["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) || host_and_port(&url).is_none() {
+            return Err(format!("secret {name:?} is not an http or https URL"));
+        }
+        self.value_for(namespace, name, &url).map(|_| url)
+    }
+
+    /// Returns the value of a secret that is sent to `url`.
+    pub fn value_for(&self, namespace: &str, name: &str, url: &str) -> Result<String, String> {
+        self.vault.open(&find_secret_for(&self.replica.store().view(), namespace, name, Some(url))?.value)
     }
 
     fn fill(

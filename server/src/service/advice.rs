@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use campanile_model::api::Warning;
 use campanile_model::{
-    DELETED_KEPT, FanOut, Overlap, RunId, TaskChange, TaskName, TaskReply, TaskSpec, TaskState, TaskStatus, limits,
+    AlertRule, DELETED_KEPT, FanOut, Need, Overlap, RunId, RunPolicy, TaskChange, TaskName, TaskReply, TaskSpec,
+    TaskState, TaskStatus, limits,
 };
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
@@ -85,7 +86,7 @@ fn consequences(
         TaskChange::Deleted => {
             advice.fired = Some(task.tally.fired > 0);
             advice.live_runs = view.live_runs_of(task, limits::PAGE_ITEMS)?;
-            advice.warnings.extend(calls::still_called(view, task)?);
+            advice.warnings.extend(still_needed(view, task)?);
             let failed = view.task_counts(task)?.failed;
             if failed > 0 {
                 let message = format!(
@@ -98,21 +99,31 @@ fn consequences(
         }
         TaskChange::Created | TaskChange::Unchanged | TaskChange::Resumed => {}
     }
+    advice.warnings.extend(successor_warnings(view, &task.namespace, successors)?);
+    Ok(advice)
+}
+
+/// Warns about the settings of successors that do not hold them back.
+pub(super) fn successor_warnings(
+    view: &View,
+    namespace: &str,
+    successors: &[(&'static str, String)],
+) -> ServiceResult<Vec<Warning>> {
+    let mut warnings = Vec::new();
     for (field, name) in successors {
-        let successor = view.find_task(&TaskName { namespace: task.namespace.clone(), name: name.clone() })?;
+        let successor = view.find_task(&TaskName { namespace: namespace.to_owned(), name: name.clone() })?;
         let (code, problem) = match successor {
-            None => ("unknown_successor", "does not exist; nothing is triggered until it is created"),
             Some(successor) if successor.status == TaskStatus::Paused => {
                 ("successor_paused", "is paused, but a successor is triggered even while it is paused")
             }
             Some(successor) if successor.overlap == Overlap::Skip => {
                 ("successor_overlaps", "has `overlap: skip`, but a successor is triggered even beside a live run")
             }
-            Some(_) => continue,
+            _ => continue,
         };
-        advice.warnings.push(Warning::new(code, format!("task {name:?} {problem}")).with_field(*field));
+        warnings.push(Warning::new(code, format!("task {name:?} {problem}")).with_field(*field));
     }
-    Ok(advice)
+    Ok(warnings)
 }
 
 /// Warns that live runs finish under the version that fired them.
@@ -124,25 +135,57 @@ fn old_runs(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
     Ok((old > 0).then(|| Warning::new("runs_keep_old_version", message)))
 }
 
-/// Warns that other tasks name a paused task as their successor. There is no index of successors, so only the first
-/// [`limits::SCAN_ROWS`] tasks of the namespace are searched.
-fn still_triggered(view: &View, paused: &TaskState) -> ServiceResult<Option<Warning>> {
-    let query = TaskQuery { namespace: paused.namespace.clone(), max: limits::SCAN_ROWS, ..TaskQuery::default() };
-    let (id, mut predecessors) = (paused.id.to_string(), Vec::new());
+/// Names the tasks whose definitions have a need that `is_wanted`. There is no index of references, so only the first
+/// [`limits::SCAN_ROWS`] tasks with names are searched; the findings of the namespace cover all.
+fn users(view: &View, namespace: &str, is_wanted: impl Fn(Need<'_>) -> bool) -> ServiceResult<Option<String>> {
+    let query = TaskQuery { namespace: namespace.to_owned(), max: limits::SCAN_ROWS, ..TaskQuery::default() };
+    let mut names = Vec::new();
     for task in view.list_tasks(&query)?.items {
-        if !task.flow.as_ref().is_some_and(|flow| flow.is_followed && !matches!(flow.fan, Some(FanOut::Part(_)))) {
-            continue;
-        }
-        let is_predecessor = |spec: TaskSpec| spec.successors().any(|(_, name)| *name == paused.name || *name == id);
-        if view.spec(task.id, task.version)?.is_some_and(is_predecessor) {
-            predecessors.push(format!("{:?}", task.display_name()));
+        let may_trigger =
+            |flow: &RunPolicy| (flow.is_followed || flow.is_workflow) && !matches!(flow.fan, Some(FanOut::Part(_)));
+        if names.len() <= MAX_LISTED
+            && task.flow.as_deref().is_some_and(may_trigger)
+            && let Some(spec) = view.spec(task.id, task.version)?
+            && spec.references().iter().any(|reference| is_wanted(reference.need))
+        {
+            names.push(format!("{:?}", task.display_name()));
         }
     }
-    let others = if predecessors.len() > MAX_LISTED { " and others" } else { "" };
-    predecessors.truncate(MAX_LISTED);
-    let message =
-        format!("it is a successor of {}{others}, and is triggered even while paused", predecessors.join(", "));
-    Ok((!predecessors.is_empty()).then(|| Warning::new("successor_paused", message)))
+    let others = if names.len() > MAX_LISTED { " and others" } else { "" };
+    names.truncate(MAX_LISTED);
+    Ok((!names.is_empty()).then(|| names.join(", ") + others))
+}
+
+fn is_named(task: &TaskState, name: &str) -> bool {
+    name == task.name || name == task.id.to_string()
+}
+
+/// Warns that other tasks name a paused task as their successor.
+fn still_triggered(view: &View, paused: &TaskState) -> ServiceResult<Option<Warning>> {
+    let users = users(view, &paused.namespace, |need| matches!(need, Need::Successor(name) if is_named(paused, name)))?;
+    let message = |users| format!("it is a successor of {users}, and is triggered even while paused");
+    Ok(users.map(|users| Warning::new("successor_paused", message(users))))
+}
+
+/// Warns that tasks trigger a task that has been deleted, or that alert rules watch it.
+fn still_needed(view: &View, deleted: &TaskState) -> ServiceResult<Vec<Warning>> {
+    if deleted.name.is_empty() {
+        return Ok(Vec::new());
+    }
+    let namespace = &deleted.namespace;
+    let steps = users(view, namespace, |need| matches!(need, Need::Step(name) if is_named(deleted, name)))?;
+    let predecessors = users(view, namespace, |need| matches!(need, Need::Successor(name) if is_named(deleted, name)))?;
+    let mut rules = view.all_named::<AlertRule>(Some(namespace))?.into_iter();
+    let rule = rules.find(|(_, _, rule)| rule.spec.selector.task.as_ref() == Some(&deleted.name));
+    let warnings = [
+        steps.map(|users| ("task_still_called", format!("a step or an undo of {users} triggers it, and will fail"))),
+        predecessors
+            .map(|users| ("task_still_follows", format!("it is a successor of {users}, whose chain now stops"))),
+        rule.map(|(_, name, _)| {
+            ("task_still_watched", format!("alert rule {name:?} watches it; change or delete the rule"))
+        }),
+    ];
+    Ok(warnings.into_iter().flatten().map(|(code, message)| Warning::new(code, message)).collect())
 }
 
 fn pluralize(count: usize, noun: &str) -> String {

@@ -1,10 +1,17 @@
 //! Operations on alert rules.
 
-use campanile_model::api::{AlertRuleView, Written};
-use campanile_model::{AlertRule, AlertSpec, Code, Command, EventAction, Millis, limits};
+use campanile_model::api::{AlertRuleView, AlertTest, Warning, Written};
+use campanile_model::{
+    Alert, AlertCondition, AlertRule, AlertSelector, AlertSpec, AlertSubject, Code, Command, EventAction, Millis,
+    Notification, Secret, TaskName, limits, secrets,
+};
+use campanile_seam as seam;
+use campanile_store::{TaskQuery, View};
+use rand::Rng;
 
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::definition::check_alert;
+use crate::leader::alerts;
 
 /// The alerts of each rule that a list of rules shows.
 const ALERTS_IN_LIST: usize = 5;
@@ -54,7 +61,62 @@ impl Service {
     ) -> ServiceResult<Written> {
         self.authorize(&op::PUT_ALERT, by, Some(&namespace)).await?;
         check_alert(&name, &spec)?;
-        self.store(by, command(namespace, EventAction::SetAlert { name: name.clone(), spec: Some(spec) }), name).await
+        let set = EventAction::SetAlert { name: name.clone(), spec: Some(spec.clone()) };
+        let mut written = self.store(by, command(namespace.clone(), set), name).await?;
+        // The write is committed, so a failed read only leaves out the warnings.
+        written.warnings = self.read_rule_warnings(namespace, spec).await.unwrap_or_default();
+        Ok(written)
+    }
+
+    /// Sends a notification about no real alert from this node, and returns what the receiver said.
+    pub async fn test_alert(&self, by: &Principal, namespace: String, name: String) -> ServiceResult<AlertTest> {
+        self.authorize(&op::TEST_ALERT, by, Some(&namespace)).await?;
+        let spec = self.rule_view(&namespace, name.clone()).await?.spec;
+        if spec.notify.is_none() {
+            return Err(ServiceError::field(Code::InvalidField, "notify", "the rule has no receiver to test"));
+        }
+        let targets =
+            self.targets.get().ok_or_else(|| ServiceError::new(Code::NotReady, "the node is still starting"))?;
+        let now = self.clock.now();
+        let summary = format!("this is a test by {}; nothing is wrong", by.author().name);
+        let alert = Alert { subject: AlertSubject::Task("(test)".to_owned()), since: now, summary, is_announced: true };
+        let id = format!("alert_test_{:016x}", seam::rng().next_u64());
+        let sent =
+            alerts::send(targets, (&namespace, &name), &spec, (&id, &[Notification::new(alert, false, now)]), now)
+                .await;
+        let mut test = AlertTest::default();
+        test.delivered = sent.is_ok();
+        test.error = sent.err().map(|refusal| refusal.error);
+        test.warnings = self.read_rule_warnings(namespace, spec).await.unwrap_or_default();
+        Ok(test)
+    }
+
+    async fn read_rule_warnings(&self, namespace: String, spec: AlertSpec) -> ServiceResult<Vec<Warning>> {
+        self.barrier(Consistency::Linearizable).await?;
+        let service = self.clone();
+        self.read(&namespace.clone(), move |view| service.rule_warnings(view, &namespace, &spec)).await
+    }
+
+    /// Warns about a rule that watches nothing, or that cannot notify.
+    pub(super) fn rule_warnings(&self, view: &View, namespace: &str, spec: &AlertSpec) -> ServiceResult<Vec<Warning>> {
+        let mut warnings =
+            Vec::from_iter(match_warning(view, namespace, spec)?.map(|warning| warning.with_field("match")));
+        let in_url = spec.notify.iter().flat_map(|to| to.urls()).filter(|url| secrets::reference(url).is_none());
+        let in_path: Vec<_> =
+            in_url.flat_map(|url| secrets::parts(url.split('?').next().unwrap_or_default())).collect();
+        for name in spec.named_secrets() {
+            let has_slash = |secret: &Secret| self.vault.open(&secret.value).is_ok_and(|value| value.contains('/'));
+            let (code, message) = match view.secret(namespace, name)? {
+                None => ("no_secret", format!("there is no secret {name:?}, so the rule cannot notify")),
+                Some(secret) if in_path.iter().any(|(_, used)| *used == Some(name)) && has_slash(&secret) => (
+                    "encoded_secret",
+                    format!("secret {name:?} has a /, which is sent as %2F; store the whole URL as one secret"),
+                ),
+                Some(_) => continue,
+            };
+            warnings.push(Warning::new(code, message).with_field("notify"));
+        }
+        Ok(warnings)
     }
 
     pub async fn delete_alert(&self, by: &Principal, namespace: String, name: String) -> ServiceResult<()> {
@@ -79,4 +141,37 @@ impl Service {
         self.write(by, command(namespace.clone(), EventAction::SilenceAlert { name: name.clone(), span })).await?;
         self.rule_view(&namespace, name).await
     }
+}
+
+/// Warns about a rule whose `match` selects nothing. A search that is cut short gives no warning.
+fn match_warning(view: &View, namespace: &str, spec: &AlertSpec) -> ServiceResult<Option<Warning>> {
+    let AlertSelector { task, labels, queue, .. } = &spec.selector;
+    let nothing =
+        |what: String| Ok(Some(Warning::new("matches_nothing", format!("{what}, so the rule matches nothing"))));
+    if let Some(name) = task {
+        let task = view.find_task(&TaskName { namespace: namespace.to_owned(), name: name.clone() })?;
+        let Some(task) = task else { return nothing(format!("there is no task {name:?}")) };
+        let Some(definition) = view.spec(task.id, task.version)? else { return Ok(None) };
+        if !alerts::selects(&spec.selector, name, &definition) {
+            return nothing(format!("task {name:?} lacks the labels or the queue"));
+        }
+        let never_ran = definition.schedules.is_empty() && task.tally.fired == 0;
+        let message = format!("task {name:?} has no schedule, so `no_success_for` applies only once it has run");
+        let is_waiting = never_ran && matches!(spec.when, AlertCondition::NoSuccessFor(_));
+        return Ok(is_waiting.then(|| Warning::new("no_schedule", message)));
+    }
+    if let Some(queue) = queue
+        && view.queue(namespace, queue)?.is_none()
+    {
+        return nothing(format!("there is no queue {queue:?}"));
+    }
+    if !labels.is_empty() {
+        let labels = labels.clone().into_iter().collect();
+        let page =
+            view.list_tasks(&TaskQuery { namespace: namespace.to_owned(), labels, max: 1, ..TaskQuery::default() })?;
+        if page.items.is_empty() && page.next.is_none() {
+            return nothing("no task has these labels".to_owned());
+        }
+    }
+    Ok(None)
 }

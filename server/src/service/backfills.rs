@@ -1,20 +1,35 @@
 //! Operations on backfills, which run a task's past occurrences: preview, start, list and cancel.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::api::{BackfillPreview, BackfillRequest, BackfillView};
+use campanile_model::api::{BackfillPreview, BackfillRequest, BackfillView, Warning};
 use campanile_model::{
-    Code, Command, Idempotency, Millis, Origin, Rate, Reply, StartBackfill, TaskId, TaskName, TaskState, Timestamp,
-    limits,
+    Code, Command, Covered, Idempotency, Level, Millis, Origin, Rate, Reply, Run, RunState, Schedule, StartBackfill,
+    TaskId, TaskName, TaskState, Timestamp, limits,
 };
 use campanile_store::{LedgerQuery, View};
 
 use super::definitions::undecided_after;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, find_task, op};
-use crate::definition::plan_cache::PlanCache;
+use crate::definition::plan_cache::CompiledTask;
 use crate::error::unexpected_reply;
 
 const DEFAULT_RATE: Rate = Rate { count: 10, per: Millis::from_secs(1) };
+/// The longest day, with a clock change.
+const DAY: Millis = Millis::from_hours(25);
+/// No occurrence is shifted this far.
+const SHIFT_REACH: Millis = Millis::from_days(limits::SHIFT_DAYS as u64 + 2);
+
+/// The times that have fired, each with whether all of its runs have failed.
+type Fired = BTreeMap<Timestamp, bool>;
+
+/// The occurrences to run, and the fields of [`StartBackfill`] that go with them.
+struct Selection {
+    preview: BackfillPreview,
+    expected: (TaskId, u32),
+    to: Timestamp,
+    covered: Option<(u32, Timestamp, Covered)>,
+}
 
 impl Service {
     /// Returns the occurrences that a backfill would run.
@@ -25,7 +40,7 @@ impl Service {
         request: BackfillRequest,
     ) -> ServiceResult<BackfillPreview> {
         self.authorize(&op::PREVIEW_BACKFILL, by, Some(&task.namespace)).await?;
-        Ok(self.select_occurrences(task, request).await?.2)
+        Ok(self.select_occurrences(task, request).await?.preview)
     }
 
     pub async fn start_backfill(
@@ -36,7 +51,8 @@ impl Service {
         idempotency: Option<Idempotency>,
     ) -> ServiceResult<BackfillView> {
         self.authorize(&op::START_BACKFILL, by, Some(&task.namespace)).await?;
-        let (expected, to, selected) = self.select_occurrences(&task, request).await?;
+        let Selection { expected, to, covered, preview: selected } = self.select_occurrences(&task, request).await?;
+        let warnings = selected.warnings;
         let start = StartBackfill {
             task: task.clone(),
             expected,
@@ -47,9 +63,14 @@ impl Service {
             rate: request.rate.unwrap_or(DEFAULT_RATE),
             author: Some(by.author()),
             idempotency,
+            covered,
         };
         match self.write(by, Command::StartBackfill(Box::new(start))).await? {
-            Reply::Lines { done: id } => self.changed_backfill(&task, id).await,
+            Reply::Lines { done: id } => {
+                let mut started = self.changed_backfill(&task, id).await?;
+                started.warnings = warnings;
+                Ok(started)
+            }
             other => Err(unexpected_reply(&other, "a backfill")),
         }
     }
@@ -82,12 +103,8 @@ impl Service {
         all.into_iter().flatten().find(|backfill| backfill.id == id).ok_or_else(unknown)
     }
 
-    /// Validates a request. Returns [`StartBackfill::expected`], the end of the range, and the occurrences to run.
-    async fn select_occurrences(
-        &self,
-        task: &TaskName,
-        request: BackfillRequest,
-    ) -> ServiceResult<((TaskId, u32), Timestamp, BackfillPreview)> {
+    /// Validates a request, and selects its occurrences.
+    async fn select_occurrences(&self, task: &TaskName, request: BackfillRequest) -> ServiceResult<Selection> {
         let past = self.clock.now().saturating_sub(Millis(1));
         check_request(&request, past)?;
         let to = request.to.map_or(past, |to| to.min(past));
@@ -96,12 +113,31 @@ impl Service {
         self.read(&task.namespace, move |view| {
             let task = find_task(view, &name)?;
             let mut selected = BackfillPreview::default();
-            selected.items = occurrences(&plans, view, &task, request.from, to)?;
+            let compiled =
+                plans.get(view, &task).map_err(|error| ServiceError::new(Code::Internal, error.to_string()))?;
+            selected.items = occurrences(&compiled, &task, request.from, to)?;
             if !request.again {
-                leave_out_fired(view, &task, &mut selected)?;
+                leave_out_fired(view, (&task, &compiled), request.failed, &mut selected)?;
             }
             let ended = view.backfills(task.id)?.into_iter().rfind(|backfill| backfill.ended_at.is_some());
-            Ok(((task.id, ended.map_or(0, |backfill| backfill.id)), to, selected))
+            // A later change of the calendars must not shift these occurrences into the future.
+            let may_shift = compiled.plan.calendar_change().is_some() && view.level() >= Level::V17;
+            let covered = may_shift.then(|| {
+                let (plan, mut covered) =
+                    (compiled.plan.clone().reaching_back_to(request.from), task.details.covered.clone());
+                selected
+                    .items
+                    .iter()
+                    .filter(|at| past.since(**at) < SHIFT_REACH)
+                    .for_each(|at| plan.cover(*at, &mut covered));
+                (task.version, task.decided_until, covered)
+            });
+            Ok(Selection {
+                expected: (task.id, ended.map_or(0, |backfill| backfill.id)),
+                to,
+                covered,
+                preview: selected,
+            })
         })
         .await
     }
@@ -114,6 +150,10 @@ fn check_request(request: &BackfillRequest, past: Timestamp) -> ServiceResult<()
     if request.to.is_some_and(|to| to < request.from) {
         return Err(ServiceError::field(Code::InvalidField, "to", "the range ends before it starts"));
     }
+    if request.again && request.failed {
+        let message = "`again` runs every occurrence, and `failed` only some; choose one";
+        return Err(ServiceError::field(Code::InvalidField, "failed", message));
+    }
     let fastest = Rate { count: limits::BACKFILL_RATE, per: Millis::from_secs(1) };
     match request.rate.filter(|rate| rate.interval_nanos() < fastest.interval_nanos()) {
         Some(rate) => Err(ServiceError::field(Code::LimitExceeded, "rate", format!("{rate} is faster than {fastest}"))),
@@ -123,13 +163,11 @@ fn check_request(request: &BackfillRequest, past: Timestamp) -> ServiceResult<()
 
 /// Returns the occurrences that the task's current schedules have in a range, except those that it has yet to decide.
 fn occurrences(
-    plans: &PlanCache,
-    view: &View,
+    compiled: &CompiledTask,
     task: &TaskState,
     from: Timestamp,
     to: Timestamp,
 ) -> ServiceResult<Vec<Timestamp>> {
-    let compiled = plans.get(view, task).map_err(|error| ServiceError::new(Code::Internal, error.to_string()))?;
     if compiled.spec.schedules.is_empty() {
         let message = format!("task {:?} has no schedule, so it has no past occurrences", task.display_name());
         return Err(ServiceError::new(Code::NeverOccurs, message));
@@ -148,15 +186,31 @@ fn occurrences(
 }
 
 /// Leaves out the occurrences that have fired, and those that may have fired before retention compacted the ledger.
-fn leave_out_fired(view: &View, task: &TaskState, selected: &mut BackfillPreview) -> ServiceResult<()> {
+/// With `only_failed`, keeps instead those that have fired and not succeeded.
+fn leave_out_fired(
+    view: &View,
+    (task, compiled): (&TaskState, &CompiledTask),
+    only_failed: bool,
+    selected: &mut BackfillPreview,
+) -> ServiceResult<()> {
+    let Some((&first, &last)) = selected.items.first().zip(selected.items.last()) else { return Ok(()) };
+    let shifts = |schedule: &Schedule| schedule.calendars().is_some_and(|rules| rules.shift.is_some());
+    let reach = if compiled.spec.schedules.iter().any(shifts) { SHIFT_REACH } else { DAY };
+    let near = first.saturating_sub(reach)..=last.saturating_add(reach);
     let mut query = LedgerQuery { max: limits::PAGE_ITEMS, ..LedgerQuery::default() };
-    let (mut fired, mut skipped, mut first_scheduled) = (BTreeSet::new(), Vec::new(), None);
+    let (mut fired, mut skipped, mut first_scheduled) = (Fired::new(), Vec::new(), None);
     loop {
         let page = view.ledger(task.id, &query)?;
         for entry in page.items {
             first_scheduled = first_scheduled.or(Some(entry.scheduled_at).filter(|_| entry.origin == Origin::Schedule));
             match entry.run {
-                Some(_) => drop(fired.insert(entry.scheduled_at)),
+                Some(_) if !near.contains(&entry.scheduled_at) => {}
+                Some(run) => {
+                    let run = view.run(run)?;
+                    if run.as_ref().is_none_or(|run| run.origin == Origin::Schedule || run.is_backfill()) {
+                        *fired.entry(entry.scheduled_at).or_insert(true) &= has_failed(view, run)?;
+                    }
+                }
                 None => skipped.push(entry.scheduled_at..=entry.last),
             }
         }
@@ -177,7 +231,69 @@ fn leave_out_fired(view: &View, task: &TaskState, selected: &mut BackfillPreview
         let by_backfill = backfills.iter().any(|backfill| backfill.from <= at && Some(at) <= backfill.reached);
         Some(at) <= compacted_until && (by_schedule || by_backfill)
     };
-    selected.already_fired = selected.items.extract_if(.., |at| fired.contains(at)).count() as u32;
+    let moved = fired_at_other_times(compiled, &fired, *near.start());
+    let fire_of = |at: &Timestamp| fired.get(moved.get(at).unwrap_or(at)).copied();
+    let count = |is_counted: &dyn Fn(&Timestamp) -> bool| selected.items.iter().filter(|at| is_counted(at)).count();
+    let (failed, other_times) = (count(&|at| fire_of(at) == Some(true)), count(&|at| moved.contains_key(at)));
+    if only_failed {
+        selected.already_fired = count(&|at| fire_of(at) == Some(false)) as u32;
+        selected.items.retain(|at| fire_of(at) == Some(true));
+        return Ok(());
+    }
+    if other_times > 0 {
+        let message = format!(
+            "{other_times} of the occurrences are left out, because the task ran them at another time; \
+             `again` (--again) includes them"
+        );
+        selected.warnings.push(Warning::new("ran_at_other_time", message));
+    }
+    if failed > 0 {
+        let message =
+            format!("{failed} of the occurrences that are left out have failed; `failed` (--failed) repeats them");
+        selected.warnings.push(Warning::new("failed_left_out", message));
+    }
+    selected.already_fired = selected.items.extract_if(.., |at| fire_of(at).is_some()).count() as u32;
     selected.unknown = selected.items.extract_if(.., |at| may_have_fired(*at)).count() as u32;
     Ok(())
+}
+
+/// Returns whether a run, or else the newest of its retries, has ended without success.
+fn has_failed(view: &View, mut run: Option<Run>) -> ServiceResult<bool> {
+    while let Some(retry) =
+        run.as_ref().filter(|run| run.state != RunState::Succeeded).and_then(|run| run.details.retried_as)
+    {
+        run = view.run(retry)?;
+    }
+    Ok(run.is_some_and(|run| run.state.is_finished() && run.state != RunState::Succeeded))
+}
+
+/// Pairs each fire that the current schedules do not have with an occurrence that has not fired: the one that calendars
+/// have since moved elsewhere, or else the nearest of that day. Returns the fires by those occurrences.
+fn fired_at_other_times(compiled: &CompiledTask, fired: &Fired, from: Timestamp) -> BTreeMap<Timestamp, Timestamp> {
+    let plan = compiled.plan.clone().reaching_back_to(from.saturating_sub(DAY));
+    let zone = campanile_timer::zone_of(&compiled.spec.schedules[0]);
+    let mut moved = BTreeMap::new();
+    let is_occurrence =
+        |at: Timestamp| plan.next_firing(at.saturating_sub(Millis(1))).is_some_and(|next| next.scheduled_at == at);
+    let mut others: Vec<_> = fired.keys().copied().filter(|at| !is_occurrence(*at)).collect();
+    others.retain(|fire| {
+        let instead = plan.firing_instead_of(*fire).filter(|at| !fired.contains_key(at) && !moved.contains_key(at));
+        moved.extend(instead.map(|at| (at, *fire)));
+        instead.is_none()
+    });
+    let day_of = |at: &Timestamp| at.to_jiff().map(|at| zone.to_datetime(at).date());
+    for fires in others.chunk_by(|one, other| day_of(one) == day_of(other)) {
+        let day = day_of(&fires[0]);
+        let times = plan.firings(fires[0].saturating_sub(DAY)).map(|next| next.scheduled_at);
+        let times = times.skip_while(|at| day_of(at) < day).take_while(|at| day_of(at) == day);
+        let mut free: BTreeSet<_> = times.filter(|at| !fired.contains_key(at) && !moved.contains_key(at)).collect();
+        for fire in fires {
+            let around = free.range(fire..).next().into_iter().chain(free.range(..fire).next_back());
+            if let Some(nearest) = around.copied().min_by_key(|at| at.millis_from(*fire).abs()) {
+                free.remove(&nearest);
+                moved.insert(nearest, *fire);
+            }
+        }
+    }
+    moved
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::Warning;
-use campanile_model::{Overlap, TaskName, TaskState, TaskStatus, Workflow, limits};
-use campanile_store::{TaskQuery, View};
+use campanile_model::{Overlap, TaskName, TaskState, TaskStatus, Workflow};
+use campanile_store::View;
 
 use super::ServiceResult;
 
@@ -36,11 +36,8 @@ pub(super) fn warnings(view: &View, namespace: &str, calls: &BTreeMap<String, Ca
     let mut warnings = Vec::<Warning>::new();
     for (name, call) in calls {
         let task = view.find_task(&TaskName { namespace: namespace.to_owned(), name: name.clone() })?;
-        let problems = match task {
-            Some(task) => problems(view, &task, *call)?,
-            None => vec![("unknown_task", "does not exist; a step that triggers it fails until it is created")],
-        };
-        for (code, problem) in problems {
+        let Some(task) = task else { continue };
+        for (code, problem) in problems(view, &task, *call)? {
             if warnings.iter().filter(|warning| warning.code == code).count() < MAX_LISTED {
                 warnings.push(Warning::new(code, format!("task {name:?} {problem}")).with_field("target.workflow"));
             }
@@ -75,21 +72,4 @@ fn problems(view: &View, task: &TaskState, call: Call) -> ServiceResult<Vec<(&'s
         ),
     ];
     Ok(found.into_iter().filter_map(|(code, problem)| Some((code, problem?))).collect())
-}
-
-/// Warns that workflows trigger a task that has been deleted. There is no index of calls, so only the first
-/// [`limits::SCAN_ROWS`] tasks of the namespace are searched.
-pub(super) fn still_called(view: &View, deleted: &TaskState) -> ServiceResult<Option<Warning>> {
-    if deleted.name.is_empty() {
-        return Ok(None);
-    }
-    let query = TaskQuery { namespace: deleted.namespace.clone(), max: limits::SCAN_ROWS, ..TaskQuery::default() };
-    let mut callers = Vec::new();
-    for task in view.list_tasks(&query)?.items {
-        if callers.len() < MAX_LISTED && view.calls_of(&task)?.contains(&deleted.name) {
-            callers.push(format!("{:?}", task.display_name()));
-        }
-    }
-    let message = format!("a step or an undo of {} triggers it, and will fail", callers.join(", "));
-    Ok((!callers.is_empty()).then(|| Warning::new("task_still_called", message)))
 }

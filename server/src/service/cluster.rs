@@ -28,6 +28,9 @@ pub(crate) fn is_registered(replica: &Replica) -> bool {
 /// How long to wait for a change of membership or leader before reporting its outcome as unknown.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long the response to a resume waits for its end.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
+
 impl Service {
     /// Returns the cluster as this node sees it. Works without a leader.
     pub async fn cluster_status(&self, by: &Principal) -> ServiceResult<ClusterView> {
@@ -168,6 +171,11 @@ impl Service {
         self.authorize(&op::RESUME_CLUSTER, by, None).await?;
         self.write(by, Command::ResumeCluster).await?;
         self.barrier(Consistency::Linearizable).await?;
+        // The leader continues a resume that needs more steps.
+        let deadline = self.clock.instant() + RESUME_TIMEOUT;
+        while self.view().is_held() && self.clock.instant() < deadline {
+            self.replica.wait_applied(self.view().index() + 1, RESUME_TIMEOUT).await;
+        }
         self.cluster()
     }
 

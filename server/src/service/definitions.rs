@@ -1,5 +1,7 @@
 //! Stores task definitions, singly or in batches, and builds the responses with their warnings.
 
+use std::collections::BTreeSet;
+
 use campanile_model::api::{Change, NextView, TaskWritten, Warning};
 use campanile_model::{
     Code, Command, Idempotency, Millis, Next, PreparedPut, PutMode, PutTask, Rejection, Reply, RunContext, TaskId,
@@ -49,7 +51,7 @@ pub enum BatchMode {
 pub(super) struct Put {
     pub command: PutTask,
     pub warnings: Vec<Warning>,
-    past: PastInstants,
+    pub past: PastInstants,
 }
 
 impl Put {
@@ -79,8 +81,9 @@ impl Service {
     }
 
     /// Like [`Self::put_task`], within an operation that has been authorized.
-    pub(super) async fn put_authorized(&self, by: &Principal, request: PutRequest) -> ServiceResult<TaskWritten> {
+    pub(super) async fn put_authorized(&self, by: &Principal, mut request: PutRequest) -> ServiceResult<TaskWritten> {
         self.check_task_name(&request).await?;
+        self.take_copies_out_of_sets(vec![(request.task.clone(), &mut request.definition)]).await?;
         self.check_partition(&request.task, request.idempotency.as_ref())?;
         let now = self.clock.now();
         let Put { command, warnings, past } = Put::new(request, now);
@@ -95,7 +98,7 @@ impl Service {
         }
         result.warnings.extend(warnings);
         result.warnings.extend(unmatched.into_iter().flatten());
-        result.warnings.extend(self.plugin_warnings(&task.namespace, &[&spec]).await.into_iter().flatten());
+        result.warnings.extend(self.reference_warnings(&task.namespace, &[&spec], &BTreeSet::new()).await.concat());
         if result.change != Change::Unchanged {
             result.warnings.extend(past);
         }
@@ -103,6 +106,21 @@ impl Service {
             result.warnings.extend(definition::spent_delays(&spec, now));
         }
         Ok(result)
+    }
+
+    /// Takes a definition that was read back from one task out of that task's set, if it is written as another. The
+    /// set's next prune would delete it.
+    async fn take_copies_out_of_sets(&self, mut read_back: Vec<(TaskName, &mut Definition)>) -> ServiceResult<()> {
+        read_back.retain(|(_, definition)| definition.id.is_some() && definition.is_in_set());
+        if !read_back.is_empty() {
+            self.barrier(Consistency::Linearizable).await?;
+        }
+        for (name, definition) in read_back {
+            if self.view().find_task(&name)?.map(|task| task.id) != definition.id {
+                definition.leave_set();
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the request names a valid task, and the same task as its definition. An id must already exist.
@@ -135,7 +153,7 @@ impl Service {
         &self,
         by: &Principal,
         namespace: &str,
-        items: Vec<BatchItem>,
+        mut items: Vec<BatchItem>,
         batch_mode: BatchMode,
         trace: Option<String>,
     ) -> ServiceResult<Vec<Result<TaskWritten, Rejection>>> {
@@ -143,18 +161,28 @@ impl Service {
         if items.len() > limits::BATCH_TASKS {
             return Err(batch_too_long());
         }
+        let name_of = |definition: &Definition| TaskName {
+            namespace: namespace.to_owned(),
+            name: definition.name.clone().unwrap_or_default(),
+        };
+        let read_back = items.iter_mut().flatten().filter(|(definition, _)| definition.id.is_some());
+        self.take_copies_out_of_sets(read_back.map(|(definition, _)| (name_of(definition), definition)).collect())
+            .await?;
         let now = self.clock.now();
         let to_put = |(definition, idempotency): (Definition, _)| {
             definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
-            let task = TaskName { namespace: namespace.to_owned(), name: definition.name.clone().unwrap_or_default() };
+            let task = name_of(&definition);
             let mode = if batch_mode == BatchMode::Create { PutMode::Create } else { PutMode::Upsert };
             Ok(Put::new(
                 PutRequest { task, definition, mode, idempotency, trace: trace.clone(), rollback_of: None },
                 now,
             ))
         };
+        let names: BTreeSet<String> =
+            items.iter().flatten().filter_map(|(definition, _)| definition.name.clone()).collect();
         if batch_mode == BatchMode::DryRun {
-            return self.dry_run(by, namespace, items.into_iter().map(|item| item.and_then(to_put)).collect()).await;
+            let puts = items.into_iter().map(|item| item.and_then(to_put)).collect();
+            return self.dry_run(by, namespace, puts, &names).await;
         }
         // An oversized item gets a chunk of its own.
         let (mut chunks, mut bytes) = (Vec::<Vec<_>>::new(), 0);
@@ -170,7 +198,7 @@ impl Service {
             }
         }
         // Commit the chunks concurrently, so that they share log entries and fsyncs.
-        let results = join_all(chunks.into_iter().map(|chunk| self.create_chunk(by, namespace, chunk))).await;
+        let results = join_all(chunks.into_iter().map(|chunk| self.create_chunk(by, namespace, chunk, &names))).await;
         Ok(results.into_iter().flatten().collect())
     }
 
@@ -180,10 +208,11 @@ impl Service {
         by: &Principal,
         namespace: &str,
         chunk: Vec<Result<Put, Rejection>>,
+        names: &BTreeSet<String>,
     ) -> Vec<Result<TaskWritten, Rejection>> {
         let specs: Vec<&TaskSpec> = chunk.iter().flatten().map(|put| &put.command.spec).collect();
         let mut unmatched = self.selector_warnings(namespace, &specs).await.into_iter();
-        let mut missing_plugins = self.plugin_warnings(namespace, &specs).await.into_iter();
+        let mut unmet = self.reference_warnings(namespace, &specs, names).await.into_iter();
         let uses_calendars = specs.iter().any(|spec| !spec.calendars().is_empty());
         let mut commands = Vec::with_capacity(chunk.len());
         let mut take_command = |Put { command, warnings, past }| {
@@ -197,7 +226,7 @@ impl Service {
         let mut respond = |(task, mut warnings, past): (TaskName, Vec<Warning>, PastInstants)| {
             let reply = replies.as_mut().map_err(|error| error.0.clone())?.next();
             warnings.extend(unmatched.next().flatten());
-            warnings.extend(missing_plugins.next().flatten());
+            warnings.extend(unmet.next().unwrap_or_default());
             let reply = reply.ok_or_else(|| Rejection::new(Code::Internal, "the log returned too few replies"))?;
             let reply = expect_task(reply).map_err(|error| error.0)?;
             warnings.extend(past.warnings(&reply));

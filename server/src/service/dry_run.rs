@@ -3,11 +3,16 @@
 //! Each put is prepared as the leader would prepare it, and checked against the caller's permissions and the
 //! namespace's quota. What only `apply` checks, such as cycles among tasks, shows when the tasks are written.
 
+use std::collections::BTreeSet;
+
 use campanile_model::api::TaskWritten;
-use campanile_model::{Code, Command, Counts, Namespace, PutTask, Rejection, TaskChange, TaskReply, TaskStatus};
+use campanile_model::{
+    Code, Command, Counts, Namespace, PutTask, Rejection, TaskChange, TaskReply, TaskSpec, TaskStatus,
+};
 use campanile_seam as seam;
 use campanile_store::View;
 
+use super::advice::successor_warnings;
 use super::definitions::{Put, write_response};
 use super::{Consistency, Principal, Service, ServiceResult};
 use crate::leader::prepare::Preparer;
@@ -17,14 +22,18 @@ impl Service {
         &self,
         by: &Principal,
         namespace: &str,
-        puts: Vec<Result<Put, Rejection>>,
+        mut puts: Vec<Result<Put, Rejection>>,
+        names: &BTreeSet<String>,
     ) -> ServiceResult<Vec<Result<TaskWritten, Rejection>>> {
         self.barrier(Consistency::Linearizable).await?;
+        let specs: Vec<&TaskSpec> = puts.iter().flatten().map(|put| &put.command.spec).collect();
+        let unmet = self.reference_warnings(namespace, &specs, names).await;
+        puts.iter_mut().flatten().zip(unmet).for_each(|(put, unmet)| put.warnings.extend(unmet));
         let preparer = Preparer::new(self.plans.clone(), self.auth.clone(), self.vault.clone(), seam::rng());
         let (by, vault, now, name) = (by.clone(), self.vault.clone(), self.clock.now(), namespace.to_owned());
         let check_all = move |view: &View| {
             let mut row = view.namespace(&name)?.unwrap_or_else(|| Namespace::new(now, Counts::default()));
-            let mut check = |Put { command, warnings, .. }| -> ServiceResult<TaskWritten> {
+            let mut check = |Put { command, mut warnings, past }| -> ServiceResult<TaskWritten> {
                 let mut command = Command::PutTask(Box::new(command));
                 command.extra_rights().into_iter().try_for_each(|right| by.check(right, Some(&name)))?;
                 vault.seal_command(&mut command, view.level());
@@ -32,6 +41,12 @@ impl Service {
                 preparer.dry_run(view, now.max(view.time()), &mut put)?;
                 let reply = expected_reply(view, &put)?;
                 check_quota(&mut row, &put, reply.change)?;
+                if reply.change != TaskChange::Unchanged {
+                    let next = put.prepared.as_ref().and_then(|prepared| prepared.next);
+                    warnings.extend(next.into_iter().flat_map(|_| past.warnings(&TaskReply { next, ..reply })));
+                    let successors: Vec<_> = put.spec.successors().map(|(field, name)| (field, name.clone())).collect();
+                    warnings.extend(successor_warnings(view, &name, &successors)?);
+                }
                 Ok(TaskWritten { warnings, ..write_response(&put.task, reply) })
             };
             Ok(puts.into_iter().map(|put| check(put?).map_err(|error| error.0)).collect())

@@ -104,6 +104,9 @@ impl Service {
 
     fn reason(view: &View, run: &Run, now: Timestamp) -> ServiceResult<(Why, String, Option<Timestamp>)> {
         Ok(match run.state {
+            state if view.is_held() && !state.is_finished() && run.due_at <= now => {
+                (Why::InLine, "the cluster is held after a restore, until `campanile cluster resume`".into(), None)
+            }
             RunState::Running if run.is_workflow() => {
                 super::explain_workflow::explain_workflow(view, run, |step| Self::reason(view, step, now))?
             }
@@ -127,9 +130,6 @@ impl Service {
             }
             RunState::Pending if run.is_delayed() && run.due_at > now => {
                 (Why::InLine, format!("it is delayed until {}", run.due_at), Some(run.due_at))
-            }
-            RunState::Pending if run.is_delayed() && view.is_held() => {
-                (Why::InLine, "it is due, but the cluster is held after a restore".into(), None)
             }
             RunState::Pending if run.is_delayed() => {
                 (Why::InLine, "it is due, and waits for earlier jobs or for room in its task's buffer".into(), None)

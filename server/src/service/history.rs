@@ -1,7 +1,7 @@
 //! Operations on a task's history: its versions, a rollback to one of them, and its pauses.
 
 use campanile_model::api::{PauseView, TaskWritten, VersionInfo, VersionView};
-use campanile_model::{Code, PutMode, TaskName, TaskState};
+use campanile_model::{Code, PutMode, SET_LABEL, TaskName, TaskState};
 use campanile_store::View;
 
 use super::{Consistency, Principal, PutRequest, Service, ServiceError, ServiceResult, find_task, op};
@@ -57,8 +57,13 @@ impl Service {
         let request = {
             let view = self.view();
             let current = find_task(&view, task)?;
+            let mut spec = find_version(&view, &current, version)?.spec;
+            // The task stays in its set. Its earlier set would prune it.
+            let set = view.spec(current.id, current.version)?.and_then(|mut now| now.labels.remove(SET_LABEL));
+            spec.labels.remove(SET_LABEL);
+            spec.labels.extend(set.map(|set| (SET_LABEL.to_owned(), set)));
             PutRequest {
-                definition: Definition::stored(find_version(&view, &current, version)?.spec),
+                definition: Definition::stored(spec),
                 mode: PutMode::UpdateVersion(if_version.unwrap_or(current.version)),
                 task: TaskName { name: current.display_name(), namespace: current.namespace },
                 idempotency: None,

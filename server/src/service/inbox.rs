@@ -118,7 +118,8 @@ impl Service {
                 }
                 let (index, next) = {
                     let view = self.view();
-                    (view.index(), view.inbox(&query.namespace)?.next)
+                    let inbox = view.inbox(&query.namespace)?;
+                    (view.index(), inbox.shown_number(inbox.next, view.restores()))
                 };
                 if next != page.next {
                     break;
@@ -133,18 +134,22 @@ impl Service {
 fn read_page(view: &View, query: &CloudEventQuery) -> ServiceResult<(CloudEventPage, Option<u64>)> {
     check_namespace(view, &query.namespace)?;
     let inbox = view.inbox(&query.namespace)?;
+    let shown = |number| inbox.shown_number(number, view.restores());
+    let stored = |number| inbox.stored_number(number, view.restores());
     let (numbers, newest_first) = match query.range {
-        EventRange::Before(before) => (inbox.kept_from..before.min(inbox.next), true),
-        EventRange::From(from) if from > inbox.next => {
-            let message = format!("the namespace's next event has the number {}, which is below {from}", inbox.next);
+        EventRange::Before(before) => (inbox.kept_from..stored(before).min(inbox.next), true),
+        EventRange::From(from) if stored(from) > inbox.next => {
+            let message =
+                format!("the namespace's next event has the number {}, which is below {from}", shown(inbox.next));
             return Err(ServiceError::field(Code::EventsGone, "from", message));
         }
-        EventRange::From(from) => (from.max(inbox.kept_from)..inbox.next, false),
+        EventRange::From(from) => (stored(from).max(inbox.kept_from)..inbox.next, false),
     };
     let (mut page, mut older, mut bytes) = (CloudEventPage::default(), None, 0);
-    (page.next, page.inbox) = (inbox.next, inbox.into());
+    (page.next, page.inbox) = (shown(inbox.next), inbox.into());
     for (scanned, row) in view.events(&query.namespace, numbers, newest_first).enumerate() {
         let (number, stored) = row?;
+        let number = shown(number);
         if page.items.len() == query.max || bytes >= limits::PAGE_BYTES || scanned >= knob!(ScanRows, limits::SCAN_ROWS)
         {
             if newest_first {

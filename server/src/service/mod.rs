@@ -22,6 +22,7 @@ mod dumps;
 mod events;
 mod explain;
 mod explain_workflow;
+mod findings;
 mod gauges;
 mod history;
 mod hooks;
@@ -37,6 +38,8 @@ mod plugins;
 mod queues;
 mod rate_limit;
 mod read;
+mod references;
+mod resume;
 mod runs;
 mod scan_limiter;
 mod secrets;
@@ -52,7 +55,7 @@ mod workflows;
 mod write;
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use campanile_model::{Code, DEFAULT_NAMESPACE, Idempotency, NodeId, TaskName, TaskState};
 use campanile_raft::Replica;
@@ -63,7 +66,7 @@ use rand::Rng;
 use crate::auth::Auth;
 pub use crate::auth::Principal;
 use crate::definition::plan_cache::PlanCache;
-use crate::delivery::DispatcherHandle;
+use crate::delivery::{DispatcherHandle, Targets};
 pub use crate::error::{ServiceError, ServiceResult};
 use crate::executor::output::Logs;
 use crate::run_feed::RunEvents;
@@ -124,6 +127,8 @@ pub struct Inner {
     /// The output of this node's commands.
     pub logs: Logs,
     deliveries: DispatcherHandle,
+    /// Sends test notifications, once the dispatcher has started.
+    pub targets: OnceLock<Targets>,
     renewals: Renewals,
     probation: Probation,
     dumps: dumps::Dumps,
@@ -220,6 +225,7 @@ impl Service {
             events,
             logs,
             deliveries,
+            targets: OnceLock::new(),
             renewals,
             probation: Probation::default(),
             dumps: Default::default(),

@@ -138,6 +138,8 @@ operations! {
         .class(Control);
     UNSILENCE_ALERT = new("unsilence_alert", "DELETE", "/v1/namespaces/{ns}/alerts/{name}/silence", Permission(Write))
         .class(Control);
+    TEST_ALERT = new("test_alert", "POST", "/v1/namespaces/{ns}/alerts/{name}/test", Permission(Write));
+    LIST_FINDINGS = new("list_findings", "GET", "/v1/namespaces/{ns}/findings", Permission(Read));
     LIST_PLUGINS = new("list_plugins", "GET", "/v1/namespaces/{ns}/plugins", Permission(Read));
     GET_PLUGIN = new("get_plugin", "GET", "/v1/namespaces/{ns}/plugins/{name}", Permission(Read));
     PUT_PLUGIN = new("put_plugin", "PUT", "/v1/namespaces/{ns}/plugins/{name}", Permission(Plugins))
@@ -198,6 +200,7 @@ operations! {
     REMOVE_NODE = new("remove_node", "DELETE", "/v1/cluster/nodes/{id}", Permission(Cluster)).class(Control);
     TRANSFER_LEADER = new("transfer_leader", "POST", "/v1/cluster/leader", Permission(Cluster)).class(Control);
     RESUME_CLUSTER = new("resume_cluster", "POST", "/v1/cluster/resume", Permission(Cluster)).class(Control);
+    PREVIEW_RESUME = new("preview_resume", "GET", "/v1/cluster/resume/preview", Permission(Cluster));
     OPEN_DUMP = new("open_dump", "POST", "/v1/cluster/dumps", Permission(Cluster));
     READ_DUMP = new("read_dump", "GET", "/v1/cluster/dumps/{id}", Permission(Cluster));
     CLOSE_DUMP = new("close_dump", "DELETE", "/v1/cluster/dumps/{id}", Permission(Cluster));

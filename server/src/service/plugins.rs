@@ -1,6 +1,6 @@
 //! Operations on plug-ins, and on the tasks that call them for their hooks.
 
-use campanile_model::api::{PluginView, Warning, Written};
+use campanile_model::api::{PluginView, Written};
 use campanile_model::{
     Code, Command, DeleteTask, EventAction, Plugin, PluginLimits, PluginSpec, PutMode, Right, Target, TaskName,
     TaskSpec, Trigger, hook_task_name,
@@ -122,22 +122,6 @@ impl Service {
             }
         }
         Err(ServiceError::new(Code::Conflict, "other requests keep replacing the plug-in"))
-    }
-
-    /// Warns about a plug-in that a definition calls and that is not installed.
-    pub(super) async fn plugin_warnings(&self, namespace: &str, specs: &[&TaskSpec]) -> Vec<Option<Warning>> {
-        let warning = |spec: &&TaskSpec| {
-            let missing = spec.targets().find_map(|target| match target {
-                Target::Plugin(target) => crate::executor::plugins::find_version(&self.view(), namespace, target).err(),
-                _ => None,
-            })?;
-            Some(Warning::new("no_plugin", format!("{missing}; attempts will fail until it is")))
-        };
-        // This node may be behind.
-        if specs.iter().all(|spec| warning(spec).is_none()) || self.barrier(Consistency::Linearizable).await.is_err() {
-            return Vec::new();
-        }
-        specs.iter().map(warning).collect()
     }
 }
 

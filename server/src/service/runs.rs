@@ -118,7 +118,15 @@ impl Service {
         if by.may_read(namespace) {
             return Ok(view);
         }
-        Ok(RunView { payload: None, output: None, stack: None, error: None, attempts: Vec::new(), ..view })
+        Ok(RunView {
+            payload: None,
+            output: None,
+            stack: None,
+            output_tail: None,
+            error: None,
+            attempts: Vec::new(),
+            ..view
+        })
     }
 
     /// Returns a page of a task's ledger, oldest first, and the cursor of the next page.
@@ -154,7 +162,9 @@ pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunVie
     };
     let stack = if run.details.has_stack { view.run_blob(id, RunBlob::Stack)? } else { None };
     let stack = stack.and_then(|stack| serde_json::from_str(stack.as_str()).ok());
-    Ok(RunView { payload, stack, ..with_output(view, run, task)? })
+    let stack = stack.filter(|text: &String| !text.is_empty());
+    let (stack, output_tail) = if run.target_kind() == "exec" { (None, stack) } else { (stack, None) };
+    Ok(RunView { payload, stack, output_tail, ..with_output(view, run, task)? })
 }
 
 /// Returns a run of this namespace, and the name of its task.

@@ -76,6 +76,7 @@ pub struct ResultLabels {
 pub struct Metrics {
     registry: Registry,
     pub events: super::events::EventMetrics,
+    pub backups: super::backups::BackupMetrics,
     pub runs: super::runs::RunMetrics,
     pub queues: super::queues::QueueMetrics,
     pub held: Gauge,
@@ -135,6 +136,7 @@ impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("campanile");
         let events = super::events::EventMetrics::new(&mut registry);
+        let backups = super::backups::BackupMetrics::new(&mut registry);
         let (runs, queues) =
             (super::runs::RunMetrics::new(&mut registry), super::queues::QueueMetrics::new(&mut registry));
         let mut registrar = Registrar { registry: &mut registry };
@@ -298,6 +300,7 @@ impl Default for Metrics {
             namespace_tasks,
             namespace_live_runs,
             events,
+            backups,
             disk_free_bytes,
             disk_full,
         }

@@ -1,5 +1,6 @@
 //! What a node tells about itself and its runs: metrics and traces.
 
+mod backups;
 pub(crate) mod certificates;
 mod events;
 pub(crate) mod metrics;

@@ -14,8 +14,7 @@ use campanile_seam::Clock;
 use futures::future::BoxFuture;
 
 use super::Attempt;
-use crate::egress::Egress;
-use crate::egress::NetworkPolicy;
+use crate::egress::{Egress, Mail, NetworkPolicy, Refusal};
 use crate::policy::attempt::SendResult;
 use crate::secrets::vault::Secrets;
 
@@ -67,8 +66,23 @@ impl Targets {
     }
 
     /// Posts JSON once, under the network rules and with the secrets of a namespace. `id` is its `webhook-id`.
-    pub async fn post(&self, namespace: &str, receiver: &AlertReceiver, id: &str, body: String) -> Result<(), String> {
-        self.http.post(namespace, receiver, id, body).await
+    pub async fn post(
+        &self,
+        namespace: &str,
+        to: (&str, &AlertReceiver),
+        id: &str,
+        body: String,
+    ) -> Result<(), Refusal> {
+        self.http.post(namespace, to, id, body).await
+    }
+
+    /// Sends a mail once, under the network rules of a namespace.
+    pub async fn mail(&self, namespace: &str, url: &str, mail: &Mail<'_>) -> Result<(), Refusal> {
+        self.http.mail(namespace, url, mail).await
+    }
+
+    pub fn secrets(&self) -> &Secrets {
+        self.http.secrets()
     }
 
     pub(super) async fn deliver(&self, attempt: &Attempt) -> SendResult {

@@ -111,7 +111,7 @@ impl Matcher {
             return Ok(None);
         }
         let Some(wait) = trigger.wait() else { return Ok(Some(Match::Fire)) };
-        let mut delay = Delay { wait, debounce: None, unless: None };
+        let mut delay = Delay { wait, debounce: None, unless: None, restores: 0 };
         if let Some(debounce) = &trigger.debounce {
             delay.debounce = Some(self.key(event, "debounce.key", debounce.key.as_deref())?);
         }

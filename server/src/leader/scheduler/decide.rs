@@ -96,9 +96,9 @@ pub(crate) fn decide_expired(
     Ok(late)
 }
 
-/// Returns whether a restore has set the policy for the timer's occurrence.
+/// Returns whether a restore may set the policy for the timer's occurrence.
 fn is_in_gap(context: &Context, timer: &TaskTimer) -> bool {
-    context.restored.is_some_and(|restored| restored.policy_at(timer.next.due_at).is_some())
+    context.restored.is_some_and(|restored| restored.covers(timer.next.due_at))
 }
 
 /// Returns whether the burst's next timer must bypass the throttle, because it would soon be too late to fire.
@@ -180,6 +180,7 @@ fn fire(task: TaskId, timer: &TaskTimer, next: Option<Next>) -> FireItem {
         decision: Decision::Fire,
         next,
         calendars: Default::default(),
+        covered: Default::default(),
     }
 }
 
@@ -236,7 +237,7 @@ pub(crate) fn decide_task(
         return Ok(Decisions::default());
     }
     match context.plans.get(view, state) {
-        Ok(compiled) => Ok(decide(state, &compiled.spec, &compiled.plan, now, view.restored())),
+        Ok(compiled) => Ok(decide(state, &compiled.spec, &compiled.plan, now, view.restored(), view.level())),
         Err(error) => skip_unusable(error),
     }
 }
@@ -415,6 +416,7 @@ mod tests {
                 decision: Decision::Fire,
                 next,
                 calendars: Default::default(),
+                covered: Default::default(),
             });
         }
         let context = leader_context(&node);
@@ -448,7 +450,15 @@ mod tests {
         let scheduled_at = at(0).saturating_add(Millis(100));
         assert_eq!(
             lines.last(),
-            Some(&FireItem { task, version: 1, scheduled_at, decision, next, calendars: Default::default() })
+            Some(&FireItem {
+                task,
+                version: 1,
+                scheduled_at,
+                decision,
+                next,
+                calendars: Default::default(),
+                covered: Default::default(),
+            })
         );
         assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         node.stop().await;
@@ -607,7 +617,15 @@ mod tests {
         let (context, mut proposals) = (leader_context(&node), Proposals::default());
         let line = |task| {
             let (version, scheduled_at, decision) = (1, at(8), Decision::Fire);
-            FireItem { task, version, scheduled_at, decision, next: None, calendars: Default::default() }
+            FireItem {
+                task,
+                version,
+                scheduled_at,
+                decision,
+                next: None,
+                calendars: Default::default(),
+                covered: Default::default(),
+            }
         };
         proposals.fire(
             [line(TaskId(7))],

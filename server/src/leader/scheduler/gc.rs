@@ -356,6 +356,7 @@ mod tests {
                 decision: Decision::Fire,
                 next: None,
                 calendars: Default::default(),
+                covered: Default::default(),
             };
             assert_eq!(node.write(Command::Fire { lines: vec![line] }).await, Reply::Lines { done: 1 });
         }
@@ -379,8 +380,15 @@ mod tests {
         assert_eq!(scan(5).await.0, 0, "nothing has been due yet");
         node.clock.shift(15_000);
         let (scheduled_at, decision) = (at(10), Decision::Fire);
-        let lines =
-            vec![FireItem { task, version: 1, scheduled_at, decision, next: None, calendars: Default::default() }];
+        let lines = vec![FireItem {
+            task,
+            version: 1,
+            scheduled_at,
+            decision,
+            next: None,
+            calendars: Default::default(),
+            covered: Default::default(),
+        }];
         assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         assert_eq!(scan(20).await, (1, at(20)));
         assert_eq!(scan(30).await, (0, at(20)));

@@ -111,8 +111,15 @@ mod tests {
         node.clock.shift(180_000);
         let decision = Decision::Lapse { last: at(180), count: 3, reason: Reason::Paused };
         let next = Some(Next { scheduled_at: at(240), due_at: at(240) });
-        let lines =
-            vec![FireItem { task, version: 1, scheduled_at: at(60), decision, next, calendars: Default::default() }];
+        let lines = vec![FireItem {
+            task,
+            version: 1,
+            scheduled_at: at(60),
+            decision,
+            next,
+            calendars: Default::default(),
+            covered: Default::default(),
+        }];
         assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         let view = node.replica.store().view();
         assert_eq!(ledger_excess(&view, task, at(9999)).unwrap(), until(180, 2), "the pause, and the first run");
@@ -134,8 +141,15 @@ mod tests {
         for (secs, reason) in [(60, Reason::PolicySkip), (120, Reason::BeyondWindow)] {
             let (scheduled_at, decision) = (at(secs), Decision::Lapse { last: at(secs), count: 1, reason });
             let next = Some(Next { scheduled_at: at(secs + 60), due_at: at(secs + 60) });
-            let lines =
-                vec![FireItem { task, version: 1, scheduled_at, decision, next, calendars: Default::default() }];
+            let lines = vec![FireItem {
+                task,
+                version: 1,
+                scheduled_at,
+                decision,
+                next,
+                calendars: Default::default(),
+                covered: Default::default(),
+            }];
             assert_eq!(node.write(Command::Fire { lines }).await, Reply::Lines { done: 1 });
         }
         let excess = || ledger_excess(&node.replica.store().view(), task, at(9999)).unwrap();

@@ -376,6 +376,7 @@ impl LeaderTerm {
                 | Effect::JobDelayed
                 | Effect::InboxChanged { .. }
                 | Effect::SourcesChanged
+                | Effect::Resumed
                 | Effect::AlertsChanged
                 | Effect::Activity { .. }
                 | Effect::WorkCancelled { .. } => {}

@@ -416,6 +416,7 @@ mod tests {
             decision: Decision::Fire,
             next: None,
             calendars: Default::default(),
+            covered: Default::default(),
         }
     }
 

@@ -256,7 +256,15 @@ mod tests {
         let view = node.replica.store().view();
         let due = view.task(task).unwrap().and_then(|part| part.next).expect("the child has a next occurrence");
         let (scheduled_at, decision) = (due.scheduled_at, Decision::Fire);
-        let line = FireItem { task, version: 1, scheduled_at, decision, next: None, calendars: Default::default() };
+        let line = FireItem {
+            task,
+            version: 1,
+            scheduled_at,
+            decision,
+            next: None,
+            calendars: Default::default(),
+            covered: Default::default(),
+        };
         node.write(Command::Fire { lines: vec![line] }).await;
         let part = node.replica.store().view().live_runs(Some(parent), 9).unwrap().remove(0);
 

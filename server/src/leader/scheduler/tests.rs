@@ -92,6 +92,7 @@ async fn expired_timers_wait_for_the_clock_and_for_capacity() {
         decision: Decision::Fire,
         next: None,
         calendars: Default::default(),
+        covered: Default::default(),
     };
     let info = DecisionInfo { wake_at: at(2), decided_at: node.clock.instant(), urgent: false };
     while term.proposals.has_capacity(false) {
@@ -198,8 +199,15 @@ async fn overtaking_timer_has_capacity_and_pauses_the_burst() {
     assert_eq!(term.context.leader_since, at(0), "earlier worker heartbeats may have been missed");
     term.placement.tick(&term.context, &mut term.proposals).unwrap();
     let (latency, (version, decision)) = (Duration::from_millis(20), (1, Decision::Fire));
-    let line =
-        FireItem { task: TaskId(1), version, scheduled_at: at(0), decision, next: None, calendars: Default::default() };
+    let line = FireItem {
+        task: TaskId(1),
+        version,
+        scheduled_at: at(0),
+        decision,
+        next: None,
+        calendars: Default::default(),
+        covered: Default::default(),
+    };
     let info = DecisionInfo { wake_at: at(0), decided_at: node.clock.instant() - latency, urgent: false };
     while term.proposals.has_capacity(false) {
         term.proposals.fire([line.clone()], info);
@@ -382,7 +390,15 @@ async fn stale_decisions_are_redone_or_sent_to_the_backlog() {
     let long_ago = node.clock.instant() - Duration::from_secs(10);
     let line = |task, due| {
         let (version, decision) = (1, Decision::Fire);
-        FireItem { task, version, scheduled_at: due, decision, next: None, calendars: Default::default() }
+        FireItem {
+            task,
+            version,
+            scheduled_at: due,
+            decision,
+            next: None,
+            calendars: Default::default(),
+            covered: Default::default(),
+        }
     };
     term.proposals.fire([line(task, at(15))], DecisionInfo { wake_at: at(15), decided_at: long_ago, urgent: false });
     term.proposals.push(Proposal {

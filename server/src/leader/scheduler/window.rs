@@ -356,6 +356,7 @@ mod tests {
             decision: Decision::Fire,
             next: None,
             calendars: Default::default(),
+            covered: Default::default(),
         };
         assert_eq!(node.write(Command::Fire { lines: vec![line] }).await, Reply::Lines { done: 1 });
         // Timers up to `until` have expired under another leader.

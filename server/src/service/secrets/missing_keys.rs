@@ -1,5 +1,5 @@
 //! Checks that this node has every key that stored secrets are sealed with. Each node reads its own key file, so it may
-//! lack a key that others use. This module never opens or reseals a secret.
+//! lack a key that others use, or have another key of the same id. This module never reseals a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -211,6 +211,8 @@ impl Service {
     /// Reseals one secret. Returns whether it was already up to date, or why it cannot be opened. Drops a previous
     /// value that does not open.
     async fn reseal_secret(&self, namespace: &str, name: String, secret: Secret) -> Result<bool, String> {
+        // The active key may have the id of the secret's key, and yet be another.
+        self.vault.open(&secret.value)?;
         let value = self.vault.reseal(&secret.value)?;
         let before = secret.before.as_ref().and_then(|(value, until)| Some((self.vault.reseal(value).ok()?, *until)));
         let new = Secret { value, before, ..secret.clone() };

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use campanile_model::AlertSpec;
-use campanile_model::api::{ALERT_READ_ONLY_FIELDS, AlertRuleView, Page, Problem, Silence, Written};
+use campanile_model::api::{ALERT_READ_ONLY_FIELDS, AlertRuleView, AlertTest, Page, Problem, Silence, Written};
 use http::StatusCode;
 
 use super::{Api, ServiceResult};
@@ -98,4 +98,19 @@ pub async fn unsilence(
 ) -> ServiceResult<Json<AlertRuleView>> {
     let (ns, name) = path.parts();
     api.service.silence_alert(&caller, ns, name, None).await.map(Json)
+}
+
+/// Sends a test notification to the rule's receiver, and answers with the result.
+#[utoipa::path(post, path = op::TEST_ALERT.route, operation_id = op::TEST_ALERT.name, tag = "alerts",
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
+    responses((status = 200, body = AlertTest), (status = 404, body = Problem)))]
+pub async fn test(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    _: NoBody,
+) -> ServiceResult<Json<AlertTest>> {
+    let (ns, name) = path.parts();
+    api.service.test_alert(&caller, ns, name).await.map(Json)
 }

@@ -12,8 +12,7 @@ use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal};
 use crate::transport::common::extract::{
-    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json, page_position, page_size, page_token,
-    reject_conditions,
+    Empty, NoBody, Params, ResourcePath, Segments, json, page_position, page_size, page_token, reject_conditions,
 };
 
 #[derive(Deserialize)]
@@ -23,13 +22,44 @@ pub struct ListParams {
     page_token: Option<String>,
     #[serde(default)]
     consistency: Consistency,
+    include: Option<Extra>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GetParams {
+    #[serde(default)]
+    consistency: Consistency,
+    include: Option<Extra>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PutParams {
+    #[serde(default)]
+    dry_run: bool,
+}
+
+/// What is left out by default, because earlier clients reject unknown fields.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Extra {
+    Titles,
+}
+
+fn with_extra(mut calendar: CalendarView, extra: Option<Extra>) -> CalendarView {
+    if extra.is_none() {
+        calendar.spec.titles.clear();
+    }
+    calendar
 }
 
 /// Lists calendars by name.
 #[utoipa::path(get, path = op::LIST_CALENDARS.route, operation_id = op::LIST_CALENDARS.name, tag = "calendars",
     params(("ns" = String, Path, description = "Namespace"),
         ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
+        ("include" = Option<String>, Query, description = "`titles` adds the names of the days")),
     responses((status = 200, body = Page<CalendarView>)))]
 pub async fn list(
     State(api): State<Api>,
@@ -40,38 +70,44 @@ pub async fn list(
     let list = format!("calendars/{ns}");
     let (max, after) = (page_size(params.limit), page_position(&list, params.page_token.as_deref())?);
     let (items, next) = api.service.list_calendars(&caller, ns, max, after, params.consistency).await?;
+    let items = items.into_iter().map(|calendar| with_extra(calendar, params.include)).collect();
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
 /// Reads a calendar.
 #[utoipa::path(get, path = op::GET_CALENDAR.route, operation_id = op::GET_CALENDAR.name, tag = "calendars",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar")),
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar"),
+        ("include" = Option<String>, Query, description = "`titles` adds the names of the days")),
     responses((status = 200, body = CalendarView), (status = 404, body = Problem)))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<ResourcePath>,
-    Params(params): Params<ReadParams>,
+    Params(params): Params<GetParams>,
 ) -> ServiceResult<Json<CalendarView>> {
     let (ns, name) = path.parts();
-    api.service.get_calendar(&caller, &ns, name, params.consistency).await.map(Json)
+    Ok(Json(with_extra(api.service.get_calendar(&caller, &ns, name, params.consistency).await?, params.include)))
 }
 
 /// Creates or replaces a calendar. After the response, every occurrence is decided by the new definition.
 #[utoipa::path(put, path = op::PUT_CALENDAR.route, operation_id = op::PUT_CALENDAR.name, tag = "calendars", request_body = CalendarSpec,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar")),
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar"),
+        ("dry_run" = Option<bool>, Query, description = "Answers with the change and the warnings, and writes nothing")),
     responses((status = 201, body = CalendarWritten), (status = 200, body = CalendarWritten)))]
 pub async fn put(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<ResourcePath>,
-    Params(Empty {}): Params<Empty>,
+    Params(params): Params<PutParams>,
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<(StatusCode, Json<CalendarWritten>)> {
     reject_conditions(&headers, &["If-Match", "If-None-Match"])?;
     let (ns, name) = path.parts();
-    let written = api.service.put_calendar(&caller, ns, name, json(request, CALENDAR_READ_ONLY_FIELDS).await?).await?;
+    let written = api
+        .service
+        .put_calendar(&caller, ns, name, json(request, CALENDAR_READ_ONLY_FIELDS).await?, params.dry_run)
+        .await?;
     Ok((if written.change == Change::Created { StatusCode::CREATED } else { StatusCode::OK }, Json(written)))
 }
 

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use campanile_model::api::{AddNode, ClusterView, DigestView, NodeLoad, Page, ShardMap, TransferLeader};
+use campanile_model::api::{AddNode, ClusterView, DigestView, NodeLoad, Page, ResumePreview, ShardMap, TransferLeader};
 use campanile_model::{Code, NodeId};
 
 use super::{Api, ServiceResult};
@@ -93,6 +93,17 @@ pub async fn resume(
     _: NoBody,
 ) -> ServiceResult<Json<ClusterView>> {
     api.service.resume_cluster(&caller).await.map(Json)
+}
+
+/// Lists what a resume would fire, start, let expire and undo now. Changes nothing.
+#[utoipa::path(get, path = op::PREVIEW_RESUME.route, operation_id = op::PREVIEW_RESUME.name, tag = "cluster",
+    responses((status = 200, body = ResumePreview)))]
+pub async fn preview_resume(
+    State(api): State<Api>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
+) -> ServiceResult<Json<ResumePreview>> {
+    api.service.preview_resume(&caller).await.map(Json)
 }
 
 /// Returns a digest of this node's replicated state, with its applied index. All nodes have the same digest at the same

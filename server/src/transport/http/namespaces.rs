@@ -4,7 +4,9 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use campanile_model::api::{NAMESPACE_READ_ONLY_FIELDS, NamespaceView, Namespaces, Problem, PutNamespace};
+use campanile_model::api::{
+    Finding, NAMESPACE_READ_ONLY_FIELDS, NamespaceView, Namespaces, Page, Problem, PutNamespace,
+};
 use campanile_model::limits;
 use http::StatusCode;
 use serde::Deserialize;
@@ -12,7 +14,9 @@ use serde::Deserialize;
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
-use crate::transport::common::extract::{Empty, NoBody, Params, ReadParams, Segments, body, read_json};
+use crate::transport::common::extract::{
+    Empty, NoBody, Params, ReadParams, Segments, body, page_position, page_token, read_json,
+};
 
 /// Lists the namespaces that the caller may read, by name.
 #[utoipa::path(get, path = op::LIST_NAMESPACES.route, operation_id = op::LIST_NAMESPACES.name, tag = "namespaces",
@@ -81,4 +85,27 @@ pub async fn delete(
 ) -> ServiceResult<StatusCode> {
     api.service.delete_namespace(&caller, &name, params.force).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FindingParams {
+    page_token: Option<String>,
+}
+
+/// Lists what keeps the namespace's definitions from working. A page may be empty although others follow.
+#[utoipa::path(get, path = op::LIST_FINDINGS.route, operation_id = op::LIST_FINDINGS.name, tag = "namespaces",
+    params(("ns" = String, Path, description = "Namespace"),
+        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
+    responses((status = 200, body = Page<Finding>)))]
+pub async fn findings(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(params): Params<FindingParams>,
+) -> ServiceResult<Json<Page<Finding>>> {
+    let list = format!("findings/{ns}");
+    let after = page_position(&list, params.page_token.as_deref())?;
+    let (items, next) = api.service.list_findings(&caller, ns, after).await?;
+    Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }

@@ -1,25 +1,34 @@
-//! Posts the notification of an alert with the clients that send webhooks.
+//! Sends the notification of an alert with the clients that send webhooks, and under their network rules.
 
 use std::time::Duration;
 
 use campanile_model::{AlertFormat, AlertReceiver, HttpTarget};
+use campanile_seam as seam;
 use http::Request;
-use http::header::{CONTENT_TYPE, USER_AGENT};
+use http::header::{CONTENT_TYPE, RETRY_AFTER, USER_AGENT};
 use http_body_util::Full;
 
 use super::request::AGENT;
-use super::{Http, SIGNATURE, describe_status};
+use super::{Http, SIGNATURE, describe_status, retry_after};
+use crate::egress::{Mail, Refusal};
 use crate::secrets::signature::sign;
+use crate::secrets::vault::Secrets;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const MAIL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Http {
     /// Errors never have the URL, which may contain a secret.
-    pub async fn post(&self, namespace: &str, receiver: &AlertReceiver, id: &str, body: String) -> Result<(), String> {
-        let url = self.secrets.fill_in_url(namespace, &receiver.url)?;
-        let target = HttpTarget { headers: receiver.headers.clone(), ..HttpTarget::new(&url) };
+    pub async fn post(
+        &self,
+        namespace: &str,
+        (url, receiver): (&str, &AlertReceiver),
+        id: &str,
+        body: String,
+    ) -> Result<(), Refusal> {
+        let target = HttpTarget { headers: receiver.headers.clone(), ..HttpTarget::new(url) };
         let timestamp = self.clock.now().as_millis().div_euclid(1000).to_string();
-        let mut request = Request::post(&url).header("webhook-id", id).header("webhook-timestamp", &timestamp);
+        let mut request = Request::post(url).header("webhook-id", id).header("webhook-timestamp", &timestamp);
         if let Some(secret) = &self.default_secret {
             request = request.header(SIGNATURE, sign(secret, id, &timestamp, body.as_bytes())?);
         }
@@ -38,16 +47,30 @@ impl Http {
         let is_dingtalk = receiver.format == AlertFormat::Dingtalk;
         let response = self.exchange(&clients.fresh, request, TIMEOUT, is_dingtalk).await;
         let response = response.ok_or_else(|| format!("no answer within {} s", TIMEOUT.as_secs()))?;
-        let (status, _, body) = response.map_err(|failure| failure.error)?;
+        let (status, headers, body) = response.map_err(|failure| failure.error)?;
         if !status.is_success() {
-            return Err(describe_status(status));
+            let wait = headers.get(RETRY_AFTER).and_then(|value| retry_after(value, self.clock.now()));
+            // These are about the message. Others, such as 401 and 404, end when the rule or the receiver is corrected.
+            let is_final = [400, 409, 413, 415, 422].contains(&status.as_u16());
+            return Err(Refusal { error: describe_status(status), wait, is_final });
         }
         // DingTalk refuses a message with the status 200.
         let answer = body.captured.output(Vec::new(), false).ok().flatten();
         let answer = answer.and_then(|answer| serde_json::from_str::<serde_json::Value>(answer.as_str()).ok());
         match answer.and_then(|answer| answer["errcode"].as_i64()) {
             None | Some(0) => Ok(()),
-            Some(code) => Err(format!("DingTalk answered with the error code {code}")),
+            Some(code) => Err(format!("DingTalk answered with the error code {code}").into()),
         }
+    }
+
+    pub async fn mail(&self, namespace: &str, url: &str, mail: &Mail<'_>) -> Result<(), Refusal> {
+        let custom = self.clients_for(namespace, false)?;
+        let sent =
+            seam::timeout(MAIL_TIMEOUT, mail.send(&custom.as_ref().unwrap_or(&self.clients).connector, url)).await;
+        sent.ok_or_else(|| format!("the mail server has not finished within {} s", MAIL_TIMEOUT.as_secs()))?
+    }
+
+    pub fn secrets(&self) -> &Secrets {
+        &self.secrets
     }
 }

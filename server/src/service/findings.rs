@@ -1,0 +1,84 @@
+//! Finds what keeps a namespace's definitions from working: references to what is missing, calendars that run out,
+//! alert rules that cannot fire or notify, and backups that are not being written.
+
+use campanile_model::api::{Finding, Warning};
+use campanile_model::{AlertRule, RunState, TaskId, TaskState, TaskStatus, limits};
+use campanile_store::{TaskQuery, View};
+
+use super::references::Offered;
+use super::tasks::Listed;
+use super::{Consistency, Principal, Service, ServiceResult, check_namespace, op};
+use crate::definition::calendar_warnings;
+
+impl Service {
+    /// Returns the findings about a page of the tasks that have names. The first page has those about all else too.
+    pub async fn list_findings(
+        &self,
+        by: &Principal,
+        namespace: String,
+        after: Option<Vec<u8>>,
+    ) -> ServiceResult<Listed<Finding>> {
+        self.authorize(&op::LIST_FINDINGS, by, Some(&namespace)).await?;
+        self.barrier(Consistency::Linearizable).await?;
+        let service = self.clone();
+        self.read(&namespace.clone(), move |view| {
+            check_namespace(view, &namespace)?;
+            let mut findings = if after.is_none() { service.other_findings(view, &namespace)? } else { Vec::new() };
+            let query =
+                TaskQuery { namespace: namespace.clone(), after, max: limits::PAGE_ITEMS, ..TaskQuery::default() };
+            let (page, offered) = (view.list_tasks(&query)?, Offered::new(&service, view, &namespace)?);
+            // Tasks without a name come last.
+            let next = page.next.filter(|_| page.items.iter().all(|task| !task.name.is_empty()));
+            for task in
+                page.items.into_iter().filter(|task| !task.name.is_empty() && task.status != TaskStatus::Finished)
+            {
+                let Some(spec) = view.spec(task.id, task.version)? else { continue };
+                findings
+                    .extend(offered.unmet(&spec)?.into_iter().map(|warning| Finding::new("task", &task.name, warning)));
+            }
+            Ok((findings, next))
+        })
+        .await
+    }
+
+    fn other_findings(&self, view: &View, namespace: &str) -> ServiceResult<Vec<Finding>> {
+        let mut findings = Vec::new();
+        for task in view.backup_tasks()?.into_iter().filter(|task| task.namespace == namespace) {
+            findings
+                .extend(backup_warning(view, &task)?.map(|warning| Finding::new("task", task.display_name(), warning)));
+        }
+        let mut after = None;
+        loop {
+            let page = view.calendars(namespace, after.as_deref(), limits::PAGE_ITEMS)?;
+            for (name, row) in page.items {
+                if !view.calendar_users(namespace, &name, TaskId::default(), 1)?.is_empty() {
+                    let warnings = calendar_warnings(&row.spec, self.clock.now()).into_iter();
+                    findings.extend(warnings.map(|warning| Finding::new("calendar", &name, warning)));
+                }
+            }
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        for (_, name, rule) in view.all_named::<AlertRule>(Some(namespace))? {
+            let warnings = self.rule_warnings(view, namespace, &rule.spec)?.into_iter();
+            findings.extend(warnings.map(|warning| Finding::new("alert", &name, warning)));
+        }
+        Ok(findings)
+    }
+}
+
+fn backup_warning(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
+    let results = view.results(task)?;
+    let restored_at = view.restored().and_then(|restored| restored.gap).map(|gap| gap.from);
+    if restored_at.is_some_and(|at| task.version_at <= at && results.last_success <= Some(at)) {
+        let message = "it writes backups to the location of the cluster that this one was restored from, which refuses \
+                       them; give it a new location";
+        return Ok(Some(Warning::new("backup_location", message)));
+    }
+    let last = results.last.filter(|(_, state, _)| results.failures > 0 && *state != RunState::Cancelled);
+    let Some((run, ..)) = last else { return Ok(None) };
+    let error = view.run(run)?.and_then(|mut run| run.attempts.pop()).map(|attempt| attempt.error).unwrap_or_default();
+    Ok(Some(Warning::new("backup_failed", format!("its latest backup, run {run}, failed: {error}"))))
+}
