@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use campanile_client::NamedTask;
 use campanile_model::secrets::has_only_references;
-use campanile_model::{CalendarSpec, Level, Rejection, TaskName, TaskSpec, Workflow, limits, templates};
+use campanile_model::{CalendarSpec, Level, Need, Rejection, TaskName, TaskSpec, limits, templates};
 use campanile_timer::{Anchors, Calendar, Calendars, Plan};
 
 use crate::{Defined, Faults};
@@ -50,25 +50,11 @@ pub struct Trigger<'a> {
 
 /// Returns a task's successors, and the tasks that its steps run.
 pub fn triggers(spec: &TaskSpec) -> Vec<Trigger<'_>> {
-    let mut all = Vec::new();
-    for (field, task) in spec.successors() {
-        all.push(Trigger { task, field: field.into(), is_step: false });
-    }
-    let Some(workflow) = spec.target.workflow() else { return all };
-    for (is_finally, steps) in [(false, &workflow.steps), (true, &workflow.finally)] {
-        for (name, step) in steps.iter() {
-            let undo = step.undo.as_ref().and_then(|undo| undo.task.as_ref());
-            for (field, task) in [("task", step.task.as_ref()), ("undo.task", undo)] {
-                let Some(task) = task else { continue };
-                all.push(Trigger {
-                    task,
-                    field: format!("{}.{field}", Workflow::step_path(name, is_finally)),
-                    is_step: true,
-                });
-            }
-        }
-    }
-    all
+    let triggers = spec.references().into_iter().filter_map(|reference| {
+        let is_step = matches!(reference.need, Need::Step(_));
+        Some(Trigger { task: reference.task()?, field: reference.field.into_owned(), is_step })
+    });
+    triggers.collect()
 }
 
 /// Which tasks each task triggers, once the files are applied.

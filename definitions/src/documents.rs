@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 
+use campanile_model::api::Warning;
 use campanile_model::json::{self, InvalidJson, Text};
 use campanile_model::text::without_bom;
 use serde::de::IgnoredAny;
@@ -23,6 +24,28 @@ mod yaml_writer;
 
 pub use yaml_writer::to_yaml;
 
+/// The most faults that are listed.
+pub(crate) const MAX_LISTED: usize = 100_000;
+
+/// The distance between the places of a file whose line and column are kept.
+const MARK_BYTES: usize = 256;
+
+/// Limits that keep the reading of a definition file within 1 GiB of memory.
+const MAX_VALUES: usize = 3_000_000;
+const MAX_TOML_BYTES: usize = 4 << 20;
+/// Each opening bracket and each dot can make a table, for which the parser needs over a kilobyte.
+const MAX_TOML_TABLES: usize = 400_000;
+
+/// What a file is expected to hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    Any,
+    /// Its size is limited.
+    Definitions,
+    /// Kubernetes reads YAML 1.1, in which `0777` is an octal number and `yes` is true.
+    Manifests,
+}
+
 /// A document of a file, or a value inside one.
 #[derive(Clone, Debug)]
 pub struct Document {
@@ -35,7 +58,8 @@ pub struct Document {
 struct File {
     name: String,
     text: String,
-    line_starts: Vec<usize>,
+    /// The line and the column at every [`MARK_BYTES`] of the text.
+    marks: Vec<(usize, usize)>,
     /// `None` if the text is JSON.
     converted: Option<tree::Converted>,
 }
@@ -51,15 +75,24 @@ impl SyntaxError {
     fn new(offset: usize, message: impl Into<String>) -> Self {
         Self { offset, message: message.into() }
     }
+
+    fn too_many_values(offset: usize) -> Self {
+        Self::new(offset, format!("a file may have at most {MAX_VALUES} values; split it"))
+    }
 }
 
 /// Reads the documents of a file, or of standard input for `-`. There is at least one.
 pub fn read(file: &str) -> Result<Vec<Document>, Error> {
-    parse(file, read_text(file)?)
+    parse(file, read_text(file)?, Content::Any)
 }
 
-fn parse(name: &str, text: String) -> Result<Vec<Document>, Error> {
-    let (documents, all_errors) = parse_all(name, text);
+/// Like [`read`], for Kubernetes manifests.
+pub fn read_manifests(file: &str) -> Result<Vec<Document>, Error> {
+    parse(file, read_text(file)?, Content::Manifests)
+}
+
+fn parse(name: &str, text: String, content: Content) -> Result<Vec<Document>, Error> {
+    let (documents, all_errors) = parse_all(name, text, content);
     if let Some(error) = all_errors.into_iter().next() {
         return Err(error);
     }
@@ -69,20 +102,32 @@ fn parse(name: &str, text: String) -> Result<Vec<Document>, Error> {
     Ok(documents)
 }
 
-/// Parses a file, which may be empty, in the format that its extension names. Any other file is JSON if it starts with
-/// a bracket and has no `---` line, and otherwise YAML. Returns the documents that can be read, and the errors.
-pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Error>) {
+/// Parses a file, which may be empty, in the format that its extension names. Any other file is JSON if it looks like
+/// it, and otherwise YAML. Returns the documents that can be read, and the errors.
+pub fn parse_all(name: &str, text: String, content: Content) -> (Vec<Document>, Vec<Error>) {
     let mut errors = Vec::new();
-    let mut file = File { name: name.to_owned(), line_starts: line_starts(&text), text, converted: None };
+    let mut file = File { name: name.to_owned(), marks: marks(&text), text, converted: None };
     let extension = Path::new(name).extension().unwrap_or_default().to_ascii_lowercase();
+    let is_limited = content == Content::Definitions;
     let (parsed, format) = match extension.to_str() {
-        Some("toml") => (Some(from_toml::parse(&file.text)), "TOML"),
-        Some("yaml" | "yml") => (Some(from_yaml::parse(&file.text, &mut errors)), "YAML"),
-        Some("json") => (None, "JSON"),
-        _ if file.text.trim_start().starts_with(['{', '[']) && !file.text.lines().any(|line| line == "---") => {
-            (None, "JSON (only files named *.toml are read as TOML)")
+        Some("toml") if is_limited && file.text.len() > MAX_TOML_BYTES => {
+            let why = format!("a TOML file may have at most {} MiB; split it, or use YAML", MAX_TOML_BYTES >> 20);
+            return (Vec::new(), vec![Error::invalid(why).at(name)]);
         }
-        _ => (Some(from_yaml::parse(&file.text, &mut errors)), "YAML (only files named *.toml are read as TOML)"),
+        Some("toml") if is_limited && file.text.matches(['{', '[', '.']).count() > MAX_TOML_TABLES => {
+            let why = format!(
+                "a TOML file may have at most {MAX_TOML_TABLES} opening brackets and dots; split it, or use YAML"
+            );
+            return (Vec::new(), vec![Error::invalid(why).at(name)]);
+        }
+        Some("toml") => (Some(from_toml::parse(&file.text)), "TOML"),
+        Some("yaml" | "yml") => (Some(from_yaml::parse(&file.text, content, &mut errors)), "YAML"),
+        Some("json") => (None, "JSON"),
+        _ if looks_like_json(&file.text) => (None, "JSON (only files named *.toml are read as TOML)"),
+        _ => (
+            Some(from_yaml::parse(&file.text, content, &mut errors)),
+            "YAML (only files named *.toml are read as TOML)",
+        ),
     };
     let invalid = |file: &File, error: SyntaxError| {
         Error::invalid(format!("invalid {format}: {}", error.message)).at(&file.position(error.offset))
@@ -93,6 +138,7 @@ pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Error>) {
             Ok(roots.iter().map(|root| converted.append(root)).collect())
         }
         Some(Err(error)) => Err(error),
+        None if is_limited && let Some(offset) = excess_value(&file.text) => Err(SyntaxError::too_many_values(offset)),
         None => split_json(&file.text).map_err(|error| file.json_error(&error.to_string())),
     };
     let ranges = ranges.map_err(|error| errors.push(error)).unwrap_or_default();
@@ -110,9 +156,42 @@ pub fn parse_all(name: &str, text: String) -> (Vec<Document>, Vec<Error>) {
             }
         }
     };
-    let checked = ranges.into_iter().filter_map(|range| check(range).map_err(|error| all_errors.push(error)).ok());
-    let documents: Vec<Document> = checked.collect();
+    let mut documents = Vec::new();
+    for range in ranges {
+        match check(range) {
+            Ok(document) => documents.push(document),
+            Err(error) => all_errors.push(error),
+        }
+        if all_errors.len() > MAX_LISTED {
+            break;
+        }
+    }
     (documents, all_errors)
+}
+
+/// Returns whether a text starts with a bracket, and has neither a `---` line nor a first key without double quotes.
+fn looks_like_json(text: &str) -> bool {
+    let first_key = text.trim_start_matches(|c: char| c == '[' || c.is_whitespace()).strip_prefix('{');
+    text.trim_start().starts_with(['{', '['])
+        && !first_key.is_some_and(|key| key.trim_start().starts_with(|c: char| c.is_alphabetic() || c == '\''))
+        && !text.lines().any(|line| line == "---")
+}
+
+/// Returns the offset of a value of a JSON text that is beyond [`MAX_VALUES`].
+fn excess_value(text: &str) -> Option<usize> {
+    let (mut is_quoted, mut is_escaped, mut is_in_word, mut count) = (false, false, false, 0);
+    text.bytes().position(|byte| {
+        if is_quoted {
+            (is_quoted, is_escaped) = (is_escaped || byte != b'"', !is_escaped && byte == b'\\');
+            return false;
+        }
+        let is_word = byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
+        count += usize::from(b"\"[{".contains(&byte) || (is_word && !is_in_word));
+        // The string before a colon is a key.
+        count = count.saturating_sub(usize::from(byte == b':'));
+        (is_quoted, is_in_word) = (byte == b'"', is_word);
+        count > MAX_VALUES
+    })
 }
 
 /// Returns the places of the JSON values that follow each other in a text.
@@ -132,10 +211,28 @@ fn split_json(text: &str) -> serde_json::Result<Vec<Range<usize>>> {
     Ok(ranges)
 }
 
-/// Returns the offset of each line. A line ends with LF, CRLF or CR.
-fn line_starts(text: &str) -> Vec<usize> {
-    let ends = text.match_indices(['\n', '\r']).filter(|(offset, _)| !text[*offset..].starts_with("\r\n"));
-    std::iter::once(0).chain(ends.map(|(offset, _)| offset + 1)).collect()
+/// Returns whether a line ends at this offset. A line ends with LF, CRLF or CR.
+fn ends_line(text: &[u8], offset: usize) -> bool {
+    text[offset] == b'\n' || (text[offset] == b'\r' && text.get(offset + 1) != Some(&b'\n'))
+}
+
+/// Returns the line and the column at the end of a range, given those at its start. Columns count characters.
+fn advance(text: &str, start: (usize, usize), range: Range<usize>) -> (usize, usize) {
+    range.fold(start, |(line, column), offset| {
+        if ends_line(text.as_bytes(), offset) {
+            (line + 1, 1)
+        } else {
+            (line, column + usize::from(text.is_char_boundary(offset)))
+        }
+    })
+}
+
+fn marks(text: &str) -> Vec<(usize, usize)> {
+    let mut marks = vec![(1, 1)];
+    for block in 0..text.len() / MARK_BYTES {
+        marks.push(advance(text, marks[block], block * MARK_BYTES..(block + 1) * MARK_BYTES));
+    }
+    marks
 }
 
 impl File {
@@ -143,11 +240,11 @@ impl File {
         self.converted.as_ref().map_or(&self.text, |converted| &converted.json)
     }
 
-    /// Formats a byte offset of the text as `NAME:LINE:COLUMN`. Columns count characters.
+    /// Formats a byte offset of the text as `NAME:LINE:COLUMN`.
     fn position(&self, offset: usize) -> String {
         let offset = self.text.floor_char_boundary(offset);
-        let line = self.line_starts.partition_point(|start| *start <= offset);
-        let column = self.text[self.line_starts[line - 1]..offset].chars().count() + 1;
+        let block = offset / MARK_BYTES;
+        let (line, column) = advance(&self.text, self.marks[block], block * MARK_BYTES..offset);
         format!("{}:{line}:{column}", self.name)
     }
 
@@ -156,7 +253,9 @@ impl File {
         let split = || {
             let (message, position) = message.rsplit_once(" at line ")?;
             let (line, column) = position.split_once(" column ")?;
-            let start = self.line_starts.get(line.parse::<usize>().ok()?.checked_sub(1)?)?;
+            let ends = (0..self.text.len()).filter(|offset| ends_line(self.text.as_bytes(), *offset));
+            let start =
+                std::iter::once(0).chain(ends.map(|end| end + 1)).nth(line.parse::<usize>().ok()?.checked_sub(1)?)?;
             Some(SyntaxError::new(start + column.parse::<usize>().ok()?.saturating_sub(1), message))
         };
         let error = split().unwrap_or_else(|| SyntaxError::new(0, message));
@@ -182,6 +281,12 @@ impl Document {
     pub fn part(&self, value: Text<'_>) -> Self {
         let start = value.as_str().as_ptr().addr() - self.file.json().as_ptr().addr();
         Self { file: self.file.clone(), range: start..start + value.as_str().len() }
+    }
+
+    /// Formats a warning with the position of its field.
+    pub fn describe(&self, warning: &Warning) -> String {
+        let position = self.position(warning.field.as_deref().unwrap_or_default());
+        format!("{position}: {}: {}", warning.code, warning.message)
     }
 
     /// Returns `FILE:LINE:COLUMN` of the field at a path such as `steps["a.b"].needs[0]`. If the field is missing, that

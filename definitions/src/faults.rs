@@ -2,7 +2,7 @@
 
 use campanile_model::{Code, Rejection};
 
-use crate::documents::Document;
+use crate::documents::{Document, MAX_LISTED};
 use crate::{Error, sanitize};
 
 #[derive(Debug, Default)]
@@ -15,7 +15,13 @@ impl Faults {
 
     /// Adds a fault that has its position already, or has none.
     pub fn push(&mut self, text: &str) {
-        self.0.push(sanitize(text, false));
+        if !self.is_full() {
+            self.0.push(sanitize(text, false));
+        }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.0.len() >= MAX_LISTED
     }
 
     /// Adds a fault at the position of its field.

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-const MAX_FILE_BYTES: u64 = 256 << 20;
+const MAX_FILE_BYTES: u64 = 64 << 20;
 const EXTENSIONS: [&str; 4] = ["yaml", "yml", "json", "toml"];
 /// The path that stands for standard input.
 pub const STDIN: &str = "-";

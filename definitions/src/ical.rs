@@ -17,7 +17,7 @@ use rule::Rule;
 use syntax::{Event, Moment, Property};
 
 /// Reads a file, or standard input for `-`. It need not be valid UTF-8: some programs fold lines inside a character or
-/// write titles in another encoding, and titles are not used.
+/// write titles in another encoding.
 pub fn read_text(file: &str) -> io::Result<String> {
     let mut bytes = Vec::new();
     match file {
@@ -30,15 +30,53 @@ pub fn read_text(file: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// The most entries of a calendar that get a title, so that the titles never make it too large for a request.
+const MAX_TITLES: usize = 1000;
+
+const SKIP_HINT: &str = "or leave such events out with --skip-unsupported (in a file, `ical_skip_unsupported`)";
+
+/// Which events of a file count.
+#[derive(Clone, Debug, Default)]
+pub struct Filter {
+    /// If there are any, a title must contain one of these texts. Case is ignored.
+    pub only_title: Vec<String>,
+    /// A title must contain none of these texts.
+    pub skip_title: Vec<String>,
+    /// An event that cannot be used is left out, and is no error.
+    pub skip_unsupported: bool,
+}
+
+impl Filter {
+    fn admits(&self, event: &Event) -> bool {
+        let title = event.title().to_lowercase();
+        let has_any = |texts: &[String]| texts.iter().any(|text| title.contains(&text.to_lowercase()));
+        (self.only_title.is_empty() || has_any(&self.only_title)) && !has_any(&self.skip_title)
+    }
+}
+
+/// Why events could not be used.
+#[derive(Debug, Default)]
+pub struct Skipped(Vec<String>);
+
+impl Skipped {
+    pub fn note(&self) -> Option<String> {
+        self.0.first().map(|first| format!("events left out: {}; the first is at {first}", self.0.len()))
+    }
+}
+
 /// Adds all-day events to `dates` and timed events to `windows`. With `except`, adds all-day events to `except_dates`,
 /// and refuses timed ones. An error names the line.
-pub fn expand(spec: &mut CalendarSpec, text: &str, except: bool) -> Result<(), String> {
+pub fn expand(spec: &mut CalendarSpec, text: &str, except: bool, filter: &Filter) -> Result<Skipped, String> {
     let file = syntax::parse(text)?;
     let own_zone = spec.time_zone.as_deref().map(campanile_timer::zone::find).transpose();
     let zone = own_zone.map_err(|rejection| rejection.message)?.or(file.zone);
+    let events = latest_revisions(&file.events);
+    if !filter.only_title.is_empty() && !events.iter().any(|event| filter.admits(event)) {
+        return Err(format!("no event's title contains any of {:?}, so nothing would be left", filter.only_title));
+    }
     // An event with a `RECURRENCE-ID` replaces one instance of the event with the same `UID`.
     let mut replaced: BTreeMap<&str, Vec<Moment>> = BTreeMap::new();
-    for event in &file.events {
+    for event in &events {
         if let (Some(uid), Some(id)) = (event.get("UID"), event.get("RECURRENCE-ID")) {
             if id.parameter("RANGE").is_some() {
                 return Err(id.error("RANGE is not supported; end the series, and start another"));
@@ -46,11 +84,24 @@ pub fn expand(spec: &mut CalendarSpec, text: &str, except: bool) -> Result<(), S
             replaced.entry(uid.value.as_str()).or_default().push(id.moment(&id.value)?);
         }
     }
-    let mut entries = Entries::default();
-    for event in file.events.iter().filter(|event| !event.get("STATUS").is_some_and(|status| status.is("CANCELLED"))) {
+    let (mut entries, mut skipped) = (Entries::default(), Skipped::default());
+    let mut titles = BTreeMap::new();
+    let is_cancelled = |event: &Event| event.get("STATUS").is_some_and(|status| status.is("CANCELLED"));
+    for event in events.into_iter().filter(|event| !is_cancelled(event) && filter.admits(event)) {
         let uid = event.get("UID").filter(|_| event.get("RECURRENCE-ID").is_none());
         let removed = uid.and_then(|uid| replaced.get(uid.value.as_str())).cloned().unwrap_or_default();
-        Series::new(event, zone.as_ref(), except)?.add_to(&mut entries, removed)?;
+        match Series::new(event, zone.as_ref(), except).and_then(|series| series.entries(removed)) {
+            Ok(own) => {
+                let title = event.title();
+                for day in own.dates {
+                    titles.entry(day.clone()).or_insert_with(|| title.clone());
+                    entries.dates.insert(day);
+                }
+                entries.windows.extend(own.windows);
+            }
+            Err(why) if filter.skip_unsupported => skipped.0.push(why),
+            Err(why) => return Err(format!("{why}; {SKIP_HINT}")),
+        }
         if entries.dates.len() + entries.windows.len() > limits::CALENDAR_ENTRIES {
             return Err(event.begin().error(&format!(
                 "with this event the file has more than {} days and windows, the limit of a calendar; end its rule \
@@ -62,7 +113,24 @@ pub fn expand(spec: &mut CalendarSpec, text: &str, except: bool) -> Result<(), S
     let dates = if except { &mut spec.except_dates } else { &mut spec.dates };
     dates.extend(entries.dates);
     spec.windows.extend(entries.windows.into_iter().map(|(from, until)| TimeWindow { from, until }));
-    Ok(())
+    let room = MAX_TITLES.saturating_sub(spec.titles.len());
+    spec.titles.extend(titles.into_iter().filter(|(_, title)| !title.is_empty()).take(room));
+    Ok(skipped)
+}
+
+/// Leaves out each event that the file also has with a higher `SEQUENCE`.
+fn latest_revisions(events: &[Event]) -> Vec<&Event> {
+    fn identity(event: &Event) -> Option<(&str, Option<&str>)> {
+        let uid = event.get("UID").filter(|uid| !uid.value.is_empty())?;
+        Some((&uid.value, event.get("RECURRENCE-ID").map(|id| id.value.as_str())))
+    }
+    let sequence = |event: &Event| event.get("SEQUENCE").and_then(|number| number.value.parse().ok()).unwrap_or(0u64);
+    let mut latest = BTreeMap::new();
+    for event in events {
+        let highest = latest.entry(identity(event)).or_default();
+        *highest = sequence(event).max(*highest);
+    }
+    events.iter().filter(|event| identity(event).is_none() || latest[&identity(event)] == sequence(event)).collect()
 }
 
 #[derive(Default)]
@@ -144,8 +212,9 @@ impl<'a> Series<'a> {
         Moment { local: day.to_datetime(self.start.local.time()), ..self.start.clone() }
     }
 
-    /// Adds the instances, except those that start at one of `removed`.
-    fn add_to(&self, entries: &mut Entries, mut removed: Vec<Moment>) -> Result<(), String> {
+    /// Returns the instances, except those that start at one of `removed`.
+    fn entries(&self, mut removed: Vec<Moment>) -> Result<Entries, String> {
+        let mut entries = Entries::default();
         if let Some(property) = self.event.get("EXRULE") {
             return Err(property.error("it is not supported; list the days with EXDATE"));
         }
@@ -155,7 +224,7 @@ impl<'a> Series<'a> {
         let first_day = self.start.local.date();
         let is_one_day = self.zone.is_none() && self.last_day(first_day) == Some(first_day);
         let mut starts = vec![self.start.clone()];
-        for property in self.event.all("RRULE") {
+        for property in self.event.all("RRULE").filter(|rule| !rule.value.is_empty()) {
             let rule = Rule::parse(property, first_day)?;
             if is_one_day && removed.is_empty() && rule.is_anniversary_of(first_day) {
                 entries.dates.insert(format!("{:02}-{:02}", first_day.month(), first_day.day()));
@@ -179,11 +248,11 @@ impl<'a> Series<'a> {
             removed.iter().filter(|moment| self.instant(moment).is_none()).map(Self::day).collect();
         for start in starts {
             if !days.contains(&start.local.date()) && !self.instant(&start).is_some_and(|at| instants.contains(&at)) {
-                self.add_instance(entries, &start)
+                self.add_instance(&mut entries, &start)
                     .ok_or_else(|| self.start_property.error("the event ends too late"))?;
             }
         }
-        Ok(())
+        Ok(entries)
     }
 
     /// The end of an event is exclusive, but an all-day event lasts at least one day.

@@ -16,5 +16,5 @@ mod validate;
 
 pub use error::{Error, sanitize};
 pub use faults::Faults;
-pub use parse::{Defined, Definitions, ICAL_FIELDS, Queue, SET_LABEL, now, to_object};
+pub use parse::{Defined, Definitions, ICAL_FIELDS, Queue, now, to_object};
 pub use resources::{Kind, Resource, Resources};

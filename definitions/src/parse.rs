@@ -7,22 +7,22 @@ use std::path::Path;
 use campanile_client::NamedTask;
 use campanile_model::api::{CALENDAR_READ_ONLY_FIELDS, QUEUE_READ_ONLY_FIELDS, SOURCE_READ_ONLY_FIELDS};
 use campanile_model::json::{Fields, Text, object};
-use campanile_model::{BrokerKind, CalendarSpec, Code, QueueSettings, Rejection, TaskSpec, Timestamp};
+use campanile_model::{BrokerKind, CalendarSpec, Code, QueueSettings, Rejection, SET_LABEL, TaskSpec, Timestamp};
 
 use serde::de::DeserializeOwned;
 
-use crate::documents::{self, Document};
+use crate::documents::{self, Content, Document};
 use crate::files::File;
 use crate::{Faults, Kind, Resource, Resources, ical};
-
-/// The label that names the set of a task or a calendar.
-pub const SET_LABEL: &str = "campanile/set";
 
 /// The fields of a calendar that name iCalendar files, each with whether its days are taken out.
 pub const ICAL_FIELDS: [(&str, bool); 2] = [("ical", false), ("except_ical", true)];
 
 /// The most faults to report for one definition.
 const MAX_FAULTS: usize = 20;
+
+/// The most definitions of one file.
+const MAX_DEFINITIONS: usize = 200_000;
 
 /// A valid definition, and the document that it came from.
 pub struct Defined<T> {
@@ -46,10 +46,16 @@ pub struct Definitions {
     /// The iCalendar files that were read.
     pub included: Vec<File>,
     pub faults: Faults,
+    /// Remarks about what was left out on request.
+    pub notes: Vec<String>,
+    /// The files that have nothing but white space.
+    pub empty_files: Vec<String>,
     /// A fault may be hiding a calendar that tasks name.
     pub may_lack_calendars: bool,
     /// Where each name first appears, whether its definition is valid or not.
     names: BTreeMap<(Kind, String), Document>,
+    /// The number of definitions in the file that is being read.
+    count: usize,
     /// A task without a name gets that of its file.
     takes_file_names: bool,
 }
@@ -72,7 +78,13 @@ impl Definitions {
         let mut all = self;
         for file in files {
             let name = file.path.to_string_lossy();
-            let parsed = file.text().map(|text| documents::parse_all(&name, text));
+            let parsed = file.text().map(|text| documents::parse_all(&name, text, Content::Definitions));
+            let is_empty = file
+                .content
+                .as_ref()
+                .is_ok_and(|bytes| bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes).trim_ascii().is_empty());
+            all.empty_files.extend(is_empty.then(|| name.to_string()));
+            all.count = 0;
             let (documents, faults): (_, Vec<String>) = match parsed {
                 Ok((documents, failures)) => (documents, failures.iter().map(|failure| failure.summary()).collect()),
                 Err(fault) => (Vec::new(), vec![fault]),
@@ -80,6 +92,9 @@ impl Definitions {
             all.may_lack_calendars |= !faults.is_empty();
             faults.iter().for_each(|fault| all.faults.push(fault));
             documents.iter().for_each(|document| all.add_all(document));
+            if all.count > MAX_DEFINITIONS {
+                all.faults.push(&format!("{name}: a file may have at most {MAX_DEFINITIONS} definitions; split it"));
+            }
         }
         if all.names.is_empty() && all.faults.is_empty() {
             all.faults.push("no definitions were found; in a directory, only .yaml, .yml, .json and .toml files count");
@@ -89,6 +104,10 @@ impl Definitions {
 
     /// Adds a definition, a list of them, or an object that has the list as `items`.
     fn add_all(&mut self, document: &Document) {
+        if self.count > MAX_DEFINITIONS || self.faults.is_full() {
+            self.may_lack_calendars = true;
+            return;
+        }
         if let Some(items) = document.json().items() {
             return items.into_iter().for_each(|item| self.add_all(&document.part(item)));
         }
@@ -104,7 +123,7 @@ impl Definitions {
             }
             return;
         };
-        for (name, value) in fields {
+        for (name, value) in fields.into_iter().take(MAX_FAULTS) {
             if name != "next_page_token" {
                 self.faults.add_field(document, &name, "a document with `items` has no other fields");
             } else if value.as_str() != "null" {
@@ -115,6 +134,7 @@ impl Definitions {
     }
 
     fn add(&mut self, document: &Document, mut fields: Fields<'_>) {
+        self.count += 1;
         let kind = match self.take::<String>(document, &mut fields, "kind").as_deref() {
             None => Kind::Task,
             Some(text) if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.to_string() == text) => kind,
@@ -195,12 +215,16 @@ impl Definitions {
         let decided_until = self.take(document, &mut fields, "decided_until");
         let state = fields.get("state").and_then(|state| state.read().ok());
         // The id of a task that was read back would allow a name that has the form of an id.
-        fields.remove("id");
+        let was_read_back = fields.remove("id").is_some();
         let mut fields: Fields<'_> = fields;
         fields.insert("name".into(), Text::of(&quoted_name));
-        let spec = self.validate(document, fields, |fields| -> Result<TaskSpec, Rejection> {
+        let mut spec = self.validate(document, fields, |fields| -> Result<TaskSpec, Rejection> {
             campanile_server::read_definition(to_object(fields).as_bytes(), now())
         })?;
+        // A copy must not join the set of its original. The original stays in its set without the label.
+        if was_read_back {
+            spec.labels.remove(SET_LABEL);
+        }
         Some(NamedTask { name: Some(name.to_owned()), state, decided_until, spec })
     }
 
@@ -220,15 +244,22 @@ impl Definitions {
     fn calendar(&mut self, document: &Document, name: &str, mut fields: Fields<'_>) -> Option<CalendarSpec> {
         fields.retain(|field, _| !CALENDAR_READ_ONLY_FIELDS.contains(&field.as_str()));
         let paths = ICAL_FIELDS.map(|(field, _)| self.take::<String>(document, &mut fields, field));
+        let filter = ical::Filter {
+            only_title: self.take(document, &mut fields, "ical_only_title").unwrap_or_default(),
+            skip_title: self.take(document, &mut fields, "ical_skip_title").unwrap_or_default(),
+            skip_unsupported: self.take(document, &mut fields, "ical_skip_unsupported").unwrap_or_default(),
+        };
         let mut spec: CalendarSpec = self.validate(document, fields, deserialize)?;
         let directory = Path::new(document.file_name()).parent().unwrap_or(Path::new(""));
         for ((field, is_except), path) in ICAL_FIELDS.into_iter().zip(paths) {
             let Some(path) = path else { continue };
             let file = File::read(&directory.join(path));
             let in_file = |message: String| format!("{}: {message}", file.path.display());
-            let result = file.text().and_then(|text| ical::expand(&mut spec, &text, is_except).map_err(in_file));
+            let result =
+                file.text().and_then(|text| ical::expand(&mut spec, &text, is_except, &filter).map_err(in_file));
             self.included.push(file);
-            result.map_err(|message| self.faults.add_field(document, field, message)).ok()?;
+            let skipped = result.map_err(|message| self.faults.add_field(document, field, message)).ok()?;
+            self.notes.extend(skipped.note().map(|note| format!("{}: {note}", document.position(field))));
         }
         campanile_server::check_calendar(name, &spec).map_err(|rejection| self.faults.add(document, rejection)).ok()?;
         Some(spec)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use campanile_client::Client;
+use campanile_model::api::Warning;
 use campanile_model::{AlertSpec, BrokerSpec, HookSpec, Labels, SourceSpec};
 use serde::Serialize;
 
@@ -60,13 +61,13 @@ impl Resource {
         }
     }
 
-    pub async fn put(&self, client: &Client, name: &str) -> campanile_client::Result<()> {
+    pub async fn put(&self, client: &Client, name: &str) -> campanile_client::Result<Vec<Warning>> {
         match self {
             Self::Broker(broker) => client.put_broker(name, broker).await,
             Self::Source(source) => client.put_source(name, source).await,
             Self::Hook(hook) => client.put_hook(name, hook).await,
             Self::Alert(alert) => client.put_alert(name, alert).await,
         }
-        .map(drop)
+        .map(|written| written.warnings)
     }
 }

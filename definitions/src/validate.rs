@@ -21,6 +21,12 @@ impl Definitions {
                 warnings
                     .push(format!("{position}: calendar {calendar:?} is not in the files, so it must exist already"));
             }
+            for reference in spec.references() {
+                if let Some(task) = reference.task().filter(|task| !tasks.contains_key(*task)) {
+                    let position = document.position(&reference.field);
+                    warnings.push(format!("{position}: task {task:?} is not in the files, so it must exist already"));
+                }
+            }
             let fires = match Plan::compile(spec, anchors) {
                 _ if value.state == Some(TaskStatus::Finished) => Ok(()),
                 // An existing task may have had all its occurrences.
@@ -37,5 +43,13 @@ impl Definitions {
         }
         TriggerGraph::new(tasks.iter().map(|(name, task)| (name, &task.value.spec))).check(tasks, faults);
         warnings
+    }
+
+    /// Returns the warnings about calendars whose days run out.
+    pub fn calendar_warnings(&self, now: Timestamp) -> Vec<String> {
+        let of_calendar = |Defined { value, document }: &Defined<_>| -> Vec<String> {
+            campanile_server::calendar_warnings(value, now).iter().map(|warning| document.describe(warning)).collect()
+        };
+        self.calendars.values().flat_map(of_calendar).collect()
     }
 }

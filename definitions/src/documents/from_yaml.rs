@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use campanile_model::json::MAX_DEPTH;
 use serde_saphyr::granit_parser::{ErrorKind, Event, Marker, Options, Parser, ScanError, StrInput};
 
-use super::SyntaxError;
 use super::tree::{Node, Value, quoted};
+use super::{Content, MAX_LISTED, MAX_VALUES, SyntaxError};
 
 /// The most bytes of JSON that all aliases of a file may stand for.
 const MAX_ALIAS_BYTES: usize = 16 << 20;
@@ -17,14 +17,14 @@ const MAX_ALIAS_BYTES: usize = 16 << 20;
 const SPECIAL_SPACE: &str = "this is a no-break or other special space; use plain spaces";
 
 /// Parses every document that is not empty. An ambiguous value is added to `errors`, and read as a string.
-pub(super) fn parse(text: &str, errors: &mut Vec<SyntaxError>) -> Result<Vec<Node>, SyntaxError> {
+pub(super) fn parse(text: &str, content: Content, errors: &mut Vec<SyntaxError>) -> Result<Vec<Node>, SyntaxError> {
     if let Some(offset) = text.find('\0') {
         return Err(SyntaxError::new(offset, "a NUL character is not allowed"));
     }
     let mut options = Options::default();
     options.set_emit_comments(false);
     let parser = Parser::new_from_str_with_options(text, options);
-    let mut reader = Reader { text, parser, anchors: BTreeMap::new(), alias_bytes: 0, errors };
+    let mut reader = Reader { text, content, values: 0, parser, anchors: BTreeMap::new(), alias_bytes: 0, errors };
     let mut documents = Vec::new();
     loop {
         match reader.next_event()? {
@@ -42,6 +42,8 @@ pub(super) fn parse(text: &str, errors: &mut Vec<SyntaxError>) -> Result<Vec<Nod
 
 struct Reader<'a, 'e> {
     text: &'a str,
+    content: Content,
+    values: usize,
     /// It limits the nesting, and with it the recursion of [`Reader::node`].
     parser: Parser<'a, StrInput<'a>>,
     anchors: BTreeMap<usize, Node>,
@@ -67,12 +69,19 @@ impl<'a> Reader<'a, '_> {
             let tag = tag.original();
             return Err(error(format!("the tag {tag} is not supported; put a value that starts with ! in quotes")));
         }
+        self.values += 1;
+        if self.content == Content::Definitions && self.values > MAX_VALUES {
+            return Err(SyntaxError::too_many_values(offset));
+        }
         let anchor = event.anchor_id();
         let value = match event {
             Event::Alias { anchor_id, .. } => return self.alias(anchor_id, offset),
             Event::Scalar { value, style, tag: None, .. } if style.is_plain() => {
                 Value::Scalar(unquoted_value(&value).unwrap_or_else(|message| {
-                    self.errors.push(error(message));
+                    if let Some(json) = as_in_yaml_1_1(&value).filter(|_| self.content == Content::Manifests) {
+                        return json;
+                    }
+                    self.errors.extend((self.errors.len() < MAX_LISTED).then(|| error(message)));
                     quoted(&value)
                 }))
             }
@@ -216,6 +225,16 @@ fn unquoted_value(text: &str) -> Result<String, String> {
     }
     let (whole, point) = (if whole.is_empty() { "0" } else { whole }, if fraction.is_empty() { "" } else { "." });
     Ok(format!("{sign}{whole}{point}{fraction}{exponent}"))
+}
+
+/// Converts an ambiguous value to JSON as YAML 1.1 does.
+fn as_in_yaml_1_1(text: &str) -> Option<String> {
+    let digits = text.replace('_', "");
+    match text.to_ascii_lowercase().as_str() {
+        "yes" | "on" => Some("true".into()),
+        "no" | "off" => Some("false".into()),
+        _ => i64::from_str_radix(&digits, if digits.starts_with('0') { 8 } else { 10 }).ok().map(|n| n.to_string()),
+    }
 }
 
 fn are_digits(text: &str, radix: u32) -> bool {

@@ -3,7 +3,7 @@
 use super::*;
 
 fn documents(name: &str, text: &str) -> Vec<Document> {
-    parse(name, text.to_owned()).unwrap()
+    parse(name, text.to_owned(), Content::Any).unwrap()
 }
 
 fn to_json(name: &str, text: &str) -> String {
@@ -12,7 +12,7 @@ fn to_json(name: &str, text: &str) -> String {
 
 #[track_caller]
 fn assert_rejects(name: &str, text: &str, position: &str, cause: &str) {
-    let error = parse(name, text.to_owned()).unwrap_err();
+    let error = parse(name, text.to_owned(), Content::Any).unwrap_err();
     let detail = error.detail;
     assert!(detail.starts_with(&format!("{name}:{position}")) && detail.contains(cause), "{text:?}: {detail}");
 }
@@ -165,7 +165,7 @@ fn json_values_may_follow_each_other() {
 
 #[test]
 fn every_ambiguous_value_is_an_error_of_its_own() {
-    let (documents, failures) = parse_all("a.yaml", "a: no\n---\nb: 027\n".into());
+    let (documents, failures) = parse_all("a.yaml", "a: no\n---\nb: 027\n".into(), Content::Any);
     let positions: Vec<_> = failures.iter().map(|failure| &failure.detail[..10]).collect();
     assert_eq!(positions, ["a.yaml:1:4", "a.yaml:3:4"]);
     assert_eq!(documents.len(), 2);

@@ -1,5 +1,6 @@
 //! Splits an iCalendar file into events and their properties, and parses dates, times and zones.
 
+use campanile_model::limits;
 use campanile_model::text::without_bom;
 use campanile_timer::zone;
 use jiff::civil::{Date, DateTime, Time};
@@ -101,6 +102,14 @@ impl Event {
 
     pub fn get(&self, name: &'static str) -> Option<&Property> {
         self.all(name).next()
+    }
+
+    /// Returns the `SUMMARY`, on one line and cut to the length of a title.
+    pub fn title(&self) -> String {
+        let escaped = self.get("SUMMARY").map_or("", |summary| &summary.value);
+        let unescape = |part: &str| part.replace("\\n", " ").replace("\\N", " ").replace('\\', "");
+        let title = escaped.split("\\\\").map(unescape).collect::<Vec<_>>().join("\\");
+        title[..title.floor_char_boundary(limits::CALENDAR_TITLE_BYTES)].to_owned()
     }
 }
 
