@@ -31,7 +31,7 @@ impl BackupWriter for Backups {
             let mut output =
                 json!({"backup": location.path_of(&manifest.id), "index": manifest.index, "bytes": manifest.bytes});
             // Failing the run would only add another backup.
-            match location.prune(target.keep as usize, dump.created_at) {
+            match location.prune(target.keep as usize, target.keep_for, dump.created_at) {
                 Ok(deleted) => output["deleted"] = deleted.into(),
                 Err(error) => {
                     tracing::warn!(error, "cannot delete old backups");

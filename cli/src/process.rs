@@ -30,6 +30,10 @@ pub enum ServeError {
     Traces(String),
     #[error("a restore into {0} has not finished; run it again")]
     Restoring(String),
+    #[error(
+        "{path} has no node's data, but {parent} around it has; move the data into {path}, or set --data to {parent}"
+    )]
+    DataAbove { path: String, parent: String },
     #[error(transparent)]
     Keys(#[from] KeyError),
     #[error(transparent)]
@@ -51,6 +55,13 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
         config.webhook_proxy.as_deref().map_or_else(Proxies::try_from_env, Proxies::all).map_err(ServeError::Proxy)?;
     if config.data.join(campanile_backup::STAGING).exists() {
         return Err(ServeError::Restoring(config.data.display().to_string()));
+    }
+    let has_node = |directory: &Path| directory.join("node.json").exists();
+    if let Some(parent) = config.data.parent().filter(|parent| has_node(parent) && !has_node(&config.data)) {
+        return Err(ServeError::DataAbove {
+            path: config.data.display().to_string(),
+            parent: parent.display().to_string(),
+        });
     }
     let spans = Otlp::from_env(config.node).map_err(ServeError::Traces)?.map(Arc::new);
     let disk = FsDisk::open(&config.data)

@@ -9,13 +9,15 @@ use campanile_server::{Span, SpanContext, SpanExporter, SpanKind};
 use opentelemetry::trace::{self as otel, Link, Status, TraceContextExt, TraceFlags};
 use opentelemetry::{Context, InstrumentationScope, KeyValue};
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
-use opentelemetry_otlp::WithHttpConfig;
+use opentelemetry_otlp::{WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{
     BatchSpanProcessor, Config, SamplingDecision, ShouldSample, SpanData, SpanLinks, SpanProcessor,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Stands for a timeout of 0, which means none.
+const NO_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// How long a node that stops waits for its last spans to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -38,12 +40,18 @@ impl Otlp {
     /// Returns `None` unless the environment names an endpoint or asks for this exporter.
     pub fn from_env(node: NodeId) -> Result<Option<Self>, String> {
         let is_disabled = variable("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        let is_asked = variable("OTEL_TRACES_EXPORTER").map(|names| names.split(',').any(|name| name.trim() == "otlp"));
+        let is_asked = variable("OTEL_TRACES_EXPORTER")
+            .map(|names| names.split(',').any(|name| name.trim().eq_ignore_ascii_case("otlp")));
         if is_disabled || !is_asked.unwrap_or(setting("ENDPOINT").is_some()) {
             return Ok(None);
         }
-        if let Some(protocol) = setting("PROTOCOL").filter(|protocol| protocol != "http/protobuf") {
-            return Err(format!("the protocol {protocol:?} is not supported; use http/protobuf, usually on port 4318"));
+        if let Some(protocol) = setting("PROTOCOL").filter(|protocol| !protocol.eq_ignore_ascii_case("http/protobuf")) {
+            // A platform may set this for every process, so it must not keep the node from starting.
+            tracing::warn!(
+                protocol,
+                "no traces are exported: only the protocol http/protobuf is supported, usually on port 4318"
+            );
+            return Ok(None);
         }
         if let Some(url) = setting("ENDPOINT").filter(|url| !url.starts_with("http://") && !url.starts_with("https://"))
         {
@@ -51,8 +59,13 @@ impl Otlp {
         }
         let timeout =
             setting("TIMEOUT").and_then(|millis| millis.parse().ok()).map_or(DEFAULT_TIMEOUT, Duration::from_millis);
+        let timeout = if timeout.is_zero() { NO_TIMEOUT } else { timeout };
         let client = Client(campanile_backup::http_agent(timeout, setting("CERTIFICATE"))?);
-        let exporter = opentelemetry_otlp::SpanExporter::builder().with_http().with_http_client(client).build();
+        let exporter = opentelemetry_otlp::SpanExporter::builder()
+            .with_http()
+            .with_http_client(client)
+            .with_timeout(timeout)
+            .build();
         let mut processor = BatchSpanProcessor::builder(exporter.map_err(|error| error.to_string())?).build();
         let Config { sampler, resource, .. } = Config::default();
         let own = [

@@ -2,7 +2,7 @@
 
 use campanile_client::Client;
 use campanile_model::api::AlertRuleView;
-use campanile_model::{AlertCondition, AlertFormat, AlertReceiver, AlertSpec, Millis};
+use campanile_model::{AlertCondition, AlertFormat, AlertMail, AlertReceiver, AlertSpec, Json, Millis, Rate};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -25,6 +25,11 @@ pub enum Alert {
     List,
     /// Delete a rule
     Delete {
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Send a test notification to a rule's receiver
+    Test {
         #[arg(value_name = "NAME")]
         name: String,
     },
@@ -51,6 +56,9 @@ pub struct Put {
     /// not_started_within, not_finished_within, no_success_for, queue_age, lateness or node_down
     #[arg(long, value_name = "CONDITION[=VALUE]", value_parser = condition)]
     when: AlertCondition,
+    /// Fire only after the condition has held this long
+    #[arg(long = "for", value_name = "SPAN")]
+    holds_for: Option<Millis>,
     /// Watch only this task
     #[arg(long, value_name = "NAME")]
     task: Option<String>,
@@ -60,12 +68,36 @@ pub struct Put {
     /// Watch only this queue, or its tasks
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
-    /// Post notifications to this URL
+    /// Send notifications to this URL, to the URL in {{ secrets.NAME }}, or by mail through smtp://HOST:PORT
     #[arg(long, value_name = "URL")]
     notify: Option<String>,
     /// Format of the notifications
     #[arg(long, requires = "notify", default_value = "json", value_parser = words::<AlertFormat>(&["json", "slack", "dingtalk", "alertmanager"]))]
     format: AlertFormat,
+    /// Post this JSON instead of the format's body; its strings may have placeholders such as {{ summary }}
+    #[arg(long, value_name = "JSON", requires = "notify")]
+    body: Option<Json>,
+    /// Collect notifications for this long, and send them as one message
+    #[arg(long, value_name = "SPAN", requires = "notify")]
+    group: Option<Millis>,
+    /// Send messages at most this fast, such as 10/m
+    #[arg(long, value_name = "RATE", requires = "notify")]
+    rate: Option<Rate>,
+    /// Mail the notifications to this address; repeatable
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', requires_all = ["notify", "mail_from"], help_heading = "Mail")]
+    mail_to: Vec<String>,
+    /// Sender of the mail
+    #[arg(long, value_name = "ADDRESS", requires = "mail_to", help_heading = "Mail")]
+    mail_from: Option<String>,
+    /// Log in to the mail server as this user
+    #[arg(long, value_name = "NAME", requires_all = ["mail_to", "mail_secret"], help_heading = "Mail")]
+    mail_user: Option<String>,
+    /// Name of the secret with the user's password
+    #[arg(long, value_name = "NAME", requires = "mail_user", help_heading = "Mail")]
+    mail_secret: Option<String>,
+    /// Send the mail without TLS
+    #[arg(long, requires = "mail_to", help_heading = "Mail")]
+    mail_plaintext: bool,
     /// Label the rule and its notifications; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
     label: Vec<(String, String)>,
@@ -84,17 +116,45 @@ fn condition(text: &str) -> Result<AlertCondition, String> {
     serde_json::from_value(json!({ name: value })).map_err(|error| campanile_server::humanize(&error.to_string()))
 }
 
+impl Put {
+    fn spec(self) -> AlertSpec {
+        let mut spec = AlertSpec::new(self.when);
+        spec.holds_for = self.holds_for;
+        spec.selector.task = self.task;
+        spec.selector.queue = self.queue;
+        spec.selector.labels.extend(self.selector);
+        spec.labels.extend(self.label);
+        spec.notify = self.notify.map(|url| {
+            let mut receiver = AlertReceiver::new(url, self.format);
+            receiver.body = self.body;
+            receiver.group = self.group;
+            receiver.rate = self.rate;
+            receiver.mail = self.mail_from.map(|from| {
+                let mut mail = AlertMail::default();
+                mail.from = from;
+                mail.to = self.mail_to;
+                mail.username = self.mail_user;
+                mail.password = self.mail_secret.map(|name| format!("{{{{ secrets.{name} }}}}"));
+                mail.plaintext = self.mail_plaintext;
+                mail
+            });
+            receiver
+        });
+        spec
+    }
+}
+
 impl Alert {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
-            Self::Put(put) => {
-                let Put { name, when, task, selector, queue, notify, format, label } = *put;
-                let mut spec = AlertSpec::new(when);
-                (spec.selector.task, spec.selector.queue) = (task, queue);
-                spec.selector.labels.extend(selector);
-                spec.notify = notify.map(|url| AlertReceiver::new(url, format));
-                spec.labels.extend(label);
-                output.written("alert rule", &client.put_alert(&name, &spec).await?)
+            Self::Put(put) => output.written("alert rule", &client.put_alert(&put.name.clone(), &put.spec()).await?),
+            Self::Test { name } => {
+                let test = client.test_alert(&name).await?;
+                output.warnings(&test.warnings);
+                if let Some(error) = &test.error {
+                    return Err(Failure::failed(format!("the test notification was not delivered: {error}")));
+                }
+                output.print(&test, |_| format!("delivered a test notification of alert rule {name}"))
             }
             Self::Get { name } => output.print(&client.get_alert(&name).await?, describe),
             Self::List => output.print(client.list_alerts().await?.as_slice(), |rules| {
@@ -116,13 +176,17 @@ impl Alert {
 fn state(rule: &AlertRuleView) -> String {
     let firing = if rule.firing == 0 { "ok".to_owned() } else { format!("{} firing", rule.firing) };
     let silence = rule.silenced_until.map(|until| format!("silenced until {until}"));
-    let unsent = rule.error.as_ref().map(|_| format!("{} unsent", rule.unsent));
+    let unsent = rule
+        .error
+        .as_ref()
+        .map(|_| if rule.unsent > 0 { format!("{} unsent", rule.unsent) } else { "error".to_owned() });
     [firing].into_iter().chain(silence).chain(unsent).collect::<Vec<_>>().join(", ")
 }
 
 fn when(spec: &AlertSpec) -> String {
     let value = json!(spec.when)[spec.when.name()].take();
-    format!("{}={}", spec.when.name(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+    let span = spec.holds_for.map(|span| format!(" for {span}")).unwrap_or_default();
+    format!("{}={}{span}", spec.when.name(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
 fn watched(AlertSpec { selector, .. }: &AlertSpec) -> String {
@@ -133,7 +197,11 @@ fn watched(AlertSpec { selector, .. }: &AlertSpec) -> String {
 }
 
 fn describe(rule: &AlertRuleView) -> String {
-    let receiver = rule.spec.notify.as_ref().map(|to| format!("{} ({})", to.url, json_name(to.format)));
+    let receiver = rule.spec.notify.as_ref().map(|to| {
+        let how =
+            to.mail.as_ref().map_or_else(|| json_name(to.format), |mail| format!("mail to {}", mail.to.join(", ")));
+        format!("{} ({how})", to.url)
+    });
     let mut rows = vec![
         ("name", rule.name.clone()),
         ("state", state(rule)),

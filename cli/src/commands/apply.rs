@@ -9,6 +9,7 @@ mod diff;
 mod execute;
 mod export;
 mod plan;
+pub mod references;
 mod rehearsal;
 mod schema;
 mod sources;
@@ -46,7 +47,7 @@ pub struct Apply {
 /// Applies the definitions in `text`, as if a file with this name had them. Prints nothing.
 pub async fn apply_text(client: &Client, name: &str, text: &str) -> Result<(), Failure> {
     let file = campanile_definitions::files::File { path: name.into(), content: Ok(text.into()) };
-    let options = SetOptions { set: None, prune: false, force: false };
+    let options = SetOptions::default();
     let plan = Plan::make(client, Definitions::parse(&[file]), &options, Purpose::Apply).await?;
     execute::execute(client, &plan, &options, &mut execute::Report::default()).await
 }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use campanile_backup::{Location, Manifest};
 use campanile_client::Client;
 use campanile_model::api::Dump;
-use campanile_model::{Timestamp, codec, limits};
+use campanile_model::{Millis, Timestamp, codec, limits};
 use campanile_store::DumpPage;
 use clap::Subcommand;
 use serde::Serialize;
@@ -25,6 +25,9 @@ pub enum Backup {
         /// Afterwards, delete all but this many of the backups there
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::BACKUPS_KEPT_MAX)))]
         keep: Option<u32>,
+        /// Afterwards, delete the backups there that are older than this, unless --keep keeps them
+        #[arg(long, value_name = "DURATION")]
+        keep_for: Option<Millis>,
     },
     /// List the backups in a location; needs no cluster
     List {
@@ -45,7 +48,7 @@ pub enum Backup {
 struct Listed {
     id: String,
     path: String,
-    /// `complete`, `verified`, `incomplete` or `damaged`.
+    /// `complete`, `verified`, `incomplete`, `damaged` or `unreadable`.
     state: &'static str,
     #[serde(flatten)]
     details: Option<Details>,
@@ -103,26 +106,38 @@ impl Backup {
         let (Self::Create { location, .. } | Self::List { location } | Self::Verify { location }) = &self;
         let location = Location::open(location).map_err(Failure::usage)?;
         match self {
-            Self::Create { keep, .. } => {
-                connection.block_on(async |client| create(client, &location, keep, output).await)
+            Self::Create { keep, keep_for, .. } => {
+                connection.block_on(async |client| create(client, &location, (keep, keep_for), output).await)
             }
-            Self::List { .. } => {
-                let listed = location.list().map_err(Failure::failed)?.into_iter().map(|backup| {
-                    Listed::new(
-                        &location,
-                        &backup.id,
-                        backup.is_complete().then(|| location.manifest(&backup)),
-                        "complete",
-                    )
-                });
-                output.print(listed.collect::<Vec<_>>().as_slice(), describe)
-            }
+            Self::List { .. } => list(&location, output),
             Self::Verify { .. } => verify(&location, output),
         }
     }
 }
 
-async fn create(client: &Client, location: &Location, keep: Option<u32>, output: &mut Output) -> Result<(), Failure> {
+fn list(location: &Location, output: &mut Output) -> Result<(), Failure> {
+    let listed = location.list().map_err(Failure::failed)?.into_iter().map(|backup| {
+        match backup.is_complete().then(|| location.manifest(&backup)).transpose() {
+            Ok(manifest) => Listed::new(location, &backup.id, manifest, "complete"),
+            Err(error) => Listed { state: "unreadable", ..Listed::new(location, &backup.id, Some(Err(error)), "") },
+        }
+    });
+    let listed: Vec<Listed> = listed.collect();
+    output.print(listed.as_slice(), describe)?;
+    output.flush()?;
+    listed.iter().flat_map(|backup| &backup.error).for_each(|error| output.note(&format!("warning: {error}")));
+    match listed.iter().filter(|backup| backup.state == "unreadable").count() {
+        0 => Ok(()),
+        count => Err(Failure::failed(format!("{count} of the backups cannot be read"))),
+    }
+}
+
+async fn create(
+    client: &Client,
+    location: &Location,
+    (keep, keep_for): (Option<u32>, Option<Millis>),
+    output: &mut Output,
+) -> Result<(), Failure> {
     let dump = client.open_dump().await?;
     let written = download(client, &dump, location).await;
     // The node closes an idle dump by itself.
@@ -130,7 +145,8 @@ async fn create(client: &Client, location: &Location, keep: Option<u32>, output:
     let manifest = written?;
     let listed = Listed::new(location, &manifest.id.clone(), Some(Ok(manifest)), "complete");
     output.print(&listed, |listed| describe(std::slice::from_ref(listed)))?;
-    let pruned = keep.map_or(Ok(0), |keep| location.prune(keep as usize, dump.created_at));
+    let keep = keep.or(keep_for.map(|_| 1));
+    let pruned = keep.map_or(Ok(0), |keep| location.prune(keep as usize, keep_for, dump.created_at));
     pruned
         .map(drop)
         .map_err(|error| Failure::failed(format!("the backup is complete, but older ones were not deleted: {error}")))

@@ -31,6 +31,7 @@ pub enum Calendar {
 }
 
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("files").args(["ical", "except_ical"]).multiple(true))]
 pub struct Put {
     #[arg(value_name = "NAME")]
     name: String,
@@ -55,6 +56,15 @@ pub struct Put {
     /// Take out the all-day events of an iCalendar file; repeatable
     #[arg(long, value_name = "FILE")]
     except_ical: Vec<String>,
+    /// Use only the events whose title contains this text, in any case; repeatable
+    #[arg(long, value_name = "TEXT", requires = "files")]
+    only_title: Vec<String>,
+    /// Leave out the events whose title contains this text, in any case; repeatable
+    #[arg(long, value_name = "TEXT", requires = "files")]
+    skip_title: Vec<String>,
+    /// Leave out the events that cannot be used, such as those with a time among holidays
+    #[arg(long)]
+    skip_unsupported: bool,
     /// Time zone of the days and hours [default: that of the schedule that uses the calendar]
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
@@ -67,10 +77,11 @@ impl Calendar {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::Put(put) => {
-                let written = client.put_calendar(&put.name, &put.spec()?).await?;
+                let written = client.put_calendar(&put.name, &put.spec(output)?).await?;
+                output.warnings(&written.warnings);
                 output.print(&written, |written| format!("{} calendar {}", json_name(written.change), written.name))
             }
-            Self::Get { name } => output.print(&client.get_calendar(&name).await?, describe),
+            Self::Get { name } => output.print(&client.get_calendar_with_titles(&name).await?, describe),
             Self::List => output.print(client.list_calendars().await?.as_slice(), describe_all),
             Self::Delete { name } => {
                 client.delete_calendar(&name).await?;
@@ -82,7 +93,7 @@ impl Calendar {
 }
 
 impl Put {
-    fn spec(&self) -> Result<CalendarSpec, Failure> {
+    fn spec(&self, output: &mut Output) -> Result<CalendarSpec, Failure> {
         let mut spec = CalendarSpec::default();
         spec.time_zone.clone_from(&self.tz);
         spec.weekdays.clone_from(&self.weekdays);
@@ -91,11 +102,20 @@ impl Put {
         spec.hours.clone_from(&self.hours);
         spec.windows.clone_from(&self.window);
         spec.labels.extend(self.label.iter().cloned());
+        let Self { only_title, skip_title, skip_unsupported, .. } = self;
+        let filter = ical::Filter {
+            only_title: only_title.clone(),
+            skip_title: skip_title.clone(),
+            skip_unsupported: *skip_unsupported,
+        };
         for (files, except) in [(&self.ical, false), (&self.except_ical, true)] {
             for file in files {
                 let text = ical::read_text(file).map_err(|error| Failure::unreadable(file, &error))?;
-                ical::expand(&mut spec, &text, except)
+                let before = spec.clone();
+                let skipped = ical::expand(&mut spec, &text, except, &filter)
                     .map_err(|why| Failure::rejected(Code::InvalidField, why).at(file))?;
+                output.notes(skipped.note().map(|note| format!("{file}: {note}")).as_slice());
+                output.note(&format!("{file}: {}", added(&before, &spec)));
             }
         }
         campanile_server::check_calendar(&self.name, &spec).map_err(|rejection| {
@@ -108,6 +128,17 @@ impl Put {
     }
 }
 
+/// Describes the entries that a file has added to a calendar.
+fn added(before: &CalendarSpec, after: &CalendarSpec) -> String {
+    let days = after.dates[before.dates.len()..].iter().chain(&after.except_dates[before.except_dates.len()..]);
+    let windows = after.windows[before.windows.len()..].iter().map(|window| window.until.to_string());
+    let ends: Vec<String> = days.map(|day| day.rsplit('/').next().unwrap_or(day).to_owned()).chain(windows).collect();
+    // An entry of every year, such as 12-25, has no last day.
+    let last = ends.iter().filter_map(|end| end.get(.."2026-12-25".len())).max();
+    let last = last.map(|last| format!(", the last on {last}")).unwrap_or_default();
+    format!("{}{last}", words::plural(ends.len() as u64, "date"))
+}
+
 fn parse_window(text: &str) -> Result<TimeWindow, String> {
     let (from, until) = text.split_once('/').ok_or("expected two RFC 3339 instants with a / between them")?;
     let instant = |text: &str| text.parse::<Timestamp>().map_err(|error| error.to_string());
@@ -116,7 +147,13 @@ fn parse_window(text: &str) -> Result<TimeWindow, String> {
 
 fn describe(calendar: &CalendarView) -> String {
     let spec = &calendar.spec;
-    let in_rows = |days: &[String]| days.chunks(6).map(|row| row.join(", ")).collect::<Vec<_>>().join(",\n");
+    let in_rows = |days: &[String]| {
+        let titled = |day: &String| spec.titles.get(day).map_or(day.clone(), |title| format!("{day}  {title}"));
+        if days.iter().any(|day| spec.titles.contains_key(day)) {
+            return days.iter().map(titled).collect::<Vec<_>>().join("\n");
+        }
+        days.chunks(6).map(|row| row.join(", ")).collect::<Vec<_>>().join(",\n")
+    };
     let windows: Vec<String> = spec.windows.iter().map(|window| format!("{}/{}", window.from, window.until)).collect();
     key_values(vec![
         ("name", calendar.name.clone()),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use campanile_client::Client;
 use campanile_model::NodeId;
-use campanile_model::api::{AddNode, ClusterView, NodeView};
+use campanile_model::api::{AddNode, ClusterView, NodeView, ResumeItem, ResumePreview};
 use clap::Subcommand;
 
 use super::examples;
@@ -46,7 +46,11 @@ pub enum Cluster {
         node: u64,
     },
     /// Start firing in a cluster that was restored with --hold
-    Resume,
+    Resume {
+        /// List what would fire, start, expire and be undone, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Transfer leadership to a node
     TransferLeader {
         /// Id of the new leader
@@ -62,7 +66,8 @@ impl Cluster {
             Self::Add { node, peer, learner } => {
                 add(client, &AddNode { id: NodeId(node), peer, votes: !learner }, output).await?
             }
-            Self::Resume => client.resume_cluster().await?,
+            Self::Resume { dry_run: true } => return output.print(&client.preview_resume().await?, describe_resume),
+            Self::Resume { .. } => client.resume_cluster().await?,
             Self::Remove { node } => client.remove_node(NodeId(node)).await?,
             Self::TransferLeader { node } => client.transfer_leader(NodeId(node)).await?,
         };
@@ -86,6 +91,26 @@ async fn add(client: &Client, node: &AddNode, output: &mut Output) -> campanile_
     }
 }
 
+fn describe_resume(preview: &ResumePreview) -> String {
+    if !preview.held {
+        return "the cluster is not held, so a resume does nothing".to_owned();
+    }
+    let rows = preview.items.iter().map(|item| {
+        let ResumeItem { action, namespace, task, count, first, run, detail, .. } = item.clone();
+        vec![json_name(action), namespace, task, count.to_string(), first.to_string(), or_dash(run), detail]
+    });
+    let mut text = table(&["WOULD", "NAMESPACE", "TASK", "COUNT", "FIRST DUE", "FIRST RUN", "WHY"], rows);
+    if preview.items.is_empty() {
+        text = "nothing is overdue or waiting\n".to_owned();
+    }
+    text.extend((preview.unlisted > 0).then(|| format!("{} more are not listed\n", preview.unlisted)));
+    text.extend(
+        (preview.waiting_events > 0).then(|| format!("events to be matched first: {}\n", preview.waiting_events)),
+    );
+    text.extend(preview.since.map(|since| format!("deadlines and waits do not count the time since {since}\n")));
+    text
+}
+
 /// Returns whether the cluster could not reach the node to be added.
 fn is_unreachable(error: &campanile_client::Error) -> bool {
     error.code() == Some("members_refused") && error.message().contains(": unreachable: ")
@@ -93,12 +118,14 @@ fn is_unreachable(error: &campanile_client::Error) -> bool {
 
 /// Returns a node's STATE column. Without a leader, liveness is unknown, so the column shows whether the queried node
 /// can reach that node.
-fn state(node: &NodeView, has_leader: bool) -> &'static str {
+fn state(node: &NodeView, has_leader: bool, is_asked: bool) -> &'static str {
     match (node.answers, node.up) {
         _ if node.stalled => "stalled",
         (_, true) => "up",
         (Some(true), _) => "answers",
         (Some(false), _) => "silent",
+        // The leader has not registered a node that is still starting.
+        (None, false) if is_asked && has_leader => "starting",
         (None, false) if has_leader => "down",
         (None, false) => "unknown",
     }
@@ -155,7 +182,7 @@ fn describe(cluster: &ClusterView) -> String {
         let row = [
             node.id.to_string(),
             json_name(node.role),
-            state(node, cluster.leader.is_some()).into(),
+            state(node, cluster.leader.is_some(), node.id == cluster.node).into(),
             node.api.clone(),
             node.peer.clone(),
             or_dash(node.lag),

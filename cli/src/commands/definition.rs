@@ -165,7 +165,15 @@ impl Definition {
         let Some(file) = &self.file else {
             return Ok(vec![NamedTask { name, state: None, decided_until: None, spec: self.new_spec()? }]);
         };
-        let mut tasks: Vec<NamedTask> = self.file_tasks(file)?.iter().map(|read| read.task.clone()).collect();
+        let mut tasks = Vec::new();
+        for read in self.file_tasks(file)?.iter() {
+            let mut task = read.task.clone();
+            // A copy must not join the set of its original, whose next prune would delete it.
+            if read.document.json().fields().is_some_and(|fields| fields.contains_key("id")) {
+                task.spec.labels.remove(campanile_model::SET_LABEL);
+            }
+            tasks.push(task);
+        }
         match &mut tasks[..] {
             [task] => task.name = name.or(task.name.take()),
             _ if name.is_some() => {
@@ -478,7 +486,8 @@ fn set_cron_options(schedules: &mut [Schedule], tz: Option<String>, new_dst: Opt
         }
     }
     if crons == 0 && (tz.is_some() || new_dst.is_some()) {
-        return Err(Failure::usage("--tz and --dst need a cron schedule, and the task has none"));
+        let hint = "other schedules use the zone of their calendar: set it with `campanile calendar put --tz`";
+        return Err(Failure::usage("--tz and --dst need a cron schedule, and the task has none").with_hint(hint));
     }
     Ok(())
 }

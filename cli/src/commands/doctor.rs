@@ -212,7 +212,8 @@ fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
             }
             ("keys_missing", labels) if value > 0.0 => {
                 let key = label_value(labels);
-                let message = "add the key to its --secret-keys. If the key is lost, set those secrets again";
+                let message = "its --secret-keys has no such key, or a wrong one of that name. Add the right key, or set those \
+                     secrets again";
                 findings.push(problem(id, format!("lacks key {key:?}, which encrypts some secrets: {message}")));
             }
             ("roles_missing", labels) if value > 0.0 => {

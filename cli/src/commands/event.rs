@@ -174,7 +174,7 @@ fn read_events(file: &str) -> Result<Vec<Json>, Failure> {
     let documents = match lines {
         Ok(lines) => lines,
         Err(_) => {
-            let (documents, failures) = documents::parse_all(file, text);
+            let (documents, failures) = documents::parse_all(file, text, documents::Content::Any);
             failures.into_iter().next().map_or(Ok(()), Err)?;
             documents.iter().filter_map(|document| document.json().as_str().parse().ok()).collect()
         }

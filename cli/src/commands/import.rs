@@ -51,6 +51,7 @@ impl Import {
 }
 
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("commands").args(["exec", "output"]).multiple(true))]
 pub struct Crontab {
     /// Path of the crontab, or - for standard input
     file: String,
@@ -64,10 +65,10 @@ pub struct Crontab {
     #[arg(long)]
     exec: bool,
     /// Run the commands as this user, who must be in the nodes' --exec-users [default: the first user listed there]
-    #[arg(long, value_name = "NAME", requires = "exec", conflicts_with = "system")]
+    #[arg(long, value_name = "NAME", requires = "commands", conflicts_with = "system")]
     user: Option<String>,
     /// Read the word before each command as its user, as in /etc/crontab
-    #[arg(long, requires = "exec")]
+    #[arg(long, requires = "commands")]
     system: bool,
     /// Check the file and show what each line would do, without writing. If no cluster is reachable, only check the
     /// file
@@ -183,6 +184,11 @@ impl Crontab {
                 import => import,
             }
         })?;
+        let mut seen: BTreeSet<&str> = entries.iter().flat_map(|entry| &entry.warnings).map(String::as_str).collect();
+        seen.insert(HIDDEN_VALUES_WARNING);
+        for warning in lines.iter().flat_map(|line| &line.warnings).filter(|warning| seen.insert(warning)) {
+            output.note(&format!("warning: {warning}"));
+        }
         output.print(lines.as_slice(), describe)?;
         // The worst line sets the exit status. An unknown outcome is worse than a rejection.
         let worst = lines.into_iter().filter_map(|line| line.error).max_by_key(|error| error.exit() as u8);
@@ -208,6 +214,7 @@ impl Crontab {
         for error in errors {
             translation.leave_out(format!("{}:{}", self.file, error.line), error.message);
         }
+        self.destination.find_left_over(&mut translation, (SOURCE_LABEL, &source));
         self.destination.write(translation, output)
     }
 
@@ -269,7 +276,11 @@ impl Crontab {
             _ => Outcome::Updated,
         };
         let next = written.next.map(|next| next.scheduled_at);
-        Ok(LineResult { id: Some(written.id), next, ..line_result(entry, result) })
+        let mut line = LineResult { id: Some(written.id), next, ..line_result(entry, result) };
+        // The line has its own warnings about its schedule.
+        let about_target = written.warnings.into_iter().filter(|warning| warning.field.as_deref() == Some("target"));
+        line.warnings.extend(about_target.map(|warning| warning.message));
+        Ok(line)
     }
 
     /// Returns the name that identifies this crontab, and so the tasks that `--prune` may delete. Piped input has no

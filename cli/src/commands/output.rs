@@ -48,7 +48,12 @@ impl Output {
 
     /// Prints the result of writing a definition of a kind.
     pub fn written(&mut self, kind: &str, written: &Written) -> Result<(), Failure> {
+        self.warnings(&written.warnings);
         self.print(written, |written| format!("{} {kind} {}", json_name(written.change), written.name))
+    }
+
+    pub fn warnings(&mut self, warnings: &[campanile_model::api::Warning]) {
+        warnings.iter().for_each(|warning| self.note(&format!("warning: {}", warning.message)));
     }
 
     /// Prints one document of a stream on a single line, and flushes.

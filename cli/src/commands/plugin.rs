@@ -8,11 +8,12 @@ use base64::engine::general_purpose::STANDARD;
 use campanile_client::Client;
 use campanile_model::api::{PluginVersionView, PluginView};
 use campanile_model::json::Text;
-use campanile_model::{Code, PluginLimits, PluginSpec, Rejection, Trigger, limits};
+use campanile_model::{Code, Need, PluginLimits, PluginSpec, Rejection, Trigger, limits};
 use clap::Subcommand;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::apply::references::warn_about_users;
 use super::failure::{Failure, Locate};
 use super::output::{Output, or_dash, table};
 use super::times::Clock;
@@ -62,6 +63,8 @@ impl Plugin {
             Self::Delete { name } => {
                 client.delete_plugin(&name).await?;
                 output.note(&format!("deleted plug-in {name}"));
+                let is_deleted = |need: Need<'_>| matches!(need, Need::Plugin(used) if used.name == name);
+                warn_about_users(client, output, is_deleted, "their attempts will fail").await;
                 Ok(())
             }
         }

@@ -7,9 +7,10 @@ use std::str::FromStr;
 
 use campanile_client::Client;
 use campanile_model::api::{DeadAnswer, DeadRequest, DeadRun, Page, QueueView, RunView};
-use campanile_model::{Millis, QueueSettings, Rate, RunId};
+use campanile_model::{Millis, Need, QueueSettings, Rate, RunId};
 use clap::{Args, Subcommand};
 
+use super::apply::references::warn_about_users;
 use super::definition;
 use super::failure::Failure;
 use super::output::{Output, or_dash, table};
@@ -148,6 +149,14 @@ impl Queue {
             Self::Delete { name } => {
                 client.delete_queue(&name).await?;
                 output.note(&format!("deleted queue {name}"));
+                let is_deleted = |need: Need<'_>| matches!(need, Need::Queue(used) if used == name);
+                warn_about_users(
+                    client,
+                    output,
+                    is_deleted,
+                    "it returns with their next run, active and without limits",
+                )
+                .await;
                 return Ok(());
             }
             Self::Runs { name, page_token } => {

@@ -27,7 +27,7 @@ pub struct Restore {
     /// All members of the new cluster and their peer addresses, as for `campanile serve`
     #[arg(long, value_name = "ID=HOST:PORT,...")]
     cluster: Cluster,
-    /// Fire nothing until `campanile cluster resume`
+    /// Fire and start nothing until `campanile cluster resume`
     #[arg(long)]
     hold: bool,
     /// What happens to the occurrences between the source and the start of firing [default: what each task's catch_up
@@ -52,12 +52,13 @@ impl Restore {
                 ("source", format!("{}, at log index {}", restored.source, restored.source_index)),
                 ("tasks", restored.tasks.to_string()),
                 ("cluster", restored.cluster_id.clone()),
+                ("fingerprint", restored.fingerprint.clone()),
             ])
         })?;
         output.flush()?;
         if options.members.len() > 1 {
             output.note(
-                "restore the other nodes from the same source with the same options; each must print this cluster id",
+                "restore the other nodes from the same source with the same options; each must print this fingerprint",
             );
         }
         Ok(())

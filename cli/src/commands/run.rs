@@ -332,7 +332,7 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         text.push('\n');
         text.push_str(&table(&["ATTEMPT", "RESULT", "STATUS", "NODE", "ENDED", "ERROR"], rows));
     }
-    if let Some(stack) = &run.stack {
+    if let Some(stack) = run.stack.as_ref().or(run.output_tail.as_ref()) {
         text.push_str(&format!("\n{stack}"));
     }
     text

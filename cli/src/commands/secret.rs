@@ -2,9 +2,11 @@
 
 use campanile_client::Client;
 use campanile_model::Millis;
+use campanile_model::Need;
 use campanile_model::api::{PutSecret, SecretBody, SecretView};
 use clap::Subcommand;
 
+use super::apply::references::warn_about_users;
 use super::examples;
 use super::failure::Failure;
 use super::output::{Output, or_dash, table};
@@ -53,6 +55,8 @@ impl Secret {
             Self::Delete { name } => {
                 client.delete_secret(&name).await?;
                 output.note(&format!("deleted secret {name}"));
+                let is_deleted = |need: Need<'_>| matches!(need, Need::Secret(used) if used == name);
+                warn_about_users(client, output, is_deleted, "their attempts will fail").await;
                 Ok(())
             }
         }

@@ -36,6 +36,9 @@ pub enum Task {
         /// retries]
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
+        /// Create nothing if there is a warning
+        #[arg(long)]
+        strict: bool,
         #[command(flatten)]
         definition: Definition,
     },
@@ -201,10 +204,14 @@ pub struct Ledger {
 impl Task {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
-            Self::Create { name, idempotency_key, definition } => {
+            Self::Create { name, idempotency_key, strict, definition } => {
                 // The key lets the client retry safely if a response is lost.
                 let key = idempotency_key.unwrap_or_else(random_key);
-                create(client, output, &definition, name, &key).await
+                let tasks = definition.new_tasks(name)?;
+                if strict {
+                    super::apply::references::refuse_warnings(client, &tasks).await?;
+                }
+                create(client, output, &definition, tasks, &key).await
             }
             Self::Update { name, version, definition } => {
                 let current = client.get_task(&name).await?;
@@ -260,10 +267,9 @@ async fn create(
     client: &Client,
     output: &mut Output,
     definition: &Definition,
-    name: Option<String>,
+    tasks: Vec<NamedTask>,
     key: &str,
 ) -> Result<(), Failure> {
-    let tasks = definition.new_tasks(name)?;
     if let [task] = &tasks[..] {
         let written = client.create_task(task, Some(key)).await;
         return print_written(output, &written.map_err(|error| definition.locate(0, task, error))?);

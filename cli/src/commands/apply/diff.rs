@@ -13,7 +13,7 @@ use super::super::failure::Failure;
 use super::super::output::Output;
 use super::changes::{FieldChange, compare, signed_line};
 use super::export::task_document;
-use super::plan::{Action, Plan, Purpose, SetOptions, Step};
+use super::plan::{Action, Plan, Purpose, SetOptions, Step, is_same, without_titles};
 use super::rehearsal::Rehearsal;
 use super::sources::Sources;
 use campanile_definitions::checks::has_secrets;
@@ -96,6 +96,7 @@ impl Diff {
         if let Some(error) = written.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) {
             return Err(Failure::unreadable("standard output", &error));
         }
+        output.notes(&plan.definitions.notes);
         plan.warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
         Ok(!plan.steps.is_empty())
     }
@@ -110,7 +111,9 @@ fn entry<'a>(plan: &Plan, step: &'a Step, set: Option<&String>) -> Entry<'a> {
             let key = (step.kind, name.clone());
             (current.resources.get(&key).map(to_value), to_value(&definitions.resources[&key].value))
         }
-        Kind::Calendar => (current.calendars.get(name).map(to_value), to_value(&definitions.calendars[name].value)),
+        Kind::Calendar => {
+            (current.calendars.get(name).map(to_value), to_value(&without_titles(&definitions.calendars[name].value)))
+        }
         Kind::Queue => {
             let old = current.queues.get(name);
             let old_set = old.and_then(|old| old.set.as_ref());
@@ -119,10 +122,11 @@ fn entry<'a>(plan: &Plan, step: &'a Step, set: Option<&String>) -> Entry<'a> {
         }
         Kind::Task => {
             let mut task = NamedTask { name: None, ..definitions.tasks[name].value.clone() };
-            if has_secrets(&mut task.spec) {
+            let has_secrets = has_secrets(&mut task.spec);
+            campanile_server::hide_secrets(&mut task.spec);
+            if has_secrets && current.tasks.get(name).is_some_and(|old| is_same(&old.spec, &task.spec)) {
                 note = "a secret changes; its value is not shown";
             }
-            campanile_server::hide_secrets(&mut task.spec);
             match current.tasks.get(name) {
                 Some(old) => (Some(to_value(&old.spec)), to_value(&task.spec)),
                 None => (None, to_value(&task_document(&task).ok())),

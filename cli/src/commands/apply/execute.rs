@@ -1,10 +1,10 @@
 //! Carries out a plan, and reports what was changed. Every step can be repeated, so an interrupted run can be too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_client::{BatchMode, Client, Condition, DeleteTask, NamedTask};
 use campanile_model::Code;
-use campanile_model::api::{Change, TaskWritten};
+use campanile_model::api::{Change, TaskWritten, Warning};
 use futures::{StreamExt, stream};
 use serde::Serialize;
 
@@ -13,6 +13,7 @@ use super::super::output::{Output, json_name};
 use super::plan::{Action, Plan, SetOptions, Step};
 use super::writes;
 use campanile_definitions::Faults;
+use campanile_definitions::documents::Document;
 use campanile_definitions::{Defined, Definitions, Kind};
 
 const CONCURRENT_DELETES: usize = 16;
@@ -46,11 +47,12 @@ impl Report {
                 return;
             }
         };
-        for warning in written.warnings {
-            let position = task.document.position(warning.field.as_deref().unwrap_or_default());
-            self.warnings.push(format!("{position}: {}: {}", warning.code, warning.message));
-        }
+        self.warn(&task.document, &written.warnings);
         self.add(Step { action, kind: Kind::Task, name: written.name });
+    }
+
+    fn warn(&mut self, document: &Document, warnings: &[Warning]) {
+        self.warnings.extend(warnings.iter().map(|warning| document.describe(warning)));
     }
 
     fn text(&self) -> String {
@@ -72,7 +74,11 @@ pub async fn apply(
     let warnings = std::mem::take(&mut plan.warnings);
     let mut report = Report { unchanged: plan.unchanged, warnings, ..Report::default() };
     let result = execute(client, &plan, options, &mut report).await;
+    // The plan has foreseen most warnings of the writes.
+    let mut seen = BTreeSet::new();
+    report.warnings.retain(|warning| seen.insert(warning.clone()));
     if result.is_ok() || !report.changes.is_empty() {
+        output.notes(&plan.definitions.notes);
         report.warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
         if is_stream && output.is_json() { output.json_line(&report) } else { output.print(&report, Report::text) }?;
         output.flush()?;
@@ -92,7 +98,9 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
     for step in writes {
         let name = &step.name;
         match step.kind {
-            Kind::Broker | Kind::Source | Kind::Hook | Kind::Alert => write_resource(client, plan, step).await?,
+            Kind::Broker | Kind::Source | Kind::Hook | Kind::Alert => {
+                write_resource(client, plan, step, report).await?
+            }
             // Queues come first, because the plan cannot check the permission that they need.
             Kind::Queue => {
                 let Defined { value, document } = &queues[name];
@@ -104,7 +112,8 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
             }
             Kind::Calendar => {
                 let Defined { value, document } = &calendars[name];
-                client.put_calendar(name, value).await.map_err(|error| document.locate(error))?;
+                let written = client.put_calendar(name, value).await.map_err(|error| document.locate(error))?;
+                report.warn(document, &written.warnings);
             }
             Kind::Task => {
                 by_rank.entry(graph.rank(name)).or_default().push(&tasks[name]);
@@ -117,7 +126,7 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
         write_tasks(client, plan, batch, report).await?;
     }
     for step in inputs {
-        write_resource(client, plan, step).await?;
+        write_resource(client, plan, step, report).await?;
         report.add(step.clone());
     }
     // A calendar can be deleted only after its tasks.
@@ -127,9 +136,10 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
     Ok(())
 }
 
-async fn write_resource(client: &Client, plan: &Plan, step: &Step) -> Result<(), Failure> {
+async fn write_resource(client: &Client, plan: &Plan, step: &Step, report: &mut Report) -> Result<(), Failure> {
     let Defined { value, document } = &plan.definitions.resources[&(step.kind, step.name.clone())];
-    value.put(client, &step.name).await.map_err(|error| document.locate(error))
+    report.warn(document, &value.put(client, &step.name).await.map_err(|error| document.locate(error))?);
+    Ok(())
 }
 
 async fn write_tasks(
@@ -159,16 +169,35 @@ async fn write_tasks(
 
 async fn delete_all(client: &Client, steps: &[&Step], report: &mut Report) -> Result<(), Failure> {
     let mut results = stream::iter(steps).map(|step| delete(client, step)).buffered(CONCURRENT_DELETES);
-    while let Some(step) = results.next().await {
-        report.add(step?);
+    // Deletions that are on their way must be reported, even after one has failed.
+    let mut outcome = Ok(());
+    for step in steps {
+        match results.next().await {
+            Some(Ok(warnings)) => {
+                // The plan keeps what tasks use, so only the tasks that are pruned with it can still name it.
+                let watched = warnings.iter().filter(|warning| warning.code == "task_still_watched");
+                report.warnings.extend(watched.map(|warning| format!("task {:?}: {}", step.name, warning.message)));
+                report.add((*step).clone());
+            }
+            Some(Err(failure)) if failure.has_code(Code::RunLive) => {
+                report
+                    .warnings
+                    .push(format!("{} {:?} is not pruned yet, because it still has jobs", step.kind, step.name));
+            }
+            Some(Err(failure)) => outcome = outcome.and(Err(failure)),
+            None => break,
+        }
     }
-    Ok(())
+    outcome
 }
 
-async fn delete(client: &Client, step: &Step) -> Result<Step, Failure> {
-    let Step { kind, name, .. } = step;
+async fn delete(client: &Client, step: &Step) -> Result<Vec<Warning>, Failure> {
+    let (Step { kind, name, .. }, mut warnings) = (step, Vec::new());
     let (result, missing) = match kind {
-        Kind::Task => (client.delete_task(name, DeleteTask::default()).await.map(drop), Code::TaskNotFound),
+        Kind::Task => (
+            client.delete_task(name, DeleteTask::default()).await.map(|written| warnings = written.warnings),
+            Code::TaskNotFound,
+        ),
         Kind::Queue => (client.delete_queue(name).await, Code::QueueNotFound),
         Kind::Calendar => (client.delete_calendar(name).await, Code::CalendarNotFound),
         Kind::Broker => (client.delete_broker(name).await, Code::BrokerNotFound),
@@ -180,6 +209,6 @@ async fn delete(client: &Client, step: &Step) -> Result<Step, Failure> {
         Err(error) if error.code() != Some(missing.as_str()) => {
             Err(Failure::from(error).at(&format!("pruning {kind} {name:?}")))
         }
-        _ => Ok(step.clone()),
+        _ => Ok(warnings),
     }
 }

@@ -17,7 +17,8 @@ use super::super::words::plural;
 use super::current::{Current, for_each_named_task};
 use campanile_definitions::checks::has_secrets;
 use campanile_definitions::documents::to_yaml;
-use campanile_definitions::{Kind, SET_LABEL, to_object};
+use campanile_definitions::{Kind, to_object};
+use campanile_model::SET_LABEL;
 
 #[derive(Debug, Args)]
 pub struct Export {

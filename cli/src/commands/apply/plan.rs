@@ -1,15 +1,17 @@
 //! Compares the files with the cluster, and finds every fault that can be known beforehand. Changes nothing.
 
+mod prune;
 mod resources;
+mod warnings;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use campanile_client::{BatchMode, Client, NamedTask};
 use campanile_model::api::{Change, TaskView};
 use campanile_model::{
-    CalendarRules, Code, FINISHED_KEPT, Json, Labels, QueueSettings, Schedule, TaskName, TaskSpec, TaskStatus,
-    Timestamp, limits,
+    CalendarRules, CalendarSpec, Code, FINISHED_KEPT, Json, Labels, QueueSettings, SET_LABEL, Schedule, TaskName,
+    TaskSpec, TaskStatus, Timestamp, limits,
 };
 use campanile_timer::{Anchors, Calendars};
 use clap::Args;
@@ -21,12 +23,12 @@ use super::writes;
 use campanile_definitions::Faults;
 use campanile_definitions::checks::{TriggerGraph, check_fires, check_keys, compile_calendars, has_secrets};
 use campanile_definitions::documents::{Document, to_yaml};
-use campanile_definitions::{Defined, Definitions, Kind, SET_LABEL, now};
+use campanile_definitions::{Defined, Definitions, Kind, now};
 
 /// How long to wait for the faults that only the cluster knows, when the files have others.
 const FURTHER_FAULTS_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct SetOptions {
     /// Record that the definitions belong to this set
     #[arg(long, value_name = "NAME", value_parser = set_name)]
@@ -39,6 +41,10 @@ pub struct SetOptions {
     /// Allow pruning more than a third of the set, and taking over definitions from another set
     #[arg(long)]
     pub force: bool,
+
+    /// Treat warnings as faults
+    #[arg(long)]
+    pub strict: bool,
 }
 
 fn set_name(name: &str) -> Result<String, String> {
@@ -105,7 +111,7 @@ impl Plan {
         if !faults.is_empty() {
             if !definitions.tasks.is_empty() {
                 // What is missing because of a fault must not count as pruned.
-                let options = SetOptions { set: options.set.clone(), prune: false, force: options.force };
+                let options = SetOptions { prune: false, ..options.clone() };
                 let compare = Self::compare(client, definitions, &options, purpose, &mut faults);
                 // The known faults matter more than a cluster that does not answer.
                 drop(tokio::time::timeout(FURTHER_FAULTS_TIMEOUT, compare).await);
@@ -113,6 +119,7 @@ impl Plan {
             return Err(Failure::of_faults(faults, consequence));
         }
         let plan = Self::compare(client, definitions, options, purpose, &mut faults).await?;
+        plan.warnings.iter().filter(|_| options.strict).for_each(|warning| faults.push(warning));
         if faults.is_empty() { Ok(plan) } else { Err(Failure::of_faults(faults, consequence)) }
     }
 
@@ -136,9 +143,14 @@ impl Plan {
             options.label(&mut value.spec.labels, old, document, faults);
         }
         plan.trigger_graph().check(&plan.definitions.tasks, faults);
-        plan.compare_tasks(client, purpose, faults).await?;
+        let checked = plan.compare_tasks(client, purpose, faults).await?;
+        plan.add_warnings(client, &checked).await?;
         if let Some(set) = pruned_set {
-            let excess = plan.prune(set, faults).filter(|_| !options.force);
+            let is_absent =
+                |(kind, name): (Kind, &String)| kind == Kind::Task && !plan.definitions.tasks.contains_key(name);
+            let prunes_tasks = plan.current.members(set).any(is_absent);
+            let running = if prunes_tasks { plan.current.running(client).await? } else { Vec::new() };
+            let excess = plan.prune(set, &running, faults).filter(|_| !options.force);
             match excess {
                 Some(message) if purpose == Purpose::Apply => faults.push(&message),
                 message => plan.warnings.extend(message),
@@ -194,7 +206,7 @@ impl Plan {
             if old.is_none() && count > limits::CALENDARS {
                 faults.add_field(document, "name", format!("a namespace has at most {} calendars", limits::CALENDARS));
             }
-            if old == Some(&*value) {
+            if old == Some(&without_titles(value)) {
                 self.unchanged += 1;
             } else {
                 let action = Action::write(old.is_some());
@@ -217,8 +229,14 @@ impl Plan {
         });
     }
 
-    /// Finds the tasks that change, and has the cluster check them.
-    async fn compare_tasks(&mut self, client: &Client, purpose: Purpose, faults: &mut Faults) -> Result<(), Failure> {
+    /// Finds the tasks that change, and has the cluster check them. Returns the names of those that it has checked.
+    async fn compare_tasks(
+        &mut self,
+        client: &Client,
+        purpose: Purpose,
+        faults: &mut Faults,
+    ) -> Result<BTreeSet<String>, Failure> {
+        let mut checked = BTreeSet::new();
         let (calendars, changed_calendars) = (self.new_calendars(), self.changed_calendars());
         let (mut candidates, mut unchanged) = (Vec::new(), 0);
         for (name, defined) in &self.definitions.tasks {
@@ -248,7 +266,12 @@ impl Plan {
         for task in &candidates {
             let outcome = if task.is_sent { outcomes.next().flatten() } else { None };
             let change = match outcome {
-                Some(Ok(written)) => Some(written.change).filter(|_| task.stand_in.is_none()),
+                Some(Ok(written)) => {
+                    let own = written.warnings.iter().filter(|warning| !warnings::is_about_other_task(warning));
+                    self.warnings.extend(own.map(|warning| task.defined.document.describe(warning)));
+                    checked.insert(written.name);
+                    Some(written.change).filter(|_| task.stand_in.is_none())
+                }
                 Some(Err(problem)) if purpose == Purpose::Apply || problem.code != Code::Forbidden.as_str() => {
                     faults.add(&task.defined.document, problem);
                     continue;
@@ -276,55 +299,7 @@ impl Plan {
         }
         self.unchanged += unchanged;
         self.steps.append(&mut steps);
-        Ok(())
-    }
-
-    /// Adds the deletions. Returns an objection if they are more than a third of the set.
-    fn prune(&mut self, set: &String, faults: &mut Faults) -> Option<String> {
-        let Self { definitions, current, steps, warnings, .. } = self;
-        let is_member = |labels: &Labels| labels.get(SET_LABEL) == Some(set);
-        let mut members: Vec<(Kind, &String, bool)> = Vec::new();
-        for (key, _) in
-            current.resources.iter().filter(|(key, resource)| key.0 != Kind::Broker && is_member(resource.labels()))
-        {
-            members.push((key.0, &key.1, definitions.resources.contains_key(key)));
-        }
-        for (name, _) in current.tasks.iter().filter(|(_, task)| is_member(&task.spec.labels)) {
-            members.push((Kind::Task, name, definitions.tasks.contains_key(name)));
-        }
-        for (name, _) in current.calendars.iter().filter(|(_, calendar)| is_member(&calendar.labels)) {
-            members.push((Kind::Calendar, name, definitions.calendars.contains_key(name)));
-        }
-        for (name, queue) in current.queues.iter().filter(|(_, queue)| queue.set.as_ref() == Some(set)) {
-            let (is_defined, has_runs) = (definitions.queues.contains_key(name), queue.waiting + queue.leased > 0);
-            if !is_defined && has_runs {
-                warnings.push(format!("queue {name:?} is not pruned yet, because it still has runs"));
-            }
-            members.push((Kind::Queue, name, is_defined || has_runs));
-        }
-        let mut users: BTreeMap<&str, &String> = BTreeMap::new();
-        for (name, task) in &current.tasks {
-            if !is_member(&task.spec.labels) && !definitions.tasks.contains_key(name) {
-                users.extend(task.spec.calendars().into_iter().map(|calendar| (calendar, name)));
-            }
-        }
-        for (name, task) in &definitions.tasks {
-            users.extend(task.value.spec.calendars().into_iter().map(|calendar| (calendar, name)));
-        }
-        let (total, before) = (members.len(), steps.len());
-        for (kind, name, _) in members.into_iter().filter(|(.., stays)| !stays) {
-            if let Some(user) = users.get(name.as_str()).filter(|_| kind == Kind::Calendar) {
-                let message = format!("calendar {name:?} would be pruned, but task {user:?} uses it");
-                match definitions.tasks.get(*user) {
-                    Some(task) => faults.add_field(&task.document, "schedules", message),
-                    None => faults.push(&message),
-                }
-            }
-            steps.push(Step { action: Action::Delete, kind, name: name.clone() });
-        }
-        let count = steps.len() - before;
-        let why = "more than a third needs --force";
-        (3 * count > total).then(|| format!("--prune would delete {count} of {total} in set {set:?}; {why}"))
+        Ok(checked)
     }
 }
 
@@ -381,6 +356,13 @@ impl Candidate<'_> {
     }
 }
 
+/// Returns a calendar as a list shows it. Titles alone are no change.
+pub fn without_titles(calendar: &CalendarSpec) -> CalendarSpec {
+    let mut calendar = calendar.clone();
+    calendar.titles.clear();
+    calendar
+}
+
 fn without_calendars(task: &NamedTask) -> NamedTask {
     let mut task = task.clone();
     for schedule in &mut task.spec.schedules {
@@ -390,7 +372,7 @@ fn without_calendars(task: &NamedTask) -> NamedTask {
 }
 
 /// Returns whether two definitions differ at most in how their strings are escaped, which YAML does not keep.
-fn is_same(old: &TaskSpec, new: &TaskSpec) -> bool {
+pub fn is_same(old: &TaskSpec, new: &TaskSpec) -> bool {
     let has_json = old.payload.is_some() || old.target.workflow().is_some();
     let has_same_text = || match (Json::of(old), Json::of(new)) {
         (Ok(old), Ok(new)) => {

@@ -76,6 +76,14 @@ fn document_schema(kind: Kind, mut schema: Value, read_only: &[&str]) -> Value {
         let description = format!("An iCalendar file, relative to this one, whose events are {effect}.");
         fields[field] = json!({"type": "string", "description": description});
     }
+    if kind == Kind::Calendar {
+        let texts =
+            |description: &str| json!({"type": "array", "items": {"type": "string"}, "description": description});
+        fields["ical_only_title"] = texts("Only events whose title contains one of these texts count.");
+        fields["ical_skip_title"] = texts("Events whose title contains one of these texts are left out.");
+        let description = "Events that cannot be used are left out, and are no fault.";
+        fields["ical_skip_unsupported"] = json!({"type": "boolean", "description": description});
+    }
     let mut required = schema["required"].as_array().cloned().unwrap_or_default();
     required.push("name".into());
     schema["required"] = required.into();

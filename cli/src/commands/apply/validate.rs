@@ -1,5 +1,8 @@
 //! The `validate` command: checks files without a cluster.
 
+use std::collections::BTreeSet;
+
+use campanile_model::Need;
 use clap::Args;
 use serde::Serialize;
 
@@ -7,12 +10,16 @@ use super::super::failure::Failure;
 use super::super::output::Output;
 use super::super::words::plural;
 use super::sources::Sources;
-use campanile_definitions::{Definitions, Kind, now};
+use campanile_definitions::{Defined, Definitions, Kind, now};
 
 #[derive(Debug, Args)]
 pub struct Validate {
     #[command(flatten)]
     sources: Sources,
+
+    /// Treat warnings as faults
+    #[arg(long)]
+    strict: bool,
 }
 
 #[derive(Serialize)]
@@ -25,21 +32,42 @@ struct Summary {
     hooks: usize,
     alerts: usize,
     warnings: Vec<String>,
+    /// The secrets, plug-ins and commands that only a cluster can check.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    needs: BTreeSet<String>,
 }
 
 impl Validate {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
         let mut definitions = Definitions::parse(&self.sources.read());
-        let warnings = definitions.check(now());
-        let Definitions { tasks, queues, calendars, resources, faults, .. } = definitions;
+        let mut warnings = definitions.check(now());
+        warnings.extend(definitions.calendar_warnings(now()));
+        let Definitions { tasks, queues, calendars, resources, mut faults, notes, .. } = definitions;
+        let mut needs = BTreeSet::new();
+        for Defined { value, document } in tasks.values() {
+            let own = campanile_server::definition_warnings(&value.spec);
+            warnings.extend(own.iter().map(|warning| document.describe(warning)));
+            needs.extend(value.spec.references().iter().filter_map(|reference| match reference.need {
+                Need::Secret(name) => Some(format!("secret {name:?}")),
+                Need::Plugin(plugin) => Some(format!("plug-in {:?}", plugin.name)),
+                Need::Command(_) => Some("a node that allows the commands".to_owned()),
+                _ => None,
+            }));
+        }
+        warnings.iter().filter(|_| self.strict).for_each(|warning| faults.push(warning));
         if !faults.is_empty() {
             return Err(Failure::of_faults(faults, ""));
         }
+        output.notes(&notes);
         warnings.iter().for_each(|warning| output.note(&format!("warning: {warning}")));
+        if !needs.is_empty() {
+            let needs: Vec<&str> = needs.iter().map(String::as_str).collect();
+            output.note(&format!("the cluster must have, as `campanile diff` checks: {}", needs.join(", ")));
+        }
         let [brokers, sources, hooks, alerts] = [Kind::Broker, Kind::Source, Kind::Hook, Kind::Alert]
             .map(|wanted| resources.keys().filter(|(kind, _)| *kind == wanted).count());
         let (tasks, queues, calendars) = (tasks.len(), queues.len(), calendars.len());
-        output.print(&Summary { tasks, queues, calendars, brokers, sources, hooks, alerts, warnings }, |_| {
+        output.print(&Summary { tasks, queues, calendars, brokers, sources, hooks, alerts, warnings, needs }, |_| {
             let others = [(brokers, "broker"), (sources, "source"), (hooks, "hook"), (alerts, "alert rule")]
                 .into_iter()
                 .filter(|(count, _)| *count > 0);

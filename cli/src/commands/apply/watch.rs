@@ -59,8 +59,8 @@ async fn watch(client: &Client, sources: &Sources, options: &SetOptions, output:
         let mut definitions = Definitions::parse(&files);
         included = std::mem::take(&mut definitions.included);
         // Such a file is probably being written, and its definitions would be deleted.
-        for file in files.iter().filter(|file| options.prune && file.content.as_ref().is_ok_and(Vec::is_empty)) {
-            definitions.faults.push(&format!("{}: the file is empty; remove it to prune", file.path.display()));
+        for file in definitions.empty_files.iter().filter(|_| options.prune) {
+            definitions.faults.push(&format!("{file}: the file is empty; remove it to prune"));
         }
         let is_settled = changed_at.elapsed() >= PRUNE_DELAY;
         let result = match Plan::make(client, definitions, options, Purpose::Apply).await {

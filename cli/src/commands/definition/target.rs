@@ -100,6 +100,9 @@ pub struct TargetFlags {
     /// Backups to keep in that location [default: 7]
     #[arg(long, value_name = "COUNT", help_heading = "Target")]
     keep_backups: Option<u32>,
+    /// Also keep all backups of at most this age
+    #[arg(long, value_name = "DURATION", help_heading = "Target")]
+    keep_backups_for: Option<campanile_model::Millis>,
     /// Call this plug-in, in its current version or in the given version
     #[arg(long, value_name = "NAME[@VERSION]", help_heading = "Target")]
     #[arg(conflicts_with_all = ["url", "queue", "exec", "shell", "handler", "broker", "backup"])]
@@ -194,6 +197,7 @@ impl TargetFlags {
             Target::Backup(backup) => {
                 set(&mut backup.to, self.backup);
                 set(&mut backup.keep, self.keep_backups);
+                backup.keep_for = self.keep_backups_for.or(backup.keep_for);
             }
             Target::Publish(publish) => {
                 set(&mut publish.broker, self.broker);
@@ -236,6 +240,7 @@ impl TargetFlags {
             ("--send-as", self.send_as.is_some() && !matches!(target, Target::Publish(_)), WEBHOOK),
             ("--topic", self.topic.is_some(), BROKER),
             ("--keep-backups", self.keep_backups.is_some(), BACKUP),
+            ("--keep-backups-for", self.keep_backups_for.is_some(), BACKUP),
             ("--fair-key", self.fair_key.is_some(), QUEUE),
             ("--worker-label", !self.worker_label.is_empty() && target.labels().is_none(), QUEUE),
             ("--arg", !self.arg.is_empty(), COMMAND),

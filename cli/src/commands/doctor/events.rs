@@ -1,4 +1,4 @@
-//! The checks of `doctor` about the namespaces: their sources, alerts and dead letters.
+//! The checks of `doctor` about the namespaces: their sources, alerts, dead letters and definitions.
 
 use campanile_client::Client;
 use campanile_model::api::{NamespaceView, SourceView};
@@ -12,6 +12,8 @@ use super::{Finding, problem, warning};
 const MAX_LAG: u64 = 10_000;
 /// For how long to warn after a source has rejected a message.
 const RECENT: Millis = Millis::from_days(1);
+/// The most findings to show about the definitions of one namespace.
+const MAX_FINDINGS: usize = 100;
 const CONCURRENT_READS: usize = 8;
 
 /// Checks every namespace that the caller may read.
@@ -27,11 +29,22 @@ pub async fn check_namespaces(client: &Client, now: Timestamp) -> Vec<Finding> {
             let error = rule.error.as_ref()?;
             Some(warning(None, format!("alert rule {} of namespace {name} cannot notify: {error}", rule.name)))
         });
+        let mut found = client.with_namespace(&name).list_findings(MAX_FINDINGS + 1).await.unwrap_or_default();
+        let more = (found.len() > MAX_FINDINGS)
+            .then(|| warning(None, format!("namespace {name} has more findings than these {MAX_FINDINGS}")));
+        found.truncate(MAX_FINDINGS);
+        let found = found.iter().map(|found| {
+            let report = if found.warning.code.starts_with("backup_") { problem } else { warning };
+            let kind = if found.kind == "alert" { "alert rule" } else { &found.kind };
+            report(None, format!("{kind} {} of namespace {name}: {}", found.name, found.warning.message))
+        });
         sources
             .iter()
             .flat_map(|source| check_source(&name, source, now))
             .chain(unsent)
             .chain(evicted)
+            .chain(found)
+            .chain(more)
             .collect::<Vec<_>>()
     };
     let namespaces = client.list_namespaces().await.unwrap_or_default();

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Dst, Millis, TaskSpec, Timestamp, limits};
+use campanile_model::{Code, Dst, Millis, TaskSpec, Timestamp, limits};
 use campanile_timer::zone_in;
 use clap::Args;
 use serde::de::DeserializeOwned;
@@ -90,7 +90,7 @@ impl CronJobs {
     fn read(&self, output: &mut Output) -> Result<Vec<Manifest>, Failure> {
         let mut manifests = Vec::new();
         for file in &self.files {
-            for document in documents::read(file)? {
+            for document in documents::read_manifests(file)? {
                 let fields = document.json().fields().unwrap_or_default();
                 let root = fields.get("items").copied().unwrap_or(document.json());
                 for item in root.items().unwrap_or_else(|| vec![document.json()]) {
@@ -152,8 +152,19 @@ impl CronJobs {
         self.set_target(manifest, &mut task)?;
         manifest.report_rest();
         let now = Timestamp::from_jiff(jiff::Timestamp::now());
-        let spec = campanile_server::read_definition(task.to_string().as_bytes(), now)
-            .and_then(|spec| campanile_server::check_definition(name, &spec, now).map(|()| spec));
+        let read = |task: &Value| {
+            campanile_server::read_definition(task.to_string().as_bytes(), now)
+                .and_then(|spec| campanile_server::check_definition(name, &spec, now).map(|()| spec))
+        };
+        let mut spec = read(&task);
+        // A day such as 31 February is the usual way to make a CronJob that is only run by hand.
+        if spec.as_ref().is_err_and(|rejection| rejection.code == Code::NeverOccurs) {
+            manifest
+                .warnings
+                .push("the schedule never occurs, so the task has none: run it with `task trigger`".into());
+            task["schedules"] = json!([]);
+            spec = read(&task);
+        }
         Ok((spec.map_err(|rejection| Failure::from(rejection).summary())?, is_paused))
     }
 

@@ -1,6 +1,6 @@
 //! Writes translated tasks as definition files, and reports what was not translated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use campanile_model::{Code, Json, TaskSpec};
@@ -12,6 +12,7 @@ use super::super::failure::Failure;
 use super::super::output::Output;
 use super::super::terminal::sanitize;
 use campanile_definitions::documents::to_yaml;
+use campanile_definitions::{Definitions, files};
 
 #[derive(Debug, Args)]
 pub struct Destination {
@@ -31,6 +32,9 @@ pub struct Translation {
     left_out: Vec<LeftOut>,
     /// The files that were written.
     files: Vec<String>,
+    /// The files of an earlier import whose lines have changed or are gone.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    left_over: BTreeSet<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -95,12 +99,28 @@ impl Destination {
         self.output.is_some()
     }
 
+    /// Finds the files of the output directory with a task that has this label, and that the translation lacks.
+    pub fn find_left_over(&self, translation: &mut Translation, (label, source): (&str, &String)) {
+        let Some(directory) = self.output.as_ref().filter(|path| path.is_dir()) else { return };
+        let names: BTreeSet<&String> = translation.tasks.iter().map(|task| &task.name).collect();
+        let old = Definitions::parse(&files::read_all(std::slice::from_ref(directory))).tasks;
+        let left = old
+            .iter()
+            .filter(|(name, task)| !names.contains(name) && task.value.spec.labels.get(label) == Some(source));
+        translation.left_over = left.map(|(_, task)| task.document.file_name().to_owned()).collect();
+    }
+
     /// Writes the tasks, and then fails if anything was left out. Without `--output`, writes to standard output.
     pub fn write(&self, mut translation: Translation, output: &mut Output) -> Result<(), Failure> {
         for task in &translation.tasks {
             for warning in &task.warnings {
                 output.note(&format!("warning: {}: {}: {warning}", task.source, task.name));
             }
+        }
+        for file in &translation.left_over {
+            output.note(&format!(
+                "warning: {file} is left over from a line that has changed or is gone; delete it, or its job runs too"
+            ));
         }
         match self.output.as_deref().filter(|path| *path != Path::new("-")) {
             Some(path) => {

@@ -30,6 +30,9 @@ pub struct Backfill {
     /// Also run the times that have already fired
     #[arg(long, requires = "from")]
     again: bool,
+    /// Run only the times that have fired and not succeeded
+    #[arg(long, requires = "from", conflicts_with = "again")]
+    failed: bool,
     /// How fast runs start, such as 100/s or 5/m [default: 10/s]
     #[arg(long, value_name = "RATE", requires = "from")]
     rate: Option<Rate>,
@@ -59,9 +62,10 @@ impl Backfill {
             Some(from) => {
                 let mut request =
                     BackfillRequest::new(clock.past(from), self.to.map(|to| clock.past(clock.end_of(to))));
-                (request.again, request.rate) = (self.again, self.rate);
+                (request.again, request.failed, request.rate) = (self.again, self.failed, self.rate);
                 if self.preview {
                     let preview = client.preview_backfill(name, &request).await?;
+                    output.warnings(&preview.warnings);
                     return output.print(&preview, |preview| describe_preview(preview, &clock));
                 }
                 client.start_backfill(name, &request, Some(&random_key())).await?
@@ -78,6 +82,8 @@ impl Backfill {
                 }
             }
         };
+        output.warnings(&backfill.warnings);
+        let left_failed = backfill.warnings.iter().find(|warning| warning.code == "failed_left_out").cloned();
         if !self.wait {
             return output.print(&backfill, |backfill| describe(backfill, &clock));
         }
@@ -97,7 +103,7 @@ impl Backfill {
             let failure = Failure::failed(format!("not every run succeeded: {}", counts.join(", ")));
             return Err(failure.with_hint(format!("`campanile task runs {name}` lists the runs")));
         }
-        Ok(())
+        left_failed.map_or(Ok(()), |warning| Err(Failure::failed(warning.message)))
     }
 }
 
