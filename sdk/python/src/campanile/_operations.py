@@ -154,6 +154,17 @@ class Operations:
         )
         return cast("types.ClusterView", self._sender.send(call))
 
+    def preview_resume(self, *, headers: Mapping[str, str] | None = None) -> types.ResumePreview:
+        """Lists what a resume would fire, start, let expire and undo now. Changes nothing."""
+        call = build_call(
+            "preview_resume",
+            "GET",
+            "/v1/cluster/resume/preview",
+            headers=headers,
+            expects=("held", "items", "unlisted"),
+        )
+        return cast("types.ResumePreview", self._sender.send(call))
+
     def get_shards(self, *, headers: Mapping[str, str] | None = None) -> types.ShardMap:
         """Returns the owner of every shard, as this node knows it. Works without a leader."""
         call = build_call("get_shards", "GET", "/v1/cluster/shards", headers=headers, expects=("owners",))
@@ -302,6 +313,19 @@ class Operations:
         )
         return cast("types.AlertRuleView", self._sender.send(call))
 
+    def test_alert(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.AlertTest:
+        """Sends a test notification to the rule's receiver, and answers with the result."""
+        call = build_call(
+            "test_alert",
+            "POST",
+            "/v1/namespaces/{}/alerts/{}/test",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("delivered",),
+        )
+        return cast("types.AlertTest", self._sender.send(call))
+
     def beat(self, body: types.BeatRequest, *, headers: Mapping[str, str] | None = None) -> types.Beaten:
         """Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own
         result."""
@@ -317,7 +341,12 @@ class Operations:
         return cast("types.Beaten", self._sender.send(call))
 
     def list_calendars(
-        self, *, limit: int | None = None, page_token: str | None = None, headers: Mapping[str, str] | None = None
+        self,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        include: Literal["status", "summary"] | str | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> types.PageCalendarView:
         """Lists calendars by name."""
         call = build_call(
@@ -325,7 +354,7 @@ class Operations:
             "GET",
             "/v1/namespaces/{}/calendars",
             self._sender.settings.namespace,
-            query={"limit": limit, "page_token": page_token},
+            query={"limit": limit, "page_token": page_token, "include": include},
             headers=headers,
             expects=("items",),
         )
@@ -344,7 +373,13 @@ class Operations:
         )
         self._sender.send(call)
 
-    def get_calendar(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.CalendarView:
+    def get_calendar(
+        self,
+        name: str,
+        *,
+        include: Literal["status", "summary"] | str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> types.CalendarView:
         """Reads a calendar."""
         call = build_call(
             "get_calendar",
@@ -352,13 +387,19 @@ class Operations:
             "/v1/namespaces/{}/calendars/{}",
             self._sender.settings.namespace,
             name,
+            query={"include": include},
             headers=headers,
             expects=("name", "version", "updated_at"),
         )
         return cast("types.CalendarView", self._sender.send(call))
 
     def put_calendar(
-        self, name: str, body: types.CalendarSpecSentBack, *, headers: Mapping[str, str] | None = None
+        self,
+        name: str,
+        body: types.CalendarSpecSentBack,
+        *,
+        dry_run: bool | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> types.CalendarWritten:
         """Creates or replaces a calendar. After the response, every occurrence is decided by the new definition."""
         call = build_call(
@@ -368,6 +409,7 @@ class Operations:
             self._sender.settings.namespace,
             name,
             body=body,
+            query={"dry_run": dry_run},
             headers=headers,
             expects=("name", "change"),
         )
@@ -470,6 +512,21 @@ class Operations:
             expects=("items", "next"),
         )
         return cast("types.RunEventPage", self._sender.send(call))
+
+    def list_findings(
+        self, *, page_token: str | None = None, headers: Mapping[str, str] | None = None
+    ) -> types.PageFinding:
+        """Lists what keeps the namespace's definitions from working. A page may be empty although others follow."""
+        call = build_call(
+            "list_findings",
+            "GET",
+            "/v1/namespaces/{}/findings",
+            self._sender.settings.namespace,
+            query={"page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageFinding", self._sender.send(call))
 
     def forecast(
         self,
@@ -1973,6 +2030,17 @@ class AsyncOperations:
         )
         return cast("types.ClusterView", await self._sender.send(call))
 
+    async def preview_resume(self, *, headers: Mapping[str, str] | None = None) -> types.ResumePreview:
+        """Lists what a resume would fire, start, let expire and undo now. Changes nothing."""
+        call = build_call(
+            "preview_resume",
+            "GET",
+            "/v1/cluster/resume/preview",
+            headers=headers,
+            expects=("held", "items", "unlisted"),
+        )
+        return cast("types.ResumePreview", await self._sender.send(call))
+
     async def get_shards(self, *, headers: Mapping[str, str] | None = None) -> types.ShardMap:
         """Returns the owner of every shard, as this node knows it. Works without a leader."""
         call = build_call("get_shards", "GET", "/v1/cluster/shards", headers=headers, expects=("owners",))
@@ -2123,6 +2191,19 @@ class AsyncOperations:
         )
         return cast("types.AlertRuleView", await self._sender.send(call))
 
+    async def test_alert(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.AlertTest:
+        """Sends a test notification to the rule's receiver, and answers with the result."""
+        call = build_call(
+            "test_alert",
+            "POST",
+            "/v1/namespaces/{}/alerts/{}/test",
+            self._sender.settings.namespace,
+            name,
+            headers=headers,
+            expects=("delivered",),
+        )
+        return cast("types.AlertTest", await self._sender.send(call))
+
     async def beat(self, body: types.BeatRequest, *, headers: Mapping[str, str] | None = None) -> types.Beaten:
         """Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own
         result."""
@@ -2138,7 +2219,12 @@ class AsyncOperations:
         return cast("types.Beaten", await self._sender.send(call))
 
     async def list_calendars(
-        self, *, limit: int | None = None, page_token: str | None = None, headers: Mapping[str, str] | None = None
+        self,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        include: Literal["status", "summary"] | str | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> types.PageCalendarView:
         """Lists calendars by name."""
         call = build_call(
@@ -2146,7 +2232,7 @@ class AsyncOperations:
             "GET",
             "/v1/namespaces/{}/calendars",
             self._sender.settings.namespace,
-            query={"limit": limit, "page_token": page_token},
+            query={"limit": limit, "page_token": page_token, "include": include},
             headers=headers,
             expects=("items",),
         )
@@ -2165,7 +2251,13 @@ class AsyncOperations:
         )
         await self._sender.send(call)
 
-    async def get_calendar(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.CalendarView:
+    async def get_calendar(
+        self,
+        name: str,
+        *,
+        include: Literal["status", "summary"] | str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> types.CalendarView:
         """Reads a calendar."""
         call = build_call(
             "get_calendar",
@@ -2173,13 +2265,19 @@ class AsyncOperations:
             "/v1/namespaces/{}/calendars/{}",
             self._sender.settings.namespace,
             name,
+            query={"include": include},
             headers=headers,
             expects=("name", "version", "updated_at"),
         )
         return cast("types.CalendarView", await self._sender.send(call))
 
     async def put_calendar(
-        self, name: str, body: types.CalendarSpecSentBack, *, headers: Mapping[str, str] | None = None
+        self,
+        name: str,
+        body: types.CalendarSpecSentBack,
+        *,
+        dry_run: bool | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> types.CalendarWritten:
         """Creates or replaces a calendar. After the response, every occurrence is decided by the new definition."""
         call = build_call(
@@ -2189,6 +2287,7 @@ class AsyncOperations:
             self._sender.settings.namespace,
             name,
             body=body,
+            query={"dry_run": dry_run},
             headers=headers,
             expects=("name", "change"),
         )
@@ -2293,6 +2392,21 @@ class AsyncOperations:
             expects=("items", "next"),
         )
         return cast("types.RunEventPage", await self._sender.send(call))
+
+    async def list_findings(
+        self, *, page_token: str | None = None, headers: Mapping[str, str] | None = None
+    ) -> types.PageFinding:
+        """Lists what keeps the namespace's definitions from working. A page may be empty although others follow."""
+        call = build_call(
+            "list_findings",
+            "GET",
+            "/v1/namespaces/{}/findings",
+            self._sender.settings.namespace,
+            query={"page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageFinding", await self._sender.send(call))
 
     async def forecast(
         self,

@@ -93,37 +93,57 @@ class AlertConditionQueueAge(TypedDict):
     """A run has waited in a queue for this long."""
 
 
+AlertMail = TypedDict(
+    "AlertMail",
+    {
+        "from": "str",
+        "password": "NotRequired[str | None]",
+        "plaintext": "NotRequired[bool]",
+        "to": "list[str]",
+        "username": "NotRequired[str | None]",
+    },
+)
+"""The sender and the recipients of mail, and how the server is used."""
+
+
 class AlertReceiver(TypedDict):
     """Where a rule's notifications are posted."""
 
+    body: NotRequired[Json | None]
     format: NotRequired[AlertFormat]
+    group: NotRequired[Millis | None]
     headers: NotRequired[Mapping[str, str | AlertReceiverHeadersValue]]
     """Credentials must be references to secrets, as in `Bearer {{ secrets.NAME }}`."""
+    mail: NotRequired[AlertMail | None]
+    other_urls: NotRequired[list[str]]
+    """The other members of an Alertmanager cluster."""
+    rate: NotRequired[Rate | None]
     url: str
-    """Its path and its query may contain `{{ secrets.NAME }}`."""
+    """It may be `{{ secrets.NAME }}`, or have that in its path and its query. For mail, `smtp://HOST:PORT`, or
+    `smtps://` for a server that starts with TLS."""
 
 
 class AlertReceiverHeadersValue(TypedDict):
     secret: str
 
 
-class AlertRuleView(TypedDict):
-    """A rule and its state."""
-
-    labels: NotRequired[BTreeMap]
-    match: NotRequired[AlertSelector]
-    notify: NotRequired[AlertReceiver | None]
-    when: AlertCondition
-    alerts: list[AlertView]
-    """The alerts that are firing. A list of rules has only the first few of each."""
-    error: NotRequired[str | None]
-    """Why the oldest of them could not be sent."""
-    firing: int
-    """The number of alerts that are firing."""
-    name: str
-    silenced_until: NotRequired[Timestamp | None]
-    unsent: NotRequired[int]
-    """The number of notifications that are still to be sent."""
+AlertRuleView = TypedDict(
+    "AlertRuleView",
+    {
+        "for": "NotRequired[Millis | None]",
+        "labels": "NotRequired[BTreeMap]",
+        "match": "NotRequired[AlertSelector]",
+        "notify": "NotRequired[AlertReceiver | None]",
+        "when": "AlertCondition",
+        "alerts": "list[AlertView]",
+        "error": "NotRequired[str | None]",
+        "firing": "int",
+        "name": "str",
+        "silenced_until": "NotRequired[Timestamp | None]",
+        "unsent": "NotRequired[int]",
+    },
+)
+"""A rule and its state."""
 
 
 class AlertSelector(TypedDict):
@@ -137,34 +157,44 @@ class AlertSelector(TypedDict):
     """The name of a task."""
 
 
-class AlertSpec(TypedDict):
-    """A rule. It has one alert for each task, queue or node that meets its condition."""
+AlertSpec = TypedDict(
+    "AlertSpec",
+    {
+        "for": "NotRequired[Millis | None]",
+        "labels": "NotRequired[BTreeMap]",
+        "match": "NotRequired[AlertSelector]",
+        "notify": "NotRequired[AlertReceiver | None]",
+        "when": "AlertCondition",
+    },
+)
+"""A rule. It has one alert for each task, queue or node that meets its condition."""
 
-    labels: NotRequired[BTreeMap]
-    match: NotRequired[AlertSelector]
-    notify: NotRequired[AlertReceiver | None]
-    when: AlertCondition
+AlertSpecSentBack = TypedDict(
+    "AlertSpecSentBack",
+    {
+        "for": "NotRequired[Millis | None]",
+        "labels": "NotRequired[BTreeMap]",
+        "match": "NotRequired[AlertSelector]",
+        "notify": "NotRequired[AlertReceiver | None]",
+        "when": "AlertCondition",
+        "name": "NotRequired[Any]",
+        "firing": "NotRequired[Any]",
+        "alerts": "NotRequired[Any]",
+        "silenced_until": "NotRequired[Any]",
+        "unsent": "NotRequired[Any]",
+        "error": "NotRequired[Any]",
+    },
+)
+"""A rule. It has one alert for each task, queue or node that meets its condition."""
 
 
-class AlertSpecSentBack(TypedDict):
-    """A rule. It has one alert for each task, queue or node that meets its condition."""
+class AlertTest(TypedDict):
+    """The result of sending a test notification."""
 
-    labels: NotRequired[BTreeMap]
-    match: NotRequired[AlertSelector]
-    notify: NotRequired[AlertReceiver | None]
-    when: AlertCondition
-    name: NotRequired[Any]
-    """Read-only: ignored in requests"""
-    firing: NotRequired[Any]
-    """Read-only: ignored in requests"""
-    alerts: NotRequired[Any]
-    """Read-only: ignored in requests"""
-    silenced_until: NotRequired[Any]
-    """Read-only: ignored in requests"""
-    unsent: NotRequired[Any]
-    """Read-only: ignored in requests"""
-    error: NotRequired[Any]
-    """Read-only: ignored in requests"""
+    delivered: bool
+    """Whether the receiver has accepted it."""
+    error: NotRequired[str | None]
+    warnings: NotRequired[list[Warning]]
 
 
 class AlertView(TypedDict):
@@ -237,12 +267,14 @@ class BackfillPreview(TypedDict):
     unknown: int
     """How many occurrences are left out because they may have fired: retention has compacted that part of the
     ledger."""
+    warnings: NotRequired[list[Warning]]
 
 
 BackfillRequest = TypedDict(
     "BackfillRequest",
     {
         "again": "NotRequired[bool]",
+        "failed": "NotRequired[bool]",
         "from": "Timestamp | datetime",
         "rate": "NotRequired[Rate | None]",
         "to": "NotRequired[Timestamp | datetime | None]",
@@ -266,6 +298,7 @@ BackfillView = TypedDict(
         "state": "BackfillState",
         "to": "Timestamp",
         "total": "int",
+        "warnings": "NotRequired[list[Warning]]",
     },
 )
 """A backfill and its progress."""
@@ -276,6 +309,7 @@ class BackupTarget(TypedDict):
 
     keep: NotRequired[int]
     """After a backup, all but this many of the backups there are deleted. Default: 7."""
+    keep_for: NotRequired[Millis | None]
     labels: NotRequired[BTreeMap]
     """Only nodes that have all of these labels write it."""
     to: str
@@ -456,6 +490,8 @@ class CalendarSpec(TypedDict):
     labels: NotRequired[Mapping[str, str]]
     time_zone: NotRequired[str | None]
     """The zone of the days and hours. Default: the zone of the schedule that uses the calendar."""
+    titles: NotRequired[Mapping[str, str]]
+    """Names for the entries of `dates` and `except_dates`. A response has them only with `include=titles`."""
     weekdays: NotRequired[list[str]]
     """Days of the week, such as `sat` or `mon-fri`."""
     windows: NotRequired[list[TimeWindow]]
@@ -475,6 +511,8 @@ class CalendarSpecSentBack(TypedDict):
     labels: NotRequired[Mapping[str, str]]
     time_zone: NotRequired[str | None]
     """The zone of the days and hours. Default: the zone of the schedule that uses the calendar."""
+    titles: NotRequired[Mapping[str, str]]
+    """Names for the entries of `dates` and `except_dates`. A response has them only with `include=titles`."""
     weekdays: NotRequired[list[str]]
     """Days of the week, such as `sat` or `mon-fri`."""
     windows: NotRequired[list[TimeWindow]]
@@ -500,6 +538,8 @@ class CalendarView(TypedDict):
     labels: NotRequired[Mapping[str, str]]
     time_zone: NotRequired[str | None]
     """The zone of the days and hours. Default: the zone of the schedule that uses the calendar."""
+    titles: NotRequired[Mapping[str, str]]
+    """Names for the entries of `dates` and `except_dates`. A response has them only with `include=titles`."""
     weekdays: NotRequired[list[str]]
     """Days of the week, such as `sat` or `mon-fri`."""
     windows: NotRequired[list[TimeWindow]]
@@ -515,6 +555,7 @@ class CalendarWritten(TypedDict):
 
     change: Change
     name: str
+    warnings: NotRequired[list[Warning]]
 
 
 class CatchUp(TypedDict):
@@ -953,6 +994,18 @@ class FailureRate(TypedDict):
     """The number of finished runs to judge. A task with fewer has no alert. Default: 10."""
 
 
+class Finding(TypedDict):
+    """Something about a definition that keeps work from happening, or hides that it does not."""
+
+    code: str
+    """For example `past_at`, or `no_workers` if no worker has the labels that the task requires."""
+    field: NotRequired[str | None]
+    message: str
+    kind: str
+    """`task`, `calendar` or `alert`."""
+    name: str
+
+
 class ForEach(TypedDict):
     """Runs a step once for each item of a list. The step's output is the list of the outputs of those that
     succeed."""
@@ -1298,6 +1351,13 @@ class PageCalendarView(TypedDict):
     """One page of a list. The last page has no `next_page_token`."""
 
     items: list[CalendarView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageFinding(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[Finding]
     next_page_token: NotRequired[str | None]
 
 
@@ -1810,6 +1870,33 @@ class ResultsView(TypedDict):
     """Each schedule in words."""
 
 
+class ResumeItem(TypedDict):
+    """One thing that a resume does to some occurrences or runs of a task."""
+
+    action: ResumeAction
+    count: int
+    detail: str
+    first: Timestamp
+    """When the first was due."""
+    namespace: str
+    run: NotRequired[RunId | None]
+    task: str
+
+
+class ResumePreview(TypedDict):
+    """What a resume of a held cluster would do now."""
+
+    held: bool
+    """Whether the cluster is held. Otherwise a resume does nothing."""
+    items: list[ResumeItem]
+    """The most harmful first."""
+    since: NotRequired[Timestamp | None]
+    unlisted: int
+    """How many occurrences, runs and events are not listed, because the list is full."""
+    waiting_events: int
+    """Events that wait to be matched. They come before any wait ends."""
+
+
 class Retention(TypedDict):
     """A finished run is kept while it is one of the task's last `runs` or is younger than `age`. A finished one-
     shot task and its run are kept for one day."""
@@ -1990,6 +2077,8 @@ class RunView(TypedDict):
     occurrence_id: OccurrenceId
     origin: OriginView
     output: NotRequired[Json | None]
+    output_tail: NotRequired[str | None]
+    """The end of the output of a command's latest failed attempt. Present only in responses for a single run."""
     part: NotRequired[Part | None]
     parts: NotRequired[PartsView | None]
     paused: NotRequired[bool]
@@ -2853,6 +2942,7 @@ class Written(TypedDict):
 
     change: Change
     name: str
+    warnings: NotRequired[list[Warning]]
 
 
 NodeId: TypeAlias = int
@@ -2880,6 +2970,12 @@ AlertCondition: TypeAlias = (
 
 AlertFormat: TypeAlias = Literal["json", "slack", "dingtalk", "alertmanager"] | str
 
+Json: TypeAlias = Any
+"""any JSON value"""
+
+Rate: TypeAlias = str
+"""rate: a count per period"""
+
 BTreeMap: TypeAlias = Mapping[str, str]
 
 Timestamp: TypeAlias = str
@@ -2889,9 +2985,6 @@ AttemptResult: TypeAlias = Literal["succeeded", "failed", "timed_out", "cancelle
 
 Token: TypeAlias = int
 """fencing token: compare per run"""
-
-Rate: TypeAlias = str
-"""rate: a count per period"""
 
 BackfillState: TypeAlias = Literal["running", "finished", "cancelled"] | str
 
@@ -2907,9 +3000,6 @@ TaskStatus: TypeAlias = Literal["active", "paused", "finished", "deleted"] | str
 
 BatchLine: TypeAlias = BatchLineTask | BatchLineError
 """The result for one line of a batch. Results are in the order of the request's lines."""
-
-Json: TypeAlias = Any
-"""any JSON value"""
 
 Holding: TypeAlias = Literal["ok", "cancel", "lost", "refused"] | str
 """The status of a worker's lease on a run."""
@@ -3045,6 +3135,8 @@ Target: TypeAlias = (
 """Where a run goes."""
 
 WorkerLife: TypeAlias = Literal["alive", "weak", "lost"] | str
+
+ResumeAction: TypeAlias = Literal["undo", "expire", "miss", "repeat", "fire", "start", "continue"] | str
 
 RetryFrom: TypeAlias = Literal["failed", "undo"] | str | list[str]
 """the steps that run again with their descendants: those that failed, or also the listed ones; `undo` runs only

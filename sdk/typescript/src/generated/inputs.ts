@@ -14,10 +14,21 @@ export type AlertCondition =
   | { lateness: Millis }
   | { node_down: Millis }
   | { anomaly: T.Anomaly };
+export type AlertReceiver = {
+  body?: null | T.Json;
+  format?: T.AlertFormat;
+  group?: null | Millis;
+  headers?: Record<string, string | { secret: string }>;
+  mail?: null | T.AlertMail;
+  other_urls?: string[];
+  rate?: null | T.Rate;
+  url: string;
+};
 export type AlertSpecSentBack = {
+  for?: null | Millis;
   labels?: T.BTreeMap;
   match?: T.AlertSelector;
-  notify?: null | T.AlertReceiver;
+  notify?: null | AlertReceiver;
   when: AlertCondition;
   name?: unknown;
   firing?: unknown;
@@ -26,13 +37,21 @@ export type AlertSpecSentBack = {
   unsent?: unknown;
   error?: unknown;
 };
-export type BackfillRequest = { again?: boolean; from: Timestamp; rate?: null | T.Rate; to?: null | Timestamp };
+export type BackfillRequest = {
+  again?: boolean;
+  failed?: boolean;
+  from: Timestamp;
+  rate?: null | T.Rate;
+  to?: null | Timestamp;
+};
+export type BackupTarget = { keep?: number; keep_for?: null | Millis; labels?: T.BTreeMap; to: string };
 export type CalendarSpecSentBack = {
   dates?: string[];
   except_dates?: string[];
   hours?: string[];
   labels?: Record<string, string>;
   time_zone?: string | null;
+  titles?: Record<string, string>;
   weekdays?: string[];
   windows?: TimeWindow[];
   name?: unknown;
@@ -210,7 +229,7 @@ export type Target =
   | { handler: T.HandlerTarget }
   | { workflow: Workflow }
   | { publish: T.PublishTarget }
-  | { backup: T.BackupTarget }
+  | { backup: BackupTarget }
   | { plugin: T.PluginTarget };
 export type TaskSpecSentBack = {
   broadcast?: null | T.Broadcast;
@@ -302,8 +321,10 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
     lateness: 'duration',
     node_down: 'duration',
   },
-  AlertSpecSentBack: { when: 'AlertCondition' },
+  AlertReceiver: { group: 'duration' },
+  AlertSpecSentBack: { for: 'duration', notify: 'AlertReceiver', when: 'AlertCondition' },
   BackfillRequest: { from: 'instant', to: 'instant' },
+  BackupTarget: { keep_for: 'duration' },
   CalendarSpecSentBack: { windows: 'TimeWindow' },
   CatchUp: { grace: 'duration', window: 'duration' },
   ClaimRequest: { lease: 'duration', wait: 'duration' },
@@ -329,7 +350,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   Silence: { for: 'duration' },
   Step: { repeat: 'Repeat', retry: 'Retry', sleep: 'duration', target: 'Target', timeout: 'duration', undo: 'Undo' },
   StepDefaults: { retry: 'Retry', timeout: 'duration' },
-  Target: { exec: 'ExecTarget', workflow: 'Workflow' },
+  Target: { exec: 'ExecTarget', workflow: 'Workflow', backup: 'BackupTarget' },
   TaskSpecSentBack: {
     catch_up: 'CatchUp',
     deadline: 'duration',

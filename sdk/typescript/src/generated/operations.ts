@@ -164,6 +164,17 @@ export class Operations {
     return this.#send(operation, {}, undefined, options);
   }
 
+  /** `GET /v1/cluster/resume/preview` */
+  previewResume(options?: CallOptions): Promise<T.ResumePreview> {
+    const operation = {
+      id: 'preview_resume',
+      method: 'GET',
+      path: '/v1/cluster/resume/preview',
+      fields: ['held', 'items', 'unlisted', 'waiting_events'],
+    };
+    return this.#send(operation, {}, undefined, options);
+  }
+
   /** `GET /v1/cluster/shards` */
   getShards(options?: CallOptions): Promise<T.ShardMap> {
     const operation = { id: 'get_shards', method: 'GET', path: '/v1/cluster/shards', fields: ['owners'] };
@@ -286,6 +297,17 @@ export class Operations {
     return this.#send(operation, { name }, undefined, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/alerts/{name}/test` */
+  testAlert(name: string, options?: CallOptions): Promise<T.AlertTest> {
+    const operation = {
+      id: 'test_alert',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/alerts/{name}/test',
+      fields: ['delivered'],
+    };
+    return this.#send(operation, { name }, undefined, options);
+  }
+
   /** `POST /v1/namespaces/{ns}/beats` */
   beat(body: T.BeatRequest, options?: CallOptions): Promise<T.Beaten> {
     const operation = { id: 'beat', method: 'POST', path: '/v1/namespaces/{ns}/beats', fields: ['runs'] };
@@ -293,34 +315,42 @@ export class Operations {
   }
 
   /** `GET /v1/namespaces/{ns}/calendars` */
-  listCalendars(options?: CallOptions & { limit?: number; page_token?: string }): Promise<T.PageCalendarView> {
+  listCalendars(
+    options?: CallOptions & { limit?: number; page_token?: string; include?: 'status' | 'summary' },
+  ): Promise<T.PageCalendarView> {
     const operation = {
       id: 'list_calendars',
       method: 'GET',
       path: '/v1/namespaces/{ns}/calendars',
-      query: ['limit', 'page_token'],
+      query: ['limit', 'page_token', 'include'],
       fields: ['items'],
     };
     return this.#send(operation, {}, undefined, options);
   }
 
   /** `GET /v1/namespaces/{ns}/calendars/{name}` */
-  getCalendar(name: string, options?: CallOptions): Promise<T.CalendarView> {
+  getCalendar(name: string, options?: CallOptions & { include?: 'status' | 'summary' }): Promise<T.CalendarView> {
     const operation = {
       id: 'get_calendar',
       method: 'GET',
       path: '/v1/namespaces/{ns}/calendars/{name}',
+      query: ['include'],
       fields: ['name', 'version', 'updated_at'],
     };
     return this.#send(operation, { name }, undefined, options);
   }
 
   /** `PUT /v1/namespaces/{ns}/calendars/{name}` */
-  putCalendar(name: string, body: I.CalendarSpecSentBack, options?: CallOptions): Promise<T.CalendarWritten> {
+  putCalendar(
+    name: string,
+    body: I.CalendarSpecSentBack,
+    options?: CallOptions & { dry_run?: boolean },
+  ): Promise<T.CalendarWritten> {
     const operation = {
       id: 'put_calendar',
       method: 'PUT',
       path: '/v1/namespaces/{ns}/calendars/{name}',
+      query: ['dry_run'],
       times: { body: 'CalendarSpecSentBack' },
       statuses: [200, 201],
       fields: ['name', 'change'],
@@ -414,6 +444,18 @@ export class Operations {
       query: ['after', 'task', 'state', 'wait'],
       times: { wait: 'duration' },
       fields: ['items', 'next'],
+    };
+    return this.#send(operation, {}, undefined, options);
+  }
+
+  /** `GET /v1/namespaces/{ns}/findings` */
+  listFindings(options?: CallOptions & { page_token?: string }): Promise<T.PageFinding> {
+    const operation = {
+      id: 'list_findings',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/findings',
+      query: ['page_token'],
+      fields: ['items'],
     };
     return this.#send(operation, {}, undefined, options);
   }

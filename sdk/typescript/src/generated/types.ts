@@ -12,12 +12,25 @@ export type AlertCondition =
   | { node_down: Millis }
   | { anomaly: Anomaly };
 export type AlertFormat = 'json' | 'slack' | 'dingtalk' | 'alertmanager' | (string & {});
+export type AlertMail = {
+  from: string;
+  password?: string | null;
+  plaintext?: boolean;
+  to: string[];
+  username?: string | null;
+};
 export type AlertReceiver = {
+  body?: null | Json;
   format?: AlertFormat;
+  group?: null | Millis;
   headers?: Record<string, string | { secret: string }>;
+  mail?: null | AlertMail;
+  other_urls?: string[];
+  rate?: null | Rate;
   url: string;
 };
 export type AlertRuleView = {
+  for?: null | Millis;
   labels?: BTreeMap;
   match?: AlertSelector;
   notify?: null | AlertReceiver;
@@ -31,11 +44,13 @@ export type AlertRuleView = {
 };
 export type AlertSelector = { labels?: BTreeMap; queue?: string | null; task?: string | null };
 export type AlertSpec = {
+  for?: null | Millis;
   labels?: BTreeMap;
   match?: AlertSelector;
   notify?: null | AlertReceiver;
   when: AlertCondition;
 };
+export type AlertTest = { delivered: boolean; error?: string | null; warnings?: Warning[] };
 export type AlertView = {
   node?: null | NodeId;
   queue?: string | null;
@@ -69,8 +84,14 @@ export type AuditView = {
   version?: number | null;
 };
 export type BTreeMap = Record<string, string>;
-export type BackfillPreview = { already_fired: number; items: Timestamp[]; unknown: number };
-export type BackfillRequest = { again?: boolean; from: Timestamp; rate?: null | Rate; to?: null | Timestamp };
+export type BackfillPreview = { already_fired: number; items: Timestamp[]; unknown: number; warnings?: Warning[] };
+export type BackfillRequest = {
+  again?: boolean;
+  failed?: boolean;
+  from: Timestamp;
+  rate?: null | Rate;
+  to?: null | Timestamp;
+};
 export type BackfillState = 'running' | 'finished' | 'cancelled' | (string & {});
 export type BackfillView = {
   by?: string | null;
@@ -86,8 +107,9 @@ export type BackfillView = {
   state: BackfillState;
   to: Timestamp;
   total: number;
+  warnings?: Warning[];
 };
-export type BackupTarget = { keep?: number; labels?: BTreeMap; to: string };
+export type BackupTarget = { keep?: number; keep_for?: null | Millis; labels?: BTreeMap; to: string };
 export type BatchLine =
   { line: number; status: number; task: TaskWritten } | { error: Problem; line: number; status: number };
 export type BeatRequest = { runs: BeatRun[]; worker: string };
@@ -135,6 +157,7 @@ export type CalendarSpec = {
   hours?: string[];
   labels?: Record<string, string>;
   time_zone?: string | null;
+  titles?: Record<string, string>;
   weekdays?: string[];
   windows?: TimeWindow[];
 };
@@ -144,13 +167,14 @@ export type CalendarView = {
   hours?: string[];
   labels?: Record<string, string>;
   time_zone?: string | null;
+  titles?: Record<string, string>;
   weekdays?: string[];
   windows?: TimeWindow[];
   name: string;
   updated_at: Timestamp;
   version: number;
 };
-export type CalendarWritten = { change: Change; name: string };
+export type CalendarWritten = { change: Change; name: string; warnings?: Warning[] };
 export type CatchUp = { grace?: Millis; policy?: CatchUpPolicy; window?: Millis };
 export type CatchUpPolicy = 'fire_once' | 'fire_all' | 'skip' | (string & {});
 export type Change = 'created' | 'updated' | 'unchanged' | 'paused' | 'resumed' | 'deleted' | (string & {});
@@ -328,6 +352,7 @@ export type ExecTarget = {
   vars?: Record<string, string>;
 };
 export type FailureRate = { ratio: Ratio; runs?: number };
+export type Finding = { code: string; field?: string | null; message: string; kind: string; name: string };
 export type ForEach = { items: Json; max_failures?: number; parallel?: number | null };
 export type Forecast = {
   incomplete: boolean;
@@ -447,6 +472,7 @@ export type PageAlertRuleView = { items: AlertRuleView[]; next_page_token?: stri
 export type PageBackfillView = { items: BackfillView[]; next_page_token?: string | null };
 export type PageBrokerView = { items: BrokerView[]; next_page_token?: string | null };
 export type PageCalendarView = { items: CalendarView[]; next_page_token?: string | null };
+export type PageFinding = { items: Finding[]; next_page_token?: string | null };
 export type PageHookView = { items: HookView[]; next_page_token?: string | null };
 export type PageNodeLoad = { items: NodeLoad[]; next_page_token?: string | null };
 export type PageOutage = { items: Outage[]; next_page_token?: string | null };
@@ -578,6 +604,23 @@ export type ResultsView = {
   recent_runs?: RecentRun[];
   schedules?: string[];
 };
+export type ResumeAction = 'undo' | 'expire' | 'miss' | 'repeat' | 'fire' | 'start' | 'continue' | (string & {});
+export type ResumeItem = {
+  action: ResumeAction;
+  count: number;
+  detail: string;
+  first: Timestamp;
+  namespace: string;
+  run?: null | RunId;
+  task: string;
+};
+export type ResumePreview = {
+  held: boolean;
+  items: ResumeItem[];
+  since?: null | Timestamp;
+  unlisted: number;
+  waiting_events: number;
+};
 export type Retention = { age?: Millis; runs?: number };
 export type Retry = { factor?: Ratio; initial?: Millis; jitter?: Ratio; max?: Millis; max_attempts?: number };
 export type RetryAsked = string;
@@ -673,6 +716,7 @@ export type RunView = {
   occurrence_id: OccurrenceId;
   origin: OriginView;
   output?: null | Json;
+  output_tail?: string | null;
   part?: null | Part;
   parts?: null | PartsView;
   paused?: boolean;
@@ -1076,8 +1120,9 @@ export type Workflow = {
   parallel?: number | null;
   steps: Record<string, Step>;
 };
-export type Written = { change: Change; name: string };
+export type Written = { change: Change; name: string; warnings?: Warning[] };
 export type AlertSpecSentBack = {
+  for?: null | Millis;
   labels?: BTreeMap;
   match?: AlertSelector;
   notify?: null | AlertReceiver;
@@ -1095,6 +1140,7 @@ export type CalendarSpecSentBack = {
   hours?: string[];
   labels?: Record<string, string>;
   time_zone?: string | null;
+  titles?: Record<string, string>;
   weekdays?: string[];
   windows?: TimeWindow[];
   name?: unknown;
