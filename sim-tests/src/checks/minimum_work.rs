@@ -129,7 +129,7 @@ mod tests {
     use crate::checks::{ALL, ORACLES};
 
     /// Checkers that the final phase alone does not exercise.
-    const WITHOUT_MINIMUM: [&str; 38] = [
+    const WITHOUT_MINIMUM: [&str; 39] = [
         // Applies only after the cluster has reached its feature level.
         "postconditions",
         "caught_up_first",
@@ -168,6 +168,7 @@ mod tests {
         "triggers",
         "jobs",
         "recovery",
+        "same_id",
         "idle_log",
     ];
 

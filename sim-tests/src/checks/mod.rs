@@ -91,6 +91,7 @@ mod restored_tasks;
 mod retention_kept;
 mod run_ends;
 mod run_states;
+mod same_id;
 mod settled_first;
 mod shard_epochs;
 mod shards_spread;
@@ -210,6 +211,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("triggers", triggers::check),
     ("jobs", jobs::check),
     ("recovery", recovery::check),
+    ("same_id", same_id::check),
 ];
 
 /// The checkers that follow each task or client through the whole history, with their own indexes.
@@ -261,7 +263,8 @@ mod tests {
     use super::*;
 
     /// Checkers that have nothing to check in a short, calm history.
-    const IDLE_WHEN_CALM: [&str; 34] = [
+    const IDLE_WHEN_CALM: [&str; 35] = [
+        "same_id",
         "recovery",
         "jobs",
         "triggers",

@@ -206,6 +206,7 @@ pub fn view(row: &RunRow) -> RunView {
         workflow: None,
         backfill: false,
         event: None,
+        output_tail: Default::default(),
     }
 }
 

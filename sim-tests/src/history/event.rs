@@ -324,6 +324,8 @@ pub enum Event {
     Job(JobEvent),
     /// An event of the recovery workload.
     Order(OrderEvent),
+    /// An event of the restore workload.
+    Restore(super::RestoreEvent),
     /// An event about the scenario's own tasks.
     Definition(DefinitionEvent),
     /// The log raised the feature level. Histories of release 0.3 and earlier do not record this.

@@ -21,6 +21,7 @@ mod job;
 mod operator;
 mod order;
 mod paging;
+mod restore;
 mod rows;
 mod work;
 mod workflow;
@@ -36,6 +37,7 @@ pub use job::{Job, JobEvent};
 pub use operator::{ChangeOutcome, ClusterChange, Members};
 pub use order::OrderEvent;
 pub use paging::{LedgerFilter, Paging, TaskFilter};
+pub use restore::RestoreEvent;
 pub use rows::*;
 pub use work::{
     Claimed, CompletionOutcome, FanOutResult, HeartbeatOutcome, LateCompletion, ProcessAttempt, RunStage, StageChange,

@@ -91,6 +91,8 @@ struct Rules<'a> {
     shift: Option<Shift>,
     /// The zone of the days that `shift` counts.
     day_zone: Zone,
+    /// The schedule's zone.
+    zone: Zone,
 }
 
 impl<'a> Rules<'a> {
@@ -112,7 +114,7 @@ impl<'a> Rules<'a> {
         let except_in: Vec<_> = rules.except_in.iter().map(find).collect::<Result<_, _>>()?;
         let day_zone = only_in.iter().chain(&except_in).find_map(|calendar| calendar.spec.time_zone.as_deref());
         let day_zone = day_zone.map_or(Ok(zone.clone()), Zone::find)?;
-        Ok(Self { only_in, except_in, shift: rules.shift, day_zone })
+        Ok(Self { only_in, except_in, shift: rules.shift, day_zone, zone })
     }
 
     fn allows(&self, at: i64) -> bool {
@@ -122,7 +124,7 @@ impl<'a> Rules<'a> {
 
     /// Returns whether `only_in` has a part of a day, and `except_in` does not have all of it.
     fn is_working_day(&self, day: i64) -> bool {
-        let (start, end) = (self.instant(day, 0), self.instant(day + 1, 0));
+        let (start, end) = (instant(&self.day_zone, day, 0), instant(&self.day_zone, day + 1, 0));
         let has_part = |calendar: &Calendar| {
             calendar.has_day(day)
                 || calendar.has_hour(day - 1, DAY)
@@ -133,10 +135,6 @@ impl<'a> Rules<'a> {
                 || calendar.windows().any(|(from, until)| from <= start && end <= until)
         };
         (self.only_in.is_empty() || self.only_in.iter().any(has_part)) && !self.except_in.iter().any(has_all)
-    }
-
-    fn instant(&self, day: i64, time: i64) -> i64 {
-        self.day_zone.instant_of(day * (DAY / 1000) + time / 1000) * 1000 + time % 1000
     }
 
     /// Lists the occurrences that `shift` moves into `(after, until]`.
@@ -151,8 +149,8 @@ impl<'a> Rules<'a> {
                     let candidates = own.between((after + distance, until + distance))?;
                     // A calendar in another zone may allow a part of a day off. Only excluded occurrences move.
                     let candidates = candidates.into_iter().filter(|at| !self.allows(*at));
-                    let candidates = candidates.map(|at| local(&self.day_zone, at));
-                    let moved = candidates.filter(|(of, _)| *of == other).map(|(_, time)| self.instant(day, time));
+                    let moved = candidates.filter(|at| local(&self.day_zone, *at).0 == other);
+                    let moved = moved.map(|at| self.moved(at, day - other));
                     times.extend(moved.filter(|at| after < *at && *at <= until));
                 }
             }
@@ -160,13 +158,29 @@ impl<'a> Rules<'a> {
         Ok(times)
     }
 
+    /// Moves an instant by whole days on the schedule's clock, or on the calendars' if that misses their day.
+    fn moved(&self, at: i64, days: i64) -> i64 {
+        let [own, other] = [&self.zone, &self.day_zone].map(|zone| {
+            let (day, time) = local(zone, at);
+            instant(zone, day + days, time)
+        });
+        if local(&self.day_zone, own).0 == local(&self.day_zone, at).0 + days { own } else { other }
+    }
+
     /// Returns how much time may pass between an instant in a short span and the local time that is `apart` later.
     fn distances(&self, (after, until): (i64, i64), apart: i64) -> BTreeSet<i64> {
-        let offsets = |by: i64| {
-            [after + by - LONGEST_CHANGE, until + by + LONGEST_CHANGE].map(|at| self.day_zone.offset_at(at / 1000))
+        let in_zone = |zone: &Zone| {
+            let offsets = |by: i64| {
+                [after + by - LONGEST_CHANGE, until + by + LONGEST_CHANGE].map(|at| zone.offset_at(at / 1000))
+            };
+            offsets(0).map(|here| offsets(apart).map(|there| apart + (here - there) * 1000))
         };
-        offsets(0).into_iter().flat_map(|here| offsets(apart).map(|there| apart + (here - there) * 1000)).collect()
+        [&self.zone, &self.day_zone].into_iter().flat_map(in_zone).flatten().collect()
     }
+}
+
+fn instant(zone: &Zone, day: i64, time: i64) -> i64 {
+    zone.instant_of(day * (DAY / 1000) + time / 1000) * 1000 + time % 1000
 }
 
 struct Calendar<'a> {

@@ -71,7 +71,10 @@ fn check_new_version(step: &Step, before: Option<&TaskState>, task: &TaskState) 
         let policies =
             (task.remaining, task.overlap, task.pause_on_failure, task.retention, task.on_finish, task.grace);
         let grace = spec.catch_up.grace;
-        policies == (spec.remaining, spec.overlap, spec.pause_on_failure, spec.retention, spec.on_finish, grace)
+        // The `task_ends` checker judges when a version keeps the count.
+        let is_kept = step.level >= campanile_model::Level::V17 && before.is_some() && task.remaining < spec.remaining;
+        let remaining = if is_kept && task.remaining.is_some() { task.remaining } else { spec.remaining };
+        policies == (remaining, spec.overlap, spec.pause_on_failure, spec.retention, spec.on_finish, grace)
     });
     step.require(is_next && is_fresh && matches_spec, || {
         format!("the new version does not match the definition that was put: {task:?}")

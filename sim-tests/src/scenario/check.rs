@@ -154,6 +154,7 @@ fn check_workload(scenario: &Scenario) -> Result {
         ("events", workload.random_events),
         ("jobs", workload.random_jobs),
         ("recovery", workload.random_recovery),
+        ("restores", workload.random_restores),
         ("definitions", workload.random_definitions),
     ];
     let is_empty = workload.tasks.is_empty()

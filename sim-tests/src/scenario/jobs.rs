@@ -107,7 +107,7 @@ pub struct Sample {
 impl Samples {
     /// Parses a file in the format that its name implies.
     pub fn parse(name: &str, text: String) -> Result<Self, String> {
-        let (documents, errors) = documents::parse_all(name, text);
+        let (documents, errors) = documents::parse_all(name, text, documents::Content::Any);
         if let Some(error) = errors.first() {
             return Err(error.summary());
         }

@@ -116,6 +116,8 @@ pub struct Workload {
     pub random_jobs: u32,
     /// The percentage of seeds that also run the recovery workload. See [`crate::workload::recovery`].
     pub random_recovery: u32,
+    /// The percentage of seeds that also run the restore workload. See [`crate::workload::restore`].
+    pub random_restores: u32,
     /// The percentage of seeds whose `definitions` are generated.
     pub random_definitions: u32,
     /// Explicit operations, written by hand or by `shrink`. If there are any, the seed generates no plan.
@@ -230,6 +232,7 @@ impl Scenario {
             random_events,
             self.workload.random_jobs,
             self.workload.random_recovery,
+            self.workload.random_restores,
         ];
         clients > 0 && self.swarm.is_some() && !shares.contains(&0)
     }

@@ -65,6 +65,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         random_events,
         random_jobs,
         random_recovery,
+        random_restores,
         random_definitions,
         operations,
     } = parsed.workload;
@@ -114,6 +115,7 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
             random_events,
             random_jobs,
             random_recovery,
+            random_restores,
             random_definitions,
             operations,
         },
@@ -177,6 +179,7 @@ struct FileWorkload {
     random_events: u32,
     random_jobs: u32,
     random_recovery: u32,
+    random_restores: u32,
     random_definitions: u32,
     operations: Vec<PlannedOperation>,
 }

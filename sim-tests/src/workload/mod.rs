@@ -20,6 +20,7 @@ pub mod receiver;
 mod receiver_responses;
 pub mod recorder;
 pub mod recovery;
+pub mod restore;
 pub mod unfired;
 pub mod workers;
 pub mod workflows;

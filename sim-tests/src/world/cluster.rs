@@ -313,7 +313,7 @@ impl Cluster {
         }
     }
 
-    fn config(&self, id: NodeId) -> NodeConfig {
+    pub fn config(&self, id: NodeId) -> NodeConfig {
         let founder = id.0 <= u64::from(self.founders);
         let peers = (1..=u64::from(self.founders)).map(|id| (NodeId(id), format!("10.0.0.{id}:7801"))).collect();
         let api = format!("10.0.0.{id}:7701");

@@ -16,6 +16,7 @@ mod nemesis;
 mod network;
 mod observe;
 mod receiver;
+mod restore_site;
 mod run_stages;
 mod trace;
 mod workflow_log;
@@ -221,7 +222,8 @@ impl World {
         let events = WorkloadMachine::events(&scenario, seed, broker, &recorder);
         let jobs = WorkloadMachine::jobs(&scenario, seed, &recorder);
         let recovery = WorkloadMachine::recovery(&scenario, seed, &recorder);
-        let others: Vec<_> = [calendars, events, jobs, recovery].into_iter().flatten().collect();
+        let restore = WorkloadMachine::restore(&scenario, seed, &nemesis.cluster, &recorder);
+        let others: Vec<_> = [calendars, events, jobs, recovery, restore].into_iter().flatten().collect();
         let definitions = WorkloadMachine::definitions(&scenario, stand_ins, receiver);
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;

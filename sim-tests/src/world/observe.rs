@@ -37,6 +37,7 @@ impl NodeIds {
         self.by_machine.lock().unwrap_or_else(PoisonError::into_inner).insert(machine, node);
     }
 
+    /// Returns the default on a machine that is not of the observed cluster.
     fn current(&self) -> NodeId {
         let machine = madsim::plugin::node();
         let node_ids = self.by_machine.lock().unwrap_or_else(PoisonError::into_inner);
@@ -108,6 +109,9 @@ pub fn start(recorder: Recorder, node_ids: NodeIds, mut definition_log: Option<D
     let (counters, mut tracker, mut workflow_log) = (gauges.clone(), Tracker::default(), WorkflowLog::default());
     let (mut calendar_log, mut event_log) = (CalendarLog::default(), EventLog::default());
     sim::observe(move |applied| {
+        if node_ids.current() == NodeId::default() {
+            return;
+        }
         let (node, index, hash) = (node_ids.current(), applied.index, hash(&applied));
         if seen_indexes.insert(index) {
             counters.count_commands(applied.entry);
@@ -148,6 +152,9 @@ fn watch_leases(recorder: Recorder, node_ids: NodeIds) {
     let mut own_lease_ends: BTreeMap<NodeId, u64> = BTreeMap::new();
     sim::observe_grants(move |Grant { node, incarnation, term, duration: lasts }| {
         let grantor = node_ids.current();
+        if grantor == NodeId::default() {
+            return;
+        }
         let lasts_us = u64::try_from(lasts.as_micros()).unwrap_or(u64::MAX);
         if grantor == node {
             let (now, recorded_end) = (recorder.now(), own_lease_ends.entry(node).or_default());

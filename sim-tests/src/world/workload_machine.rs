@@ -1,11 +1,14 @@
-//! The machines of the calendar, event, job and recovery workloads, and of a scenario's definitions.
+//! The machines of the calendar, event, job, recovery and restore workloads, and of a scenario's definitions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use campanile_model::NodeId;
 use madsim::runtime::Handle;
 use tokio::task::JoinHandle;
 
+use super::cluster::Cluster;
+use super::restore_site::RestoreSite;
 use super::{api_addresses, receiver};
 use crate::scenario::Scenario;
 use crate::workload::definitions::{self, StandIns};
@@ -44,6 +47,12 @@ impl WorkloadMachine {
     pub fn recovery(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
         let (rng, nodes) = (generate::recovery_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
         Some(Self::start("recovery", "10.0.8.8", |stop| recovery::run(nodes, rng, recorder.clone(), stop)))
+    }
+
+    /// Starts the restore workload, if the seed has it. Its nodes have the settings of those of `cluster`.
+    pub fn restore(scenario: &Scenario, seed: u64, cluster: &Cluster, recorder: &Recorder) -> Option<Self> {
+        let (rng, site) = (generate::restore_rng(scenario, seed)?, RestoreSite::new(cluster.config(NodeId(1))));
+        Some(Self::start("restore", "10.0.8.9", |_| site.run(rng, recorder.clone())))
     }
 
     /// Starts the workload of the scenario's definitions, if it has any.

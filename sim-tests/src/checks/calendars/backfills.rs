@@ -1,7 +1,8 @@
 //! Checks backfills.
 //!
 //! - A backfill selects the occurrences in its range that the oracle lets fire. Without `again`, it leaves out those
-//!   that have fired, and no others unless retention has compacted that part of the ledger.
+//!   that have fired, and at most one more for each fire at a time that the task no longer has. It leaves out no others
+//!   unless retention has compacted that part of the ledger.
 //! - It starts each selected time exactly once, in order and no faster than its rate, and none after its cancel.
 //! - Unless `overlap` is `allow`, it starts no run beside a live one.
 //! - The API reports what it did.
@@ -137,10 +138,16 @@ impl<'h> Progress<'h> {
             Some(at) <= selected.compacted_until && (by_backfill || at >= definition.created_at)
         };
         let is_required = |at: &&Timestamp| **at <= certain_until && (again || !may_have_fired(**at));
+        let left_out =
+            expected.keys().filter(is_required).filter(|at| selected.times.binary_search(at).is_err()).count();
+        let is_at_other_time = |at: &&Timestamp| {
+            let own = definition.reaching(Reach::Past, at.saturating_sub(Millis(1)), **at);
+            !again && own.is_ok_and(|own| own.values().all(|occurrence| !occurrence.is_allowed))
+        };
         rate.is_none_or(|rate| rate == selected.rate)
             && selected.times.is_sorted_by(|earlier, later| earlier < later)
             && selected.times.iter().all(|at| expected.contains_key(at))
-            && expected.keys().filter(is_required).all(|at| selected.times.binary_search(at).is_ok())
+            && self.fired.iter().filter(is_at_other_time).take(left_out).count() == left_out
     }
 
     fn run(&mut self, t: u64, task: TaskId, at: Timestamp, scheduled_at: Timestamp, report: &mut Report) {

@@ -118,6 +118,7 @@ impl<'h> Facts<'h> {
             | Event::Inbox(_)
             | Event::Job(_)
             | Event::Order(_)
+            | Event::Restore(_)
             | Event::Definition(_)
             | Event::LevelRaised { .. }
             | Event::Links { .. }

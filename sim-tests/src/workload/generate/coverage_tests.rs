@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 103] = [
+const UNPLANNED_ROUTES: [(&str, &str); 106] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -27,7 +27,10 @@ const UNPLANNED_ROUTES: [(&str, &str); 103] = [
     ("delete /v1/namespaces/{ns}/alerts/{name}", "rules are deleted with their namespace"),
     ("post /v1/namespaces/{ns}/alerts/{name}/silence", "tested with real processes"),
     ("delete /v1/namespaces/{ns}/alerts/{name}/silence", "tested with real processes"),
-    ("post /v1/cluster/resume", "a restore needs real files"),
+    ("post /v1/namespaces/{ns}/alerts/{name}/test", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/findings", "tested with real processes"),
+    ("get /v1/cluster/resume/preview", "tested with real processes"),
+    ("post /v1/cluster/resume", "restore workload"),
     ("post /v1/cluster/dumps", "a backup needs real files"),
     ("get /v1/cluster/dumps/{id}", "a backup needs real files"),
     ("delete /v1/cluster/dumps/{id}", "a backup needs real files"),
@@ -123,7 +126,11 @@ const UNPLANNED_ROUTES: [(&str, &str); 103] = [
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 73] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 77] = [
+    ("get /v1/namespaces/{ns}/findings", "page_token", "route not planned"),
+    ("get /v1/namespaces/{ns}/calendars", "include", "route not planned"),
+    ("get /v1/namespaces/{ns}/calendars/{name}", "include", "route not planned"),
+    ("put /v1/namespaces/{ns}/calendars/{name}", "dry_run", "tested with real processes"),
     ("get /v1/cluster/dumps/{id}", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "type", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "source", "route not planned"),
@@ -506,7 +513,9 @@ fn calendar_workload_uses_every_field_of_calendars() {
     let (mut all, mut used) = (all_fields(&document), BTreeSet::new());
     all.retain(|field| CALENDAR_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     collect_schema_fields(&document, &document["components"]["schemas"]["CalendarSpec"], "", &mut all);
-    assert!(all.remove("labels"), "labels no longer exists; it was excepted because it changes no occurrence");
+    for field in ["labels", "titles"] {
+        assert!(all.remove(field), "{field} no longer exists; it was excepted because it changes no occurrence");
+    }
     for seed in 0..SEEDS {
         let mut generator = calendars::Generator::new(SmallRng::seed_from_u64(seed));
         collect_value_fields(&serde_json::to_value(generator.task(now)).unwrap(), "", &mut used);

@@ -158,6 +158,13 @@ pub fn recovery_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     is_selected.then(|| faults::variant_stream(seed, *b"recovery"))
 }
 
+/// Returns the random stream of the restore workload, for the share of the seeds that the scenario asks for.
+pub fn restore_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
+    // This factor spreads the seeds evenly.
+    let is_selected = (world_seed(seed) * 47 + 30) % 100 < u64::from(scenario.workload.random_restores);
+    is_selected.then(|| faults::variant_stream(seed, *b"restores"))
+}
+
 /// Returns the random stream of the calendar workload, for the share of the seeds that the scenario asks for.
 pub fn calendar_rng(scenario: &Scenario, seed: u64) -> Option<SmallRng> {
     // This factor spreads the seeds evenly, and leaves out those of the corpus.
