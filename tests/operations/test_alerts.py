@@ -3,115 +3,15 @@
 import json
 import re
 import subprocess
-import threading
 from datetime import UTC, datetime, timedelta
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from event_support import EventCase, on
+from alert_support import BOTH, FAILED, AlertCase
+from event_support import on
 from harness import HOST, Node, free_ports, wait_for
-from support import BINARY
-from workflow_support import FAIL, fence, succeed
-
-FAILED = {"consecutive_failures": 1}
-BOTH = ["firing", "resolved"]
-
-
-class Receiver(ThreadingHTTPServer):
-    """Records each request, and responds with `status` and `reply`."""
-
-    status, reply = 200, b""
-
-    def __init__(self, port):
-        super().__init__((HOST, port), Handler)
-        self.url, self.requests, self.accepted = f"http://{HOST}:{self.server_port}", [], []
-
-    def bodies(self, count):
-        """Waits for this many accepted requests, and returns the bodies of all."""
-        wait_for(f"{count} notifications", lambda: len(self.accepted) >= count)
-        return list(self.accepted)
-
-    def statuses(self, count):
-        return [body["status"] for body in self.bodies(count)]
-
-
-class Handler(BaseHTTPRequestHandler):
-    def do_POST(self):
-        body = json.loads(self.rfile.read(int(self.headers["content-length"])) or "null")
-        status, reply = self.server.status, self.server.reply
-        self.server.requests.append((self.path, self.headers))
-        if status == 200:
-            self.server.accepted.append(body)
-        self.send_response(status)
-        self.end_headers()
-        self.wfile.write(reply)
-
-    def log_message(self, *_):
-        pass
-
-
-class AlertCase(EventCase):
-    def setUp(self):
-        super().setUp()
-        self.sink = self.new_receiver()
-        self.put("t", labels={"team": "billing"})
-        self.addCleanup(self.delete_rules)
-
-    def delete_rules(self):
-        for rule in self.get("alerts")["items"]:
-            self.call("DELETE", f"alerts/{rule['name']}")
-
-    def new_receiver(self, port=0):
-        receiver = self.enterContext(Receiver(port))
-        threading.Thread(target=receiver.serve_forever, args=(0.05,), daemon=True).start()
-        self.addCleanup(receiver.shutdown)
-        return receiver
-
-    def rule(self, when=FAILED, name="a", **fields):
-        return self.call("PUT", f"alerts/{name}", {"when": when, "notify": {"url": self.sink.url}, **fields})
-
-    def rule_with(self, name="a", **expected):
-        """Waits until a rule has these fields, and returns it. `None` stands for a missing field."""
-
-        def probe():
-            rule = self.get(f"alerts/{name}")
-            return all(rule.get(field) == value for field, value in expected.items()) and rule
-
-        return wait_for(f"rule {name} to have {expected}", probe)
-
-    def error(self, text):
-        wait_for(f"an error with {text!r}", lambda: text in self.get("alerts/a").get("error", ""))
-        return self.get("alerts/a")["error"]
-
-    def lease(self):
-        return [fence(lease) for lease in wait_for("a run to claim", lambda: self.claim("1s", 1))]
-
-    def end(self, leases, result):
-        self.node.complete(self.path, "w", leases, result)
-
-    def execute(self, *results, task="t"):
-        """Runs a task once for each result."""
-        for result in results:
-            self.trigger(task)
-            self.end(self.lease(), result)
-
-    def fire_and_resolve(self, name="a"):
-        self.execute(FAIL)
-        self.rule_with(name, firing=1)
-        self.execute(succeed())
-        self.rule_with(name, firing=0)
-
-    def assert_fires(self, summary, **subject):
-        alert = self.sink.bodies(1)[0]
-        self.assertRegex(alert["summary"], summary)
-        self.assertEqual(alert, alert | {"status": "firing", **(subject or {"task": "t"})})
-        return alert
-
-    def assert_resolves(self):
-        self.sink.bodies(2)
-        self.rule_with(firing=0, alerts=[], unsent=None)
-        self.assertEqual(self.sink.statuses(2), BOTH)
+from support import BINARY, QUEUE, warnings
+from workflow_support import FAIL, step, succeed
 
 
 class Conditions(AlertCase):
@@ -156,6 +56,7 @@ class Conditions(AlertCase):
         self.assert_resolves()
 
     def test_no_success_for(self):
+        self.put("t", schedules=[{"every": "1h"}])
         self.rule({"no_success_for": "3s"})
         self.assert_fires("^no run has succeeded for more than 3s$")
         self.put("t", {"http": {"url": self.new_receiver().url}}, schedules=[{"every": "200ms"}])
@@ -203,6 +104,258 @@ class Conditions(AlertCase):
             self.sink.bodies(count)
         self.call("DELETE", "tasks/t")
         self.assertEqual(self.sink.statuses(4), BOTH * 2)
+
+
+class Evidence(AlertCase):
+    """An alert fires when something is wrong, and resolves only when that has ended."""
+
+    def failing_webhook(self):
+        receiver = self.new_receiver()
+        receiver.status = 500
+        return receiver, {"http": {"url": receiver.url}}
+
+    def assert_still_fires(self):
+        self.pass_rounds()
+        self.rule_with(unsent=None)
+        self.assertEqual((self.firing(), self.sink.statuses(1)), (["t"], ["firing"]))
+
+    def test_failure_rate_looks_past_runs_that_wait_for_a_retry(self):
+        self.put("t", overlap="allow", retry={"initial": "1h", "max": "1h"})
+        self.execute(*[FAIL] * 4)
+        self.batch("tasks/t/trigger", [{}] * 60)
+        self.complete(self.take(*["t"] * 60), FAIL | {"retry": "auto"})
+        self.rule({"failure_rate": {"ratio": 0.5, "runs": 4}})
+        self.assert_fires("^4 of the last 4 runs failed$")
+        self.assert_still_fires()
+        self.execute(*[succeed()] * 3)
+        self.assert_resolves()
+
+    def test_a_hung_run_is_found_behind_a_backlog_and_newer_runs(self):
+        self.node.call("PUT", (own := self.path) + "-busy", {})
+        self.path = f"{own}-busy"
+        self.put("backlog", overlap="allow")
+        self.batch("tasks/backlog/trigger", [{}] * 2100)
+        self.path = own
+        self.put("t", overlap="allow")
+        run, hung = self.trigger("t"), self.lease()
+        self.batch("tasks/t/trigger", [{}] * 25)
+        self.complete(self.take(*["t"] * 25))
+        self.rule({"not_finished_within": "200ms"})
+        self.assert_fires(f"^run {run} ")
+        self.pass_rounds(3)
+        self.assert_still_fires()
+        self.end(hung, succeed())
+        self.assert_resolves()
+
+    def test_a_run_that_expires_unstarted_is_no_recovery(self):
+        self.rule({"not_started_within": "200ms"})
+        self.put("t", deadline="4s")
+        run = self.trigger("t")
+        self.assert_fires("has not started")
+        wait_for("the deadline", lambda: self.get(f"runs/{run}")["state"] != "pending")
+        self.pass_rounds(3)
+        self.assert_still_fires()
+        self.put("t")
+        self.execute(succeed())
+        self.assert_resolves()
+
+    def test_not_started_within_sees_a_step_without_a_worker(self):
+        self.rule({"not_started_within": "200ms"}, match={"task": "w"})
+        run = self.begin({"only": step()})
+        self.assert_fires(f"run {run} .* has not started within 200ms$", task="w")
+        self.lease()
+        self.assert_resolves()
+
+    def test_no_success_for_goes_on_while_the_cluster_has_paused_the_task(self):
+        receiver, target = self.failing_webhook()
+        self.put("t", target, schedules=[{"every": "200ms"}], retry={"max_attempts": 1}, pause_on_failure=2)
+        wait_for("the pause", lambda: self.get("tasks/t")["state"] == "paused")
+        self.rule({"no_success_for": "2s"})
+        self.assert_fires("; the cluster has paused the task$")
+        self.call("POST", "tasks/t/resume")
+        wait_for("the next pause", lambda: self.get("tasks/t")["state"] == "paused")
+        self.assert_still_fires()
+        receiver.status = 200
+        self.call("POST", "tasks/t/resume")
+        self.assert_resolves()
+
+    def test_no_success_for_ends_when_a_person_pauses_the_task(self):
+        self.put("t", schedules=[{"every": "1h"}])
+        self.rule({"no_success_for": "200ms"})
+        self.assert_fires("^no run has succeeded")
+        self.call("POST", "tasks/t/pause")
+        self.assert_resolves()
+
+    def test_no_success_for_counts_from_the_first_schedule(self):
+        self.put("twin", schedules=[{"every": "1h"}])
+        self.rule({"no_success_for": "3s"})
+        self.assert_fires("^no run has succeeded", task="twin")
+        scheduled = datetime.now(UTC)
+        self.put("t", schedules=[{"every": "1h"}])
+        since = datetime.fromisoformat(self.sink.bodies(2)[1]["since"])
+        self.assertGreater(since, scheduled + timedelta(seconds=2.9))
+
+    def test_no_success_for_counts_from_the_resume(self):
+        self.put("t", schedules=[{"every": "1h"}])
+        self.call("POST", "tasks/t/pause")
+        self.put("twin", schedules=[{"every": "1h"}])
+        self.rule({"no_success_for": "3s"})
+        self.assert_fires("^no run has succeeded", task="twin")
+        resumed = datetime.now(UTC)
+        self.call("POST", "tasks/t/resume")
+        alert = self.sink.bodies(2)[1]
+        self.assertEqual(alert["task"], "t")
+        self.assertGreater(datetime.fromisoformat(alert["since"]), resumed + timedelta(seconds=2.9))
+
+    def test_no_success_for_leaves_out_tasks_that_are_not_expected_to_run(self):
+        tomorrow = (datetime.now(UTC) + timedelta(days=1)).isoformat(timespec="seconds")
+        self.put("later", schedules=[{"every": "1s"}], start_at=tomorrow)
+        self.put("once", schedules=[{"delay": "1h"}])
+        self.put("hourly", schedules=[{"every": "1h"}])
+        self.rule({"no_success_for": "200ms"})
+        self.assertEqual(
+            warnings(self.rule({"no_success_for": "200ms"}, "named", match={"task": "t"})), ["no_schedule"]
+        )
+        self.rule_with(firing=1)
+        self.pass_rounds()
+        self.assertEqual((self.firing(), self.firing("named")), (["hourly"], []))
+        self.execute(succeed())
+        self.rule_with("named", firing=1)
+        self.assertEqual(self.firing(), ["hourly"])
+
+    def test_a_named_task_does_not_recover_by_being_deleted(self):
+        self.rule(match={"task": "t"})
+        self.execute(FAIL)
+        self.assert_fires("boom")
+        self.call("DELETE", "tasks/t")
+        self.assert_still_fires()
+        self.assertEqual(
+            [(one["name"], one["code"]) for one in self.get("findings")["items"]], [("a", "matches_nothing")]
+        )
+        self.put("t")
+        self.execute(succeed())
+        self.assert_resolves()
+
+    def test_an_alert_does_not_outlive_its_condition(self):
+        self.rule()
+        self.execute(FAIL)
+        self.assert_fires("boom")
+        self.rule({"lateness": "1h"})
+        self.pass_rounds()
+        self.assertEqual(self.firing(), [], "the task has no schedule, so it can never be late")
+        self.assert_resolves()
+
+    def test_for_delays_an_alert(self):
+        self.rule(**{"for": "2s"})
+        failed = datetime.now(UTC)
+        self.execute(FAIL)
+        since = datetime.fromisoformat(self.assert_fires("boom")["since"])
+        self.assertGreater(since, failed + timedelta(seconds=1.9))
+        self.execute(succeed())
+        self.assert_resolves()
+
+    def test_for_starts_again_after_a_recovery(self):
+        self.rule(**{"for": "1h"})
+        self.execute(FAIL)
+        self.pass_rounds()
+        self.execute(succeed())
+        self.pass_rounds()
+        self.assertEqual(self.sink.requests, [])
+        self.rule(**{"for": "2s"})
+        failed = datetime.now(UTC)
+        self.execute(FAIL)
+        since = datetime.fromisoformat(self.assert_fires("boom")["since"])
+        self.assertGreater(since, failed + timedelta(seconds=1.9))
+
+    def test_for_applies_to_runs_and_queues(self):
+        for name in ("not_started_within", "queue_age"):
+            self.rule({name: "1ms"}, name, **{"for": "2s"})
+        triggered = datetime.now(UTC)
+        self.trigger("t")
+        for alert in self.sink.bodies(2):
+            self.assertGreater(datetime.fromisoformat(alert["since"]), triggered + timedelta(seconds=1.9))
+        self.lease()
+        self.assertEqual(self.sink.statuses(4), ["firing"] * 2 + ["resolved"] * 2)
+
+
+class Overflow(AlertCase):
+    def test_one_time_tasks_leave_room_for_others(self):
+        self.rule()
+        self.fail_tasks(130, prefix=None)
+        self.rule_with(firing=101)
+        self.execute(FAIL)
+        tasks = [body["task"] for body in self.sink.bodies(102)]
+        self.assertEqual((tasks.count("(more one-time tasks)"), tasks[101:]), (1, ["t"]))
+        self.pass_rounds()
+        self.rule_with(firing=102, unsent=None)
+        self.assertEqual(len(self.sink.accepted), 102)
+
+    def test_a_full_rule_says_so(self):
+        self.batch("tasks", [{"name": f"j{n}", "target": QUEUE, "schedules": [{"every": "1h"}]} for n in range(1005)])
+        self.rule({"no_success_for": "1ms"}, notify={"url": self.sink.url, "group": "1ms"})
+        self.assertIn("the rule is full", self.rule_with(firing=1000, unsent=None)["error"])
+        alerts = [alert for body in self.sink.accepted for alert in body["alerts"]]
+        [more] = [alert for alert in alerts if alert["task"] == "(more tasks)"]
+        self.assertRegex(more["summary"], "^the rule has 999 alerts, .*the first is task j")
+        self.assertEqual(len(alerts), 1000)
+        self.assertRegex(self.doctor(), f"alert rule a of namespace {self.namespace}.*the rule is full")
+        self.rule({"no_success_for": "1ms"}, match={"task": "j0"}, notify=None)
+        self.rule_with(firing=1, error=None)
+        self.assertEqual(self.firing(), ["j0"])
+
+
+class Warnings(AlertCase):
+    def findings(self):
+        return {(one["kind"], one["name"], one["code"]) for one in self.get("findings")["items"]}
+
+    def test_a_rule_that_matches_nothing(self):
+        for match, text in [
+            ({"task": "nightyl"}, 'there is no task "nightyl"'),
+            ({"labels": {"team": "biling"}}, "no task has these labels"),
+            ({"queue": "typo"}, 'there is no queue "typo"'),
+            ({"task": "t", "labels": {"team": "search"}}, 'task "t" lacks the labels'),
+        ]:
+            with self.subTest(match=match):
+                [warning] = self.rule(match=match)["warnings"]
+                self.assertEqual((warning["code"], warning["field"]), ("matches_nothing", "match"))
+                self.assertIn(text, warning["message"])
+                self.assertEqual(self.findings(), {("alert", "a", "matches_nothing")})
+        self.assertIn(f"alert rule a of namespace {self.namespace}: {text}", self.doctor())
+        self.assertIn("matches nothing", self.cli("alert", "put", "a", "--when", "missed", "--task", "nightyl"))
+        for match in ({}, {"task": "t"}, {"labels": {"team": "billing"}}, {"queue": "q"}):
+            with self.subTest(match=match):
+                self.assertEqual((warnings(self.rule(match=match)), self.findings()), ([], set()))
+
+    def test_a_rule_for_all_commands_matches_a_task_that_has_not_run(self):
+        self.put("command", {"exec": {"argv": ["/bin/true"]}})
+        self.assertEqual(warnings(self.rule(match={"queue": "@exec"})), [])
+
+    def test_a_rule_whose_secret_is_missing_or_would_be_encoded(self):
+        notify = {"url": self.sink.url + "/services/{{ secrets.slack }}"}
+        self.assertEqual(warnings(self.rule(notify=notify)), ["no_secret"])
+        self.assertIn('there is no secret "slack"', self.doctor())
+        self.call("PUT", "secrets/slack", {"value": "T000/B000/hush"})
+        self.assertEqual(self.findings(), {("alert", "a", "encoded_secret")})
+        self.assertEqual(warnings(self.rule(notify=notify)), ["encoded_secret"])
+        shown = self.cli("alert", "test", "a")
+        self.assertIn("%2F", shown)
+        self.assertNotIn("hush", shown)
+        self.assertEqual(warnings(self.rule(notify={"url": self.sink.url + "/?key={{ secrets.slack }}"})), [])
+
+    def test_doctor_names_a_rule_that_cannot_notify(self):
+        self.sink.status = 404
+        self.rule()
+        self.execute(FAIL)
+        self.error("404")
+        self.assertIn(f"alert rule a of namespace {self.namespace} cannot notify: receiver answered 404", self.doctor())
+
+    def test_the_audit_log_has_each_secret_that_a_rule_uses(self):
+        notify = {"url": "{{ secrets.url }}", "headers": {"Authorization": {"secret": "token"}}}
+        for _ in range(2):
+            self.rule(notify=notify | {"body": {"key": "{{ secrets.key }}"}})
+        rows = self.node.get(f"/v1/audit?namespace={self.namespace}")["items"]
+        used = [row["to"] for row in rows if row["did"] == "use_secret"]
+        self.assertCountEqual(used, [f"{name} (alert rule a)" for name in ("url", "token", "key")])
 
 
 class Notifications(AlertCase):
@@ -346,6 +499,16 @@ class Rules(AlertCase):
             ("notify.url", {"notify": {"url": "http://{{ secrets.host }}/"}}),
             ("notify.url", {"notify": {"url": url + "/{{ secret.key }}"}}),
             ("notify.headers.Authorization", {"notify": {"url": url, "headers": {"Authorization": "Bearer hush"}}}),
+            ("for", {"for": "0s"}),
+            ("notify.group", {"notify": {"url": url, "group": "2h"}}),
+            ("notify.rate", {"notify": {"url": url, "rate": "0/s"}}),
+            ("notify.other_urls", {"notify": {"url": url, "other_urls": [url]}}),
+            ("notify.other_urls", {"notify": {"url": url, "format": "alertmanager", "other_urls": [url] * 21}}),
+            ("notify.body", {"notify": {"url": url, "body": "{{ summary }}"}}),
+            ("notify.body", {"notify": {"url": url, "body": {"text": "{{ sumary }}"}}}),
+            ("notify.body", {"notify": {"url": url, "body": {"text": "{{ secret.key }}"}}}),
+            ("notify.body", {"notify": {"url": url, "body": {"text": "x" * 16384}}}),
+            ("notify.body", {"notify": {"url": url, "format": "alertmanager", "body": {}}}),
         ]:
             with self.subTest(rule=rule):
                 status, problem = self.node.send("PUT", f"{self.path}/alerts/a", {"when": FAILED, **rule})

@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from unittest import mock
 
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, environment, free_ports, unique, wait_for
+from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, environment, free_ports, run, unique, wait_for
 from programs import require
 from support import BINARY, QUEUE, Case
 
@@ -75,7 +75,7 @@ class BackupCase(Case):
         own = ["--data", self.directory / data, "--node", str(node), "--cluster", cluster]
         return self.cli("restore", source, *own, *options, status=status)
 
-    def restore(self, source, *options, count=1):
+    def restore(self, source, *options, count=1, serve=KEY_ARGUMENTS):
         """Kills the cluster, and starts one that is restored from `source`. `self.node` is its first node."""
         for node in self.nodes:
             node.kill()
@@ -84,11 +84,21 @@ class BackupCase(Case):
         for n in range(count):
             data = unique()
             self.restore_node(source, data, *options, node=n + 1, cluster=self.cluster)
-            own = ["--node", str(n + 1), "--data", data, "--cluster", self.cluster, *KEY_ARGUMENTS]
+            own = ["--node", str(n + 1), "--data", data, "--cluster", self.cluster, *serve]
             self.nodes.append(self.spawn(own, ports[2 * n : 2 * n + 2]))
         self.node = self.nodes[0]
         for node in self.nodes:
             node.wait_until_ready()
+
+    def start_held(self, *arguments):
+        """Starts an empty cluster that is held. Nothing that it is given fires before a backup, however slow that is."""
+        self.start()
+        empty = str(self.directory / "empty")
+        self.cli("backup", "create", empty)
+        self.restore(empty, "--hold", serve=(*KEY_ARGUMENTS, *arguments))
+
+    def doctor(self):
+        return run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.token, "doctor"]).stdout
 
     def names(self):
         return {task["name"] for task in self.node.items(f"{DEFAULT}/tasks")}
@@ -173,6 +183,46 @@ class Directory(BackupCase):
         self.assertEqual(self.send_as(token, "PUT", path, task)[0], 403)
         self.assertEqual(self.send_as(token, "PUT", path, {"target": QUEUE})[0], 201)
 
+    def test_only_the_cluster_permission_starts_or_stops_a_backup_task(self):
+        self.node.call("PUT", "/v1/roles/author", {"rights": ["read", "write", "run"]})
+        token = self.node.call("POST", "/v1/tokens", {"name": "author", "grants": [{"role": "author"}]})["secret"]
+        self.node.call("PUT", f"{DEFAULT}/calendars/off", {"dates": ["12-25"]})
+        schedule = {"cron": "0 0 1 1 *", "except_in": "off"}
+        self.put("backup", {"backup": {"to": self.location, "keep": 1}}, schedules=[schedule])
+        run_id = self.ended("backup", "succeeded")["id"]
+        before = files(self.location)
+        for method, path, body in [
+            ("POST", "tasks/backup/trigger", None),
+            ("POST", "tasks/backup/trigger", {"delay": "1h"}),
+            ("POST", "tasks/backup/pause", None),
+            ("POST", "tasks/backup/backfills", {"from": "2020-01-01T00:00:00Z"}),
+            ("POST", f"runs/{run_id}/retry", {"force": True}),
+            ("PUT", "tasks/backup", {"target": QUEUE}),
+            ("PUT", "tasks/other", {"target": QUEUE, "on_success": "backup"}),
+            ("PUT", "tasks/other", {"target": {"workflow": {"steps": {"a": {"task": "backup"}}}}}),
+            ("PUT", "calendars/off", {"dates": ["01-01"]}),
+            ("DELETE", "tasks/backup", None),
+        ]:
+            with self.subTest(method=method, path=path, body=body):
+                status, problem = self.send_as(token, method, f"{DEFAULT}/{path}", body)
+                self.assertEqual(status, 403, problem)
+                self.assertIn("writes backups", problem["detail"])
+        self.assertEqual((files(self.location), len(self.runs("backup"))), (before, 1))
+        self.assertEqual(self.send_as(token, "GET", f"{DEFAULT}/tasks/backup")[1]["state"], "active")
+        self.assertEqual(self.send_as(token, "POST", f"{DEFAULT}/tasks/first/trigger")[0], 202)
+        self.put("backup")
+        self.assertEqual(self.send_as(token, "POST", f"{DEFAULT}/tasks/backup/trigger")[0], 202)
+
+    def test_keep_for_keeps_young_backups_beyond_the_count(self):
+        young = {self.backup("--keep", "1", "--keep-for", "1h")["id"] for _ in range(3)}
+        self.assertEqual(set(self.verified()), young)
+        self.cli("task", "create", "backup", "--backup", self.location, "--keep-backups=1", "--keep-backups-for=1h")
+        self.assertEqual(self.ended("backup", "succeeded")["output"]["deleted"], 0)
+        self.cli("task", "update", "backup", "--keep-backups=2", "--keep-backups-for=1ms")
+        self.assertEqual(self.ended("backup", "succeeded")["output"]["deleted"], 3)
+        newest = self.backup("--keep-for", "1ms")["id"]
+        self.assertEqual(list(self.verified()), [newest])
+
     def test_invalid_targets_are_rejected(self):
         for field, target in (("to", {"to": "relative"}), ("keep", {"to": self.location, "keep": 0})):
             status, problem = self.node.send("PUT", f"{DEFAULT}/tasks/backup", {"target": {"backup": target}})
@@ -182,6 +232,7 @@ class Directory(BackupCase):
         Path(self.location).touch()
         self.put("backup", {"backup": {"to": self.location}}, retry={"max_attempts": 1})
         self.assertIn(self.location, self.ended("backup", "failed")["attempts"][0]["error"])
+        self.assertRegex(self.doctor(), f"its latest backup, run r.*{self.location}")
 
 
 class Scheduled(BackupCase):

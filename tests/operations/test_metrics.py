@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -112,6 +113,20 @@ class Cluster(WorkflowCase):
         self.call("POST", "tasks/busy/pause")
         wait_for("a paused occurrence", lambda: sum(self.per_node("occurrences_total", outcome="paused")))
 
+    def test_the_leader_reports_the_age_of_each_backup_task(self):
+        def ages():
+            return [age for node in self.nodes for age in samples(node, "backup_age_seconds", namespace=self.namespace)]
+
+        self.put("other")
+        self.put("nightly", {"backup": {"to": str(self.directory / self.namespace)}})
+        wait_for("an age since the creation", lambda: sum(ages()) >= 3)
+        started = time.time()
+        self.finished(self.trigger("nightly"), "succeeded")
+        wait_for("an age since the success", lambda: len(found := ages()) == 1 and found[0] <= time.time() - started)
+        self.assertEqual(sum(len(samples(node, "backup_age_seconds", task="nightly")) for node in self.nodes), 1)
+        self.call("DELETE", "tasks/nightly")
+        wait_for("no series", lambda: not ages())
+
     def test_a_fan_out_counts_once(self):
         self.put("a", {"http": self.receiver()[0]}, shards=2)
         self.trigger("a")
@@ -179,6 +194,7 @@ class Cluster(WorkflowCase):
         server = self.start_prometheus()
         self.put("a", {"http": self.receiver(status=500)[0]}, schedules=[{"every": "2s"}], retry=ONCE)
         self.addCleanup(self.call, "DELETE", "tasks/a")
+        self.put("backup", {"backup": {"to": str(self.directory / self.namespace)}})
         self.node.call("POST", f"{self.path}/cloudevents", event(), STRUCTURED)
         wait_for("all nodes to be scraped", lambda: len(query("up == 1")) == 3)
         alert = f'ALERTS{{alertname="CampanileRunsFailing",alertstate="firing",namespace="{self.namespace}"}}'

@@ -1,12 +1,16 @@
 """New clusters from backups and from the directories of nodes."""
 
 import itertools
+import os
+import re
 import threading
+import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, wait_for
+from event_support import BATCH, event
+from harness import DEADLINE_SECONDS, DEFAULT, HOST, KEY_ARGUMENTS, free_ports, run, unique, wait_for
 from support import BINARY
 from test_backup import BackupCase, files
 
@@ -78,11 +82,11 @@ class Restore(BackupCase):
         doctor = ["-e", ",".join(f"{HOST}:{node.port}" for node in self.nodes), "--token", self.token, "doctor"]
         wait_for("doctor", lambda: run(BINARY, doctor).returncode == 0)
 
-    def add_node(self):
+    def add_node(self, node=4):
         ports = free_ports(2)
-        own = ["--node", "4", "--data", "joined", "--cluster", self.cluster, "--join", *KEY_ARGUMENTS]
+        own = ["--node", str(node), "--data", "joined", "--cluster", self.cluster, "--join", *KEY_ARGUMENTS]
         self.nodes.append(self.spawn(own, ports))
-        self.cli("cluster", "add", "4", f"{HOST}:{ports[1]}")
+        self.cli("cluster", "add", str(node), f"{HOST}:{ports[1]}")
         self.nodes[-1].wait_until_ready()
         self.expect_equal_digests()
         self.expect_healthy()
@@ -144,17 +148,110 @@ class Restore(BackupCase):
         self.restore(source)
         self.assertEqual(self.names(), {"first", "second"})
 
+    def test_the_fingerprint_tells_restores_apart(self):
+        self.start()
+        self.backup()
+
+        def fingerprint(*options, node=1):
+            printed = self.restore_node(self.location, unique(), *options, node=node, cluster=f"1={HOST}:1,2={HOST}:2")
+            return re.search(r"fingerprint:? +(\w{8})\b", printed)[1]
+
+        self.assertEqual(fingerprint(), fingerprint(node=2))
+        self.assertNotEqual(fingerprint(), fingerprint("--hold"))
+
+    @unittest.skipUnless(os.geteuid() == 0, "only root can give files away")
+    def test_root_gives_the_files_to_the_owner_of_the_directory(self):
+        self.start()
+        self.backup()
+        (data := self.directory / "owned").mkdir()
+        os.chown(data, 1234, 5678)
+        self.restore_node(self.location, data)
+        self.assertEqual({(path.stat().st_uid, path.stat().st_gid) for path in data.rglob("*")}, {(1234, 5678)})
+
+    def test_a_node_does_not_form_an_empty_cluster_inside_a_restored_directory(self):
+        self.start()
+        self.backup()
+        ports = free_ports(2)
+        cluster = f"1={HOST}:{ports[1]}"
+        self.restore_node(self.location, "volume", cluster=cluster)
+        node = self.spawn(["--node", "1", "--data", "volume/data", "--cluster", cluster, *KEY_ARGUMENTS], ports)
+        self.assertNotEqual(node.process.wait(DEADLINE_SECONDS), 0)
+        self.assertIn("volume/data", node.log.read_text())
+        self.assertFalse((self.directory / "volume/data").exists())
+
+    def test_the_ids_of_the_old_nodes_can_be_added_once(self):
+        self.start(count=3)
+        self.backup()
+        self.restore(self.location)
+        self.add_node(2)
+        peer = self.nodes[1].arguments[-1]
+        self.cli("cluster", "remove", "2")
+        self.assertIn("was a member before", self.cli("cluster", "add", "2", peer, status=1))
+
+    def test_doctor_reports_another_key_of_the_same_name(self):
+        self.start()
+        self.node.call("PUT", f"{DEFAULT}/secrets/key", {"value": "sesame"})
+        self.backup()
+        self.assertEqual(run(BINARY, ["init", self.directory / "fresh", "--cluster", f"1={HOST}:1"]).returncode, 0)
+        self.restore(self.location, "--hold", serve=("--tokens", "tokens.toml", "--secret-keys", "fresh/secrets.toml"))
+        wait_for("the problem", lambda: 'lacks key "k1"' in self.doctor())
+        self.cli("doctor", status=1)
+        self.cli("cluster", "resume")
+        self.assertIn('lacks key "k1"', self.cli("doctor", status=1))
+        self.assertNotIn('campanile_secrets_sealed{key="k1"} 1', self.node.get("/metrics"))
+        (self.directory / "fresh/secrets.toml").write_text((self.directory / "secrets.toml").read_text())
+        wait_for("the right key", lambda: 'campanile_secrets_sealed{key="k1"} 1' in self.node.get("/metrics"))
+        self.expect_healthy()
+
+    def test_a_scheduled_backup_is_not_repeated_and_its_task_needs_a_new_location(self):
+        self.start()
+        self.put("nightly", {"backup": {"to": self.location}})
+        own = self.ended("nightly", "succeeded")["id"]
+        self.assertRegex(self.restore_node(self.location, "unused"), 'task "nightly" .* writes backups')
+        self.restore(self.location)
+        self.node.wait_for_run(DEFAULT, own, "cancelled")
+        self.assertRegex(self.doctor(), "nightly.*give it a new location")
+        self.put("nightly", {"backup": {"to": str(self.directory / "new")}})
+        self.assertNotIn("nightly", self.doctor())
+        self.ended("nightly", "succeeded")
+
+    def test_a_reader_of_events_misses_none_that_arrive_after_a_restore(self):
+        def send(*ids):
+            self.node.call("POST", f"{DEFAULT}/cloudevents", [event(id=one) for one in ids], BATCH)
+
+        def read(position):
+            page = self.node.get(f"{DEFAULT}/cloudevents?from={position}")
+            return [item["id"] for item in page["items"]], page["next"]
+
+        self.start()
+        send("a", "b")
+        self.backup()
+        send("lost-1", "lost-2")
+        _, position = read(0)
+        self.restore(self.location)
+        self.assertEqual(read(position)[0], [])
+        send("c", "d", "e")
+        ids, after = read(position)
+        self.assertEqual(ids, ["c", "d", "e"])
+        self.assertEqual((read(1), read(after)), ((["b", "c", "d", "e"], after), ([], after)))
+
+        self.location = str(self.directory / "second")
+        self.backup()
+        send("lost-3")
+        _, latest = read(after)
+        self.restore(self.location)
+        send("f", "g")
+        self.assertEqual(read(latest)[0], ["f", "g"])
+        with self.subTest("a reader that was away during both restores"):
+            self.assertEqual(read(position)[0][-5:], ["c", "d", "e", "f", "g"])
+
 
 class Gap(BackupCase):
     """Each task has five occurrences, which the backup has not decided and which are all due before the restore."""
 
     def setUp(self):
         super().setUp()
-        self.start()
-        self.backup()
-        # A held cluster fires nothing, so the backup below has no decisions however long it takes.
-        self.restore(self.location, "--hold")
-        self.location = str(self.directory / "gap")
+        self.start_held()
         schedules = [{"delay": f"{n}00ms"} for n in range(1, 6)]
         self.put("left", schedules=schedules, catch_up={"grace": "1h"})
         for name in ("paused", "deleted"):
@@ -180,8 +277,7 @@ class Gap(BackupCase):
         self.assertIn("cluster resume", self.cli("cluster", "status"))
         self.node.call("POST", f"{TASKS}/paused/pause")
         self.node.call("DELETE", f"{TASKS}/deleted")
-        self.put("manual", {"http": self.receiver()[0]})
-        self.ended("manual", "succeeded")
+        self.assertEqual(self.node.claim(DEFAULT, "q", "w"), [])
         self.assertEqual((self.decided(), self.node.get("/v1/cluster")["live_runs"]), ({}, 0))
 
         self.cli("cluster", "resume")

@@ -9,7 +9,7 @@ from unittest import mock
 
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from harness import DEADLINE_SECONDS, DEFAULT, HOST, Failure, unique, wait_for
+from harness import DEADLINE_SECONDS, DEFAULT, HOST, unique, wait_for
 from support import QUEUE, Case
 from workflow_support import fence, step, workflow
 
@@ -233,7 +233,14 @@ class Traces(Case):
             self.assertRegex(self.deliver({})["traceparent"], "-01$")
         self.node.stop()
 
-    def test_an_unsupported_protocol_is_an_error_at_the_start(self):
-        with self.assertRaisesRegex(Failure, 'OTEL_.*"grpc" is not supported; use http/protobuf'):
-            self.start_tracing(EXPORTER_OTLP_PROTOCOL="grpc")
-        self.assertNotEqual(self.node.process.returncode, 0)
+    def test_an_unsupported_protocol_is_a_warning_and_exports_nothing(self):
+        self.start_tracing(EXPORTER_OTLP_PROTOCOL="grpc")
+        self.assertNotIn("traceparent", self.deliver({}))
+        self.node.stop()
+        self.assertRegex(self.node.log.read_text(), "no traces are exported.*http/protobuf.*grpc")
+        self.assertEqual(self.requests, [])
+
+    def test_names_have_any_case_and_a_timeout_of_zero_is_no_limit(self):
+        self.start_tracing(TRACES_EXPORTER="OTLP", EXPORTER_OTLP_PROTOCOL="HTTP/Protobuf", EXPORTER_OTLP_TIMEOUT="0")
+        self.deliver({})
+        self.span("run hook")
