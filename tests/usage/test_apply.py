@@ -9,6 +9,7 @@ from harness import DEFAULT, HOST, free_ports, run, wait_for
 from support import BINARY, QUEUE, Case
 
 ROOT = Path(__file__).resolve().parents[2]
+NDJSON = {"content-type": "application/x-ndjson"}
 TARGET = "target: {queue: {name: q}}\n"
 
 
@@ -96,6 +97,22 @@ class Validate(FilesCase):
             self.write("a.yaml", content)
             self.assertIn(cause, self.validate(status=1))
 
+    def test_standard_input_may_be_yaml_in_flow_style(self):
+        for text in ["{name: a, target: {queue: {name: q}}}", "[{name: a, target: {queue: {name: q}}}]"]:
+            result = run(BINARY, ["validate", "-f", "-"], text)
+            self.assertIn("1 task", result.stdout, result.stderr)
+
+    def test_a_file_beyond_a_limit_names_it(self):
+        for name, content, cause in [
+            ("a.toml", "#" * (4 << 20) + "\n", "a TOML file may have at most 4 MiB"),
+            ("a.json", "[" + "0," * 3_000_000 + "0]", "at most 3000000 values"),
+        ]:
+            self.write(name, content)
+            self.assertIn(cause, self.validate(self.files / name, status=1))
+        with (self.files / "a.yaml").open("wb") as file:
+            file.truncate((64 << 20) + 1)
+        self.assertIn("64 MiB", self.validate(self.files / "a.yaml", status=1))
+
     def test_the_schema_is_complete(self):
         text = run(BINARY, ["schema"]).stdout
         references = set(re.findall(r'"\$ref": "#/\$defs/(\w+)"', text))
@@ -182,6 +199,76 @@ class Apply(FilesCase):
         self.assertIn('belongs to set "other"', self.apply("--set", "s", status=1))
         self.apply("--set", "s", "--force")
         self.assertEqual(self.tasks()["theirs"]["labels"], {"campanile/set": "s"})
+
+    def test_an_empty_file_prunes_only_with_force(self):
+        self.write("a.json", list(map(task, "abc")))
+        self.write("d.yaml", task("d"))
+        self.apply("--set", "s")
+        for content in ["", "\r\n", "\ufeff"]:
+            self.write("d.yaml", content)
+            self.assertIn("d.yaml is empty", self.apply("--set", "s", "--prune", status=1))
+        self.assertIn("1 deleted", self.apply("--set", "s", "--prune", "--force"))
+        self.assertIn("3 unchanged", self.apply("--set", "s", "--prune"))
+
+    def test_a_state_that_differs_is_reported(self):
+        self.write("a.json", [task("a"), task("b", state="paused"), task("c", state="paused")])
+        self.assertNotIn("warning", self.apply())
+        self.write("a.json", [task("a", state="paused"), task("b", state="active"), task("c")])
+        for printed in [self.diff(status=0), self.apply(), self.apply("--strict", status=1)]:
+            self.assertEqual(re.findall(r'task "(.)" stays (\w+)', printed), [("a", "active"), ("b", "paused")])
+        self.assertEqual([item["state"] for item in self.tasks().values()], ["active", "paused", "paused"])
+
+    def test_only_new_timing_restarts_the_count_of_fires(self):
+        def fires():
+            wait_for("the last fire", lambda: self.tasks()["a"]["state"] == "finished")
+            return len(self.runs("a"))
+
+        for fields, arguments, total in [
+            ({}, [], 2),
+            ({}, ["--set", "s"], 2),
+            ({"labels": {"team": "billing"}, "priority": 1}, [], 2),
+            ({"remaining": 1}, [], 3),
+            ({"remaining": 1, "schedules": [{"every": "200ms"}]}, [], 4),
+        ]:
+            self.write("a.json", task("a", schedules=[{"every": "100ms"}], remaining=2) | fields)
+            self.assertIn("0 unchanged", self.apply(*arguments))
+            self.assertEqual(fires(), total, fields)
+
+    def test_prune_keeps_what_jobs_and_running_workflows_need(self):
+        def flow(**steps):
+            return task("flow", target={"workflow": {"steps": {"wait": {"sleep": "1h"}, **steps}}})
+
+        self.write("a.json", [flow(last={"needs": ["wait"], "task": "step"}), task("step"), task("delayed"), task("x")])
+        self.apply("--set", "s")
+        self.cli("task", "trigger", "flow")
+        self.cli("task", "trigger", "delayed", "--delay", "1h")
+        self.write("a.json", flow())
+        for _ in range(2):
+            printed = self.apply("--set", "s", "--prune", "--force")
+            self.assertIn('"step" is not pruned, because task "flow" still uses it', printed)
+            self.assertIn('"delayed" is not pruned yet', printed)
+            self.assertEqual(sorted(self.tasks()), ["delayed", "flow", "step"])
+
+    def test_a_copy_leaves_the_set(self):
+        self.write("a.json", task("a", labels={"team": "billing"}))
+        self.apply("--set", "s")
+        original = json.loads(self.cli("task", "get", "a", "--json"))
+        self.cli("task", "create", "created", "-f", "-", stdin=json.dumps(original))
+        self.cli("apply", "-f", "-", stdin=json.dumps(original | {"name": "applied"}))
+        self.node.call("POST", f"{DEFAULT}/tasks", original | {"name": "posted"})
+        self.node.call("POST", f"{DEFAULT}/tasks:batch", original | {"name": "batched"}, NDJSON)
+        self.node.call("PUT", f"{DEFAULT}/tasks/a", original)
+        self.cli("task", "update", "a", "-f", "-", stdin=json.dumps(original))
+        self.cli("apply", "-f", "-", stdin=json.dumps(original))
+        sets = {name: item["labels"].get("campanile/set") for name, item in self.tasks().items()}
+        self.assertEqual(sets, {"a": "s", "applied": None, "batched": None, "created": None, "posted": None})
+        self.diff("--set", "s", "--prune", status=0)
+
+    def test_reordered_keys_are_not_shown_as_a_changed_secret(self):
+        self.write("a.json", task("a", target=webhook("hush"), payload={"x": 1, "y": 2}))
+        self.apply()
+        self.write("a.json", task("a", target=webhook("hush"), payload={"y": 2, "x": 1}))
+        self.assertNotIn("secret", self.diff())
 
     def test_diff_shows_fields_and_no_secret(self):
         self.write("a.json", [task("a", priority=1), task("b", target=webhook("hush-1"))])

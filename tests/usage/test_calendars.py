@@ -1,10 +1,13 @@
 """Calendars limit and shift schedules, and come from flags or iCalendar files."""
 
 import json
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 
 from harness import DEFAULT, run, wait_for
-from support import BINARY, Case
+from support import BINARY, Case, warnings
+from workflow_support import WorkflowCase
+
+DAY = timedelta(days=1)
 
 
 def ical(*events):
@@ -125,6 +128,210 @@ class Calendars(Case):
         ]:
             self.assertIn(message, self.cli("calendar", "put", "c", "--ical", "-", stdin=text, status=1))
         self.assertEqual(self.node.items(f"{DEFAULT}/calendars"), [])
+
+
+class SharedCase(WorkflowCase):
+    def cli(self, *arguments, **options):
+        return super().cli("-n", self.namespace, *arguments, **options)
+
+
+class Shifts(SharedCase):
+    """The schedules are in a zone where it is about noon, so that no test crosses midnight."""
+
+    def setUp(self):
+        super().setUp()
+        hours = 12 - datetime.now(UTC).hour
+        self.zone = f"Etc/GMT{-hours:+d}"
+        self.midnight = datetime.now(timezone(timedelta(hours=hours))).replace(
+            hour=0, minute=0, second=0, microsecond=0
+        )
+
+    def close(self, *days, query=""):
+        """Makes these days, counted from today, the holidays. Christmas 2099 keeps the calendar from running out."""
+        dates = [str((self.midnight + day * DAY).date()) for day in days]
+        return self.call("PUT", f"calendars/off{query}", {"dates": [*dates, "2099-12-25"]})
+
+    def yearly(self, time, day, shift, name="a", **fields):
+        date = self.midnight + day * DAY
+        schedule = {"cron": f"{time} {date.day} {date.month} *", "time_zone": self.zone}
+        self.put(name, schedules=[schedule | {"except_in": "off", "shift": shift}], **fields)
+
+    def upcoming(self, after, count=1):
+        items = self.get(f"tasks/a/preview?count={count}&after={after.astimezone(UTC):%FT%TZ}")["items"]
+        return [datetime.fromisoformat(item["scheduled_at"]) for item in items]
+
+    def first_fire(self):
+        runs = wait_for("a run", lambda: self.runs("a"))
+        return min(datetime.fromisoformat(run["scheduled_at"]) for run in runs)
+
+    def assert_not_tomorrow(self, fired):
+        """The task has an occurrence in each second of tomorrow, except for those that have run."""
+        before = fired + DAY - timedelta(seconds=1)
+        first, second = self.upcoming(before - timedelta(seconds=1), 2)
+        self.assertEqual(first, before)
+        self.assertGreater(second, fired + DAY)
+        self.assertLess(second, self.midnight + 2 * DAY)
+
+    def test_a_shift_keeps_the_time_of_the_schedule_across_a_clock_change(self):
+        self.cli("calendar", "put", "workdays", "--weekdays", "mon-fri")
+        self.cli("calendar", "put", "sundays", "--weekdays", "sun")
+        for calendar, shift, expected in [
+            ("workdays", "next", ["2040-03-23T01:30", "2040-03-26T00:30", "2040-03-27T00:30"]),
+            ("workdays", "previous", ["2040-03-23T01:30", "2040-03-26T00:30", "2040-03-27T00:30"]),
+            ("sundays", "next", ["2040-03-25T01:00", "2040-04-01T00:30", "2040-04-08T00:30"]),
+            ("sundays", "previous", ["2040-03-25T01:00", "2040-04-01T00:30", "2040-04-08T00:30"]),
+        ]:
+            schedule = {"cron": "30 2 * * *", "time_zone": "Europe/Berlin", "only_in": calendar, "shift": shift}
+            self.put("a", schedules=[schedule])
+            times = self.upcoming(datetime(2040, 3, 23, tzinfo=UTC), 3)
+            self.assertEqual([f"{time:%FT%R}" for time in times], expected, schedule)
+
+    def test_an_early_occurrence_does_not_return_with_its_day(self):
+        self.close(1)
+        self.yearly("* * *", 1, "previous")
+        fired = self.first_fire()
+        self.close()
+        self.assert_not_tomorrow(fired)
+        self.yearly("* * *", 1, "previous", labels={"team": "billing"})
+        self.node.kill()
+        self.node.start(BINARY)
+        self.node.wait_until_ready()
+        self.assert_not_tomorrow(fired)
+
+    def test_an_early_occurrence_does_not_return_without_its_calendar(self):
+        self.close(1)
+        self.yearly("* * *", 1, "previous")
+        fired = self.first_fire()
+        self.cli("task", "update", "a", "--remove", "shift", "--remove", "except-in")
+        self.assertNotEqual(self.upcoming(fired + DAY - timedelta(seconds=1)), [fired + DAY])
+
+    def test_an_occurrence_that_has_run_is_not_shifted(self):
+        self.close()
+        self.yearly("* * *", 0, "next")
+        fired = self.first_fire()
+        self.close(0)
+        self.assert_not_tomorrow(fired)
+
+    def test_a_backfilled_occurrence_is_not_shifted(self):
+        self.close(-1)
+        self.yearly("0 3", -2, "next")
+        self.cli("task", "backfill", "a", "--from", "4d")
+        wait_for("the backfill", lambda: self.runs("a"))
+        self.close(-2, -1, 0)
+        self.assertGreater(self.upcoming(self.midnight + DAY)[0], self.midnight + 300 * DAY)
+
+    def test_a_late_occurrence_is_not_shifted_again(self):
+        self.close(-1)
+        self.yearly("* * *", -1, "next")
+        fired = self.first_fire()
+        self.close(-1, 0)
+        self.assert_not_tomorrow(fired)
+
+    def test_a_new_holiday_names_the_occurrence_that_it_drops(self):
+        self.close()
+        self.yearly("0 3", 1, "previous")
+        self.yearly("0 21", 1, "previous", name="evening")
+        self.put(
+            "daily", schedules=[{"cron": "0 3 * * *", "time_zone": self.zone, "except_in": "off", "shift": "previous"}]
+        )
+        foreseen = self.close(1, query="?dry_run=true")
+        self.assertEqual((foreseen["change"], warnings(foreseen)), ("updated", ["occurrence_dropped"]))
+        self.assertRegex(foreseen["warnings"][0]["message"], f'task "a" loses .* {self.midnight + DAY:%F}T03:00')
+        self.assertEqual(self.get("calendars/off")["version"], 1)
+        self.assertEqual(self.close(1), foreseen)
+        self.assertEqual(warnings(self.close(1)), [])
+
+    def test_a_removed_holiday_names_the_occurrence_that_it_drops(self):
+        self.close(-1)
+        self.yearly("0 21", -1, "next")
+        file = json.dumps({"kind": "calendar", "name": "off", "dates": ["2099-12-25"]})
+        dropped = f'occurrence_dropped: task "a" loses its occurrence of {self.midnight - DAY:%F}T21:00'
+        self.assertIn(dropped, self.cli("diff", "-f", "-", stdin=file, status=1))
+        self.assertIn(dropped, self.cli("apply", "-f", "-", "--strict", stdin=file, status=1))
+        self.assertEqual(self.get("calendars/off")["version"], 1)
+        self.assertEqual(self.cli("apply", "-f", "-", stdin=file).count(dropped), 1)
+
+    def test_an_interval_warns_that_it_fires_once(self):
+        interval = "2040-01-01T00:00:00Z/2040-02-01T00:00:00Z"
+        (warning,) = self.put("a", schedules=[{"repeat": interval}])["warnings"]
+        self.assertEqual((warning["code"], warning["field"]), ("fires_once", "schedules[0].repeat"))
+        self.assertIn("end_at", warning["message"])
+        self.assertEqual(warnings(self.put("b", schedules=[{"repeat": f"R2/{interval}"}])), [])
+
+
+class Feeds(SharedCase):
+    FEED = ical(
+        r"DTSTART:20900101|SUMMARY:New Year\, observed",
+        "DTSTART:20900202|SUMMARY:Groundhog Day",
+        "DTSTART:20900704|SUMMARY;LANGUAGE=en:Independence Day",
+    )
+
+    def load(self, text, *flags, status=0):
+        return self.cli(
+            "calendar", "put", "c", "--weekdays", "mon-fri", "--except-ical", "-", *flags, stdin=text, status=status
+        )
+
+    def holidays(self):
+        return self.get("calendars/c")["except_dates"]
+
+    def test_titles_are_shown_and_select_events(self):
+        self.assertIn("3 dates, the last on 2090-07-04", self.load(self.FEED))
+        self.assertRegex(
+            self.cli("calendar", "get", "c"), r"2090-01-01 +New Year, observed\n *2090-02-02 +Groundhog Day"
+        )
+        for flags, expected in [
+            (["--skip-title", "GROUNDHOG"], ["2090-01-01", "2090-07-04"]),
+            (["--only-title", "year", "--only-title", "hog"], ["2090-01-01", "2090-02-02"]),
+            (["--only-title", "day", "--skip-title", "hog"], ["2090-07-04"]),
+        ]:
+            self.load(self.FEED, *flags)
+            self.assertEqual(self.holidays(), expected)
+
+    def test_a_title_that_matches_nothing_is_refused(self):
+        self.assertIn("Indepandence", self.load(self.FEED, "--only-title", "Indepandence", status=1))
+        self.assertEqual(self.get("calendars")["items"], [])
+
+    def test_the_highest_sequence_counts(self):
+        events = ["UID:1|SEQUENCE:10|DTSTART:20900102", "UID:1|SEQUENCE:9|DTSTART:20900101"]
+        events += ["UID:2|DTSTART:20900201", "UID:2|SEQUENCE:1|DTSTART:20900201|STATUS:CANCELLED"]
+        self.load(ical(*events, "UID:3|DTSTART:20900301|RRULE:", "UID:3|DTSTART:20900302"))
+        self.assertEqual(self.holidays(), ["2090-01-02", "2090-03-01", "2090-03-02"])
+
+    def test_unsupported_events_are_left_out_on_request(self):
+        for event in [
+            "DTSTART:20900301T090000Z|DTEND:20900301T100000Z",
+            "DTSTART;TZID=(no TZ description):20900301T090000|DURATION:PT1H",
+            "DTSTART:20900301|RRULE:FREQ=HOURLY",
+        ]:
+            text = ical("DTSTART:20900101", event)
+            self.assertIn("--skip-unsupported", self.load(text, status=1))
+            self.assertRegex(self.load(text, "--skip-unsupported"), "events left out: 1; the first is at line [67]")
+            self.assertEqual(self.holidays(), ["2090-01-01"])
+
+    def test_a_definition_file_selects_events(self):
+        timed = ical("DTSTART:20900301T090000Z|DURATION:PT1H|SUMMARY:Open day")
+        (self.directory / "feed.ics").write_text(self.FEED + timed.lstrip("\ufeff"))
+        file = self.directory / "feed.json"
+        definition = {"kind": "calendar", "name": "c", "weekdays": ["mon-fri"], "except_ical": "feed.ics"}
+        definition |= {"ical_only_title": ["day"], "ical_skip_title": ["hog"]}
+        file.write_text(json.dumps(definition))
+        self.assertIn("ical_skip_unsupported", self.cli("apply", "-f", str(file), status=1))
+        file.write_text(json.dumps(definition | {"ical_skip_unsupported": True}))
+        self.assertIn("events left out: 1", self.cli("apply", "-f", str(file), "--strict"))
+        self.assertEqual(self.holidays(), ["2090-07-04"])
+        self.assertIn("Independence Day", self.cli("calendar", "get", "c"))
+        self.cli("diff", "-f", str(file))
+
+    def test_a_calendar_that_runs_out_is_reported(self):
+        soon, later = (datetime.now(UTC).date() + days * DAY for days in (50, 70))
+        for dates, expected in [([soon], ["calendar_runs_out"]), ([soon, later], []), (["12-25"], [])]:
+            self.assertEqual(warnings(self.call("PUT", "calendars/c", {"dates": list(map(str, dates))})), expected)
+        ended = "the last of its `except_dates` is on 2017-12-26"
+        self.assertIn(ended, self.load(ical("DTSTART:20171226")))
+        self.assertIn(ended, self.cli("validate", "-f", "-", "--strict", stdin=self.cli("export"), status=1))
+        self.assertNotIn(ended, self.cli("doctor"))
+        self.put("a", schedules=[{"cron": "@yearly", "only_in": "c"}])
+        self.assertRegex(self.cli("doctor"), f"calendar c of namespace {self.namespace}: .*{ended}")
 
 
 class Next(Case):

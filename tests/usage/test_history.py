@@ -63,6 +63,14 @@ class History(Case):
         self.assertIn("version_mismatch", self.cli("task", "rollback", "a", "2", "--if-version", "3", status=1))
         self.assertEqual(self.node.call("POST", f"{TASK}/rollback", {"version": 2})["version"], 5)
 
+    def test_a_rollback_keeps_the_set(self):
+        self.start()
+        for labels in ({"team": "billing"}, {"campanile/set": "old"}, {"campanile/set": "new"}):
+            self.put("a", labels=labels, payload=labels)
+        for version, others in (("2", {}), ("1", {"team": "billing"})):
+            self.cli("task", "rollback", "a", version)
+            self.assertEqual(self.node.get(TASK)["labels"], {"campanile/set": "new", **others})
+
     def test_a_rollback_to_a_version_that_is_gone_changes_nothing(self):
         self.start()
         self.write_versions(23)

@@ -92,6 +92,40 @@ class Import(Case):
         self.assertEqual(command["argv"], ["/usr/bin/env", "report", "--region=no", "$(REGION)"])
         self.assertEqual(command["env"]["KEY"], "{{ secrets.api.api-key }}")
 
+    def test_a_cronjob_is_read_as_kubernetes_reads_it(self):
+        manifests = CRONJOBS.replace("emptyDir: {}", "configMap: {name: a, defaultMode: 0777}").replace("true", "yes")
+        manifests = manifests.replace("30 2 */2 * 1", "0 0 31 2 *")
+        result = self.translate("cronjob", "-", "--queue", "q", "--output", "jobs.yaml", stdin=manifests)
+        self.assertIn("the schedule never occurs", result.stderr)
+        task = self.apply("jobs.yaml")["report"]
+        self.assertEqual((task["schedules"], task["state"]), ([], "paused"))
+        self.assertEqual(task["payload"]["template"]["spec"]["volumes"][0]["configMap"]["defaultMode"], 0o777)
+
+    def test_the_file_of_a_changed_line_is_listed(self):
+        arguments = ("crontab", "-", "--output", "tasks", "--force", "--json", "--source")
+        self.translate(*arguments, "other", stdin="0 1 * * * /opt/other\n")
+        kept = "0 1 * * * /opt/kept\n"
+        first = json.loads(self.translate(*arguments, "own", stdin=f"{kept}0 2 * * * /opt/moved\n").stdout)
+        result = self.translate(*arguments, "own", stdin=f"{kept}0 3 * * * /opt/moved\n")
+        (old,) = [file for file in first["files"] if "moved" in file]
+        self.assertEqual((first.get("left_over"), json.loads(result.stdout)["left_over"]), (None, [old]))
+        self.assertTrue((self.directory / old).exists())
+
+    def test_files_name_the_user_without_exec(self):
+        for flags, line in [(["--system"], "0 1 * * * backup /opt/a\n"), (["--user", "backup"], "0 1 * * * /opt/a\n")]:
+            (task,) = json.loads(self.translate("crontab", "-", *flags, "-o", "-", "--json", stdin=line).stdout)[
+                "tasks"
+            ]
+            command = task["definition"]["target"]["exec"]
+            self.assertEqual((command["user"], command["argv"]), ("backup", ["/opt/a"]))
+            self.translate("crontab", "-", *flags, stdin=line, status=2)
+
+    def test_commands_that_no_node_allows_are_reported_once(self):
+        self.start()
+        crontab = "0 1 1 1 * /opt/a\n0 2 1 1 * /opt/b\n"
+        printed = self.cli("import", "crontab", "-", "--source", "s", "--exec", stdin=crontab)
+        self.assertEqual(printed.count("no node allows shell commands"), 1, printed)
+
     def test_a_list_is_translated_as_far_as_possible(self):
         items = [cronjob("a", "one"), cronjob("a", "two", "@every 90m"), cronjob("b", schedule="61 * * * *")]
         manifests = json.dumps({"kind": "List", "items": items})
