@@ -293,8 +293,9 @@ impl Definitions {
             }
             Kind::Alert => {
                 fields.retain(|field, _| !campanile_model::api::ALERT_READ_ONLY_FIELDS.contains(&field.as_str()));
-                deserialize(&fields)
-                    .and_then(|spec| campanile_server::check_alert(name, &spec).map(|()| Resource::Alert(spec)))
+                deserialize(&fields).and_then(|spec| {
+                    campanile_server::check_alert(name, &spec).map(|()| Resource::Alert(Box::new(spec)))
+                })
             }
             _ => deserialize(&fields)
                 .and_then(|spec| campanile_server::check_hook(name, &spec).map(|()| Resource::Hook(spec))),

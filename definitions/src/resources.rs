@@ -39,7 +39,7 @@ pub enum Resource {
     Broker(Box<BrokerSpec>),
     Source(SourceSpec),
     Hook(HookSpec),
-    Alert(AlertSpec),
+    Alert(Box<AlertSpec>),
 }
 
 impl Resource {

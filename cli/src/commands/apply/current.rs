@@ -174,6 +174,6 @@ pub async fn read_resources(client: &Client) -> campanile_client::Result<Resourc
         futures::try_join!(client.list_sources(), client.list_hooks(), client.list_alerts())?;
     let sources = sources.into_iter().map(|view| ((Kind::Source, view.name), Resource::Source(view.spec)));
     let hooks = hooks.into_iter().map(|view| ((Kind::Hook, view.name), Resource::Hook(view.spec)));
-    let alerts = alerts.into_iter().map(|view| ((Kind::Alert, view.name), Resource::Alert(view.spec)));
+    let alerts = alerts.into_iter().map(|view| ((Kind::Alert, view.name), Resource::Alert(Box::new(view.spec))));
     Ok(sources.chain(hooks).chain(alerts).collect())
 }

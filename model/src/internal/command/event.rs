@@ -18,6 +18,7 @@ const FIRE_WEIGHT: usize = 4;
 
 /// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(clippy::large_enum_variant, reason = "a command holds it in a box")]
 pub enum EventAction {
     /// The reply is [`crate::Reply::Events`].
     Send(Vec<CloudEvent>),

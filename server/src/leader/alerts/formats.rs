@@ -116,7 +116,7 @@ impl Message<'_> {
 }
 
 /// Replaces the parts of each string in a template. The result is written as JSON, which escapes the values.
-fn fill(template: &Json, replace: &dyn Fn(&str, Option<&str>) -> Result<String, String>) -> Result<Value, String> {
+fn fill(template: &Json, replace: &impl Fn(&str, Option<&str>) -> Result<String, String>) -> Result<Value, String> {
     let mut body: Value = serde_json::from_str(template.as_str()).map_err(|error| error.to_string())?;
     let mut pending = vec![&mut body];
     while let Some(value) = pending.pop() {
