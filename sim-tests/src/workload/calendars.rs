@@ -14,7 +14,7 @@ use campanile_model::api::BackfillState;
 use campanile_model::{Millis, NodeId, QueueSettings, TaskId, Timestamp};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::generate::QUEUE;
 use super::generate::calendars::{CALENDARS, Generator};
@@ -27,6 +27,8 @@ pub const NAMESPACE: &str = "calendars";
 const TASKS: [&str; 3] = ["a", "b", "c"];
 /// The longest wait between two changes, in milliseconds.
 const LONGEST_WAIT_MS: u64 = 1200;
+/// How long the workload waits at its end for a backfill that is making progress.
+const BACKFILL_WAIT: Duration = Duration::from_secs(60);
 
 /// Runs until `stop` is set and the backfills have ended. `start` is the true time at which the history begins.
 pub async fn run(nodes: Vec<String>, start: Timestamp, rng: SmallRng, recorder: Recorder, stop: Arc<AtomicBool>) {
@@ -221,16 +223,22 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits until a task's backfills have ended, and records them.
+    /// Waits until a task's backfills have ended, and records them. A backfill gives way to a busy schedule, so one that
+    /// is slow is cancelled. One that is stuck is not.
     async fn read_backfills(&mut self, name: &str, task: TaskId) -> Result<(), Error> {
+        let (until, mut started_before) = (Instant::now() + BACKFILL_WAIT, None);
         loop {
             let backfills =
                 self.nodes.call_with_retry(|client| async move { client.list_backfills(name).await }).await?;
-            if backfills.iter().all(|backfill| backfill.state != BackfillState::Running) {
+            let Some(running) = backfills.iter().find(|backfill| backfill.state == BackfillState::Running) else {
                 for backfill in backfills {
                     self.record(CalendarEvent::BackfillRead { task, backfill: Box::new(backfill) });
                 }
                 return Ok(());
+            };
+            if running.started > *started_before.get_or_insert(running.started) && Instant::now() > until {
+                let id = running.id;
+                self.nodes.call_with_retry(|client| async move { client.cancel_backfill(name, id).await }).await?;
             }
             sleep(RETRY_DELAY).await;
         }

@@ -91,6 +91,7 @@ impl Setup {
                 Resource::Alert(alert) => {
                     let Some(notify) = &mut alert.notify else { continue };
                     (notify.url, notify.headers) = (format!("http://{receiver}/"), BTreeMap::new());
+                    (notify.mail, notify.body, notify.other_urls) = (None, None, Vec::new());
                 }
             }
         }
