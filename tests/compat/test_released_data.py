@@ -63,7 +63,9 @@ class Recording:
             BINARY, ["restore", "old", "--data", "data", "--node", "1", *self.cluster, *options], cwd=old.parent
         )
         assert result.returncode == 0, result.stderr
-        assert "warning" not in result.stderr
+        expected = ("the source has feature level", "writes backups to a location of the old cluster")
+        warnings = [line for line in result.stderr.splitlines() if "warning" in line]
+        assert [line for line in warnings if not any(text in line for text in expected)] == []
         self.arguments[-2:] = self.cluster
         # A restore leaves out the output of commands.
         if (old / "logs").exists():

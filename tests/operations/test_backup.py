@@ -91,7 +91,7 @@ class BackupCase(Case):
             node.wait_until_ready()
 
     def start_held(self, *arguments):
-        """Starts an empty cluster that is held. Nothing that it is given fires before a backup, however slow that is."""
+        """Starts an empty cluster that is held. Nothing fires in it before a backup, however slow that is."""
         self.start()
         empty = str(self.directory / "empty")
         self.cli("backup", "create", empty)
