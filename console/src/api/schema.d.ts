@@ -192,6 +192,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/cluster/resume/preview": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["preview_resume"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/cluster/shards": {
 parameters: {
 query?: never;
@@ -283,6 +299,22 @@ get?: never;
 put?: never;
 post: operations["silence_alert"];
 delete: operations["unsilence_alert"];
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/alerts/{name}/test": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["test_alert"];
+delete?: never;
 options?: never;
 head?: never;
 patch?: never;
@@ -392,6 +424,22 @@ path?: never;
 cookie?: never;
 };
 get: operations["run_events"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/findings": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_findings"];
 put?: never;
 post?: never;
 delete?: never;
@@ -1441,16 +1489,29 @@ anomaly: components["schemas"]["Anomaly"];
 };
 /** @enum {string} */
 AlertFormat: "json" | "slack" | "dingtalk" | "alertmanager";
+AlertMail: {
+from: string;
+password?: string | null;
+plaintext?: boolean;
+to: string[];
+username?: string | null;
+};
 AlertReceiver: {
+body?: null | components["schemas"]["Json"];
 format?: components["schemas"]["AlertFormat"];
+group?: null | components["schemas"]["Millis"];
 headers?: {
 [key: string]: string | {
 secret: string;
 };
 };
+mail?: null | components["schemas"]["AlertMail"];
+other_urls?: string[];
+rate?: null | components["schemas"]["Rate"];
 url: string;
 };
 AlertRuleView: {
+for?: null | components["schemas"]["Millis"];
 labels?: components["schemas"]["BTreeMap"];
 match?: components["schemas"]["AlertSelector"];
 notify?: null | components["schemas"]["AlertReceiver"];
@@ -1470,10 +1531,16 @@ queue?: string | null;
 task?: string | null;
 };
 AlertSpec: {
+for?: null | components["schemas"]["Millis"];
 labels?: components["schemas"]["BTreeMap"];
 match?: components["schemas"]["AlertSelector"];
 notify?: null | components["schemas"]["AlertReceiver"];
 when: components["schemas"]["AlertCondition"];
+};
+AlertTest: {
+delivered: boolean;
+error?: string | null;
+warnings?: components["schemas"]["Warning"][];
 };
 AlertView: {
 node?: null | components["schemas"]["NodeId"];
@@ -1533,9 +1600,11 @@ already_fired: number;
 items: components["schemas"]["Timestamp"][];
 /** Format: int64 */
 unknown: number;
+warnings?: components["schemas"]["Warning"][];
 };
 BackfillRequest: {
 again?: boolean;
+failed?: boolean;
 from: components["schemas"]["Timestamp"];
 rate?: null | components["schemas"]["Rate"];
 to?: null | components["schemas"]["Timestamp"];
@@ -1561,10 +1630,12 @@ state: components["schemas"]["BackfillState"];
 to: components["schemas"]["Timestamp"];
 /** Format: int64 */
 total: number;
+warnings?: components["schemas"]["Warning"][];
 };
 BackupTarget: {
 /** Format: int64 */
 keep?: number;
+keep_for?: null | components["schemas"]["Millis"];
 labels?: components["schemas"]["BTreeMap"];
 to: string;
 };
@@ -1681,6 +1752,10 @@ labels?: {
 };
 /** @default null */
 time_zone?: string | null;
+/** @default {} */
+titles?: {
+[key: string]: string;
+};
 /** @default [] */
 weekdays?: string[];
 /** @default [] */
@@ -1699,6 +1774,10 @@ labels?: {
 };
 /** @default null */
 time_zone?: string | null;
+/** @default {} */
+titles?: {
+[key: string]: string;
+};
 /** @default [] */
 weekdays?: string[];
 /** @default [] */
@@ -1711,6 +1790,7 @@ version: number;
 CalendarWritten: {
 change: components["schemas"]["Change"];
 name: string;
+warnings?: components["schemas"]["Warning"][];
 };
 CatchUp: {
 /** @default 10s */
@@ -2012,6 +2092,13 @@ ratio: components["schemas"]["Ratio"];
 /** Format: int64 */
 runs?: number;
 };
+Finding: {
+code: string;
+field?: string | null;
+message: string;
+kind: string;
+name: string;
+};
 ForEach: {
 items: components["schemas"]["Json"];
 /** Format: int64 */
@@ -2264,6 +2351,10 @@ next_page_token?: string | null;
 };
 Page_CalendarView: {
 items: components["schemas"]["CalendarView"][];
+next_page_token?: string | null;
+};
+Page_Finding: {
+items: components["schemas"]["Finding"][];
 next_page_token?: string | null;
 };
 Page_HookView: {
@@ -2586,6 +2677,27 @@ last_success?: null | components["schemas"]["Timestamp"];
 recent_runs?: components["schemas"]["RecentRun"][];
 schedules?: string[];
 };
+/** @enum {string} */
+ResumeAction: "undo" | "expire" | "miss" | "repeat" | "fire" | "start" | "continue";
+ResumeItem: {
+action: components["schemas"]["ResumeAction"];
+/** Format: int64 */
+count: number;
+detail: string;
+first: components["schemas"]["Timestamp"];
+namespace: string;
+run?: null | components["schemas"]["RunId"];
+task: string;
+};
+ResumePreview: {
+held: boolean;
+items: components["schemas"]["ResumeItem"][];
+since?: null | components["schemas"]["Timestamp"];
+/** Format: int64 */
+unlisted: number;
+/** Format: int64 */
+waiting_events: number;
+};
 Retention: {
 /** @default 7d */
 age?: components["schemas"]["Millis"];
@@ -2732,6 +2844,7 @@ node: components["schemas"]["NodeId"];
 occurrence_id: components["schemas"]["OccurrenceId"];
 origin: components["schemas"]["OriginView"];
 output?: null | components["schemas"]["Json"];
+output_tail?: string | null;
 part?: null | components["schemas"]["Part"];
 parts?: null | components["schemas"]["PartsView"];
 paused?: boolean;
@@ -3377,8 +3490,10 @@ steps: {
 Written: {
 change: components["schemas"]["Change"];
 name: string;
+warnings?: components["schemas"]["Warning"][];
 };
 AlertSpecSentBack: {
+for?: null | components["schemas"]["Millis"];
 labels?: components["schemas"]["BTreeMap"];
 match?: components["schemas"]["AlertSelector"];
 notify?: null | components["schemas"]["AlertReceiver"];
@@ -3413,6 +3528,10 @@ labels?: {
 };
 /** @default null */
 time_zone?: string | null;
+/** @default {} */
+titles?: {
+[key: string]: string;
+};
 /** @default [] */
 weekdays?: string[];
 /** @default [] */
@@ -4103,6 +4222,33 @@ content: {
 };
 };
 };
+preview_resume: {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["ResumePreview"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
 get_shards: {
 parameters: {
 query?: never;
@@ -4517,6 +4663,44 @@ content: {
 };
 };
 };
+test_alert: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["AlertTest"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
 beat: {
 parameters: {
 query?: never;
@@ -4555,6 +4739,7 @@ parameters: {
 query?: {
 limit?: number;
 page_token?: string;
+include?: "status" | "summary";
 };
 header?: never;
 path: {
@@ -4584,7 +4769,9 @@ content: {
 };
 get_calendar: {
 parameters: {
-query?: never;
+query?: {
+include?: "status" | "summary";
+};
 header?: never;
 path: {
 ns: string;
@@ -4622,7 +4809,9 @@ content: {
 };
 put_calendar: {
 parameters: {
-query?: never;
+query?: {
+dry_run?: boolean;
+};
 header?: never;
 path: {
 ns: string;
@@ -4895,6 +5084,37 @@ headers: {
 };
 content: {
 "application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_findings: {
+parameters: {
+query?: {
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_Finding"];
 };
 };
 default: {
