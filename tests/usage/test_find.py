@@ -60,6 +60,8 @@ class Results(FindCase):
         query = ["run", "list", "--since", "1h", "--limit", "2"]
         token = json.loads(self.cli(*query, "--json"))["next_page_token"]
         self.assertEqual(self.listed(*query, "--page-token", token, field="id"), self.ids[1::-1])
+        # A token may start with a hyphen. This one is refused by the node, and is no wrong flag.
+        self.assertIn("page_token", self.cli(*query, "--page-token", "-Fx", status=1))
 
     def test_tasks_show_their_results(self):
         status = self.node.get(f"{DEFAULT}/tasks/daily-report?include=status")["status"]

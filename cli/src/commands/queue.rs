@@ -42,7 +42,7 @@ pub enum Queue {
         #[arg(value_name = "NAME")]
         name: String,
         /// Continue a previous listing from this token
-        #[arg(long, value_name = "TOKEN")]
+        #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
         page_token: Option<String>,
     },
     /// List dead letters (runs that failed permanently), oldest first
@@ -54,7 +54,7 @@ pub enum Queue {
         #[arg(long, value_name = "NAME")]
         task: Option<String>,
         /// Continue a previous listing from this token
-        #[arg(long, value_name = "TOKEN")]
+        #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
         page_token: Option<String>,
     },
     /// Run dead letters again, oldest first

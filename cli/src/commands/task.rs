@@ -154,7 +154,7 @@ pub struct Paging {
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
     /// Continue a previous listing from this token
-    #[arg(long, value_name = "TOKEN")]
+    #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
     page_token: Option<String>,
     /// Fetch all pages
     #[arg(long)]

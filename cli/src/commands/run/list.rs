@@ -24,7 +24,7 @@ pub struct List {
     #[arg(long, conflicts_with = "limit")]
     all: bool,
     /// Continue a previous listing from this token
-    #[arg(long, value_name = "TOKEN")]
+    #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
     page_token: Option<String>,
 }
 
