@@ -50,6 +50,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("alert put", "a --when missed"),
     ("alert get", "a"),
     ("alert list", ""),
+    ("alert test", "existing"),
     ("alert silence", "existing"),
     ("alert unsilence", "existing"),
     ("alert delete", "a"),
