@@ -172,7 +172,7 @@ impl Preparer {
                 self.settle_named(proposal, &delete.task, true)
             }
             Command::Complete(complete) => self.prepare_complete(proposal, complete),
-            Command::Claim(claim) => reject_empty_claim(proposal, claim),
+            Command::Claim(claim) => reject_empty_claim(proposal.view, proposal.time, claim),
             Command::StartRun(start) => self.prepare_start(proposal, start),
             Command::TriggerTask(trigger) => self.check_keys(proposal, &trigger.task, trigger.idempotency.as_ref()),
             Command::RetryRun(retry) => self.check_retry(proposal, retry),
@@ -392,15 +392,15 @@ fn check_ledger_length(proposal: &Preparation<'_>, task: &TaskName) -> Result<()
 }
 
 /// Rejects a claim that would return nothing. Otherwise the log would grow with the number of waiting workers.
-fn reject_empty_claim(proposal: &Preparation<'_>, claim: &Claim) -> Result<(), Rejection> {
+pub(crate) fn reject_empty_claim(view: &View, time: Timestamp, claim: &Claim) -> Result<(), Rejection> {
     let Claim { worker, id, queues, about, .. } = claim;
-    let worker_row = proposal.view.worker(worker).map_err(storage_error)?;
+    let worker_row = view.worker(worker).map_err(storage_error)?;
     if id.as_ref().is_some_and(|id| worker_row.as_ref().is_some_and(|row| row.claims.contains(id))) {
         return Ok(());
     }
     let may_work = worker_row.is_none_or(|row| row.order == WorkerOrder::Work);
     for queue in queues.iter().filter(|_| may_work) {
-        let claimable = proposal.view.claimable(&worker.namespace, queue, Some(&about.labels), proposal.time);
+        let claimable = view.claimable(&worker.namespace, queue, Some(&about.labels), time);
         // `apply` rejects the claim if the queue does not exist.
         if claimable.map_err(storage_error)?.is_none_or(|claimable| claimable.runs > 0) {
             return Ok(());

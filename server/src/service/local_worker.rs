@@ -13,6 +13,10 @@ use campanile_model::{
 use super::claims::with_private_queues;
 use super::{Principal, Service, ServiceError, ServiceResult};
 use crate::error::unexpected_reply;
+use crate::leader::prepare::reject_empty_claim;
+
+/// How long the leader gets to apply what this node has applied.
+const LEADER_LAG: Millis = Millis(200);
 
 /// How long to wait for this node to apply a committed claim.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,11 +36,15 @@ impl Service {
     /// to try again.
     pub async fn claim_local(&self, mut claim: Claim) -> ServiceResult<(Vec<LocalRun>, Option<Millis>)> {
         claim.queues = with_private_queues(&self.view(), &claim.worker, &claim.queues)?;
-        let reply = match self.write(&Principal::cluster(), Command::Claim(Box::new(claim))).await {
+        let reply = match self.write(&Principal::cluster(), Command::Claim(Box::new(claim.clone()))).await {
             Ok(Reply::Claimed(reply)) => reply,
             Ok(other) => return Err(unexpected_reply(&other, "a claim")),
-            // The leader found nothing to claim, and appended nothing.
-            Err(ServiceError(rejection)) if rejection.code == Code::Conflict => return Ok((Vec::new(), None)),
+            // The leader found nothing to claim, and appended nothing. It may not have applied the run that this node
+            // has seen, and nothing would announce that run again.
+            Err(ServiceError(rejection)) if rejection.code == Code::Conflict => {
+                let is_ahead = reject_empty_claim(&self.view(), self.clock.now(), &claim).is_ok();
+                return Ok((Vec::new(), is_ahead.then_some(LEADER_LAG)));
+            }
             Err(error) => return Err(error),
         };
         let last = reply.runs.iter().map(|claimed| claimed.token.index()).max().unwrap_or_default();
