@@ -1,4 +1,4 @@
-//! The warnings of a plan: what its definitions need and will not find, and what they ask for in vain.
+//! The warnings of a plan: missing references, ignored settings and calendar problems.
 
 use std::collections::BTreeSet;
 
