@@ -20,7 +20,9 @@ test('a rule is created, edited and deleted', async ({ page, ns, open }) => {
   await button(dialog, 'Create').click();
   await expect(dialog.getByRole('alert')).toContainText('when.consecutive_failures');
   await expectAccessible(page);
-  await text.fill('when: {failure_rate: {ratio: 0.07}}\nmatch: {labels: {team: billing}}\nlabels: {severity: page}');
+  await text.fill(
+    'when: {failure_rate: {ratio: 0.07}}\nfor: 5m\nmatch: {labels: {team: billing}}\nlabels: {severity: page}',
+  );
   await confirm(page, 'Create');
   const rule = card(page, 'Rule billing');
   await expect(rule.locator('dd')).toHaveText([
@@ -35,6 +37,7 @@ test('a rule is created, edited and deleted', async ({ page, ns, open }) => {
   await confirm(page, 'Save');
   await expect(rule).toContainText('At least 50%');
   expect(await ns.send('GET', 'alerts/billing')).toMatchObject({
+    for: '5m',
     match: { labels: { team: 'billing' } },
     labels: { severity: 'page' },
   });
@@ -42,6 +45,17 @@ test('a rule is created, edited and deleted', async ({ page, ns, open }) => {
   await button(rule, 'Delete').click();
   await confirm(page, 'Delete');
   await expect(page.getByRole('heading', { level: 2 })).toHaveText(['Rule taken']);
+});
+
+test("a hook's refusal fires an alert that leads to the reason", async ({ page, ns, open }) => {
+  await ns.send('PUT', 'secrets/key', { value: 'example-key' });
+  await ns.send('PUT', 'hooks/pay', { type: 'pay.event', scheme: 'stripe', secret: 'key' });
+  await ns.send('PUT', 'alerts/refusals', { when: { hook_refusals: '1h' } });
+  await expect(ns.send('POST', 'hooks/pay', {})).rejects.toThrow(/stripe-signature/);
+  await open('alerts');
+  await expect(card(page, 'Rule refusals')).toContainText(/A hook refused a request within 1h.*All hooks/s);
+  await link(page, 'Hook pay').click();
+  await expect(card(page, 'Hooks')).toContainText(/Stripe.*no stripe-signature header/s);
 });
 
 test('a firing rule is followed from the overview, silenced, and listed first', async ({ page, ns, open }) => {

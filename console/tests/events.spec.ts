@@ -183,8 +183,10 @@ for (const [role, colorScheme, width] of [
           { id: attribute, at: new Date().toISOString(), code: 'malformed_json', detail: HOSTILE + LONG },
         ];
         const partitions = [1000, 234].map((lag, id) => ({ id, lag, next: 1 }));
+        const gaps = [{ at: new Date().toISOString(), messages: 7, detail: HOSTILE }];
+        const faults = { rejected: 1, rejects, kept: 1, gap_count: 1, lost: 7, gaps, warning: HOSTILE };
         await route.fulfill({
-          json: { items: items.map((source) => ({ ...source, rejected: 1, rejects, partitions })) },
+          json: { items: items.map((source) => ({ ...source, ...faults, partitions })) },
         });
       });
 
@@ -193,6 +195,7 @@ for (const [role, colorScheme, width] of [
       for (const [path, text, closed] of [
         ['events', SHOWN + LONG, main.getByRole('button', { expanded: false })],
         ['events?tab=sources', SHOWN + LONG, page.getByText('Latest rejected messages')],
+        ['events?tab=sources', '7 messages', page.getByText('Latest gaps')],
         ['events?tab=hooks', `/v1/namespaces/${ns.name}/hooks/github`],
         ['events?tab=brokers', broker],
         ['tasks', 'on a.<script>'],
@@ -210,6 +213,7 @@ for (const [role, colorScheme, width] of [
 
       await open('events?tab=sources', { role });
       await expect(fact(page, 'Source orders', 'Lag')).toHaveText('1,234');
+      await expect(fact(page, 'Source orders', 'Kept for a replay')).toHaveText('1');
       await expect(main.getByRole('button')).toHaveText(role === 'admin' ? ['Send an event', 'Pause'] : []);
       await page.unrouteAll({ behavior: 'ignoreErrors' });
     });

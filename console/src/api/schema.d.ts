@@ -1008,6 +1008,70 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/sources/{name}/rejected": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_rejected"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/sources/{name}/rejected/purge": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["purge_rejected"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/sources/{name}/rejected/replay": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["replay_rejected"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/sources/{name}/seek": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["seek_source"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/tasks": {
 parameters: {
 query?: never;
@@ -1098,6 +1162,54 @@ cookie?: never;
 get: operations["get_ledger"];
 put?: never;
 post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/matches": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get: operations["list_matches"];
+put?: never;
+post?: never;
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/matches/cancel": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["cancel_matches"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
+"/v1/namespaces/{ns}/tasks/{name}/matches/replay": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["replay_matches"];
 delete?: never;
 options?: never;
 head?: never;
@@ -1486,6 +1598,12 @@ lateness: components["schemas"]["Millis"];
 node_down: components["schemas"]["Millis"];
 } | {
 anomaly: components["schemas"]["Anomaly"];
+} | {
+unfired_events: components["schemas"]["Millis"];
+} | {
+source_faults: components["schemas"]["Millis"];
+} | {
+hook_refusals: components["schemas"]["Millis"];
 };
 /** @enum {string} */
 AlertFormat: "json" | "slack" | "dingtalk" | "alertmanager";
@@ -1543,9 +1661,11 @@ error?: string | null;
 warnings?: components["schemas"]["Warning"][];
 };
 AlertView: {
+hook?: string | null;
 node?: null | components["schemas"]["NodeId"];
 queue?: string | null;
 since: components["schemas"]["Timestamp"];
+source?: string | null;
 summary: string;
 task?: string | null;
 };
@@ -1967,6 +2087,8 @@ run: components["schemas"]["RunId"];
 };
 Debounce: {
 key?: string | null;
+max_wait?: null | components["schemas"]["Millis"];
+shared?: boolean;
 wait: components["schemas"]["Millis"];
 };
 Dedup: {
@@ -2138,19 +2260,39 @@ run: components["schemas"]["RunId"];
 token: components["schemas"]["Token"];
 };
 /** @enum {string} */
+HmacAlgorithm: "sha1" | "sha256" | "sha512";
+/** @enum {string} */
 Holding: "ok" | "cancel" | "lost" | "refused";
+HookHmac: {
+algorithm?: components["schemas"]["HmacAlgorithm"];
+header: string;
+prefix?: string | null;
+signed?: string | null;
+timestamp_header?: string | null;
+};
 HookSpec: {
+hmac?: null | components["schemas"]["HookHmac"];
+id_header?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 scheme?: components["schemas"]["SignatureScheme"];
 secret: string;
 type: string;
 };
 HookView: {
+hmac?: null | components["schemas"]["HookHmac"];
+id_header?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 scheme?: components["schemas"]["SignatureScheme"];
 secret: string;
 type: string;
+/** Format: int64 */
+accepted?: number;
+/** Format: int64 */
+duplicates?: number;
 name: string;
+refusals?: components["schemas"]["RejectedMessage"][];
+/** Format: int64 */
+refused?: number;
 };
 /** @enum {string} */
 HttpMethod: "POST" | "GET" | "PUT" | "PATCH" | "DELETE";
@@ -2184,6 +2326,8 @@ dropped: number;
 pending: number;
 /** Format: int64 */
 stored: number;
+/** Format: int64 */
+unfired?: number;
 };
 JobLine: {
 job: components["schemas"]["Triggered"];
@@ -2200,6 +2344,20 @@ status: number;
 };
 Join: ("all" | "strict" | "always" | "first") | number;
 Json: unknown;
+KeptMessageView: {
+at: components["schemas"]["Timestamp"];
+body?: string | null;
+body_base64?: string | null;
+code: string;
+content_type?: string | null;
+detail: string;
+headers: {
+[key: string]: string;
+};
+id: string;
+topic: string;
+truncated?: boolean;
+};
 /** @enum {string} */
 Kind: "fired" | "skipped" | "missed" | "paused" | "deduplicated";
 LedgerLineView: {
@@ -2243,6 +2401,35 @@ error?: boolean;
 /** Format: int64 */
 number: number;
 text: string;
+};
+MatchSelection: {
+/** @default false */
+force?: boolean;
+/** @default null */
+id?: string | null;
+/** @default null */
+page_token?: string | null;
+/** @default null */
+reason?: null | components["schemas"]["Reason"];
+/** @default null */
+state?: null | components["schemas"]["MatchState"];
+};
+/** @enum {string} */
+MatchState: "delayed" | "waiting" | "unfired";
+MatchView: {
+accepted_at: components["schemas"]["Timestamp"];
+detail?: string | null;
+due_at?: null | components["schemas"]["Timestamp"];
+event: components["schemas"]["CloudEvent"];
+expires_at?: null | components["schemas"]["Timestamp"];
+reason?: null | components["schemas"]["Reason"];
+state: components["schemas"]["MatchState"];
+};
+MessageSelection: {
+/** @default null */
+id?: string | null;
+/** @default null */
+page_token?: string | null;
 };
 /** @example 60s */
 Millis: string;
@@ -2359,6 +2546,14 @@ next_page_token?: string | null;
 };
 Page_HookView: {
 items: components["schemas"]["HookView"][];
+next_page_token?: string | null;
+};
+Page_KeptMessageView: {
+items: components["schemas"]["KeptMessageView"][];
+next_page_token?: string | null;
+};
+Page_MatchView: {
+items: components["schemas"]["MatchView"][];
 next_page_token?: string | null;
 };
 Page_NodeLoad: {
@@ -2918,6 +3113,14 @@ name: string;
 node: components["schemas"]["NodeId"];
 permissions: components["schemas"]["Right"][];
 };
+Settled: {
+/** Format: int64 */
+done: number;
+left: {
+[key: string]: number;
+};
+next_page_token?: string | null;
+};
 ShardMap: {
 owners: components["schemas"]["NodeId"][];
 };
@@ -2934,9 +3137,15 @@ SignalRequest: {
 output?: null | components["schemas"]["Json"];
 };
 /** @enum {string} */
-SignatureScheme: "standard_webhooks" | "github";
+SignatureScheme: "standard_webhooks" | "github" | "stripe" | "slack" | "hmac";
 Silence: {
 for: components["schemas"]["Millis"];
+};
+SourceGap: {
+at: components["schemas"]["Timestamp"];
+detail: string;
+/** Format: int64 */
+messages?: number | null;
 };
 SourcePartition: {
 /** Format: int64 */
@@ -2946,12 +3155,29 @@ lag: number;
 /** Format: int64 */
 next: number;
 };
+SourceSeek: {
+/**
+* Format: int64
+* @default null
+*/
+next?: number | null;
+/**
+* Format: int64
+* @default null
+*/
+partition?: number | null;
+/** @default null */
+time?: null | components["schemas"]["Timestamp"];
+/** @default null */
+to?: null | components["schemas"]["SourceStart"];
+};
 SourceSpec: {
 broker: string;
 content_type?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 paused?: boolean;
 start?: components["schemas"]["SourceStart"];
+stream?: string | null;
 topic: string;
 type?: string | null;
 };
@@ -2965,6 +3191,7 @@ content_type?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 paused?: boolean;
 start?: components["schemas"]["SourceStart"];
+stream?: string | null;
 topic: string;
 type?: string | null;
 /** Format: int64 */
@@ -2973,13 +3200,22 @@ accepted: number;
 duplicates: number;
 error?: string | null;
 failing_since?: null | components["schemas"]["Timestamp"];
+/** Format: int64 */
+gap_count?: number;
+gaps?: components["schemas"]["SourceGap"][];
+/** Format: int64 */
+kept?: number;
+/** Format: int64 */
+lost?: number;
 name: string;
 node: components["schemas"]["NodeId"];
 partitions: components["schemas"]["SourcePartition"][];
 /** Format: int64 */
 rejected: number;
 rejects: components["schemas"]["RejectedMessage"][];
+seeks?: components["schemas"]["SourceSeek"][];
 state: components["schemas"]["SourceState"];
+warning?: string | null;
 };
 Step: {
 /** @default null */
@@ -3541,11 +3777,17 @@ version?: unknown;
 updated_at?: unknown;
 };
 HookSpecSentBack: {
+hmac?: null | components["schemas"]["HookHmac"];
+id_header?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 scheme?: components["schemas"]["SignatureScheme"];
 secret: string;
 type: string;
 name?: unknown;
+accepted?: unknown;
+duplicates?: unknown;
+refused?: unknown;
+refusals?: unknown;
 };
 BrokerSpecSentBack: {
 kind: components["schemas"]["BrokerKind"];
@@ -3572,6 +3814,7 @@ content_type?: string | null;
 labels?: components["schemas"]["BTreeMap"];
 paused?: boolean;
 start?: components["schemas"]["SourceStart"];
+stream?: string | null;
 topic: string;
 type?: string | null;
 name?: unknown;
@@ -3584,6 +3827,12 @@ rejected?: unknown;
 rejects?: unknown;
 error?: unknown;
 failing_since?: unknown;
+kept?: unknown;
+lost?: unknown;
+gap_count?: unknown;
+gaps?: unknown;
+warning?: unknown;
+seeks?: unknown;
 };
 /**
 * @example {
@@ -5285,6 +5534,12 @@ content: {
 };
 };
 responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content?: never;
+};
 202: {
 headers: {
 [name: string]: unknown;
@@ -6885,6 +7140,173 @@ content: {
 };
 };
 };
+list_rejected: {
+parameters: {
+query?: {
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_KeptMessageView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+purge_rejected: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["MessageSelection"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Settled"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+replay_rejected: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["MessageSelection"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Settled"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+seek_source: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["SourceSeek"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Written"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
 list_tasks: {
 parameters: {
 query?: {
@@ -7308,6 +7730,132 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["LedgerView"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+list_matches: {
+parameters: {
+query?: {
+state?: "pending" | "running" | "retrying" | "succeeded" | "failed" | "cancelled" | "timed_out" | "missed";
+limit?: number;
+page_token?: string;
+};
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody?: never;
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Page_MatchView"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+cancel_matches: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["MatchSelection"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Settled"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+replay_matches: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+name: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["MatchSelection"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Settled"];
+};
+};
+404: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
 };
 };
 default: {

@@ -24,8 +24,11 @@ not_finished_within: 1h
 no_success_for: 1d
 lateness: 30s
 anomaly: {deviations: 5, runs: 30}
+unfired_events: 1h
 queue_age: 10m
-node_down: 1m`;
+node_down: 1m
+source_faults: 1h
+hook_refusals: 1h`;
 
   const yaml = import('../../format/yaml');
   let newName = $state('');
@@ -34,7 +37,7 @@ node_down: 1m`;
   yaml.then(
     ({ toYaml }) =>
       (text = rule
-        ? toYaml({ when: rule.when, match: rule.match, notify: rule.notify, labels: rule.labels })
+        ? toYaml({ when: rule.when, for: rule.for, match: rule.match, notify: rule.notify, labels: rule.labels })
         : EXAMPLE),
     () => announce('The editor could not be loaded.', 'bad'),
   );

@@ -50,7 +50,7 @@
       {#each alerts as alert (subjectOf(alert).name)}
         {const subject = $derived(subjectOf(alert))}
         <li class="row">
-          <a class="strong" href={route.to(subject.page)}><Text value={subject.name} clip={28} /></a>
+          <a class="strong" href={route.to(subject.page, subject.query)}><Text value={subject.name} clip={28} /></a>
           <span class="muted grow"><Text value={explanation(alert.summary)} /></span>
           <span class="muted"><Time at={alert.since} /></span>
         </li>

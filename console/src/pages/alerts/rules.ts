@@ -2,6 +2,7 @@ import type { Schemas } from '../../api/client';
 import { plural } from '../../format/text';
 
 export type AlertRule = Schemas['AlertRuleView'];
+type Subject = { name: string; page: string[]; query?: Record<string, string> };
 
 /** Puts firing rules first, and the silenced ones last among them. */
 export function firingFirst(rules: AlertRule[]): AlertRule[] {
@@ -26,6 +27,11 @@ export function describeCondition(when: Schemas['AlertCondition']): string {
   if ('queue_age' in when) return `A run has waited in a queue for ${when.queue_age}`;
   if ('lateness' in when) return `An occurrence fires more than ${when.lateness} late`;
   if ('node_down' in when) return `A node has been down for ${when.node_down}`;
+  if ('unfired_events' in when)
+    return `An error, a quota or a loop left an event unfired within ${when.unfired_events}`;
+  if ('source_faults' in when)
+    return `A source is failing, or had a gap or a rejected message within ${when.source_faults}`;
+  if ('hook_refusals' in when) return `A hook refused a request within ${when.hook_refusals}`;
   const { deviations = 5, runs = 30 } = when.anomaly;
   return `A run's duration is more than ${plural(deviations, 'deviation')} from the median of the last ${runs} runs`;
 }
@@ -34,8 +40,9 @@ export function describeMatch({ when, match: { task, labels = {}, queue } = {} }
   if ('node_down' in when) return 'All nodes';
   if ('queue_age' in when) return queue ? `Queue ${queue}` : 'All queues';
   const pairs = Object.entries(labels).map(([key, value]) => `${key}=${value}`);
+  const kind = 'source_faults' in when ? 'sources' : 'hook_refusals' in when ? 'hooks' : 'tasks';
   const clauses = [
-    task ? `Task ${task}` : 'All tasks',
+    task ? `Task ${task}` : `All ${kind}`,
     pairs.length && `with ${pairs.join(', ')}`,
     queue && `of queue ${queue}`,
   ];
@@ -43,7 +50,9 @@ export function describeMatch({ when, match: { task, labels = {}, queue } = {} }
 }
 
 /** Returns the name and the page of what an alert is about. */
-export function subjectOf({ task, queue, node }: Schemas['AlertView']): { name: string; page: string[] } {
+export function subjectOf({ task, queue, node, source, hook }: Schemas['AlertView']): Subject {
   if (task) return { name: task, page: ['tasks', task] };
+  if (source) return { name: `Source ${source}`, page: ['events'], query: { tab: 'sources', search: source } };
+  if (hook) return { name: `Hook ${hook}`, page: ['events'], query: { tab: 'hooks' } };
   return queue ? { name: `Queue ${queue}`, page: ['queues', queue] } : { name: `Node ${node}`, page: ['cluster'] };
 }

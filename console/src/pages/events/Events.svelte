@@ -20,7 +20,8 @@
   const COUNTS = [
     ['stored', 'Stored'],
     ['backlog', 'Waiting to be matched'],
-    ['pending', 'Delayed or kept for steps'],
+    ['pending', 'Pending or kept for steps'],
+    ['unfired', 'Unfired'],
     ['dropped', 'Dropped'],
   ] as const;
 
@@ -50,7 +51,7 @@
         {#each COUNTS as [key, title] (key)}
           <div>
             <dt>{title}</dt>
-            <dd data-tone="bad" class={{ toned: key === 'dropped' && inbox.dropped }}>{count(inbox[key])}</dd>
+            <dd data-tone="bad" class={{ toned: key === 'dropped' && inbox.dropped }}>{count(inbox[key] ?? 0)}</dd>
           </div>
         {/each}
         {#if failing}

@@ -4,10 +4,18 @@
   import Empty from '../../components/Empty.svelte';
   import Loaded from '../../components/Loaded.svelte';
   import Text from '../../components/Text.svelte';
+  import Time from '../../components/Time.svelte';
+  import { count } from '../../format/text';
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
 
-  const SCHEMES = { standard_webhooks: 'Standard Webhooks', github: 'GitHub' };
+  const SCHEMES = {
+    standard_webhooks: 'Standard Webhooks',
+    github: 'GitHub',
+    stripe: 'Stripe',
+    slack: 'Slack',
+    hmac: 'HMAC',
+  };
 
   const ns = route.ns;
   const hooks = new Live(() => call(api.GET('/v1/namespaces/{ns}/hooks', { params: { path: { ns } } })), 10_000);
@@ -18,14 +26,26 @@
     {#snippet children({ items })}
       {#if items.length}
         <table>
-          <thead><tr><th>Hook</th><th>Event type</th><th>Signature</th><th>Secret</th><th>URL</th></tr></thead>
+          <thead>
+            <tr>
+              <th>Hook</th><th>Event type</th><th>Signature</th><th>Secret</th><th>Accepted</th><th>Refused</th><th>
+                URL
+              </th>
+            </tr>
+          </thead>
           <tbody>
-            {#each items as { name, type, scheme, secret } (name)}
+            {#each items as { name, type, scheme, secret, accepted = 0, refused = 0, refusals } (name)}
+              {const last = $derived(refusals?.at(-1))}
               <tr>
                 <td class="strong"><Text value={name} clip={24} /></td>
                 <td><a href={route.to(route.page, { type })}><Text value={type} clip={30} /></a></td>
                 <td class="nowrap">{SCHEMES[scheme ?? 'standard_webhooks']}</td>
                 <td><Text value={secret} clip={20} /></td>
+                <td>{count(accepted)}</td>
+                <td>
+                  {count(refused)}
+                  {#if last}<p class="muted refusal"><Time at={last.at} />: <Text value={last.detail} /></p>{/if}
+                </td>
                 <td class="muted mono url">{API_ROOT}/v1/namespaces/{ns}/hooks/{encodeURIComponent(name)}</td>
               </tr>
             {/each}
@@ -44,6 +64,10 @@
 </Card>
 
 <style>
+  .refusal {
+    min-width: 200px;
+  }
+
   .url {
     min-width: 260px;
     overflow-wrap: anywhere;

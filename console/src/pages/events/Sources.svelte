@@ -7,7 +7,7 @@
   import Loaded from '../../components/Loaded.svelte';
   import Text from '../../components/Text.svelte';
   import Time from '../../components/Time.svelte';
-  import { count } from '../../format/text';
+  import { count, plural } from '../../format/text';
   import type { Live } from '../../state/live.svelte';
   import { act } from '../../state/messages.svelte';
   import { route } from '../../state/route.svelte';
@@ -19,15 +19,20 @@
 
   const search = $derived(route.get('search').trim().toLowerCase());
 
-  function facts({ broker, topic, node, partitions, accepted, duplicates, rejected }: Source): [string, string][] {
+  function facts(source: Source): [string, string][] {
+    const { broker, topic, stream, node, partitions, accepted, duplicates, rejected, kept, gap_count, lost } = source;
     return Object.entries({
       Broker: broker,
       Topic: topic,
+      ...(stream && { Stream: stream }),
       Node: node ? String(node) : '–',
       Lag: partitions.length ? count(partitions.reduce((sum, { lag }) => sum + lag, 0)) : '–',
       Accepted: count(accepted),
       Duplicates: count(duplicates),
       Rejected: count(rejected),
+      ...(kept && { 'Kept for a replay': count(kept) }),
+      ...(gap_count && { Gaps: count(gap_count) }),
+      ...(lost && { Lost: count(lost) }),
     });
   }
 
@@ -44,7 +49,7 @@
   {#snippet children({ items })}
     {#if items.length}<div class="row" role="search"><Filter label="Search by name" name="search" grow /></div>{/if}
     {#each items.filter(({ name }) => name.toLowerCase().includes(search)) as source (source.name)}
-      {const { name, state, paused, error, failing_since, rejects } = $derived(source)}
+      {const { name, state, paused, error, warning, failing_since, rejects, gaps = [] } = $derived(source)}
       <Card title="Source {name}">
         {#snippet actions()}
           <Badge {state} />
@@ -59,6 +64,7 @@
             <Text value={error} />
           </p>
         {/if}
+        {#if warning}<p class="notice" data-tone="warning"><Text value={warning} /></p>{/if}
         <dl class="facts">
           {#each facts(source) as [title, value] (title)}
             <div>
@@ -73,11 +79,22 @@
             </div>
           {/if}
         </dl>
+        {#if gaps.length}
+          <details>
+            <summary>Latest gaps</summary>
+            {#each gaps.toReversed() as { at, messages, detail }, index (index)}
+              <div class="entry">
+                <p class="row muted"><Time {at} />{messages ? plural(messages, 'message') : 'Size unknown'}</p>
+                <Text value={detail} />
+              </div>
+            {/each}
+          </details>
+        {/if}
         {#if rejects.length}
           <details>
             <summary>Latest rejected messages</summary>
             {#each rejects.toSorted((a, b) => Date.parse(b.at) - Date.parse(a.at)) as { id, at, code, detail }, index (index)}
-              <div class="reject">
+              <div class="entry">
                 <p class="row muted"><Time {at} /><code>{code}</code><code><Text value={id} clip={40} /></code></p>
                 <Text value={detail} />
               </div>
@@ -112,7 +129,7 @@
     cursor: pointer;
   }
 
-  .reject {
+  .entry {
     margin-top: 8px;
     padding-top: 8px;
     border-top: 1px solid var(--border);
