@@ -3,12 +3,14 @@
 import http.client
 import json
 
-from harness import DEADLINE_SECONDS, HOST, unique, wait_for
+from harness import BINARY, DEADLINE_SECONDS, HOST, run, unique, wait_for
 from support import QUEUE
 from workflow_support import WorkflowCase
 
 STRUCTURED = {"content-type": "application/cloudevents+json"}
 BATCH = {"content-type": "application/cloudevents-batch+json"}
+BINARY_MODE = {"ce-specversion": "1.0", "ce-type": "order", "ce-source": "/shop"}
+PAYMENT = {"type": "payment", "key": "event.data.id", "match": "event.data.order"}
 
 
 def event(kind="order", data=None, **attributes):
@@ -28,14 +30,19 @@ class EventCase(WorkflowCase):
         """Sends events as one batch, and returns their results."""
         return self.node.call("POST", f"{self.path}/cloudevents", events, BATCH)["results"]
 
-    def post(self, path, body, headers, token=True):
-        """Sends bytes as they are. Returns the status and the parsed response."""
+    def response_to(self, method, path, body, headers, token=True):
+        """Sends bytes as they are, and returns the response."""
         connection = http.client.HTTPConnection(HOST, self.node.port, timeout=DEADLINE_SECONDS)
         self.addCleanup(connection.close)
         credentials = {"authorization": f"Bearer {self.token}"} if token else {}
-        connection.request("POST", f"{self.path}/{path}", body, {**credentials, **headers})
-        response = connection.getresponse()
-        return response.status, json.load(response)
+        connection.request(method, f"{self.path}/{path}", body, {**credentials, **headers})
+        return connection.getresponse()
+
+    def post(self, path, body, headers, token=True):
+        """Sends bytes as they are. Returns the status and the body, parsed if it is JSON."""
+        response = self.response_to("POST", path, body, headers, token)
+        is_json = "json" in response.getheader("content-type", "")
+        return response.status, json.load(response) if is_json else response.read().decode()
 
     def inbox(self):
         return self.get("cloudevents?limit=1")["inbox"]
@@ -52,6 +59,20 @@ class EventCase(WorkflowCase):
     def outcomes(self, task):
         """Returns each event's id with `fired`, or the reason why it did not fire."""
         return sorted((one["event"]["id"], one.get("reason", "fired")) for one in self.ledger(task))
+
+    def matches(self, task):
+        """Returns a task's events that have no run, once every event is matched."""
+        wait_for("an empty backlog", lambda: self.inbox()["backlog"] == 0)
+        return self.node.items(f"{self.path}/tasks/{task}/matches")
+
+    def diagnosis(self):
+        """Returns the lines of `doctor` about the namespace. Its status also depends on the machine."""
+        printed = run(BINARY, ["-e", f"{HOST}:{self.node.port}", "--token", self.token, "doctor"]).stdout
+        return "\n".join(line for line in printed.splitlines() if self.namespace in line)
+
+    def alerts(self, rule):
+        """Waits until a rule fires, and returns its alerts."""
+        return wait_for(f"rule {rule} to fire", lambda: self.get(f"alerts/{rule}")["alerts"])
 
     def cli(self, *arguments, **options):
         return super().cli("--namespace", self.namespace, *arguments, **options)

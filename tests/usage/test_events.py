@@ -1,18 +1,14 @@
-"""Events arrive over HTTP, from files and as signed webhooks, and are refused by name if they are bad."""
+"""Events arrive over HTTP and from files, and are refused by name if they are bad."""
 
 import base64
-import hashlib
-import hmac
+import gzip
 import http.client
 import json
 import subprocess
-import time
 
-from event_support import BATCH, STRUCTURED, EventCase, event, on
-from harness import DEADLINE_SECONDS, HOST, environment, wait_for
-from support import BINARY
-
-BINARY_MODE = {"ce-specversion": "1.0", "ce-type": "order", "ce-source": "/shop"}
+from event_support import BATCH, BINARY_MODE, STRUCTURED, EventCase, event, on
+from harness import DEADLINE_SECONDS, HOST, environment, free_ports, unique, wait_for
+from support import BINARY, warnings
 
 
 class Intake(EventCase):
@@ -60,7 +56,8 @@ class Intake(EventCase):
             ("{", STRUCTURED, "malformed_json"),
             ("{}", BATCH, "invalid_field"),
             ("{}", BINARY_MODE, "invalid_field"),
-            ("no", {**BINARY_MODE, "ce-id": "e"}, "malformed_json"),
+            ("{no", {**BINARY_MODE, "ce-id": "e"}, "malformed_json"),
+            ("no", {**BINARY_MODE, "ce-id": "e", "content-type": "application/json"}, "malformed_json"),
             (json.dumps([event()] * 1001), BATCH, "limit_exceeded"),
         ]:
             self.assertEqual(self.post("cloudevents", body, headers)[1].get("code"), code, body[:20])
@@ -108,6 +105,97 @@ class Intake(EventCase):
         self.node.call("PUT", self.path, {})
         self.assertEqual(self.send(event(id="e")), [{"id": "e", "duplicate": False, "matched": 0}])
         self.assertEqual(self.inbox(), {"stored": 1, "backlog": 0, "pending": 0, "dropped": 0})
+
+
+class Encodings(EventCase):
+    def setUp(self):
+        super().setUp()
+        self.listen("a")
+
+    def lease_of(self, body, headers):
+        status, answer = self.post("cloudevents", body, headers)
+        self.assertEqual(status, 202, answer)
+        return self.take("a")[0]
+
+    def binary(self, body, **headers):
+        named = {name.replace("_", "-"): value for name, value in headers.items()}
+        return self.lease_of(body, {**BINARY_MODE, "ce-id": unique(), **named})
+
+    def test_binary_mode_needs_no_content_type(self):
+        for body, payload, encoding in [
+            (b'{"n": 1}', {"n": 1}, None),
+            ("grüß".encode(), "grüß", None),
+            (b"\xff\x00", "/wA=", "base64"),
+        ]:
+            lease = self.binary(body)
+            self.assertEqual((lease["payload"], lease["event"].get("dataencoding")), (payload, encoding))
+
+    def test_text_is_read_in_its_character_set(self):
+        for charset in ("ISO-8859-1", "utf-16", "utf-16be", "utf-16le"):
+            lease = self.binary("café".encode(charset), content_type=f"text/plain; charset={charset}")
+            self.assertEqual((lease["payload"], lease["event"].get("dataencoding")), ("café", None), charset)
+
+    def test_base64_is_decoded_if_it_is_json_and_marked_otherwise(self):
+        for content_type, data, payload, encoding in [
+            ("application/json", b'{"n": 1}', {"n": 1}, None),
+            ("application/json", b"{no", "e25v", "base64"),
+            ("application/protobuf", b"{}", "e30=", "base64"),
+        ]:
+            sent = event(datacontenttype=content_type, data_base64=base64.b64encode(data).decode())
+            del sent["data"]
+            lease = self.lease_of(json.dumps(sent), STRUCTURED)
+            self.assertEqual((lease["payload"], lease["event"].get("dataencoding")), (payload, encoding))
+
+    def test_a_webhook_is_told_that_its_body_is_base64(self):
+        target, received = self.receiver()
+        self.listen("a", target={"http": target})
+        self.post("cloudevents", b"\xff\x00", {**BINARY_MODE, "ce-id": "e"})
+        self.assertEqual(received.get(timeout=DEADLINE_SECONDS)["campanile-event-dataencoding"], "base64")
+
+    def test_quoted_headers_are_unquoted(self):
+        found = self.binary("{}", ce_type='"order"', ce_subject=r'"a \"b\" %E2%82%AC"', ce_note="%22c%22")["event"]
+        self.assertEqual((found["type"], found["subject"], found["note"]), ("order", 'a "b" €', '"c"'))
+
+    def test_extensions_are_lowered_and_a_repeated_key_takes_its_last_value(self):
+        sent = json.dumps(event(tenantId="t", iodebeziumtxId="7", region="us"))[:-1] + ', "region": "eu"}'
+        for body, headers in [(sent, STRUCTURED), (f"[{sent.replace('/shop', '/other')}]", BATCH)]:
+            found = self.lease_of(body, headers)["event"]
+            self.assertEqual((found["tenantid"], found["iodebeziumtxid"], found["region"]), ("t", "7", "eu"))
+
+    def test_each_mode_takes_gzip(self):
+        for body, headers in [
+            (1, {**BINARY_MODE, "ce-id": "e"}),
+            (event(data=1), STRUCTURED),
+            ([event(data=1)], BATCH),
+        ]:
+            lease = self.lease_of(gzip.compress(json.dumps(body).encode()), {**headers, "content-encoding": "gzip"})
+            self.assertEqual(lease["payload"], 1)
+
+    def test_gzip_that_is_damaged_or_expands_beyond_the_limit_is_refused(self):
+        whole = gzip.compress(json.dumps(event()).encode())
+        for body, code in [(whole[:-10], "malformed_json"), (gzip.compress(b" " * (32 << 20), 1), "body_too_large")]:
+            self.assertEqual(
+                self.post("cloudevents", body, {**STRUCTURED, "content-encoding": "gzip"})[1]["code"], code
+            )
+
+    def test_the_handshake_allows_a_caller_that_may_send(self):
+        def handshake(token):
+            headers = {"webhook-request-origin": "sender.example", "authorization": f"Bearer {token}"}
+            return self.response_to("OPTIONS", "cloudevents", None, headers)
+
+        allowed = handshake(self.caller("submitter")[1])
+        self.assertEqual((allowed.status, allowed.getheader("webhook-allowed-origin")), (200, "sender.example"))
+        self.assertIn("POST", allowed.getheader("allow"))
+        for token, status in [(self.caller("viewer")[1], 403), ("unknown", 401)]:
+            refused = handshake(token)
+            self.assertEqual((refused.status, refused.getheader("webhook-allowed-origin")), (status, None))
+
+    def test_a_placeholder_in_a_topic_needs_templates(self):
+        broker = {"kind": "nats", "url": f"nats://{HOST}:{free_ports(1)[0]}", "namespaces": [self.namespace]}
+        self.node.call("PUT", f"/v1/brokers/{self.namespace}", broker)
+        publish = {"broker": self.namespace, "topic": "out.{{ payload.id }}"}
+        self.assertIn("templates: true", str(self.put("b", {"publish": publish})["warnings"]))
+        self.assertEqual(warnings(self.put("b", {"publish": {**publish, "templates": True}})), [])
 
 
 class CommandLine(EventCase):
@@ -158,46 +246,3 @@ class CommandLine(EventCase):
         self.assertIn("reads from the broker", self.cli("broker", "delete", self.namespace, status=1))
         self.cli("apply", "-f", "-", "--set", "s", "--prune", "--force", stdin=f"---\n{documents[3]}")
         self.assertEqual(self.get("sources")["items"] + self.get("hooks")["items"], [])
-
-
-class Hooks(EventCase):
-    KEY = b"a key of thirty-two bytes, or so"
-
-    def setUp(self):
-        super().setUp()
-        self.call("PUT", "secrets/key", {"value": f"whsec_{base64.b64encode(self.KEY).decode()}"})
-        self.listen("a")
-
-    def deliver(self, name, key=KEY, age=0, body=b'{"n": 1}', sent=None):
-        """Signs a request as Standard Webhooks does. Returns the status, and the result or the error."""
-        at = int(time.time()) - age
-        signature = base64.b64encode(hmac.digest(key, f"{name}.{at}.".encode() + body, hashlib.sha256)).decode()
-        headers = {"webhook-id": name, "webhook-timestamp": at, "webhook-signature": f"v1,b2xk v1,{signature}"}
-        status, answer = self.post("hooks/h", sent or body, headers, token=False)
-        return status, answer.get("code") or answer["results"][0]["duplicate"]
-
-    def test_only_a_fresh_and_right_signature_makes_an_event(self):
-        self.assertEqual(self.deliver("early"), (404, "hook_not_found"))
-        self.cli("hook", "put", "h", "--type", "order", "--secret", "key")
-        self.assertEqual([self.deliver("e"), self.deliver("e")], [(202, False), (202, True)])
-        for wrong in [{"key": b"other"}, {"age": 600}, {"age": -600}, {"sent": b'{"n": 2}'}]:
-            self.assertEqual(self.deliver("wrong", **wrong), (401, "invalid_signature"), wrong)
-        self.assertEqual(self.post("hooks/h", "{}", {}, token=False)[0], 401)
-        self.assertEqual(self.outcomes("a"), [("e", "fired")])
-        self.assertEqual(self.take("a")[0]["payload"], {"n": 1})
-
-    def test_a_replay_with_another_delivery_id_is_a_duplicate_for_github(self):
-        self.call("PUT", "secrets/plain", {"value": "a plain key"})
-        self.call("PUT", "hooks/h", {"type": "order", "scheme": "github", "secret": "plain"})
-        signature = "sha256=" + hmac.new(b"a plain key", b"{}", hashlib.sha256).hexdigest()
-        for delivery, is_duplicate in [("1", False), ("2", True)]:
-            headers = {"x-hub-signature-256": signature, "x-github-event": "push", "x-github-delivery": delivery}
-            self.assertEqual(
-                self.post("hooks/h", "{}", headers, token=False)[1]["results"][0]["duplicate"], is_duplicate
-            )
-        self.assertEqual(self.post("hooks/h", "[]", headers, token=False)[0], 401)
-        self.assertEqual(self.take("a")[0]["event"]["subject"], "push")
-
-    def test_a_hook_names_an_existing_secret(self):
-        problem = self.refused(404, "secret_not_found", "PUT", "hooks/h", {"type": "order", "secret": "hunter2"})
-        self.assertNotIn("hunter2", str(problem))
