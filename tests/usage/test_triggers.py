@@ -3,12 +3,10 @@
 import json
 from datetime import datetime, timedelta
 
-from event_support import EventCase, event, on
-from harness import wait_for
+from event_support import PAYMENT, EventCase, event, on
+from harness import DEADLINE_SECONDS, wait_for
 from support import QUEUE
 from workflow_support import FAIL, step, workflow
-
-PAYMENT = {"type": "payment", "key": "event.data.id", "match": "event.data.order"}
 
 
 class Triggers(EventCase):
@@ -84,6 +82,36 @@ class Triggers(EventCase):
             self.outcomes("a"), [("x1", "debounced"), ("x2", "debounced"), ("x3", "fired"), ("y1", "fired")]
         )
 
+    def test_a_series_of_events_is_due_at_its_longest_wait(self):
+        def due_and_accepted():
+            self.send(event())
+            (found,) = self.matches("a")
+            return datetime.fromisoformat(found["due_at"]), datetime.fromisoformat(found["accepted_at"])
+
+        self.listen("a", on(debounce={"wait": "1h", "max_wait": "3600050ms"}))
+        due, first = due_and_accepted()
+        self.assertEqual(due - first, timedelta(hours=1))
+        wait_for("a later event", lambda: due_and_accepted()[1] - first > timedelta(milliseconds=50))
+        self.assertEqual(due_and_accepted()[0] - first, timedelta(hours=1, milliseconds=50))
+
+    def test_a_task_fires_while_events_keep_coming(self):
+        self.listen("a", on(debounce={"wait": "500ms", "max_wait": "500ms"}))
+        wait_for("two runs", lambda: self.send(event()) and len(self.runs("a")) >= 2)
+        self.assertEqual({reason for _, reason in self.outcomes("a")}, {"debounced", "fired"})
+
+    def test_the_longest_wait_is_not_below_the_wait(self):
+        task = {"triggers": [on(debounce={"wait": "2s", "max_wait": "1s"})], "target": QUEUE}
+        problem = self.node.send("PUT", f"{self.path}/tasks/a", task)[1]
+        self.assertEqual(problem["field"], "triggers[0].debounce.max_wait")
+
+    def test_triggers_have_their_own_debounce_keys_unless_they_share_them(self):
+        keyed = {"key": "event.data.id", "wait": "1h"}
+        for task, debounce in [("own", keyed), ("shared", {**keyed, "shared": True}), ("keyless", {"wait": "1h"})]:
+            self.listen(task, on("user", debounce=debounce), on("order", debounce=debounce))
+        self.send(*(event(kind, {"id": 1}, id=kind) for kind in ("user", "order")))
+        for task, waiting in [("own", ["user", "order"]), ("shared", ["order"]), ("keyless", ["order"])]:
+            self.assertEqual([one["event"]["id"] for one in self.matches(task)], waiting, task)
+
     def test_pending_matches_have_a_quota(self):
         self.node.call("PUT", self.path, {"quota": {"pending_events": 1}})
         self.listen("a", on(delay="500ms"))
@@ -131,6 +159,23 @@ class Steps(EventCase):
         self.send(event(data={"id": 1}), event("payment", {"order": 1}))
         self.finished(wait_for("a run", lambda: self.runs("w"))[0]["id"], "succeeded")
 
+    def test_two_steps_in_a_row_need_two_events(self):
+        approval = {"event": {"type": "approval"}}
+        run = self.begin({"first": approval, "second": {"needs": ["first"], **approval}})
+        self.send(event("approval", 1))
+        self.step_in(run, "second", "running")
+        self.send(event("approval", 2))
+        self.finished(run, "succeeded")
+        self.assertEqual({name: one["output"] for name, one in self.steps(run).items()}, {"first": 1, "second": 2})
+
+    def test_a_delayed_workflow_sees_the_events_since_its_own(self):
+        self.listen("w", on(delay="300ms"), target=workflow({"paid": {"event": {**PAYMENT, "key": "payload.id"}}}))
+        early, timely = (event("payment", {"order": 1, "try": n}) for n in (0, 1))
+        self.send(early, event(data={"id": 1}), timely)
+        run = wait_for("a run", lambda: self.runs("w"))[0]["id"]
+        self.finished(run, "succeeded")
+        self.assertEqual(self.steps(run)["paid"]["output"]["try"], 1)
+
 
 class OwnEvents(EventCase):
     def test_none_is_made_while_nothing_listens(self):
@@ -159,6 +204,43 @@ class OwnEvents(EventCase):
         for name in "ababababa":
             self.complete(self.take(name))
         self.assertEqual([one.get("reason") for one in self.ledger("b")], [None] * 4 + ["chain_too_deep"])
+
+    def work_off(self, result=None):
+        """Completes runs until they start no more, and returns their tasks."""
+        tasks = []
+        while leases := self.settle() or self.claim():
+            tasks += [lease["task"] for lease in leases]
+            self.complete(leases, result)
+        return tasks
+
+    def test_tasks_that_all_report_each_other_stop_after_two_rounds(self):
+        self.put("job")
+        for count in (3, 4):
+            names = [f"report-{n}" for n in range(count)]
+            for name in names:
+                self.listen(name, on("campanile.run.failed", f"event.subject != '{name}'"))
+            self.trigger("job")
+            self.assertCountEqual(self.work_off(FAIL), ["job", *names * count])
+            self.assertEqual({one["reason"] for one in self.matches(names[-1])}, {"chain_too_deep"})
+
+    def test_a_straight_chain_runs_to_its_end(self):
+        self.put("link-0")
+        for n in range(1, 11):
+            self.listen(f"link-{n}", on("campanile.run.succeeded", f"event.subject == 'link-{n - 1}'"))
+        self.trigger("link-0")
+        self.assertEqual(self.work_off(), [f"link-{n}" for n in range(11)])
+
+    def test_the_success_of_a_callback_makes_no_event(self):
+        callback, received = self.receiver()
+        self.listen("watch", on("campanile.run.succeeded", "event.subject != 'watch'"), callback=callback)
+        self.put("a", callback=callback)
+        self.trigger("a")
+        for name in ("a", "watch"):
+            self.complete(self.take(name))
+            received.get(timeout=DEADLINE_SECONDS)
+        wait_for("the callbacks to end", lambda: self.node.get(self.path)["live_runs"] == 0)
+        self.assertEqual([one["subject"] for one in self.get("cloudevents?from=0")["items"]], ["a", "watch"])
+        self.assertEqual(len(self.ledger("watch")), 1)
 
 
 class Failover(EventCase):
