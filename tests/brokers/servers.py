@@ -4,6 +4,7 @@ import asyncio
 import atexit
 import ctypes
 import os
+import re
 import shutil
 import signal
 import socket
@@ -32,10 +33,12 @@ USER, PASSWORD = "tester", f"password-{unique()}"
 
 @dataclass
 class Message:
-    body: bytes
+    body: bytes | None
     id: str | None = None
     content_type: str | None = None
-    headers: dict[str, str] = field(default_factory=dict)
+    headers: dict = field(default_factory=dict)
+    native: dict = field(default_factory=dict)
+    """What only one broker has: AMQP's or MQTT's properties, or Kafka's `key` and `partition`."""
 
     def headers_with(self, id_name, type_name):
         """The headers, and the id and the content type under these names. A name of None leaves its value out."""
@@ -47,12 +50,16 @@ class Server:
     """A broker that requires `USER` and `PASSWORD`. With TLS, it also requires a client certificate.
 
     Subclasses have `start`, `create_topic`, `delete_topic`, `publish(topic, messages)`, which waits for confirmations,
-    and `consume(topic, count)`, which waits for the first messages of a topic.
+    and `consume(topic, count)`, which waits for the first messages of a topic. `unread(topic, position)` counts the
+    messages that a reader has not taken, where `position` has its next offset in each partition.
+
+    `config` are further lines for the configuration of NATS or Mosquitto.
     """
 
     username = USER
 
-    def __init__(self):
+    def __init__(self, *config):
+        self.config = config
         self.directory = Path(tempfile.mkdtemp(prefix="campanile-broker-"))
         self.port, self.tls_port, *self.other_ports = free_ports(4)
         self.url = f"{self.kind}://{HOST}:{self.port}"
@@ -113,15 +120,15 @@ class Nats(Server):
 
     kind, attribute_prefix = "nats", "ce-"
 
-    def __init__(self, token=False):
-        super().__init__()
+    def __init__(self, *config, token=False):
+        super().__init__(*config)
         self.login = {"token": PASSWORD} if token else {"user": USER, "password": PASSWORD}
 
     def start(self):
         login = ", ".join(f'{name}: "{value}"' for name, value in self.login.items())
         verify = "true" if "user" in self.login else "false"
         tls = f'tls {{cert_file: "cert.pem", key_file: "key.pem", ca_file: "ca.pem", verify: {verify}}}'
-        config = self.write("nats.conf", f"authorization {{{login}}}", tls, "allow_non_tls: true")
+        config = self.write("nats.conf", f"authorization {{{login}}}", tls, "allow_non_tls: true", *self.config)
         self.spawn(self.port, "nats-server", "-c", config, "-a", HOST, "-p", str(self.port), "-js", "-sd", "data")
 
     @contextmanager
@@ -135,8 +142,15 @@ class Nats(Server):
 
         return asyncio.run(connected())
 
-    def create_topic(self, topic):
-        self.call(lambda stream: stream.add_stream(name=topic, subjects=[topic]))
+    def create_topic(self, topic, **settings):
+        self.call(lambda stream: stream.add_stream(name=topic, **{"subjects": [topic], **settings}))
+
+    def info(self, topic):
+        return self.call(lambda stream: stream.stream_info(topic))
+
+    def unread(self, topic, position):
+        state = self.info(topic).state
+        return min(state.messages, max(0, state.last_seq + 1 - position.get(0, 0)))
 
     def delete_topic(self, topic):
         self.call(lambda stream: stream.delete_stream(topic))
@@ -149,7 +163,7 @@ class Nats(Server):
         self.call(send)
 
     def consume(self, topic, count):
-        wait_for("messages", lambda: self.call(lambda stream: stream.stream_info(topic)).state.messages >= count)
+        wait_for("messages", lambda: self.info(topic).state.messages >= count)
         stored = [self.call(lambda stream, n=n: stream.get_msg(topic, n + 1)) for n in range(count)]
         return [from_headers(one.data, (one.headers or {}).items(), "nats-msg-id") for one in stored]
 
@@ -190,7 +204,10 @@ class RabbitMq(Server):
             "RABBITMQ_ENABLED_PLUGINS_FILE": self.write("plugins", "[]."),
             "RABBITMQ_MNESIA_BASE": str(self.directory / "data"),
             "RABBITMQ_LOG_BASE": str(self.directory),
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+sbwt none +sbwtdcpu none +sbwtdio none",
+            # By default, a channel looks for consumers that have timed out only once a minute.
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": (
+                "+sbwt none +sbwtdcpu none +sbwtdio none -rabbit channel_tick_interval 500"
+            ),
             # Makes the start script replace itself with the server, so that signals reach it.
             "RUNNING_UNDER_SYSTEMD": "true",
         }
@@ -203,9 +220,15 @@ class RabbitMq(Server):
         with pika.BlockingConnection(pika.ConnectionParameters(HOST, self.port, credentials=login)) as connection:
             yield connection.channel()
 
-    def create_topic(self, topic):
+    def create_topic(self, topic, **settings):
+        """A setting such as `queue_type` is the argument `x-queue-type`."""
+        arguments = {f"x-{name.replace('_', '-')}": value for name, value in settings.items()}
         with self.channel() as channel:
-            channel.queue_declare(topic, durable=True, arguments={"x-queue-type": "quorum"})
+            channel.queue_declare(topic, durable=True, arguments={"x-queue-type": "quorum", **arguments})
+
+    def unread(self, topic, position=None):
+        with self.channel() as channel:
+            return channel.queue_declare(topic, passive=True).method.message_count
 
     def delete_topic(self, topic):
         with self.channel() as channel:
@@ -215,7 +238,9 @@ class RabbitMq(Server):
         with self.channel() as channel:
             channel.confirm_delivery()
             for one in messages:
-                properties = pika.BasicProperties(one.content_type, headers=one.headers, message_id=one.id)
+                properties = pika.BasicProperties(
+                    one.content_type, headers=one.headers, message_id=one.id, **one.native
+                )
                 channel.basic_publish("", topic, one.body, properties, mandatory=True)
 
     def consume(self, topic, count):
@@ -238,7 +263,16 @@ class Mosquitto(Server):
         general = ["user root", f"password_file {users}", "persistence true", "max_queued_messages 0"]
         tls = [f"cafile {self.ca}", f"certfile {self.certificate}", f"keyfile {self.key}", "require_certificate true"]
         listeners = [f"listener {self.port} {HOST}", f"listener {self.tls_port} {HOST}", *tls]
-        self.spawn(self.tls_port, "mosquitto", "-c", self.write("mosquitto.conf", *general, *listeners))
+        self.spawn(self.tls_port, "mosquitto", "-c", self.write("mosquitto.conf", *general, *self.config, *listeners))
+
+    def connections(self):
+        """The id of each client that has connected so far, and whether it asked for a clean start."""
+        found = re.findall(r"New client connected from \S+ as (\S+) \(p5, c(\d)", (self.directory / "log").read_text())
+        return [(name, clean == "1") for name, clean in found]
+
+    def unread(self, topic, position):
+        """MQTT does not show what waits in a session."""
+        return 0
 
     @contextmanager
     def session(self, name="", keep=False):
@@ -275,6 +309,8 @@ class Mosquitto(Server):
                 properties.UserProperty = list(one.headers_with("message-id", None).items())
                 if one.content_type:
                     properties.ContentType = one.content_type
+                for name, value in one.native.items():
+                    setattr(properties, name, value)
                 sent.append(client.publish(topic, one.body, qos=1, retain=retain, properties=properties))
             wait_for("confirmations", lambda: all(one.is_published() for one in sent))
 
@@ -313,8 +349,15 @@ class Kafka(Server):
         producer, errors = confluent_kafka.Producer(self.settings | {"enable.idempotence": True}), []
         for n, one in enumerate(messages):
             place = {"partition": n % self.partitions, "headers": one.headers_with("message-id", "content-type")}
-            producer.produce(topic, one.body, on_delivery=lambda error, _: errors.append(error), **place)
+            producer.produce(topic, one.body, on_delivery=lambda error, _: errors.append(error), **place | one.native)
         expect(producer.flush(DEADLINE_SECONDS) == 0 and not any(errors), f"cannot produce: {errors}")
+
+    def unread(self, topic, position):
+        consumer = confluent_kafka.Consumer(self.settings | {"group.id": unique()})
+        partitions = [confluent_kafka.TopicPartition(topic, n) for n in range(self.partitions)]
+        ranges = [consumer.get_watermark_offsets(one, DEADLINE_SECONDS) for one in partitions]
+        consumer.close()
+        return sum(max(0, end - max(first, position.get(n, 0))) for n, (first, end) in enumerate(ranges))
 
     def consume(self, topic, count):
         consumer = confluent_kafka.Consumer(self.settings | {"group.id": unique(), "enable.auto.commit": False})
@@ -362,6 +405,11 @@ class KafkaMock(Kafka):
 
     def delete_topic(self, topic):
         self.control("topic_delete", topic.encode())
+
+    def discard(self, topic, partition, before):
+        """Removes the records before an offset, as retention does."""
+        error = self.control("partition_delete_records", topic.encode(), partition, ctypes.c_int64(before))
+        expect(error == 0, f"cannot delete records: {error}")
 
     def advertise(self, ports):
         for broker, port in zip(self.BROKERS, ports, strict=True):

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import threading
 import unittest
 from collections import Counter
@@ -35,6 +36,13 @@ def plain(number, has_id=True):
 def structured(number, **fields):
     event = {"specversion": "1.0", "type": "shop.own", "source": "/shop", "id": f"e{number}", "data": {"n": number}}
     return json.dumps(event | fields).encode()
+
+
+def occurrence_of(message):
+    """A published message's id is its run's occurrence id and the cluster's tag."""
+    tagged = re.fullmatch(r"(.+)_[0-9a-f]{8}", message.id)
+    assert tagged, f"{message.id} has no tag"
+    return tagged[1]
 
 
 class EveryBroker:
@@ -160,7 +168,7 @@ class EveryBroker:
         ]
         self.server.publish(self.name, [message for n, bad in enumerate(poison) for message in (bad, plain(n))])
         self.expect_runs(range(5))
-        codes = {one["id"]: one["code"] for one in self.source(rejected=5)["rejects"]}
+        codes = {one["id"]: one["code"] for one in self.source(rejected=5, kept=5)["rejects"]}
         self.assertEqual([codes["text"], codes["bytes"], codes["large"]], ["malformed_json"] * 2 + ["body_too_large"])
         # A new connection does not read them again.
         self.put_source("paused", paused=True)
@@ -281,7 +289,7 @@ class EveryBroker:
         bare = self.publish_run(payload)
         self.put_publisher(format="cloudevents")
         wrapped = self.publish_run(payload)
-        messages = {one.id: one for one in self.server.consume(self.name, 2)}
+        messages = {occurrence_of(one): one for one in self.server.consume(self.name, 2)}
         first, second = messages[bare["occurrence_id"]], messages[wrapped["occurrence_id"]]
         self.assertEqual((first.content_type, json.loads(first.body)), ("application/json", payload))
         self.assertEqual(first.headers["campanile-run-id"], bare["id"])
@@ -294,7 +302,7 @@ class EveryBroker:
         refused = self.publish_run({"topic": f"{self.name}.#"}, "failed")
         self.assertIn("a separator or a wildcard", refused["attempts"][0]["error"])
         sent = self.publish_run({"topic": self.name})
-        self.assertEqual([one.id for one in self.server.consume(self.name, 1)], [sent["occurrence_id"]])
+        self.assertEqual([occurrence_of(one) for one in self.server.consume(self.name, 1)], [sent["occurrence_id"]])
 
     def test_tls_with_a_private_authority_and_a_client_certificate(self):
         self.put_source()
@@ -353,6 +361,7 @@ class StoredPosition(EveryBroker):
         self.publish(range(3, 12))
         self.put_source()
         self.expect_once(range(12))
+        self.assertEqual(self.source()["gap_count"], 1)
 
 
 @pytest.mark.requires("nats-server")
