@@ -21,6 +21,7 @@ pub use spec::calendar::{CalendarRules, CalendarSpec, Shift, TimeWindow};
 pub use spec::event::*;
 pub use spec::flow::{Concurrency, Dedup, DedupMode, RateLimit};
 pub use spec::graph::Graph;
+pub use spec::hook::*;
 pub use spec::parts::{Broadcast, Part};
 pub use spec::plugin::*;
 pub use spec::schedule::{Dst, Schedule};
@@ -37,7 +38,7 @@ pub use internal::access::{Grant, Right};
 pub use internal::level::Level;
 pub use internal::namespace::{DEFAULT_NAMESPACE, NetworkRules, Quota};
 pub use internal::run::{AttemptRecord, AttemptResult, RunState};
-pub use internal::source::{RejectedMessage, SourcePartition};
+pub use internal::source::{RejectedMessage, SourceGap, SourcePartition};
 pub use internal::state::{Kind, Reason, Tally, TaskStatus};
 pub use internal::work::{AboutWorker, Labels, QueueSettings, Rate, WorkerOrder};
 pub use internal::workflow::{StepCounts, StepState};
@@ -51,9 +52,9 @@ pub use {
     base::ids::LogPosition,
     deprecated::*,
     internal::{
-        access::*, alert::*, audit::*, backfill::*, calendar::*, cluster::*, codec, command::*, history::*,
-        identity::*, inbox::*, job::*, namespace::*, own_event::*, plugin::*, run::*, secret::*, source::*, state::*,
-        tokens::*, work::*, workflow::*,
+        access::*, alert::*, audit::*, backfill::*, calendar::*, cluster::*, codec, command::*, event_chain::*,
+        history::*, identity::*, inbox::*, job::*, namespace::*, own_event::*, plugin::*, run::*, secret::*, source::*,
+        state::*, tokens::*, work::*, workflow::*,
     },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},

@@ -50,11 +50,12 @@ impl ClusterId {
     /// Returns the `webhook-id` of an occurrence. It ends with the first digits of this id, so that a receiver can tell
     /// clusters apart, unless the cluster was formed below level 16: its receivers may have stored ids without a tag.
     pub fn webhook_id(self, occurrence: OccurrenceId) -> String {
-        if self.initial_level() >= Level::V16 {
-            format!("{occurrence}_{:08x}", self.0 >> 96)
-        } else {
-            occurrence.to_string()
-        }
+        if self.initial_level() >= Level::V16 { format!("{occurrence}_{}", self.tag()) } else { occurrence.to_string() }
+    }
+
+    /// Returns the first digits of the id, which a restore keeps.
+    pub fn tag(self) -> String {
+        format!("{:08x}", self.0 >> 96)
     }
 }
 

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{BrokerSpec, PublishTarget, SourcePosition, SourceSpec};
+pub use campanile_model::BrokerMessage as Message;
+use campanile_model::{BrokerSpec, PublishTarget, SourcePosition, SourceSeek, SourceSpec};
 use futures::future::BoxFuture;
 
 /// The future of a call to a broker.
@@ -16,6 +17,11 @@ pub trait Connector: Send + Sync {
     fn subscribe(&self, subscription: Subscription) -> Call<'static, Box<dyn Reader>>;
 
     fn connect(&self, broker: BrokerSpec) -> Call<'static, Arc<dyn Publisher>>;
+
+    /// Makes the broker forget the session of a source that is gone.
+    fn end_session(&self, _broker: BrokerSpec, _client_id: String) -> Call<'static, ()> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 pub struct Subscription {
@@ -25,7 +31,14 @@ pub struct Subscription {
     pub client_id: String,
     /// `None` for a source that has never connected.
     pub position: Option<SourcePosition>,
+    /// The topics that the source had since `position` was stored.
+    pub old_topics: Vec<String>,
+    /// Where to move the position first. A later seek overrides an earlier one.
+    pub seeks: Vec<SourceSeek>,
 }
+
+/// Messages that the broker no longer has: how many, if that is known, and what has happened.
+pub type Gap = (Option<u64>, String);
 
 /// Reads one source's messages.
 pub trait Reader: Send {
@@ -37,6 +50,30 @@ pub trait Reader: Send {
 
     /// Tells the broker that the messages that were returned so far are committed.
     fn acknowledge(&mut self) -> Call<'_, ()>;
+
+    /// Has the next acknowledgement reject the last message, so that the broker can make it a dead letter.
+    fn reject_last(&mut self) {}
+
+    /// Takes no more than `room` messages ahead from now on, where holding one harms it. Returns how many messages the
+    /// reader has taken beyond that, which should be read all the same.
+    fn limit(&mut self, _room: usize) -> Call<'_, usize> {
+        Box::pin(async { Ok(0) })
+    }
+
+    /// Returns the gaps that [`Self::position`] has passed since the last call.
+    fn take_gaps(&mut self) -> Vec<Gap> {
+        Vec::new()
+    }
+
+    /// Returns why a part of the topic is not being read.
+    fn warning(&self) -> Option<String> {
+        None
+    }
+
+    /// Sends the acknowledgements that are on their way, and releases what the reader has at the broker.
+    fn close(&mut self) -> Call<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 /// A connection that many attempts share.
@@ -46,15 +83,4 @@ pub trait Publisher: Send + Sync {
 
     /// Returns whether a new connection is needed.
     fn is_closed(&self) -> bool;
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Message {
-    /// The id that the sender gave the message or, where the broker numbers messages, its place.
-    pub id: Option<String>,
-    /// The subject, topic or routing key that the message was sent to.
-    pub topic: String,
-    pub content_type: Option<String>,
-    pub headers: Vec<(String, String)>,
-    pub body: Vec<u8>,
 }

@@ -42,7 +42,7 @@ impl AlertRuleView {
     }
 }
 
-/// An alert about a task, a queue or a node.
+/// An alert about a task, a queue, a node, a source or a hook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -52,6 +52,10 @@ pub struct AlertView {
     pub queue: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hook: Option<String>,
     pub since: Timestamp,
     /// Why the alert fired.
     pub summary: String,
@@ -59,11 +63,13 @@ pub struct AlertView {
 
 impl From<Alert> for AlertView {
     fn from(Alert { subject, since, summary, .. }: Alert) -> Self {
-        let view = Self { task: None, queue: None, node: None, since, summary };
+        let view = Self { task: None, queue: None, node: None, source: None, hook: None, since, summary };
         match subject {
             AlertSubject::Task(name) => Self { task: Some(name), ..view },
             AlertSubject::Queue(name) => Self { queue: Some(name), ..view },
             AlertSubject::Node(id) => Self { node: Some(id), ..view },
+            AlertSubject::Source(name) => Self { source: Some(name), ..view },
+            AlertSubject::Hook(name) => Self { hook: Some(name), ..view },
         }
     }
 }

@@ -2,7 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BrokerSpec, NodeId, RejectedMessage, ShardOwner, SourcePartition, SourceRow, SourceSpec, Timestamp};
+use crate::codec::is_default;
+use crate::{
+    BrokerSpec, NodeId, RejectedMessage, ShardOwner, SourceDetails, SourceGap, SourcePartition, SourceRow, SourceSeek,
+    SourceSpec, Timestamp,
+};
 
 /// A broker with its definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +25,24 @@ impl BrokerView {
 }
 
 /// The fields of a [`SourceView`] that the cluster sets. They are ignored when a client sends them back.
-pub const SOURCE_READ_ONLY_FIELDS: &[&str] =
-    &["name", "state", "node", "partitions", "accepted", "duplicates", "rejected", "rejects", "error", "failing_since"];
+pub const SOURCE_READ_ONLY_FIELDS: &[&str] = &[
+    "name",
+    "state",
+    "node",
+    "partitions",
+    "accepted",
+    "duplicates",
+    "rejected",
+    "rejects",
+    "error",
+    "failing_since",
+    "kept",
+    "lost",
+    "gap_count",
+    "gaps",
+    "warning",
+    "seeks",
+];
 
 /// A source with its definition and its progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,12 +67,31 @@ pub struct SourceView {
     pub error: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_since: Option<Timestamp>,
+    /// How many rejected messages are kept for a replay.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kept: u64,
+    /// How many messages the gaps had, as far as the broker tells.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lost: u64,
+    /// How often the broker no longer had what the source was to read next.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gap_count: u64,
+    /// The latest gaps, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<SourceGap>,
+    /// Why a part of the topic is not being read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// The seeks that the next connection will make.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub seeks: Vec<SourceSeek>,
 }
 
 impl SourceView {
     #[doc(hidden)]
     pub fn new(name: String, row: SourceRow, holder: ShardOwner) -> Self {
-        let SourceRow { spec, position, accepted, duplicates, rejected, rejects, error, .. } = row;
+        let SourceRow { spec, position, accepted, duplicates, rejected, rejects, error, details, .. } = row;
+        let SourceDetails { kept, lost, gap_count, gaps, warning, seeks, .. } = details.0;
         let state = match (spec.paused, &error, &position) {
             (true, ..) => SourceState::Paused,
             (_, Some(_), _) => SourceState::Failing,
@@ -61,7 +100,25 @@ impl SourceView {
         };
         let (node, partitions) = (holder.owner, position.unwrap_or_default().partitions);
         let (error, failing_since) = error.unzip();
-        Self { name, spec, state, node, partitions, accepted, duplicates, rejected, rejects, error, failing_since }
+        Self {
+            name,
+            spec,
+            state,
+            node,
+            partitions,
+            accepted,
+            duplicates,
+            rejected,
+            rejects,
+            error,
+            failing_since,
+            kept: kept.count,
+            lost,
+            gap_count,
+            gaps,
+            warning,
+            seeks,
+        }
     }
 
     /// Returns how many messages the broker had left, over all partitions.
@@ -82,4 +139,44 @@ pub enum SourceState {
     /// The source reads nothing, and tries again. See its `error`.
     Failing,
     Paused,
+}
+
+/// A rejected message that its source keeps for a replay.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct KeptMessageView {
+    pub id: String,
+    /// When it was rejected.
+    pub at: Timestamp,
+    /// An error code.
+    pub code: String,
+    pub detail: String,
+    pub topic: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
+    pub headers: std::collections::BTreeMap<String, String>,
+    /// The body, if it is UTF-8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+    /// The body in base64, if it is not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_base64: Option<String>,
+    /// Whether only the start of the body was kept.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub truncated: bool,
+}
+
+/// Selects the messages that a source keeps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct MessageSelection {
+    /// Only messages with this id. Default: all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// `next_page_token` of the previous response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub page_token: Option<String>,
 }

@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::tasks::Change;
-use crate::{CloudEvent, HookSpec, Inbox, Intake, Rejection, limits, text};
+use crate::codec::is_default;
+use crate::{
+    CloudEvent, HookCounts, HookSpec, Inbox, Intake, Reason, RejectedMessage, Rejection, Timestamp, limits, text,
+};
 
 /// The extension that a listed event has: its number in the namespace, as a string.
 pub const EVENT_NUMBER: &str = "campanilenumber";
@@ -87,19 +90,120 @@ pub struct InboxView {
     pub stored: u64,
     /// The events that have yet to be matched.
     pub backlog: u64,
-    /// Delayed matches, and events that are kept for workflow steps that have not started.
+    /// Pending matches, and events that are kept for workflow steps that have not started.
     pub pending: u64,
-    /// The cluster's own events that found the inbox full, and events that could not be kept for a step.
+    /// The cluster's own events that found the inbox full, and events that could not be kept for a step or a replay.
     pub dropped: u64,
+    /// The matches that did not fire, and are kept for a replay.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unfired: u64,
 }
 
 impl From<Inbox> for InboxView {
     fn from(inbox: Inbox) -> Self {
-        Self { stored: inbox.sent, backlog: inbox.backlog(), pending: inbox.pending, dropped: inbox.dropped }
+        Self {
+            stored: inbox.sent,
+            backlog: inbox.backlog(),
+            pending: inbox.pending,
+            dropped: inbox.dropped,
+            unfired: inbox.unfired.count,
+        }
     }
 }
 
-/// A hook with its definition.
+/// Why a match has no run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MatchState {
+    /// It waits for its trigger's `delay` or `debounce`.
+    Delayed,
+    /// It waits for room in the namespace's quota of live runs.
+    Waiting,
+    /// It did not fire, and is kept for a replay.
+    Unfired,
+}
+
+/// An event that has matched a task, and has no run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct MatchView {
+    pub state: MatchState,
+    pub event: CloudEvent,
+    pub accepted_at: Timestamp,
+    /// When a delayed match fires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_at: Option<Timestamp>,
+    /// When an unfired match is removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Timestamp>,
+    /// Why an unfired match did not fire. `paused` in a delayed one means that it will not, unless it is replayed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
+impl MatchView {
+    /// `at` is the time in the match's id.
+    #[doc(hidden)]
+    pub fn new(state: MatchState, at: Timestamp, kept: crate::KeptMatch) -> Self {
+        let (reason, detail) = kept.unfired.unzip();
+        Self {
+            state,
+            event: kept.event.event,
+            accepted_at: kept.event.accepted_at,
+            due_at: (state == MatchState::Delayed).then_some(at),
+            expires_at: (state == MatchState::Unfired).then_some(at),
+            reason,
+            detail: detail.filter(|detail| !detail.is_empty()),
+        }
+    }
+}
+
+/// Selects matches of a task.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct MatchSelection {
+    /// Only matches in this state. Default: all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<MatchState>,
+    /// Only events with this id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// Only unfired matches with this reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
+    /// For a replay: also fires a match with `unless` for which no later event was watched.
+    #[serde(skip_serializing_if = "is_default")]
+    pub force: bool,
+    /// `next_page_token` of the previous response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub page_token: Option<String>,
+}
+
+/// What one page of a replay, a cancellation or a purge has done.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Settled {
+    /// How many matches or messages it has dealt with.
+    pub done: u64,
+    /// How many of the selected ones are still kept, by the reason.
+    pub left: std::collections::BTreeMap<String, u64>,
+    /// Send the request again with this token to go on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_page_token: Option<String>,
+}
+
+/// The fields of a [`HookView`] that the cluster sets. They are ignored when a client sends them back.
+pub const HOOK_READ_ONLY_FIELDS: &[&str] = &["name", "accepted", "duplicates", "refused", "refusals"];
+
+/// A hook with its definition, and what became of its requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -107,11 +211,27 @@ pub struct HookView {
     pub name: String,
     #[serde(flatten)]
     pub spec: HookSpec,
+    /// How many requests became events, were duplicates of earlier events, and were refused.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub accepted: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub duplicates: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub refused: u64,
+    /// The latest refusals, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refusals: Vec<RejectedMessage>,
 }
 
 impl HookView {
     pub fn new(name: String, spec: HookSpec) -> Self {
-        Self { name, spec }
+        Self::with_counts(name, spec, HookCounts::default())
+    }
+
+    #[doc(hidden)]
+    pub fn with_counts(name: String, spec: HookSpec, counts: HookCounts) -> Self {
+        let HookCounts { accepted, duplicates, refused, refusals } = counts;
+        Self { name, spec, accepted, duplicates, refused, refusals }
     }
 }
 

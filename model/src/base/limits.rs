@@ -338,14 +338,24 @@ pub const EVENT_BACKLOG: u64 = 100_000;
 pub const OWN_EVENT_BACKLOG: u64 = 1_000_000;
 /// The cluster's own events that a namespace keeps after they were matched.
 pub const OWN_EVENTS_KEPT: u64 = 100_000;
-/// Runs in a row that the cluster's own events may start, each because of the one before.
+/// Runs in a row that the cluster's own events may start in a loop, each because of the one before.
 pub const EVENT_CHAIN_DEPTH: u8 = 8;
+/// The same for a chain in which no task recurs.
+pub const EVENT_CHAIN_LENGTH: u8 = 64;
+/// How long an event that did not fire its task is kept for a replay.
+pub const UNFIRED_KEPT: Millis = Millis::from_days(14);
 /// Steps of one workflow that wait for events.
 pub const EVENT_STEPS: usize = 32;
 /// Hooks of one namespace.
 pub const HOOKS: usize = 200;
 /// How far the timestamp of a signed webhook may be from the node's clock.
 pub const HOOK_TOLERANCE: Millis = Millis::from_mins(5);
+/// Bytes of a request to a hook.
+pub const HOOK_BODY_BYTES: usize = 25 << 20;
+/// Bytes of all requests to hooks that one node holds. One hook may use half.
+pub const HOOK_BODIES_BYTES: usize = 128 << 20;
+/// How long a hook recognises the id that a sender gave its delivery.
+pub const HOOK_IDS_KEPT: Millis = Millis::from_days(4);
 /// Brokers of a cluster.
 pub const BROKERS: usize = 100;
 /// Bytes of the certificates of one broker.
@@ -354,8 +364,22 @@ pub const BROKER_PEM_BYTES: usize = 64 << 10;
 pub const SOURCES: usize = 100;
 /// Bytes of a topic.
 pub const TOPIC_BYTES: usize = 249;
-/// Rejected messages remembered of one source.
+/// Rejected messages and gaps that a source's status lists, and refusals that a hook's lists.
 pub const REJECTS_KEPT: usize = 20;
+/// Rejected messages that one source keeps whole.
+pub const KEPT_MESSAGES: u64 = 10_000;
+/// Bytes of the rejected messages that one source keeps.
+pub const KEPT_MESSAGES_BYTES: u64 = 256 << 20;
+/// Bytes that are kept of the body of one rejected message.
+pub const KEPT_MESSAGE_BYTES: usize = 4 << 20;
+/// Messages in a row that a source rejects before it stops, if it has accepted none since it was last changed.
+pub const FIRST_REJECTS: u32 = 20;
+/// The same for a source that has accepted a message.
+pub const REJECTS_IN_A_ROW: u32 = 100;
+/// How long a due match with `unless` waits for the sources to catch up.
+pub const SOURCE_CATCH_UP: Millis = Millis::from_mins(5);
+/// How long an MQTT broker keeps the session of a source that no node reads.
+pub const SESSION_KEPT: Millis = Millis::from_days(30);
 
 /// Alert rules of one namespace.
 pub const ALERT_RULES: usize = 1000;

@@ -27,6 +27,22 @@ pub fn header_value(text: &str) -> String {
     text.bytes().map(encode).collect()
 }
 
+/// Decodes percent-encoded bytes. Text that is not a valid escape is taken literally.
+pub fn percent_decode(mut text: &[u8]) -> Vec<u8> {
+    let (mut bytes, digit) = (Vec::with_capacity(text.len()), |byte: &u8| char::from(*byte).to_digit(16));
+    while let [first, rest @ ..] = text {
+        let (byte, rest) = match rest {
+            [high, low, rest @ ..] if let (b'%', Some(high), Some(low)) = (first, digit(high), digit(low)) => {
+                ((high * 16 + low) as u8, rest)
+            }
+            _ => (*first, rest),
+        };
+        bytes.push(byte);
+        text = rest;
+    }
+    bytes
+}
+
 /// Returns whether a text is a `traceparent` of W3C Trace Context.
 pub fn is_traceparent(text: &str) -> bool {
     let parts: Vec<&str> = text.split('-').collect();

@@ -123,6 +123,14 @@ impl Command {
                 EventAction::InstallPlugin { name, version, .. } => {
                     ("put_plugin", Plugins, namespace, format!("{name}@{}", version.name))
                 }
+                EventAction::Receive { hook, .. } => ("receive_hook", Run, namespace, hook.clone()),
+                EventAction::SeekSource { name, .. } => ("seek_source", Write, namespace, name.clone()),
+                EventAction::SettleRejected { source, messages } => match messages.first() {
+                    Some((_, Some(_))) => ("replay_rejected", Write, namespace, source.clone()),
+                    _ => ("purge_rejected", Write, namespace, source.clone()),
+                },
+                EventAction::CancelMatches { task, .. } => ("cancel_matches", Run, namespace, task.clone()),
+                EventAction::ReplayMatches { task, .. } => ("replay_matches", Run, namespace, task.clone()),
                 EventAction::DeletePlugin { name } => ("delete_plugin", Plugins, namespace, name.clone()),
             },
             Self::ResumeCluster => return Some(AuditAction::cluster_wide("resume_cluster", Right::Cluster, "")),

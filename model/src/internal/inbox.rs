@@ -5,7 +5,9 @@
 use bincode::{Decode, Encode};
 
 use super::codec::{Versioned, extended_layout};
-use crate::{CloudEvent, EventWait, Json, Millis, OccurrenceId, TaskId, Timestamp, Trigger, WorkCause};
+use crate::{
+    CloudEvent, EventChain, EventWait, Json, Millis, OccurrenceId, Reason, TaskId, Timestamp, Trigger, WorkCause,
+};
 
 /// The progress of a namespace's events. A missing row equals the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,7 +20,7 @@ pub struct Inbox {
     /// The stored events that came from outside, and those that the cluster made.
     pub sent: u64,
     pub own: u64,
-    /// Delayed matches, and events that are kept for steps that have not started.
+    /// Matches that are delayed or wait for room, and events that are kept for steps that have not started.
     pub pending: u64,
     /// No delayed match is due earlier.
     pub next_due: Option<Timestamp>,
@@ -30,16 +32,40 @@ pub struct Inbox {
     pub revision: u64,
     /// The index has rows to tidy once the cursor has reached this number.
     pub retired_from: Option<u64>,
-    /// The cluster's own events that found the inbox full, and events that could not be kept for a step.
+    /// The cluster's own events that found the inbox full, and events that could not be kept for a step or a replay.
     pub dropped: u64,
     /// The number of the first event after the latest restore, and after the first.
     pub restored_from: u64,
     pub first_restored_from: u64,
+    /// The matches that wait for room for their runs, by the times of their events.
+    pub waiting: TimedRows,
+    /// The matches that are kept for a replay, and the ids that hooks remember, both by the times when they expire.
+    pub unfired: TimedRows,
+    pub hook_ids: TimedRows,
+}
+
+/// Counts rows that are ordered by a time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct TimedRows {
+    pub count: u64,
+    /// No row has an earlier time. `None` if there are no rows.
+    pub first: Option<Timestamp>,
+}
+
+impl TimedRows {
+    pub fn add(&mut self, at: Timestamp) {
+        (self.count, self.first) = (self.count + 1, Some(self.first.map_or(at, |first| first.min(at))));
+    }
+
+    pub fn remove(&mut self) {
+        self.count -= 1;
+        self.first = self.first.filter(|_| self.count > 0);
+    }
 }
 
 extended_layout! {
     Inbox, [next, cursor, kept_from, sent, own, pending, next_due, indexed, indexed_own, revision, retired_from, dropped],
-    [restored_from, first_restored_from]
+    [restored_from, first_restored_from, waiting, unfired, hook_ids]
 }
 
 /// How far the numbers that readers see jump with each restore. The old cluster may have gone on after the backup.
@@ -98,9 +124,21 @@ pub struct StoredEvent {
     pub starters: Vec<String>,
     /// For an own event: the run or the missed occurrence that it is about.
     pub about: Option<OccurrenceId>,
+    /// For an own event: the runs that led to it.
+    pub chain: EventChain,
+    /// Whether its matches wait while the quota of runs is full. A source's do, because its message was taken.
+    pub may_wait: bool,
+    /// Whether its source was catching up, so that it may have been sent long before it was accepted.
+    pub is_late: bool,
 }
 
 impl StoredEvent {
+    /// Creates an event that came from outside.
+    pub fn new(event: CloudEvent, accepted_at: Timestamp) -> Self {
+        let (starters, chain) = Default::default();
+        Self { event, accepted_at, depth: 0, starters, about: None, chain, may_wait: false, is_late: false }
+    }
+
     /// Returns what makes the event's runs the same work as others. `window` is that of its namespace.
     pub fn work_cause(&self, window: Millis) -> WorkCause<'_> {
         let CloudEvent { source, id, kind, attributes, .. } = &self.event;
@@ -115,18 +153,30 @@ impl StoredEvent {
     }
 }
 
-extended_layout! { StoredEvent, [event, accepted_at, depth], [starters, about] }
+extended_layout! { StoredEvent, [event, accepted_at, depth], [starters, about, chain, may_wait, is_late] }
 
 impl Versioned for StoredEvent {
     const NAME: &'static str = "event";
 }
 
 /// The event that caused a run, without its data.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
     pub event: CloudEvent,
     /// See [`StoredEvent::depth`].
     pub depth: u8,
+    pub chain: EventChain,
+}
+
+extended_layout! { Cause, [event, depth], [chain] }
+
+/// What a task's row holds about its matches, from level 17 on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct TaskMatches {
+    pub pending: u64,
+    pub unfired: u64,
+    /// When a match last failed to fire for another reason than a pause.
+    pub failed_at: Option<Timestamp>,
 }
 
 /// What a task's row holds about its triggers.
@@ -165,8 +215,8 @@ pub struct IndexedTriggers {
     pub triggers: Vec<(u8, Trigger)>,
 }
 
-/// Returns the triggers of one task's rows that apply to an event, apart from their `if`, in the task's order.
-pub fn triggers_for<'r>(rows: &'r [IndexRow], number: u64, stored: &StoredEvent) -> Vec<&'r Trigger> {
+/// Returns the triggers of one task's rows that apply to an event, apart from their `if`, with their positions.
+pub fn triggers_for<'r>(rows: &'r [IndexRow], number: u64, stored: &StoredEvent) -> Vec<&'r (u8, Trigger)> {
     let in_force = rows.iter().filter_map(|row| match row {
         IndexRow::Triggers(row) if row.covers(number, stored.accepted_at) => Some(&row.triggers),
         _ => None,
@@ -174,7 +224,7 @@ pub fn triggers_for<'r>(rows: &'r [IndexRow], number: u64, stored: &StoredEvent)
     let mut triggers: Vec<_> =
         in_force.flatten().filter(|(_, trigger)| trigger.takes_source_of(&stored.event)).collect();
     triggers.sort_by_key(|(position, _)| *position);
-    triggers.into_iter().map(|(_, trigger)| trigger).collect()
+    triggers
 }
 
 impl IndexedTriggers {
@@ -229,19 +279,74 @@ impl EventKey {
     pub fn of(value: Option<&Json>) -> Self {
         value.map_or_else(Self::default, |value| Self(xxhash_rust::xxh3::xxh3_128(value.canonical().as_bytes())))
     }
+
+    /// Returns a key that only the trigger at this position has. The first trigger's keys stay as they are.
+    #[must_use]
+    pub fn of_trigger(self, position: u8) -> Self {
+        Self(self.0.wrapping_add(position.into()))
+    }
 }
 
 /// How a match waits before it fires.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delay {
     pub wait: Millis,
     pub debounce: Option<EventKey>,
     pub unless: Option<(EventWait, EventKey)>,
     /// The latest [`crate::Gap::restores`] whose gap is part of the match's due time.
     pub restores: u32,
+    /// How long after the first event of its series a debounced match fires at the latest, and when that event came.
+    pub max_wait: Option<Millis>,
+    pub first_at: Option<Timestamp>,
+    /// Whether the task was paused when the event came. Later events still withdraw the match, and it does not fire.
+    pub is_paused: bool,
+    /// See [`KeptMatch::waits`].
+    pub waits: Vec<EventWait>,
 }
 
-extended_layout! { Delay, [wait, debounce, unless], [restores] }
+extended_layout! { Delay, [wait, debounce, unless], [restores, max_wait, first_at, is_paused, waits] }
+
+/// A match that waits for room for its run, or did not fire and waits for a replay.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct KeptMatch {
+    /// What the task's workflow waits for. Those events are kept, so that a late run misses none.
+    pub waits: Vec<EventWait>,
+    /// Why it did not fire, and more about that.
+    pub unfired: Option<(Reason, String)>,
+    /// Whether its delay has passed, and nothing has withdrawn it.
+    pub is_due: bool,
+    pub event: StoredEvent,
+}
+
+impl Versioned for KeptMatch {
+    const NAME: &'static str = "kept match";
+}
+
+/// Identifies a match among those of one [`crate::api::MatchState`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct MatchId {
+    /// When it is due, when its event came, or when it expires.
+    pub at: Timestamp,
+    pub task: TaskId,
+    pub event: u64,
+}
+
+impl MatchId {
+    /// Returns an id that sorts before all matches with this time.
+    pub fn first_at(at: Timestamp) -> Self {
+        Self { at, task: TaskId::default(), event: 0 }
+    }
+
+    /// Returns the id that sorts next.
+    #[must_use]
+    pub fn successor(self) -> Self {
+        Self { event: self.event + 1, ..self }
+    }
+}
+
+impl Versioned for MatchId {
+    const NAME: &'static str = "debounce key";
+}
 
 /// A match that waits. It has a copy of its event, which the inbox may drop meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -71,6 +71,8 @@ pub struct RunDetails {
     pub extension: Millis,
     /// For a run that a backfill has delayed: how many more runs may wait in turn instead of meeting `overlap`.
     pub may_delay: u8,
+    /// For a run that publishes: whether its message's id ends with the cluster's tag.
+    pub has_tagged_id: bool,
 }
 
 /// A job that is not due yet. It has the id of its run, but is in no queue, ledger or count of live runs.

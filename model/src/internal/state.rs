@@ -89,6 +89,7 @@ pub struct TaskDetails {
     pub occurrence: Option<Box<crate::OccurrenceId>>,
     pub recent: crate::RecentResults,
     pub covered: crate::Covered,
+    pub matches: crate::TaskMatches,
 }
 
 /// The value of [`TaskState::route`] for a version 1 row, which lacks it.

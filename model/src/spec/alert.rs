@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{extended_layout, is_default};
 use crate::{Json, Labels, Level, Millis, Rate, Ratio, secrets};
 
-/// A rule. It has one alert for each task, queue or node that meets its condition.
+/// A rule. It has one alert for each task, queue, node, source or hook that meets its condition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -42,7 +42,15 @@ impl AlertSpec {
             let released = AlertReceiver { headers: to.headers.clone(), ..AlertReceiver::new(&to.url, to.format) };
             *to != released || secrets::reference(&to.url).is_some()
         };
-        if self.holds_for.is_some() || self.notify.as_ref().is_some_and(is_new) { Level::V17 } else { Level::V16 }
+        let is_about_events = matches!(
+            self.when,
+            AlertCondition::UnfiredEvents(_) | AlertCondition::SourceFaults(_) | AlertCondition::HookRefusals(_)
+        );
+        if is_about_events || self.holds_for.is_some() || self.notify.as_ref().is_some_and(is_new) {
+            Level::V17
+        } else {
+            Level::V16
+        }
     }
 
     /// Returns the secrets that the rule's notifications need.
@@ -100,6 +108,12 @@ pub enum AlertCondition {
     NodeDown(Millis),
     /// A task's latest successful run was far slower or faster than those before it.
     Anomaly(Anomaly),
+    /// Within this time, an event did not fire a task because of a filter's error, a quota or a loop.
+    UnfiredEvents(Millis),
+    /// A source is failing or, within this time, has had a gap or has rejected a message.
+    SourceFaults(Millis),
+    /// Within this time, a hook has refused a request.
+    HookRefusals(Millis),
 }
 
 impl AlertCondition {
@@ -226,6 +240,8 @@ pub enum AlertSubject {
     Task(String),
     Queue(String),
     Node(crate::NodeId),
+    Source(String),
+    Hook(String),
 }
 
 impl AlertSubject {
@@ -235,6 +251,8 @@ impl AlertSubject {
             Self::Task(name) => ("task", name.clone()),
             Self::Queue(name) => ("queue", name.clone()),
             Self::Node(id) => ("node", id.to_string()),
+            Self::Source(name) => ("source", name.clone()),
+            Self::Hook(name) => ("hook", name.clone()),
         }
     }
 }

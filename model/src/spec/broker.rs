@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::secrets;
 use crate::internal::codec::extended_layout;
-use crate::{Code, DEFAULT_NAMESPACE, EventFormat, Labels, Rejection};
+use crate::{Code, DEFAULT_NAMESPACE, EventFormat, Labels, Level, Rejection, Timestamp};
 
 /// How the nodes reach a message broker. Credentials are references to secrets: `{"secret": "NAME"}`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ use crate::{Code, DEFAULT_NAMESPACE, EventFormat, Labels, Rejection};
 pub struct BrokerSpec {
     pub kind: BrokerKind,
     /// `nats://`, `amqp://`, `mqtt://` or `kafka://`, and a host. For TLS: `tls://`, `amqps://`, `mqtts://` or
-    /// `kafkas://`. NATS and Kafka take several hosts, separated by commas.
+    /// `kafkas://`. NATS, Kafka and AMQP take several hosts, separated by commas.
     pub url: String,
     /// The namespaces that may use the broker, or `*` for all. Default: `default`.
     #[serde(default = "default_namespaces")]
@@ -72,6 +72,12 @@ impl BrokerSpec {
         Err(Rejection::new(Code::Forbidden, message))
     }
 
+    /// Returns the feature level that the definition needs.
+    #[doc(hidden)]
+    pub fn since(&self) -> Level {
+        if self.kind == BrokerKind::Amqp && self.url.contains(',') { Level::V17 } else { Level::V16 }
+    }
+
     /// Returns the fields that refer to secrets, each with its path.
     #[doc(hidden)]
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = (&'static str, &mut String)> {
@@ -103,7 +109,7 @@ impl BrokerSpec {
             (!authority.host().is_empty()).then(|| (authority.host().to_ascii_lowercase(), port))
         };
         let hosts: Vec<_> = hosts.split(',').map(parse).collect::<Option<_>>().ok_or("the URL has an invalid host")?;
-        if hosts.len() > 1 && matches!(self.kind, BrokerKind::Amqp | BrokerKind::Mqtt) {
+        if hosts.len() > 1 && self.kind == BrokerKind::Mqtt {
             return Err(format!("the URL of a {} broker has one host", self.kind.as_str()));
         }
         if path.contains(['?', '#']) || (!path.is_empty() && self.kind != BrokerKind::Amqp) {
@@ -196,7 +202,7 @@ pub struct BrokerTls {
 }
 
 /// A subscription that reads events from a broker.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -217,7 +223,12 @@ pub struct SourceSpec {
     pub paused: bool,
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
+    /// For NATS: the stream to read. A mirror needs it, and so does a subject that several streams store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<String>,
 }
+
+extended_layout! { SourceSpec, [broker, topic, start, kind, content_type, paused, labels], [stream] }
 
 impl SourceSpec {
     pub fn new(broker: impl Into<String>, topic: impl Into<String>) -> Self {
@@ -230,11 +241,62 @@ impl SourceSpec {
             content_type: None,
             paused: false,
             labels: Labels::new(),
+            stream: None,
+        }
+    }
+
+    /// Returns the definition without what does not affect reading.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_labels(&self) -> Self {
+        Self { labels: Labels::new(), ..self.clone() }
+    }
+
+    /// Returns whether a source keeps its position when it changes to `next`, whose broker is of this kind.
+    #[doc(hidden)]
+    pub fn continues_as(&self, next: &Self, kind: BrokerKind) -> bool {
+        self.broker == next.broker
+            && match kind {
+                BrokerKind::Nats => subjects_overlap(&self.topic, &next.topic),
+                BrokerKind::Mqtt => true,
+                BrokerKind::Kafka | BrokerKind::Amqp => self.topic == next.topic,
+            }
+    }
+}
+
+/// Returns whether some subject of NATS matches both patterns.
+fn subjects_overlap(first: &str, second: &str) -> bool {
+    let (mut first, mut second) = (first.split('.'), second.split('.'));
+    loop {
+        match (first.next(), second.next()) {
+            (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,
+            (Some(first), Some(second)) if first == second || first == "*" || second == "*" => {}
+            _ => return false,
         }
     }
 }
 
-/// Where a new source begins in a NATS stream or a Kafka topic.
+/// Where a source is to go on reading. Exactly one of `to`, `next` and `time` is set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct SourceSeek {
+    /// At the oldest message, or after the newest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<SourceStart>,
+    /// At the message with this offset or sequence number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<u64>,
+    /// At the first message that the broker stored at this time or later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<Timestamp>,
+    /// For Kafka: only this partition. Default: all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u32>,
+}
+
+/// Where a new source begins in a stream of NATS or RabbitMQ, or in a Kafka topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -247,7 +309,7 @@ pub enum SourceStart {
     Latest,
 }
 
-/// Publishes a run's payload to a broker, at least once. The message's id is the occurrence id.
+/// Publishes a run's payload to a broker, at least once. The message's id is the occurrence id and the cluster's tag.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

@@ -12,6 +12,11 @@ use crate::{Code, Json, Rejection, limits, text};
 /// The prefix of the types of the cluster's own events.
 pub const OWN_EVENT_PREFIX: &str = "campanile.";
 
+/// The extension of an event whose data had its long arrays cut. Its value is the size of the whole data in bytes.
+pub const EVENT_TRUNCATED: &str = "truncated";
+/// The extension that a run's event has if the payload is binary data in base64. Its value is `base64`.
+pub const EVENT_DATA_ENCODING: &str = "dataencoding";
+
 /// A CloudEvent 1.0. Its `source` and `id` identify it.
 ///
 /// ```
@@ -114,7 +119,8 @@ impl CloudEvent {
         })
     }
 
-    fn attribute_bytes(&self) -> usize {
+    #[doc(hidden)]
+    pub fn attribute_bytes(&self) -> usize {
         let optional: usize = self.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
         self.id.len() + self.source.len() + self.kind.len() + optional
     }
@@ -151,6 +157,8 @@ impl CloudEvent {
             ("campanile-event-type", kind),
             ("campanile-event-subject", self.attribute("subject")),
             ("campanile-event-time", self.attribute("time")),
+            ("campanile-event-truncated", self.attribute(EVENT_TRUNCATED)),
+            ("campanile-event-dataencoding", self.attribute(EVENT_DATA_ENCODING)),
         ];
         fields.into_iter().filter_map(|(name, value)| Some((name, text::header_value(&value?))))
     }

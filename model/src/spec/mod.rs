@@ -6,6 +6,7 @@ pub(crate) mod calendar;
 pub(crate) mod event;
 pub(crate) mod flow;
 pub(crate) mod graph;
+pub(crate) mod hook;
 pub(crate) mod parts;
 pub(crate) mod plugin;
 pub(crate) mod references;

@@ -205,7 +205,9 @@ impl TaskSpec {
                 || matches!(target, Target::Backup(backup) if backup.keep_for.is_some())
                 || matches!(target, Target::Exec(exec) if exec.capture_text || !exec.vars.is_empty())
         };
+        let mut debounces = self.triggers.iter().filter_map(|trigger| trigger.debounce.as_ref());
         if self.description.is_some()
+            || debounces.any(|debounce| debounce.max_wait.is_some() || debounce.shared)
             || limits.any(Concurrency::is_ordered)
             || self.webhooks().any(is_new_webhook)
             || self.targets().any(is_new_target)

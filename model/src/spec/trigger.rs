@@ -1,11 +1,12 @@
-//! What reacts to events: a task's triggers, waits for a later event, and hooks for incoming webhooks.
+//! What reacts to events: a task's triggers, and waits for a later event.
 
 use bincode::{Decode, Encode};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::workflow::condition;
-use crate::{CloudEvent, Labels, Millis, limits};
+use crate::codec::{extended_layout, is_default};
+use crate::{CloudEvent, Millis, limits};
 
 /// Fires a task when an event arrives. The run's payload is the event's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
@@ -109,7 +110,7 @@ pub struct EventFilter {
 }
 
 /// Fires only for the last event of a key, once no other has followed for a time.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -118,7 +119,15 @@ pub struct Debounce {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     pub wait: Millis,
+    /// The task fires at the latest this long after the first event of a series, even if events keep coming.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_wait: Option<Millis>,
+    /// Makes equal keys one key among the task's triggers that set this. Otherwise each trigger has its own keys.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shared: bool,
 }
+
+extended_layout! { Debounce, [key, wait], [max_wait, shared] }
 
 /// Describes a later event: one of this type whose `match` equals the `key`. Without both, any event of the type.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -154,42 +163,4 @@ impl EventWait {
 pub fn patterns_of(kind: &str) -> impl Iterator<Item = String> {
     let prefixes = kind.match_indices('.').take(limits::WILDCARD_SEGMENTS).map(|(at, _)| format!("{}*", &kind[..=at]));
     std::iter::once(kind.to_owned()).chain(prefixes)
-}
-
-/// Turns signed webhooks into events.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct HookSpec {
-    /// The type of the events.
-    #[serde(rename = "type")]
-    pub kind: String,
-    #[serde(default)]
-    pub scheme: SignatureScheme,
-    /// The name of the namespace's secret that signs the requests.
-    #[serde(deserialize_with = "super::secrets::name")]
-    pub secret: String,
-    #[serde(default, skip_serializing_if = "Labels::is_empty")]
-    pub labels: Labels,
-}
-
-impl HookSpec {
-    pub fn new(kind: impl Into<String>, scheme: SignatureScheme, secret: impl Into<String>) -> Self {
-        Self { kind: kind.into(), scheme, secret: secret.into(), labels: Labels::new() }
-    }
-}
-
-/// How a webhook's sender signs its requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum SignatureScheme {
-    /// The headers `webhook-id`, `webhook-timestamp` and `webhook-signature`.
-    #[default]
-    #[serde(alias = "standard", alias = "standard-webhooks")]
-    StandardWebhooks,
-    /// The header `X-Hub-Signature-256`.
-    Github,
 }

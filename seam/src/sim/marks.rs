@@ -73,6 +73,8 @@ named! {
         EventMatchedInSteps, "event_matched_in_steps", "an event had more candidates than one log entry matches";
         MatchWasStale, "match_was_stale", "the leader's matches were out of date, and were computed again";
         DelayedMatchFired, "delayed_match_fired", "a match came due after its delay";
+        MatchReplayed, "match_replayed", "an event that had not fired its task was replayed";
+        MatchWaited, "match_waited", "a match waited for room for its run";
         DelayedMatchCancelled, "delayed_match_cancelled", "a later event debounced or withdrew a delayed match";
         EventKeptForStep, "event_kept_for_step", "an event was kept for a workflow step that had not started";
         StepGotEvent, "step_got_event", "a workflow step ended with the event that it waited for";

@@ -1,18 +1,19 @@
-//! The `events` family (level 16): each namespace's inbox. `waits` declares the family's other rows.
+//! The `events` family (level 16): each namespace's inbox. `matches` and `waits` declare the family's other rows.
 //!
 //! | Key: namespace, 0, then | Value |
 //! |---|---|
 //! | 0 | `Inbox` |
 //! | 1, number | `StoredEvent` |
 //! | 2, hash of source and id | [`AcceptedEvent`] |
+//! | 12, expiry, hash of source and id | Nothing: a hook keeps this id beyond the window (level 17) |
 
 use std::ops::Bound;
 
 use bincode::{Decode, Encode};
-use campanile_model::codec::Versioned;
+use campanile_model::codec::{Marked, Versioned};
 use campanile_model::{Inbox, Partition, StoredEvent, Timestamp};
 
-use super::keys::namespaced_key;
+use super::keys::{decode_instant, encode_instant, namespaced_key};
 use super::rows::{bad_key, decode, delete_prefix, get, put};
 use crate::engine::{Family, Read, Rows, is_empty_range};
 use crate::error::{StoreError, StoreResult};
@@ -23,6 +24,7 @@ pub const EVENTS: Family = Family::lazy("events");
 const INBOX: u8 = 0;
 const EVENT: u8 = 1;
 const IDENTITY: u8 = 2;
+const HOOK_ID: u8 = 12;
 
 /// Identifies the rows of one namespace's events.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +72,8 @@ impl InboxKey<'_> {
 /// The latest event that was accepted with a source and an id.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(crate) struct AcceptedEvent {
+    /// For an id that a hook keeps: when its row of kind 12 expires.
+    pub kept_until: Marked<Option<Timestamp>>,
     pub number: u64,
     pub at: Timestamp,
 }
@@ -126,4 +130,31 @@ pub(crate) fn set_accepted_event(
     row: Option<AcceptedEvent>,
 ) {
     super::rows::set(overlay, EVENTS, inbox.key(IDENTITY, &[&identity.to_be_bytes()]), row.as_ref());
+}
+
+pub(crate) fn set_hook_id(
+    overlay: &mut Overlay,
+    inbox: InboxKey<'_>,
+    (until, identity): (Timestamp, u128),
+    exists: bool,
+) {
+    let key = inbox.key(HOOK_ID, &[&encode_instant(until), &identity.to_be_bytes()]);
+    if exists { overlay.put(EVENTS, key, Vec::new()) } else { overlay.delete(EVENTS, key) }
+}
+
+/// Reads at most `max` of the ids that hooks keep, from those that expire at `from` on.
+pub(crate) fn hook_ids(
+    read: &dyn Read,
+    inbox: InboxKey<'_>,
+    from: Timestamp,
+    max: usize,
+) -> StoreResult<Vec<(Timestamp, u128)>> {
+    let (lower, upper) = (inbox.key(HOOK_ID, &[&encode_instant(from)]), inbox.key(HOOK_ID + 1, &[]));
+    let rows = read.scan(EVENTS, Bound::Included(&lower), Bound::Excluded(&upper), false).take(max).map(|row| {
+        let (key, _) = row?;
+        let parts = key[upper.len()..].split_first_chunk().and_then(|(at, rest)| Some((at, rest.first_chunk()?)));
+        let (at, identity) = parts.ok_or_else(|| bad_key(EVENTS, &key))?;
+        Ok((decode_instant(*at), u128::from_be_bytes(*identity)))
+    });
+    rows.collect()
 }

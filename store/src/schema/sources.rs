@@ -11,10 +11,14 @@
 //! | 6, 0, node id in decimal | `NodeInfo` |
 //! | 7, namespace, 0, name | `Plugin` |
 //! | 8, namespace, 0, name, space, version | `PluginModule` |
+//! | 9, namespace, 0, name | `HookCounts` (level 17) |
+//! | 10, namespace, 0, source, space, number in hexadecimal | `KeptMessage` (level 17) |
+//! | 11, 0, source's id in decimal | `AbandonedSession` (level 17) |
 
 use campanile_model::codec::Versioned;
 use campanile_model::{
-    Alert, AlertRule, BrokerSpec, HookSpec, NodeInfo, Notification, Partition, Plugin, PluginModule, SourceRow,
+    AbandonedSession, Alert, AlertRule, BrokerSpec, HookCounts, HookSpec, KeptMessage, NodeInfo, Notification,
+    Partition, Plugin, PluginModule, SourceRow,
 };
 
 use super::keys::kind_key;
@@ -67,6 +71,18 @@ impl NamedRow for PluginModule {
     const KIND: u8 = 8;
 }
 
+impl NamedRow for HookCounts {
+    const KIND: u8 = 9;
+}
+
+impl NamedRow for KeptMessage {
+    const KIND: u8 = 10;
+}
+
+impl NamedRow for AbandonedSession {
+    const KIND: u8 = 11;
+}
+
 /// Returns the name of the row with a version's module. A plug-in's name has no space.
 pub(crate) fn module_name(plugin: &str, version: &str) -> String {
     format!("{plugin} {version}")
@@ -77,8 +93,9 @@ pub(crate) fn name_in_rule(rule: &str, part: impl std::fmt::Display) -> String {
     format!("{rule} {part}")
 }
 
-pub(crate) fn notification_name(rule: &str, number: u64) -> String {
-    name_in_rule(rule, format_args!("{number:016x}"))
+/// Returns the name of a rule's notification, or of a source's kept message.
+pub(crate) fn numbered_name(owner: &str, number: u64) -> String {
+    name_in_rule(owner, format_args!("{number:016x}"))
 }
 
 fn key<T: NamedRow>(partition: Partition, namespace: &str, name: &str) -> Vec<u8> {
@@ -137,4 +154,16 @@ pub(crate) fn alerts(
 ) -> StoreResult<Vec<Alert>> {
     let prefix = key::<Alert>(partition, namespace, &name_in_rule(rule, ""));
     scan_prefix(read, SOURCES, &prefix, None).take(max).map(|row| decode(&row?.1)).collect()
+}
+
+/// Iterates over the messages that a source keeps, from the number `from` on.
+pub(crate) fn kept_messages<'r>(
+    read: &'r dyn Read,
+    partition: Partition,
+    (namespace, source): (&str, &str),
+    from: u64,
+) -> impl Iterator<Item = StoreResult<KeptMessage>> + use<'r> {
+    let key = |name: String| key::<KeptMessage>(partition, namespace, &name);
+    let after = from.checked_sub(1).map(|number| key(numbered_name(source, number)));
+    scan_prefix(read, SOURCES, &key(name_in_rule(source, "")), after.as_deref()).map(|row| decode(&row?.1))
 }

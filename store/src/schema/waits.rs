@@ -1,79 +1,32 @@
-//! The rows of the `events` family (level 16) about what waits: delayed matches, and waits for a later event.
+//! The rows of the `events` family (level 16) about debounce keys, and about waits for a later event.
 //!
 //! | Key: namespace, 0, then | Value |
 //! |---|---|
-//! | 3, due time, `TaskId`, event's number | `DelayedMatch` |
-//! | 4, `TaskId`, key | [`DelayedId`]: the latest match with a `debounce` key |
+//! | 4, `TaskId`, key | `MatchId`: the latest match with a `debounce` key |
 //! | 5, listener | `Listener` |
 //! | 6, listener, key, first number, waiter | [`Waiter`] |
 //! | 7, listener, first number, waiter | [`Waiter`]: a step that has not started has an interest in the listener's events |
 //! | 8, listener, key, number | the data of an event that is kept for such steps |
 //! | 9, listener, number | [`KeptKey`] of that event |
 
-use std::ops::{Bound, Range};
+use std::ops::Range;
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{DelayedMatch, EventKey, Json, Listener, ListenerId, RunId, TaskId, Timestamp};
+use campanile_model::{EventKey, Json, Listener, ListenerId, MatchId, RunId, TaskId};
 
 use super::inbox::{EVENTS, InboxKey};
-use super::keys::{decode_instant, encode_instant};
-use super::rows::{RunBlobRow, bad_key, decode, get, put, put_json, set};
+use super::rows::{RunBlobRow, decode, get, put, put_json, set};
 use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::overlay::Overlay;
 
-const DELAYED: u8 = 3;
 const DEBOUNCE: u8 = 4;
 const LISTENER: u8 = 5;
 const WAITER: u8 = 6;
 const INTEREST: u8 = 7;
 const KEPT: u8 = 8;
 const KEPT_ORDER: u8 = 9;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct DelayedId {
-    pub due_at: Timestamp,
-    pub task: TaskId,
-    pub event: u64,
-}
-
-impl DelayedId {
-    /// Returns an id that sorts before all matches that are due at this time.
-    pub fn first_at(due_at: Timestamp) -> Self {
-        Self { due_at, task: TaskId::default(), event: 0 }
-    }
-
-    fn key(self, inbox: InboxKey<'_>) -> Vec<u8> {
-        inbox.key(DELAYED, &[&encode_instant(self.due_at), &self.task.0.to_be_bytes(), &self.event.to_be_bytes()])
-    }
-}
-
-impl Versioned for DelayedId {
-    const NAME: &'static str = "debounce key";
-}
-
-pub(crate) fn delayed_match(read: &dyn Read, inbox: InboxKey<'_>, id: DelayedId) -> StoreResult<Option<DelayedMatch>> {
-    get(read, EVENTS, &id.key(inbox))
-}
-
-/// Reads the first delayed match that is not before `from`.
-pub(crate) fn next_delayed_match(
-    read: &dyn Read,
-    inbox: InboxKey<'_>,
-    from: DelayedId,
-) -> StoreResult<Option<(DelayedId, DelayedMatch)>> {
-    let (lower, upper) = (from.key(inbox), inbox.key(DELAYED + 1, &[]));
-    let row = read.scan(EVENTS, Bound::Included(&lower), Bound::Excluded(&upper), false).next().transpose()?;
-    let Some((key, value)) = row else { return Ok(None) };
-    let ([at, task, event], []) = key[upper.len()..].as_chunks() else { return Err(bad_key(EVENTS, &key)) };
-    let (task, event) = (TaskId(u64::from_be_bytes(*task)), u64::from_be_bytes(*event));
-    Ok(Some((DelayedId { due_at: decode_instant(*at), task, event }, decode(&value)?)))
-}
-
-pub(crate) fn set_delayed_match(overlay: &mut Overlay, inbox: InboxKey<'_>, id: DelayedId, row: Option<&DelayedMatch>) {
-    set(overlay, EVENTS, id.key(inbox), row);
-}
 
 fn debounce_key(inbox: InboxKey<'_>, task: TaskId, key: EventKey) -> Vec<u8> {
     inbox.key(DEBOUNCE, &[&task.0.to_be_bytes(), &key.0.to_be_bytes()])
@@ -84,7 +37,7 @@ pub(crate) fn debounced(
     inbox: InboxKey<'_>,
     task: TaskId,
     key: EventKey,
-) -> StoreResult<Option<DelayedId>> {
+) -> StoreResult<Option<MatchId>> {
     get(read, EVENTS, &debounce_key(inbox, task, key))
 }
 
@@ -93,7 +46,7 @@ pub(crate) fn set_debounced(
     inbox: InboxKey<'_>,
     task: TaskId,
     key: EventKey,
-    id: Option<DelayedId>,
+    id: Option<MatchId>,
 ) {
     set(overlay, EVENTS, debounce_key(inbox, task, key), id.as_ref());
 }
@@ -108,8 +61,11 @@ pub(crate) struct ListenerKey<'a> {
 /// What waits for a later event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Waiter {
-    Delayed(DelayedId),
+    Delayed(MatchId),
     Step(RunId, u32),
+    /// The interests of a match of a workflow that has not fired yet, and of one that is kept for a replay.
+    Pending(TaskId),
+    Unfired(TaskId),
 }
 
 impl Versioned for Waiter {
@@ -144,6 +100,7 @@ impl ListenerKey<'_> {
         let (id, step) = match wait.waiter {
             Waiter::Delayed(delayed) => (delayed.task.0, 0),
             Waiter::Step(run, step) => (run.0, step),
+            Waiter::Pending(task) | Waiter::Unfired(task) => (task.0, 0),
         };
         let kind = if wait.key.is_some() { WAITER } else { INTEREST };
         self.inbox
@@ -222,4 +179,14 @@ pub(crate) fn put_kept_event(
 
 pub(crate) fn delete_kept_event(overlay: &mut Overlay, listener: ListenerKey<'_>, key: EventKey, number: u64) {
     listener.kept_keys(key, number).into_iter().for_each(|key| overlay.delete(EVENTS, key));
+}
+
+/// Returns whether a step or a delayed match of the namespace waits for an event.
+pub(crate) fn has_waiters(read: &dyn Read, inbox: InboxKey<'_>) -> StoreResult<bool> {
+    for row in super::rows::scan_prefix(read, EVENTS, &inbox.key(LISTENER, &[]), None) {
+        if decode::<Listener>(&row?.1)?.waiters > 0 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

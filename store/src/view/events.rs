@@ -2,11 +2,15 @@
 
 use std::ops::Range;
 
-use campanile_model::{Alert, AlertSubject, Candidate, Inbox, Notification, PluginModule, StoredEvent};
+use campanile_model::api::MatchState;
+use campanile_model::{
+    Alert, AlertSubject, Candidate, DelayedMatch, Inbox, KeptMatch, KeptMessage, MatchId, Notification, PluginModule,
+    StoredEvent, TaskId,
+};
 
 use super::View;
 use crate::error::StoreResult;
-use crate::schema::{self, Candidates, InboxKey, NamedRow};
+use crate::schema::{self, Candidates, InboxKey, Matches, NamedRow};
 
 impl View {
     fn inbox_key<'k>(&self, namespace: &'k str) -> InboxKey<'k> {
@@ -39,6 +43,49 @@ impl View {
         schema::candidates(self.read(), key, &schema::type_index(self.read(), key, kind)?, after, max)
     }
 
+    /// Returns whether a step or a delayed match of the namespace waits for an event.
+    pub fn has_event_waiters(&self, namespace: &str) -> StoreResult<bool> {
+        schema::has_waiters(self.read(), self.inbox_key(namespace))
+    }
+
+    /// Reads the first delayed match that is not before `from`.
+    pub fn next_delayed_match(&self, namespace: &str, from: MatchId) -> StoreResult<Option<(MatchId, DelayedMatch)>> {
+        Matches(self.inbox_key(namespace), MatchState::Delayed).next(self.read(), from)
+    }
+
+    /// Iterates over a namespace's matches in one state, from `from` on. Only those of `task` are decoded.
+    pub fn matches<'v>(
+        &'v self,
+        namespace: &str,
+        state: MatchState,
+        from: MatchId,
+        task: TaskId,
+    ) -> impl Iterator<Item = StoreResult<(MatchId, Option<KeptMatch>)>> + use<'v> {
+        let decode = move |value: &[u8]| match state {
+            MatchState::Delayed => schema::decode(value).map(|DelayedMatch { event, delay }| KeptMatch {
+                waits: delay.waits,
+                unfired: delay.is_paused.then(|| (campanile_model::Reason::Paused, String::new())),
+                is_due: false,
+                event,
+            }),
+            _ => schema::decode(value),
+        };
+        Matches(self.inbox_key(namespace), state).scan(self.read(), from).map(move |row| {
+            let (id, value) = row?;
+            Ok((id, (id.task == task).then(|| decode(&value)).transpose()?))
+        })
+    }
+
+    /// Iterates over the rejected messages that a source keeps, from the number `from` on.
+    pub fn kept_messages<'v>(
+        &'v self,
+        namespace: &str,
+        source: &str,
+        from: u64,
+    ) -> impl Iterator<Item = StoreResult<KeptMessage>> + use<'v> {
+        schema::kept_messages(self.read(), self.partition(), (namespace, source), from)
+    }
+
     /// Reads a hook or a source, or a broker from the empty namespace.
     pub fn named<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
         schema::named_row(self.read(), self.partition(), namespace, name)
@@ -54,7 +101,7 @@ impl View {
     }
 
     pub fn notification(&self, namespace: &str, rule: &str, number: u64) -> StoreResult<Option<Notification>> {
-        self.named(namespace, &schema::notification_name(rule, number))
+        self.named(namespace, &schema::numbered_name(rule, number))
     }
 
     pub fn plugin_module(&self, namespace: &str, plugin: &str, version: &str) -> StoreResult<Option<PluginModule>> {

@@ -1,10 +1,10 @@
 //! Reads the tasks that write backups, and what a resume would fire.
 
-use campanile_model::{DelayedMatch, TaskId, TaskState, TaskStatus, Timestamp};
+use campanile_model::{DelayedMatch, MatchId, TaskId, TaskState, TaskStatus, Timestamp};
 
 use super::View;
 use crate::error::StoreResult;
-use crate::schema::{self, DelayedId, InboxKey};
+use crate::schema::{self};
 
 impl View {
     /// Lists the tasks that write backups. One that was written below level 17 is listed from its next run on.
@@ -24,13 +24,10 @@ impl View {
         until: Timestamp,
         mut visit: impl FnMut(TaskId, Timestamp, DelayedMatch) -> StoreResult<()>,
     ) -> StoreResult<()> {
-        let key = InboxKey { partition: self.partition(), namespace };
-        let mut from = DelayedId::first_at(Timestamp::MIN);
-        while let Some((id, delayed)) =
-            schema::next_delayed_match(self.read(), key, from)?.filter(|(id, _)| id.due_at <= until)
-        {
-            visit(id.task, id.due_at, delayed)?;
-            from = DelayedId { event: id.event + 1, ..id };
+        let mut from = MatchId::first_at(Timestamp::MIN);
+        while let Some((id, delayed)) = self.next_delayed_match(namespace, from)?.filter(|(id, _)| id.at <= until) {
+            visit(id.task, id.at, delayed)?;
+            from = id.successor();
         }
         Ok(())
     }

@@ -2,9 +2,11 @@
 
 use bincode::{Decode, Encode};
 
+use crate::api::MatchState;
+use crate::codec::extended_layout;
 use crate::{
-    Candidate, CloudEvent, Delay, EventKey, HookSpec, InboxCursor, LogPosition, Rejection, ShardOwner, SourcePosition,
-    SourceSpec,
+    BrokerMessage, Candidate, CloudEvent, Delay, EventKey, HookSpec, InboxCursor, Level, LogPosition, MatchId,
+    RejectedMessage, Rejection, ShardOwner, SourceGap, SourcePosition, SourceSeek, SourceSpec, Timestamp,
 };
 
 /// The delayed matches that one step fires, the waiters that it wakes, and the rows of the index that it tidies.
@@ -23,23 +25,92 @@ pub enum EventAction {
     /// The reply is [`crate::Reply::Events`].
     Send(Vec<CloudEvent>),
     /// Creates, replaces or, with `None`, deletes a hook. The reply is [`crate::Reply::Stored`].
-    SetHook { name: String, hook: Option<HookSpec> },
+    SetHook {
+        name: String,
+        hook: Option<HookSpec>,
+    },
     /// The same for a source.
-    SetSource { name: String, source: Option<SourceSpec> },
+    SetSource {
+        name: String,
+        source: Option<SourceSpec>,
+    },
     /// The same for an alert rule.
-    SetAlert { name: String, spec: Option<crate::AlertSpec> },
+    SetAlert {
+        name: String,
+        spec: Option<crate::AlertSpec>,
+    },
     /// Silences a rule for a span from now or, with `None`, ends its silence.
-    SilenceAlert { name: String, span: Option<crate::Millis> },
+    SilenceAlert {
+        name: String,
+        span: Option<crate::Millis>,
+    },
     /// Makes a version the current version of a plug-in. The reply is [`crate::Reply::Stored`].
-    InstallPlugin { name: String, version: crate::PluginVersion, module: crate::PluginModule },
+    InstallPlugin {
+        name: String,
+        version: crate::PluginVersion,
+        module: crate::PluginModule,
+    },
     /// Deletes all versions of a plug-in.
-    DeletePlugin { name: String },
+    DeletePlugin {
+        name: String,
+    },
+    /// Accepts the event of a request to a hook, and counts it. With `keeps_id`, its id is recognised beyond the window.
+    Receive {
+        hook: String,
+        event: CloudEvent,
+        keeps_id: bool,
+    },
+    SeekSource {
+        name: String,
+        seek: SourceSeek,
+    },
+    /// Removes those of a source's kept messages that still exist, and accepts the events that they come with.
+    SettleRejected {
+        source: String,
+        messages: Vec<(u64, Option<CloudEvent>)>,
+    },
+    /// Removes those of a task's matches that still exist.
+    CancelMatches {
+        task: String,
+        state: MatchState,
+        ids: Vec<MatchId>,
+    },
+    /// Applies new results to those of a task's unfired matches that still exist. A no-op if the task's version differs.
+    ReplayMatches {
+        task: String,
+        version: u32,
+        matches: Vec<(MatchId, Match)>,
+    },
 }
 
 impl EventAction {
+    pub(super) fn since(&self) -> Level {
+        match self {
+            Self::SetAlert { spec: Some(spec), .. } => spec.since(),
+            Self::SetHook { hook: Some(hook), .. } => hook.since(),
+            Self::SetSource { source: Some(source), .. } if source.stream.is_some() => Level::V17,
+            Self::Send(_)
+            | Self::SetHook { .. }
+            | Self::SetSource { .. }
+            | Self::SetAlert { .. }
+            | Self::SilenceAlert { .. }
+            | Self::InstallPlugin { .. }
+            | Self::DeletePlugin { .. } => Level::V16,
+            Self::Receive { .. }
+            | Self::SeekSource { .. }
+            | Self::SettleRejected { .. }
+            | Self::CancelMatches { .. }
+            | Self::ReplayMatches { .. } => Level::V17,
+        }
+    }
+
     pub(super) fn weight(&self) -> usize {
         2 + match self {
             Self::Send(events) => intake_weight(events.len()),
+            Self::Receive { .. } => intake_weight(1),
+            Self::SettleRejected { messages, .. } => intake_weight(messages.len()),
+            Self::CancelMatches { ids, .. } => ids.len(),
+            Self::ReplayMatches { matches, .. } => matches.len() * FIRE_WEIGHT,
             // An audit row for each secret.
             Self::SetAlert { spec: Some(spec), .. } => spec.named_secrets().len(),
             _ => 0,
@@ -69,20 +140,46 @@ pub enum EventStep {
     Notified { rule: String, next: u64, error: Option<String> },
     /// Removes alerts without an event or a notification: their one-time tasks are going, and nothing has recovered.
     DropAlerts { rule: String, subjects: Vec<crate::AlertSubject> },
+    /// Like [`Self::FireDelayed`], but stops at a match with `unless` that was due after this time. A source that is
+    /// catching up may still bring the event that withdraws it.
+    FireDelayedHolding { after: Timestamp },
+    /// Fires the matches that wait for room, as far as there is some.
+    FireWaiting,
+    /// Counts requests that a hook has refused.
+    HookRefused { hook: String, count: u64, latest: Vec<RejectedMessage> },
+    /// Removes the abandoned session of the source with this id.
+    SessionEnded { source: LogPosition },
 }
 
 impl EventStep {
+    pub(super) fn since(&self) -> Level {
+        match self {
+            Self::Read(read) if read.client_id.is_some() => Level::V17,
+            Self::Match { .. }
+            | Self::FireDelayed
+            | Self::Tidy
+            | Self::Read(_)
+            | Self::Alerts { .. }
+            | Self::Notified { .. } => Level::V16,
+            Self::DropAlerts { .. }
+            | Self::FireDelayedHolding { .. }
+            | Self::FireWaiting
+            | Self::HookRefused { .. }
+            | Self::SessionEnded { .. } => Level::V17,
+        }
+    }
+
     pub(super) fn weight(&self) -> usize {
         2 + match self {
             Self::Match { events, .. } => {
                 EVENT_STEP + events.iter().map(|event| 1 + event.matches.len() * FIRE_WEIGHT).sum::<usize>()
             }
-            Self::FireDelayed => EVENT_STEP * FIRE_WEIGHT,
+            Self::FireDelayed | Self::FireDelayedHolding { .. } | Self::FireWaiting => EVENT_STEP * FIRE_WEIGHT,
             Self::Tidy => EVENT_STEP + EVENT_TRIM_STEP,
             Self::Read(read) => intake_weight(read.messages.len()),
             Self::Alerts { findings, .. } => findings.len(),
             Self::DropAlerts { subjects, .. } => subjects.len(),
-            Self::Notified { .. } => 0,
+            Self::Notified { .. } | Self::HookRefused { .. } | Self::SessionEnded { .. } => 0,
         }
     }
 }
@@ -107,7 +204,7 @@ pub enum Match {
 }
 
 /// A no-op unless `holder` owns the source's shard, and the source is still at `revision`.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceRead {
     pub name: String,
     pub holder: ShardOwner,
@@ -116,6 +213,33 @@ pub struct SourceRead {
     pub messages: Vec<Result<CloudEvent, (String, Rejection)>>,
     /// The position after the messages, or why the source cannot be read.
     pub position: Result<SourcePosition, String>,
+    /// The name under which the broker knows the source. It is set in every read that uses level 17.
+    pub client_id: Option<String>,
+    /// Each message that is no event, as it came.
+    pub rejected: Vec<BrokerMessage>,
+    pub gaps: Vec<SourceGap>,
+    /// Why a part of the topic is not being read.
+    pub warning: Option<String>,
+    /// The Raft term in which the holder, on this connection, has come to the end of the topic.
+    pub caught_up_in: Option<u64>,
+}
+
+extended_layout! {
+    SourceRead, [name, holder, revision, messages, position], [client_id, rejected, gaps, warning, caught_up_in]
+}
+
+impl SourceRead {
+    /// Creates a read without messages.
+    pub fn new(
+        name: &str,
+        holder: ShardOwner,
+        revision: LogPosition,
+        position: Result<SourcePosition, String>,
+    ) -> Self {
+        let (name, (messages, client_id, rejected, gaps, warning, caught_up_in)) =
+            (name.to_owned(), Default::default());
+        Self { name, holder, revision, messages, position, client_id, rejected, gaps, warning, caught_up_in }
+    }
 }
 
 /// What became of an event that was accepted.

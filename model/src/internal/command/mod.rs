@@ -365,15 +365,13 @@ impl Command {
             Self::Workflow(command) => command.action.since(),
             Self::Evaluations { .. } => Level::V16,
             Self::PutCalendar { calendar, .. } if !calendar.titles.is_empty() => Level::V17,
-            Self::EventAction { action, .. } if let EventAction::SetAlert { spec: Some(spec), .. } = &**action => {
-                spec.since()
-            }
-            Self::EventStep { step, .. } if matches!(**step, EventStep::DropAlerts { .. }) => Level::V17,
+            Self::EventAction { action, .. } => action.since(),
+            Self::EventStep { step, .. } => step.since(),
             Self::PutCalendar { .. } | Self::DeleteCalendar { .. } | Self::RearmTasks { .. } => Level::V16,
             Self::StartBackfill(start) if start.covered.is_some() => Level::V17,
             Self::StartBackfill(_) | Self::CancelBackfill { .. } | Self::AdvanceBackfill { .. } => Level::V16,
             Self::IndexRuns { .. } | Self::AddQueueToSet { .. } => Level::V16,
-            Self::EventAction { .. } | Self::EventStep { .. } | Self::SetBroker { .. } => Level::V16,
+            Self::SetBroker { broker, .. } => broker.as_ref().map_or(Level::V16, |broker| broker.since()),
             Self::ClusterStep(step)
                 if let crate::ClusterStep::SetNode { info, .. } = &**step
                     && info.commands.is_some() =>

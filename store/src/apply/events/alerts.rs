@@ -186,7 +186,7 @@ impl Apply<'_> {
     }
 
     fn add_notification(&mut self, namespace: &str, name: &str, rule: &mut AlertRule, notification: &Notification) {
-        let key = schema::notification_name(name, rule.unsent.end);
+        let key = schema::numbered_name(name, rule.unsent.end);
         schema::set_named_row(self.overlay, self.partition, (namespace, &key), Some(notification));
         rule.unsent.end += 1;
         self.drop_notifications(namespace, name, rule, rule.unsent.end.saturating_sub(limits::NOTIFICATIONS));
@@ -195,7 +195,7 @@ impl Apply<'_> {
     /// Deletes a rule's notifications before the number `next`.
     fn drop_notifications(&mut self, namespace: &str, name: &str, rule: &mut AlertRule, next: u64) {
         while rule.unsent.start < next.min(rule.unsent.end) {
-            let key = schema::notification_name(name, rule.unsent.start);
+            let key = schema::numbered_name(name, rule.unsent.start);
             schema::set_named_row::<Notification>(self.overlay, self.partition, (namespace, &key), None);
             rule.unsent.start += 1;
         }

@@ -1,47 +1,66 @@
 //! Matches that wait: `delay`, `debounce` and `unless`.
 //!
 //! Only the times at which events were accepted decide whether a later event replaces or withdraws a match. The
-//! results are therefore the same however far matching has fallen behind.
+//! results are therefore the same however far matching has fallen behind. The exception is an event from a source that
+//! is catching up: it withdraws any match that has not fired.
 
+use campanile_model::api::MatchState;
 use campanile_model::{
-    Delay, DelayedMatch, EVENT_STEP, ListenerId, Reason, StoredEvent, TaskState, TaskStatus, Timestamp, limits,
+    Delay, DelayedMatch, EVENT_STEP, Level, ListenerId, MatchId, Reason, StoredEvent, TaskState, TaskStatus, Timestamp,
+    limits,
 };
 use campanile_seam::{knob, sometimes};
 
 use super::STEP_BYTES;
 use crate::apply::context::{Apply, ApplyResult};
 use crate::error::StoreResult;
-use crate::schema::{self, DelayedId, Wait, Waiter};
+use crate::schema::{self, Matches, Wait, Waiter};
 
 impl Apply<'_> {
-    /// Stores a match until it is due. The caller writes the task.
+    pub(super) fn delayed_matches<'k>(&self, namespace: &'k str) -> Matches<'k> {
+        Matches(self.inbox_key(namespace), MatchState::Delayed)
+    }
+
+    /// Stores a match until it is due, which is not before `earliest`. The caller writes the task.
     pub(super) fn delay_match(
         &mut self,
         task: &mut TaskState,
-        event: (u64, &StoredEvent),
-        delay: &Delay,
+        (number, stored): (u64, &StoredEvent),
+        mut delay: Delay,
+        earliest: Timestamp,
     ) -> StoreResult<()> {
-        let (namespace, (number, stored)) = (&task.namespace.clone(), event);
-        let key = self.inbox_key(namespace);
+        let namespace = &task.namespace.clone();
         if let Some(debounce) = delay.debounce
-            && let Some(earlier) = schema::debounced(&self.read(), key, task.id, debounce)?
+            && let Some(other) = schema::debounced(&self.read(), self.inbox_key(namespace), task.id, debounce)?
         {
-            self.cancel_delayed(task, earlier, stored, Reason::Debounced)?;
+            // A replayed event may be older than the one that waits.
+            if other.event > number {
+                self.record_unfired(task, stored, Reason::Debounced, "");
+                return Ok(());
+            }
+            let replaced =
+                self.cancel_delayed(task, other, stored, Reason::Debounced)?.filter(|_| delay.max_wait.is_some());
+            delay.first_at = replaced.map(|earlier| earlier.delay.first_at.unwrap_or(earlier.event.accepted_at));
         }
         if !self.has_room_to_wait(namespace) {
             let detail = "the namespace has reached its quota of pending events";
-            self.record_unfired(task, stored, Reason::Rejected, detail);
-            return Ok(());
+            return self.leave_unfired(task, (number, stored), (Reason::Rejected, detail), false);
         }
-        let id = DelayedId { due_at: stored.accepted_at.saturating_add(delay.wait), task: task.id, event: number };
-        self.store_delayed(namespace, id, DelayedMatch { event: stored.clone(), delay: delay.clone() })
+        let latest = delay.max_wait.map(|max| delay.first_at.unwrap_or(stored.accepted_at).saturating_add(max));
+        let due_at = stored.accepted_at.saturating_add(delay.wait).min(latest.unwrap_or(Timestamp::LAST));
+        if self.level() >= Level::V17 {
+            delay.waits = self.event_waits_of(task)?;
+            task.details.matches.pending += 1;
+        }
+        let id = MatchId { at: due_at.max(earliest), task: task.id, event: number };
+        self.store_delayed(namespace, id, DelayedMatch { event: stored.clone(), delay })
     }
 
-    fn store_delayed(&mut self, namespace: &str, mut id: DelayedId, mut delayed: DelayedMatch) -> StoreResult<()> {
+    fn store_delayed(&mut self, namespace: &str, mut id: MatchId, mut delayed: DelayedMatch) -> StoreResult<()> {
         let key = self.inbox_key(namespace);
-        id.due_at = delayed.fires_at(id.due_at, self.gap());
+        id.at = delayed.fires_at(id.at, self.gap());
         delayed.delay.restores = self.gap().map_or(0, |gap| gap.restores);
-        schema::set_delayed_match(self.overlay, key, id, Some(&delayed));
+        self.delayed_matches(namespace).set(self.overlay, id, Some(&delayed));
         let delay = &delayed.delay;
         delay
             .debounce
@@ -54,79 +73,100 @@ impl Apply<'_> {
                 Wait { key: Some(*value), from: id.event + 1, waiter: Waiter::Delayed(id) },
             )?;
         }
+        self.set_match_interests(namespace, (MatchState::Delayed, id), &delay.waits, true)?;
         let inbox = self.inbox_mut(namespace);
         inbox.pending += 1;
-        inbox.next_due = inbox.next_due.into_iter().chain([id.due_at]).min();
+        inbox.next_due = inbox.next_due.into_iter().chain([id.at]).min();
         Ok(())
+    }
+
+    pub(super) fn pending_quota(&self, namespace: &str) -> u64 {
+        self.cached.namespaces[namespace].row.quota().pending_events.unwrap_or(limits::EVENTS_PENDING)
     }
 
     pub(super) fn has_room_to_wait(&self, namespace: &str) -> bool {
-        let quota = self.cached.namespaces[namespace].row.quota();
-        self.inbox(namespace).pending < quota.pending_events.unwrap_or(limits::EVENTS_PENDING)
+        self.inbox(namespace).pending < self.pending_quota(namespace)
     }
 
-    /// Records a delayed match as not fired because of the event `by`, unless it was due when that event arrived. The
-    /// caller writes the task.
+    /// Records a delayed match as not fired because of the event `by`, and returns it, unless it was due when that event
+    /// arrived. The caller writes the task.
     pub(super) fn cancel_delayed(
         &mut self,
         task: &mut TaskState,
-        id: DelayedId,
+        id: MatchId,
         by: &StoredEvent,
         reason: Reason,
-    ) -> StoreResult<()> {
-        let delayed = schema::delayed_match(&self.read(), self.inbox_key(&task.namespace), id)?;
-        if let Some(delayed) = delayed.filter(|delayed| by.accepted_at < delayed.fires_at(id.due_at, self.gap())) {
+    ) -> StoreResult<Option<DelayedMatch>> {
+        let is_in_time = |delayed: &DelayedMatch| {
+            by.accepted_at < delayed.fires_at(id.at, self.gap()) || (by.is_late && reason == Reason::Withdrawn)
+        };
+        let delayed = self.delayed_matches(&task.namespace).get(&self.read(), id)?.filter(is_in_time);
+        if let Some(delayed) = &delayed {
             sometimes!(DelayedMatchCancelled);
             self.remove_delayed(&task.namespace, id, &delayed.delay)?;
+            end_pending(task);
             let detail = format!("by event {} from {}", by.event.id, by.event.source);
             self.record_unfired(task, &delayed.event, reason, &detail);
         }
-        Ok(())
+        Ok(delayed)
     }
 
-    fn remove_delayed(&mut self, namespace: &str, id: DelayedId, delay: &Delay) -> StoreResult<()> {
+    pub(super) fn remove_delayed(&mut self, namespace: &str, id: MatchId, delay: &Delay) -> StoreResult<()> {
         let key = self.inbox_key(namespace);
-        schema::set_delayed_match(self.overlay, key, id, None);
+        self.delayed_matches(namespace).set::<DelayedMatch>(self.overlay, id, None);
         self.inbox_mut(namespace).pending -= 1;
         if let Some(debounce) = delay.debounce
             && schema::debounced(&self.read(), key, id.task, debounce)? == Some(id)
         {
             schema::set_debounced(self.overlay, key, id.task, debounce, None);
         }
+        self.set_match_interests(namespace, (MatchState::Delayed, id), &delay.waits, false)?;
         let Some((unless, value)) = &delay.unless else { return Ok(()) };
         let wait = Wait { key: Some(*value), from: id.event + 1, waiter: Waiter::Delayed(id) };
         self.remove_wait(namespace, ListenerId::of(unless), wait)
     }
 
-    /// Fires matches that are due, and that no unmatched event can still cancel. Returns their number.
-    pub(super) fn fire_delayed(&mut self, namespace: &str) -> ApplyResult<u32> {
+    /// Fires matches that are due, and that no unmatched event can still cancel. Stops at a match with `unless` that was
+    /// due after `held_after`. Returns their number.
+    pub(super) fn fire_delayed(&mut self, namespace: &str, held_after: Timestamp) -> ApplyResult<u32> {
         let (key, inbox) = (self.inbox_key(namespace), self.inbox(namespace));
         let Some(first) = inbox.next_due else { return Ok(0) };
         let until: Timestamp = match inbox.backlog() {
             0 => self.time,
             _ => schema::unmatched_event(&self.read(), key, inbox.cursor.event)?.accepted_at,
         };
-        let (mut from, max_bytes, mut done) = (DelayedId::first_at(first), self.overlay.bytes() + STEP_BYTES, 0);
+        let (mut from, max_bytes, mut done) = (MatchId::first_at(first), self.overlay.bytes() + STEP_BYTES, 0);
         loop {
-            let next = schema::next_delayed_match(&self.read(), key, from)?;
-            self.inbox_mut(namespace).next_due = next.as_ref().map(|(id, _)| id.due_at);
+            let next = self.delayed_matches(namespace).next::<DelayedMatch>(&self.read(), from)?;
+            self.inbox_mut(namespace).next_due = next.as_ref().map(|(id, _)| id.at);
             let has_room = done < knob!(EventStep, EVENT_STEP) && self.overlay.bytes() < max_bytes;
-            let Some((id, delayed)) = next.filter(|(id, _)| id.due_at <= until && has_room) else {
+            let is_due = |(id, delayed): &(MatchId, DelayedMatch)| {
+                id.at <= until && (id.at <= held_after || delayed.delay.unless.is_none())
+            };
+            let Some((id, delayed)) = next.filter(|next| is_due(next) && has_room) else {
                 return Ok(done as u32);
             };
             self.remove_delayed(namespace, id, &delayed.delay)?;
-            if delayed.fires_at(id.due_at, self.gap()) > id.due_at {
+            if delayed.fires_at(id.at, self.gap()) > id.at {
                 self.store_delayed(namespace, id, delayed)?;
             } else if let Some(mut task) = self.undeleted_task(id.task)? {
                 sometimes!(DelayedMatchFired);
-                if task.status == TaskStatus::Paused {
-                    self.record_unfired(&mut task, &delayed.event, Reason::Paused, "");
+                end_pending(&mut task);
+                let event = (id.event, &delayed.event);
+                if task.status == TaskStatus::Paused || delayed.delay.is_paused {
+                    self.leave_unfired(&mut task, event, (Reason::Paused, ""), true)?;
                 } else {
-                    self.fire_event(&mut task, &delayed.event, id.due_at, inbox.cursor.event)?;
+                    let events_from = if delayed.delay.waits.is_empty() { inbox.cursor.event } else { id.event + 1 };
+                    self.fire_or_record(&mut task, event, id.at, events_from)?;
                 }
                 self.save_task(&task);
             }
             (from, done) = (id, done + 1);
         }
     }
+}
+
+/// Counts the end of a pending match. One from below level 17 was never counted.
+pub(super) fn end_pending(task: &mut TaskState) {
+    task.details.matches.pending = task.details.matches.pending.saturating_sub(1);
 }

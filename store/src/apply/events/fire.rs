@@ -1,8 +1,10 @@
 //! Turns a match into an occurrence of its task: a run, or a ledger entry that says why there is none.
 
+use std::borrow::Cow;
+
 use campanile_model::{
-    Cause, CloudEvent, LedgerRow, Match, Origin, Reason, RunContext, StoredEvent, TaskId, TaskState, TaskStatus,
-    Timestamp, UnfiredEvent, limits, text,
+    Cause, CloudEvent, Delay, EVENT_DATA_ENCODING, LedgerRow, Level, Match, Origin, Reason, RunContext, StoredEvent,
+    TaskId, TaskState, TaskStatus, Timestamp, UnfiredEvent, limits, text,
 };
 
 use crate::apply::context::{Apply, ApplyError, ApplyResult};
@@ -17,24 +19,77 @@ impl Apply<'_> {
         Ok(schema::task(&self.read(), id)?.filter(|task| task.status != TaskStatus::Deleted))
     }
 
-    pub(super) fn apply_match(&mut self, task: TaskId, event: (u64, &StoredEvent), matched: &Match) -> ApplyResult<()> {
+    /// Applies an event's match for a task. For an own event, `tasks` has all that it matches.
+    pub(super) fn apply_match(
+        &mut self,
+        task: TaskId,
+        (number, stored): (u64, &StoredEvent),
+        matched: &Match,
+        tasks: &[TaskId],
+    ) -> ApplyResult<()> {
         let Some(mut task) = self.undeleted_task(task)? else { return Ok(()) };
-        let ((number, stored), (paused_from, paused_until)) = (event, task.events.paused);
+        let (paused_from, paused_until) = task.events.paused;
         let is_paused = task.status == TaskStatus::Paused || (paused_from..paused_until).contains(&number);
-        match matched {
-            Match::Error(error) => self.record_unfired(&mut task, stored, Reason::FilterError, error),
-            _ if is_paused => self.record_unfired(&mut task, stored, Reason::Paused, ""),
-            _ if stored.depth > limits::EVENT_CHAIN_DEPTH => {
-                self.record_unfired(&mut task, stored, Reason::ChainTooDeep, "");
+        match (matched, self.follow_chain(task.id, stored, tasks)) {
+            (Match::Error(error), _) => {
+                self.leave_unfired(&mut task, (number, stored), (Reason::FilterError, error), false)?
             }
-            Match::Delay(delay) => self.delay_match(&mut task, event, delay)?,
-            Match::Fire | Match::Key(_) => self.fire_event(&mut task, stored, stored.accepted_at, number + 1)?,
+            // A replay must know whether a later event has withdrawn the match.
+            (Match::Delay(delay), Ok(stored)) if !is_paused || self.level() >= Level::V17 => {
+                self.delay_match(
+                    &mut task,
+                    (number, &stored),
+                    Delay { is_paused, ..Delay::clone(delay) },
+                    Timestamp::MIN,
+                )?;
+            }
+            _ if is_paused => self.leave_unfired(&mut task, (number, stored), (Reason::Paused, ""), false)?,
+            (_, Err(why)) => self.leave_unfired(&mut task, (number, stored), (Reason::ChainTooDeep, &why), false)?,
+            (_, Ok(stored)) if stored.may_wait && !self.has_room_for_match(&task.namespace) => {
+                self.wait_for_room(&mut task, (number, &stored))?;
+            }
+            (_, Ok(stored)) => self.fire_or_record(&mut task, (number, &stored), stored.accepted_at, number + 1)?,
         }
         self.save_task(&task);
         Ok(())
     }
 
-    /// Starts the run of an event, or records why the task's policies do not. The steps of a workflow see the events
+    /// Returns an event with the chain that a task's run of it has, or why that run would be one too many.
+    fn follow_chain<'e>(
+        &self,
+        task: TaskId,
+        stored: &'e StoredEvent,
+        tasks: &[TaskId],
+    ) -> Result<Cow<'e, StoredEvent>, String> {
+        if self.level() < Level::V17 || stored.depth == 0 {
+            return if stored.depth > limits::EVENT_CHAIN_DEPTH {
+                Err(String::new())
+            } else {
+                Ok(Cow::Borrowed(stored))
+            };
+        }
+        Ok(Cow::Owned(StoredEvent { chain: stored.chain.next(task, tasks, stored.depth)?, ..stored.clone() }))
+    }
+
+    /// Like [`Self::fire_event`], and records why there is no run.
+    pub(super) fn fire_or_record(
+        &mut self,
+        task: &mut TaskState,
+        (number, stored): (u64, &StoredEvent),
+        due_at: Timestamp,
+        events_from: u64,
+    ) -> ApplyResult<()> {
+        match self.fire_event(task, stored, due_at, events_from)? {
+            Some((Reason::Rejected, why)) => {
+                self.leave_unfired(task, (number, stored), (Reason::Rejected, &why), true)?
+            }
+            Some((reason, why)) => self.record_unfired(task, stored, reason, &why),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Starts the run of an event, or returns why the task's policies do not. The steps of a workflow see the events
     /// from `events_from` on. The caller writes the task.
     pub(super) fn fire_event(
         &mut self,
@@ -42,13 +97,10 @@ impl Apply<'_> {
         stored: &StoredEvent,
         due_at: Timestamp,
         events_from: u64,
-    ) -> ApplyResult<()> {
+    ) -> ApplyResult<Option<(Reason, String)>> {
         let mut input = match self.run_input(task, stored) {
             Ok(input) => input,
-            Err(ApplyError::Rejected(rejection)) => {
-                self.record_unfired(task, stored, Reason::Rejected, &rejection.message);
-                return Ok(());
-            }
+            Err(ApplyError::Rejected(rejection)) => return Ok(Some((Reason::Rejected, rejection.message))),
             Err(failed) => return Err(failed),
         };
         input.workflow = WorkflowStart { events_from: Some(events_from), ..WorkflowStart::default() };
@@ -63,12 +115,11 @@ impl Apply<'_> {
             None => self.apply_overlap(task, origin)?,
         };
         if let OverlapDecision::Skip(reason) = start {
-            self.record_unfired(task, stored, reason, "");
-            return Ok(());
+            return Ok(Some((reason, String::new())));
         }
         task.triggers = task.triggers.wrapping_add(1);
         self.start_run(task, due_at, due_at, origin, start == OverlapDecision::Buffer, &input)?;
-        Ok(())
+        Ok(None)
     }
 
     fn run_input(&self, task: &TaskState, stored: &StoredEvent) -> ApplyResult<RunInput> {
@@ -81,7 +132,11 @@ impl Apply<'_> {
             let is_valid = |state: &String| state.len() <= limits::TRACESTATE_BYTES && state.is_ascii();
             event.attribute("tracestate").filter(is_valid).map_or(parent.clone(), |state| format!("{parent} {state}"))
         });
-        let cause = Some(Box::new(Cause { event: event.without_data(), depth: stored.depth }));
+        let mut cause = Cause { event: event.without_data(), depth: stored.depth, chain: stored.chain.clone() };
+        if event.is_base64 && self.level() >= Level::V17 {
+            cause.event = cause.event.with_attribute(EVENT_DATA_ENCODING, "base64");
+        }
+        let cause = Some(Box::new(cause));
         let input = RunInput { payload, carried: Some(RunContext { trace, cause, ..keys }), ..RunInput::default() };
         if task.flow.is_some() {
             self.check_run_keys(&task.namespace, input.policy_for(task).as_ref())?;

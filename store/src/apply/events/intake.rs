@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use campanile_model::codec::Marked;
 use campanile_model::{
     Candidate, CloudEvent, Code, Counts, FIRES_AT_INTAKE, IndexRow, Intake, Match, Rejection, StoredEvent, TaskId,
     limits, triggers_for,
@@ -15,6 +16,18 @@ use crate::schema::{self, AcceptedEvent, Candidates};
 
 /// The most rows of the index that intake reads for one type.
 const ROWS_AT_INTAKE: u64 = 16;
+
+/// What has brought events.
+#[derive(Clone, Copy)]
+pub(super) enum Sender {
+    Caller,
+    /// A hook whose sender gives each delivery an id, and may repeat it days later.
+    HookWithIds,
+    /// A source from level 17 on. It has taken its messages, so their matches wait for room instead of being refused.
+    Source {
+        is_late: bool,
+    },
+}
 
 /// What the index has for a type.
 struct Found {
@@ -37,6 +50,7 @@ impl Apply<'_> {
         &mut self,
         namespace: &str,
         events: impl Iterator<Item = &'e CloudEvent>,
+        sender: Sender,
     ) -> ApplyResult<Vec<Result<Intake, Rejection>>> {
         self.check_namespace_open(namespace)?;
         let (key, quota) = (self.inbox_key(namespace), self.cached.namespaces[namespace].row.quota());
@@ -48,7 +62,9 @@ impl Apply<'_> {
                 continue;
             }
             let identity = event.identity();
-            let is_recent = |earlier: AcceptedEvent| earlier.at.saturating_add(quota.window()) > self.time;
+            let is_recent = |earlier: AcceptedEvent| {
+                earlier.at.saturating_add(quota.window()) > self.time || *earlier.kept_until > Some(self.time)
+            };
             if !identities.insert(identity)
                 || schema::accepted_event(&self.read(), key, identity)?.is_some_and(is_recent)
             {
@@ -60,21 +76,25 @@ impl Apply<'_> {
             results.push(Ok(Intake { duplicate: false, matched }));
             new.push((event, identity));
         }
-        let matching = results.iter().flatten().filter(|intake| intake.matched > 0).count();
+        let (may_wait, is_late) =
+            (matches!(sender, Sender::Source { .. }), matches!(sender, Sender::Source { is_late: true }));
+        let matching = results.iter().flatten().filter(|intake| intake.matched > 0 && !may_wait).count();
         self.check_room(namespace, new.len() as u64, matching as u64)?;
         for (event, identity) in new {
             let starters = self.caller.iter().cloned().collect();
-            let stored = StoredEvent { event: event.clone(), accepted_at: self.time, depth: 0, starters, about: None };
+            let stored = StoredEvent { starters, may_wait, is_late, ..StoredEvent::new(event.clone(), self.time) };
             let is_next = self.inbox(namespace).backlog() == 0;
             let number = self.store_event(namespace, &stored);
-            schema::set_accepted_event(self.overlay, key, identity, Some(AcceptedEvent { number, at: self.time }));
+            let kept_until = matches!(sender, Sender::HookWithIds).then(|| self.keep_hook_id(namespace, identity));
+            let accepted = AcceptedEvent { kept_until: Marked(kept_until), number, at: self.time };
+            schema::set_accepted_event(self.overlay, key, identity, Some(accepted));
             self.inbox_mut(namespace).sent += 1;
             let found = self.look_up(namespace, &event.kind, &mut cache)?;
             let candidates = found.candidates.as_ref().filter(|_| is_next);
             if let Some(tasks) = candidates.and_then(|candidates| plain_matches(candidates, number, &stored)) {
                 sometimes!(EventFiredAtIntake, !tasks.is_empty());
                 self.inbox_mut(namespace).cursor.event += 1;
-                tasks.into_iter().try_for_each(|task| self.apply_match(task, (number, &stored), &Match::Fire))?;
+                tasks.into_iter().try_for_each(|task| self.apply_match(task, (number, &stored), &Match::Fire, &[]))?;
             }
         }
         Ok(results)
@@ -135,7 +155,7 @@ fn plain_matches(candidates: &Candidates, number: u64, stored: &StoredEvent) -> 
     for (candidate, rows) in candidates {
         let Candidate::Task(task) = candidate else { return None };
         match triggers_for(rows, number, stored).first() {
-            Some(trigger) if trigger.event.condition.is_some() || trigger.wait().is_some() => return None,
+            Some((_, trigger)) if trigger.event.condition.is_some() || trigger.wait().is_some() => return None,
             Some(_) => tasks.push(*task),
             None => {}
         }

@@ -116,15 +116,21 @@ impl Apply<'_> {
                         self.save_task(&task);
                     }
                 }
+                Waiter::Pending(_) | Waiter::Unfired(_) => {}
             }
         }
         let is_wanted = |listener: &Listener| listener.interests > 0 && listener.kept_from <= number;
         let Some(mut listener) = schema::listener(&self.read(), key)?.filter(is_wanted) else { return Ok(true) };
         if self.level() >= Level::V17 && self.has_many_pending_events(namespace) {
-            // Events that are kept only for a retry make room for those of live runs.
+            // Events that are kept only for a retry or a replay make room for those of live runs.
             let oldest = schema::waits(&self.read(), key, None, listener.kept_from..u64::MAX, 1)?.pop();
-            if let Some(Wait { waiter: Waiter::Step(run, _), .. }) = oldest {
-                self.notify(run, Notice::Wake);
+            match oldest {
+                Some(Wait { waiter: Waiter::Step(run, _), .. }) => self.notify(run, Notice::Wake),
+                Some(wait @ Wait { waiter: Waiter::Unfired(_), .. }) => {
+                    self.remove_wait(namespace, id, wait)?;
+                    listener.interests -= 1;
+                }
+                _ => {}
             }
         }
         if !self.has_room_to_wait(namespace) {

@@ -7,23 +7,28 @@
 mod alerts;
 mod delays;
 mod fire;
+mod hooks;
 mod index;
 mod intake;
+mod kept;
 mod listeners;
 mod own;
 mod plugins;
+mod reads;
 mod sources;
 mod tidy;
 
 use campanile_model::{
-    Candidate, EVENT_STEP, EventAction, EventMatches, EventStep, HookSpec, Inbox, InboxCursor, Match, Reply, SourceRow,
-    limits,
+    Candidate, EVENT_STEP, EventAction, EventMatches, EventStep, HookCounts, HookSpec, Inbox, InboxCursor, KeptMessage,
+    Match, Reply, SourceRow, TaskId, Timestamp, limits,
 };
 use campanile_seam::{knob, sometimes};
 
 use super::context::{Apply, ApplyResult};
 use crate::effect::Effect;
+use crate::error::StoreResult;
 use crate::schema::{self, InboxKey};
+use intake::Sender;
 
 /// A step stops once it has written this many bytes: one event's data may be copied to many runs.
 const STEP_BYTES: usize = 4 << 20;
@@ -31,7 +36,9 @@ const STEP_BYTES: usize = 4 << 20;
 impl Apply<'_> {
     pub fn handle_event_action(&mut self, namespace: &str, action: &EventAction) -> ApplyResult {
         match action {
-            EventAction::Send(events) => self.accept_events(namespace, events.iter()).map(Reply::Events),
+            EventAction::Send(events) => {
+                self.accept_events(namespace, events.iter(), Sender::Caller).map(Reply::Events)
+            }
             EventAction::SetHook { name, hook } => self.set_hook(namespace, name, hook.as_ref()),
             EventAction::SetSource { name, source } => self.set_source(namespace, name, source.as_ref()),
             EventAction::SetAlert { name, spec } => self.set_alert_rule(namespace, name, spec.as_ref()),
@@ -40,6 +47,13 @@ impl Apply<'_> {
                 self.install_plugin(namespace, name, version, module)
             }
             EventAction::DeletePlugin { name } => self.delete_plugin(namespace, name),
+            EventAction::Receive { hook, event, keeps_id } => self.receive(namespace, hook, event, *keeps_id),
+            EventAction::SeekSource { name, seek } => self.seek_source(namespace, name, *seek),
+            EventAction::SettleRejected { source, messages } => self.settle_rejected(namespace, source, messages),
+            EventAction::CancelMatches { task, state, ids } => self.cancel_matches(namespace, task, *state, ids),
+            EventAction::ReplayMatches { task, version, matches } => {
+                self.replay_matches(namespace, (task, *version), matches)
+            }
         }
     }
 
@@ -47,7 +61,11 @@ impl Apply<'_> {
         self.check_namespace(namespace)?;
         let done = match step {
             EventStep::Match { from, revision, events } => self.apply_matches(namespace, (*from, *revision), events)?,
-            EventStep::FireDelayed => self.fire_delayed(namespace)?,
+            EventStep::FireDelayed => self.fire_delayed(namespace, Timestamp::LAST)?,
+            EventStep::FireDelayedHolding { after } => self.fire_delayed(namespace, *after)?,
+            EventStep::FireWaiting => self.fire_waiting(namespace)?,
+            EventStep::HookRefused { hook, count, latest } => self.record_refusals(namespace, hook, *count, latest)?,
+            EventStep::SessionEnded { source } => self.forget_session(*source),
             EventStep::Tidy => u32::from(self.tidy_inbox(namespace)?),
             EventStep::Read(read) => return self.record_read(namespace, read),
             EventStep::Alerts { rule, findings } => self.record_findings(namespace, rule, findings)?,
@@ -91,13 +109,16 @@ impl Apply<'_> {
             }
             let number = cursor.event;
             let stored = schema::unmatched_event(&self.read(), key, number)?;
+            let tasks = if stored.event.is_own() { matched_tasks(matches) } else { Vec::new() };
             for (candidate, matched) in matches {
                 let is_applied = match (candidate, matched) {
                     _ if self.overlay.bytes() > max_bytes => false,
                     (Candidate::Listener(id), Match::Key(value)) => {
                         self.wake_waiters(namespace, (*id, *value), (number, &stored), &mut wakes_left)?
                     }
-                    (Candidate::Task(task), _) => self.apply_match(*task, (number, &stored), matched).map(|()| true)?,
+                    (Candidate::Task(task), _) => {
+                        self.apply_match(*task, (number, &stored), matched, &tasks).map(|()| true)?
+                    }
                     (Candidate::Listener(_), _) => true,
                 };
                 if !is_applied {
@@ -123,7 +144,14 @@ impl Apply<'_> {
 
     /// Deletes the events, the index, the hooks, the sources, the alerts and the plug-ins of a namespace that is being
     /// removed.
-    pub fn delete_namespace_events(&mut self, namespace: &str) {
+    pub fn delete_namespace_events(&mut self, namespace: &str) -> StoreResult<()> {
+        for (_, _, source) in schema::named_rows::<SourceRow>(&self.read(), self.partition, Some(namespace))? {
+            self.abandon_session(source)?;
+        }
+        if self.level() >= campanile_model::Level::V17 {
+            schema::delete_named_rows::<HookCounts>(self.overlay, self.partition, namespace, "");
+            schema::delete_named_rows::<KeptMessage>(self.overlay, self.partition, namespace, "");
+        }
         for family in [schema::EVENTS, schema::TRIGGERS] {
             self.inbox_key(namespace).delete_all(self.overlay, family);
         }
@@ -134,5 +162,14 @@ impl Apply<'_> {
         schema::delete_named_rows::<campanile_model::PluginModule>(self.overlay, self.partition, namespace, "");
         self.delete_alerts(namespace, "");
         self.emit(Effect::SourcesChanged);
+        Ok(())
     }
+}
+
+fn matched_tasks(matches: &[(Candidate, Match)]) -> Vec<TaskId> {
+    let task = |matched: &(Candidate, Match)| match matched {
+        (Candidate::Task(task), Match::Fire | Match::Delay(_)) => Some(*task),
+        _ => None,
+    };
+    matches.iter().filter_map(task).collect()
 }

@@ -8,6 +8,7 @@ use campanile_model::{
 use campanile_seam::sometimes;
 
 use crate::apply::context::Apply;
+use crate::apply::runs::CALLBACK_LABEL;
 use crate::error::StoreResult;
 use crate::schema::{self, RunBlob};
 
@@ -23,7 +24,11 @@ impl Apply<'_> {
         if !run.is_listed() || !self.is_listened_for(namespace, kind)? {
             return Ok(());
         }
-        let task = &schema::required_task(&self.read(), run.task)?.display_name();
+        let task = schema::required_task(&self.read(), run.task)?;
+        if kind == OwnEventType::RunSucceeded && self.level() >= Level::V17 && self.is_callback(&task)? {
+            return Ok(());
+        }
+        let task = &task.display_name();
         let data = if run.state == RunState::Missed {
             let (scheduled_at, reason) = (run.scheduled_at, Reason::NotStarted);
             OwnEventData::Missed { task, reason, scheduled_at, last: scheduled_at, count: 1 }
@@ -34,6 +39,12 @@ impl Apply<'_> {
         };
         self.announce(namespace, kind, (task, Some(run)), Some(run.occurrence()), &data);
         Ok(())
+    }
+
+    /// Returns whether a task delivers the result of another's run, whose success has had its own event.
+    fn is_callback(&self, task: &TaskState) -> StoreResult<bool> {
+        Ok(task.name.is_empty()
+            && schema::required_spec(&self.read(), task.id, task.version)?.labels.contains_key(CALLBACK_LABEL))
     }
 
     /// Announces that `count` scheduled occurrences were missed.
@@ -89,7 +100,12 @@ impl Apply<'_> {
         let depth = run.and_then(Run::cause).map_or(0, |cause| cause.depth).saturating_add(1);
         let starters = run.map(|run| run.details.starters.clone()).unwrap_or_default();
         let about = about.filter(|_| self.level() >= Level::V17);
-        self.store_event(namespace, &StoredEvent { event, accepted_at: self.time, depth, starters, about });
+        let chain = |run: &Run| run.cause().map(|cause| cause.chain.clone()).unwrap_or_default().after(run.task);
+        let chain = run.filter(|_| self.level() >= Level::V17).map(chain).unwrap_or_default();
+        self.store_event(
+            namespace,
+            &StoredEvent { depth, starters, about, chain, ..StoredEvent::new(event, self.time) },
+        );
         self.inbox_mut(namespace).own += 1;
     }
 }

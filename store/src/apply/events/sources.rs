@@ -1,18 +1,19 @@
-//! Stores hooks, brokers and sources, and records what a source's holder has read.
-//!
-//! A source's messages and its position are written by one command, so neither moves without the other.
+//! Stores brokers and sources.
 
 use campanile_model::{
-    BrokerSpec, Code, HookSpec, RejectedMessage, Rejection, Reply, SourceRead, SourceRow, SourceSpec, Stored, Target,
-    TaskSpec, limits, text,
+    AbandonedSession, BrokerKind, BrokerSpec, Code, KeptMessage, Level, LogPosition, RejectStreak, Reply, SourceRow,
+    SourceSeek, SourceSpec, Stored, Target, TaskSpec, limits,
 };
-use campanile_seam::sometimes;
 
-use crate::apply::context::{Apply, ApplyResult, reject};
+use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::apply::tasks::history::push_bounded;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::schema::{self, NamedRow};
+
+/// The most topics that a source remembers as its earlier ones, and the most seeks that wait for its next connection.
+const MAX_OLD_TOPICS: usize = 100;
+const MAX_SEEKS: usize = 1000;
 
 impl Apply<'_> {
     pub(super) fn named_row<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
@@ -30,16 +31,6 @@ impl Apply<'_> {
             );
         }
         Ok(())
-    }
-
-    pub(super) fn set_hook(&mut self, namespace: &str, name: &str, hook: Option<&HookSpec>) -> ApplyResult {
-        self.check_namespace_open(namespace)?;
-        let Some(change) = Stored::between(self.named_row(namespace, name)?.as_ref(), hook) else {
-            return reject(Code::HookNotFound, format!("there is no hook {name:?}"));
-        };
-        self.check_count::<HookSpec>(namespace, change, limits::HOOKS)?;
-        schema::set_named_row(self.overlay, self.partition, (namespace, name), hook);
-        Ok(Reply::Stored(change))
     }
 
     pub fn set_broker(&mut self, name: &str, broker: Option<&BrokerSpec>) -> ApplyResult {
@@ -60,20 +51,19 @@ impl Apply<'_> {
         Ok(Reply::Stored(change))
     }
 
-    fn check_broker(&self, namespace: &str, name: &str) -> ApplyResult<()> {
+    fn check_broker(&self, namespace: &str, name: &str) -> ApplyResult<BrokerKind> {
         let broker: Option<BrokerSpec> = self.named_row("", name)?;
-        BrokerSpec::usable(broker, name, namespace).map(drop).map_err(crate::apply::context::ApplyError::Rejected)
+        BrokerSpec::usable(broker, name, namespace).map(|broker| broker.kind).map_err(ApplyError::Rejected)
     }
 
     /// Rejects a definition that publishes to a broker that its namespace cannot use.
     pub fn check_brokers(&self, namespace: &str, spec: &TaskSpec) -> ApplyResult<()> {
         spec.targets().try_for_each(|target| match target {
-            Target::Publish(publish) => self.check_broker(namespace, &publish.broker),
+            Target::Publish(publish) => self.check_broker(namespace, &publish.broker).map(drop),
             _ => Ok(()),
         })
     }
 
-    /// A source keeps its position and its counts while its broker and its topic stay.
     pub(super) fn set_source(&mut self, namespace: &str, name: &str, spec: Option<&SourceSpec>) -> ApplyResult {
         self.check_namespace_open(namespace)?;
         let current: Option<SourceRow> = self.named_row(namespace, name)?;
@@ -83,57 +73,97 @@ impl Apply<'_> {
             Some(change) => change,
         };
         self.check_count::<SourceRow>(namespace, change, limits::SOURCES)?;
-        spec.map_or(Ok(()), |spec| self.check_broker(namespace, &spec.broker))?;
-        let row = spec.cloned().map(|spec| {
-            let revision = self.next_log_position();
-            match current.filter(|row| (&row.spec.broker, &row.spec.topic) == (&spec.broker, &spec.topic)) {
-                Some(row) => SourceRow { spec, revision, error: None, ..row },
-                None => SourceRow::new(spec, revision),
+        let row = match spec {
+            Some(spec) => {
+                Some(self.changed_source(current, spec.clone(), self.check_broker(namespace, &spec.broker)?)?)
             }
-        });
+            None => {
+                if current.as_ref().is_some_and(|row| row.details.kept.count > 0) {
+                    let prefix = schema::name_in_rule(name, "");
+                    schema::delete_named_rows::<KeptMessage>(self.overlay, self.partition, namespace, &prefix);
+                }
+                current.map_or(Ok(()), |row| self.abandon_session(row))?;
+                None
+            }
+        };
         schema::set_named_row(self.overlay, self.partition, (namespace, name), row.as_ref());
         self.emit(Effect::SourcesChanged);
         Ok(Reply::Stored(change))
     }
 
-    pub(super) fn record_read(&mut self, namespace: &str, read: &SourceRead) -> ApplyResult {
-        let is_current = |row: &SourceRow| {
-            row.revision == read.revision && self.cached.shards.shards[usize::from(row.shard().0)] == read.holder
-        };
-        let Some(mut row) = self.named_row(namespace, &read.name)?.filter(is_current) else {
-            sometimes!(SourceReadRefused);
-            return reject(Code::LeaseLost, "the source has changed, or has moved to another node");
-        };
-        match &read.position {
-            Err(error) => {
-                let since = row.error.map_or(self.time, |(_, since)| since);
-                row.error = Some((text::shorten(error.clone(), limits::ERROR_BYTES), since));
-            }
-            Ok(position) => {
-                let mut results = self.accept_events(namespace, read.messages.iter().flatten())?.into_iter();
-                for message in &read.messages {
-                    let result = match message {
-                        Ok(event) => results.next().transpose().map_err(|rejection| (event.id.clone(), rejection)),
-                        Err(rejected) => Err(rejected.clone()),
-                    };
-                    match result {
-                        Ok(intake) if intake.is_some_and(|intake| intake.duplicate) => row.duplicates += 1,
-                        Ok(_) => row.accepted += 1,
-                        Err((id, rejection)) => self.reject_message(&mut row, id, rejection),
-                    }
-                }
-                (row.position, row.error, row.revision) = (Some(position.clone()), None, self.next_log_position());
-            }
+    /// Returns a source's row after a write. It keeps its position and its counts where the position still means
+    /// something.
+    fn changed_source(
+        &mut self,
+        current: Option<SourceRow>,
+        spec: SourceSpec,
+        kind: BrokerKind,
+    ) -> StoreResult<SourceRow> {
+        let revision = self.next_log_position();
+        let Some(mut row) = current else { return Ok(SourceRow::new(spec, revision)) };
+        if self.level() < Level::V17 {
+            let is_same = (&row.spec.broker, &row.spec.topic) == (&spec.broker, &spec.topic);
+            return Ok(if is_same {
+                SourceRow { spec, revision, error: None, ..row }
+            } else {
+                SourceRow::new(spec, revision)
+            });
         }
-        schema::set_named_row(self.overlay, self.partition, (namespace, &read.name), Some(&row));
-        Ok(Reply::Revision(row.revision))
+        if row.spec.without_labels() == spec.without_labels() {
+            return Ok(SourceRow { spec, ..row });
+        }
+        if !row.spec.continues_as(&spec, kind) {
+            let mut new = SourceRow::new(spec, revision);
+            (new.details.kept, new.rejected) = (row.details.kept, row.details.kept.count);
+            self.abandon_session(row)?;
+            return Ok(new);
+        }
+        let details = &mut *row.details;
+        details.old_topics.retain(|topic| *topic != spec.topic || kind != BrokerKind::Mqtt);
+        if (&row.spec.topic, &row.spec.stream) != (&spec.topic, &spec.stream) {
+            push_bounded(&mut details.old_topics, row.spec.topic, MAX_OLD_TOPICS);
+        }
+        (details.streak, details.caught_up_in, details.warning) = (RejectStreak::default(), None, None);
+        Ok(SourceRow { spec, revision, error: None, ..row })
     }
 
-    fn reject_message(&self, row: &mut SourceRow, id: String, rejection: Rejection) {
-        sometimes!(MessageRejected);
-        let [id, detail] = [id, rejection.message].map(|text| text::shorten(text, limits::REASON_BYTES));
-        row.rejected += 1;
-        let rejected = RejectedMessage { id, at: self.time, code: rejection.code.to_string(), detail };
-        push_bounded(&mut row.rejects, rejected, limits::REJECTS_KEPT);
+    /// Has a node end the session of a source that is gone, if its broker keeps one.
+    pub(super) fn abandon_session(&mut self, source: SourceRow) -> StoreResult<()> {
+        let has_sessions = |broker: &BrokerSpec| broker.kind == BrokerKind::Mqtt && self.level() >= Level::V17;
+        if let Some(broker) = self.named_row("", &source.spec.broker)?.filter(has_sessions) {
+            let (name, session) = (source.id.0.to_string(), AbandonedSession { since: self.time, broker, source });
+            schema::set_named_row(self.overlay, self.partition, ("", &name), Some(&session));
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget_session(&mut self, source: LogPosition) -> u32 {
+        schema::set_named_row::<AbandonedSession>(self.overlay, self.partition, ("", &source.0.to_string()), None);
+        self.emit(Effect::SourcesChanged);
+        1
+    }
+
+    pub(super) fn existing_source(&self, namespace: &str, name: &str) -> ApplyResult<SourceRow> {
+        self.check_namespace_open(namespace)?;
+        match self.named_row(namespace, name)? {
+            Some(row) => Ok(row),
+            None => reject(Code::SourceNotFound, format!("there is no source {name:?}")),
+        }
+    }
+
+    /// Leaves a seek for the source's next connection, which knows the broker's positions.
+    pub(super) fn seek_source(&mut self, namespace: &str, name: &str, seek: SourceSeek) -> ApplyResult {
+        let mut row = self.existing_source(namespace, name)?;
+        let details = &mut *row.details;
+        details.seeks.retain(|earlier| seek.partition.is_some() && earlier.partition != seek.partition);
+        if details.seeks.len() >= MAX_SEEKS {
+            return reject(Code::LimitExceeded, format!("{MAX_SEEKS} seeks already wait for the source to connect"));
+        }
+        details.seeks.push(seek);
+        (details.streak, details.caught_up_in) = (RejectStreak::default(), None);
+        (row.revision, row.error) = (self.next_log_position(), None);
+        schema::set_named_row(self.overlay, self.partition, (namespace, name), Some(&row));
+        self.emit(Effect::SourcesChanged);
+        Ok(Reply::Stored(Stored::Updated))
     }
 }

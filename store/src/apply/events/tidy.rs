@@ -1,4 +1,4 @@
-//! Removes the events that have left their window, and the rows of the index that no event needs any more.
+//! Removes the events that have left their window, what else has expired, and the rows of the index that no event needs any more.
 
 use campanile_model::{Candidate, EVENT_STEP, EVENT_TRIM_STEP};
 use campanile_seam::{knob, sometimes};
@@ -11,7 +11,10 @@ use crate::schema;
 impl Apply<'_> {
     /// Does one bounded step, and returns whether more is left.
     pub(super) fn tidy_inbox(&mut self, namespace: &str) -> StoreResult<bool> {
-        Ok(self.remove_expired_events(namespace)? | self.tidy_index(namespace)?)
+        let has_expired = self.remove_expired_events(namespace)?
+            | self.remove_expired_matches(namespace)?
+            | self.remove_expired_hook_ids(namespace)?;
+        Ok(has_expired | self.tidy_index(namespace)?)
     }
 
     fn remove_expired_events(&mut self, namespace: &str) -> StoreResult<bool> {
@@ -35,7 +38,8 @@ impl Apply<'_> {
             *if identity.is_some() { &mut inbox.sent } else { &mut inbox.own } -= 1;
             // The event may have been sent again since it expired.
             if let Some(identity) = identity
-                && schema::accepted_event(&self.read(), key, identity)?.is_some_and(|latest| latest.number == number)
+                && schema::accepted_event(&self.read(), key, identity)?
+                    .is_some_and(|latest| latest.number == number && latest.kept_until.is_none())
             {
                 schema::set_accepted_event(self.overlay, key, identity, None);
             }

@@ -17,6 +17,8 @@ pub(crate) mod parts;
 mod retries;
 
 use super::notice::{Notice, WorkflowStart};
+pub use on_end::CALLBACK_LABEL;
+
 use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
     AttemptRecord, AttemptResult, Author, BACKUP_QUEUE, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, Millis,
@@ -209,8 +211,16 @@ impl Apply<'_> {
             derived => derived,
         };
         let may_delay = if is_buffered { self.backfill_delay(task)? } else { 0 };
-        let turn = run.details.turn;
-        let details = Marked(RunDetails { is_counted, turn, starters, occurrence, may_delay, ..input.details.clone() });
+        let RunDetails { turn, has_tagged_id, .. } = *run.details;
+        let details = Marked(RunDetails {
+            is_counted,
+            turn,
+            starters,
+            occurrence,
+            may_delay,
+            has_tagged_id,
+            ..input.details.clone()
+        });
         if task.route.as_ref().is_some_and(|route| route.queue == BACKUP_QUEUE) && task.status != TaskStatus::Deleted {
             // The task may be from before level 17.
             self.set_backup_task(task.id, true);
@@ -264,7 +274,9 @@ impl Apply<'_> {
     pub fn new_run(&mut self, new: NewRun<'_>) -> Run {
         let NewRun { id, task, version, scheduled_at, due_at, origin, route, payload, flow } = new;
         let turn = RunId::at(self.next_log_position());
-        let details = Marked(RunDetails { turn: id.map(|_| turn), ..RunDetails::default() });
+        let has_tagged_id = self.level() >= Level::V17
+            && route.as_ref().is_some_and(|route| route.queue == campanile_model::PUBLISH_QUEUE);
+        let details = Marked(RunDetails { turn: id.map(|_| turn), has_tagged_id, ..RunDetails::default() });
         id.into_iter().for_each(|id| schema::put_turn(self.overlay, turn, id));
         let id = id.unwrap_or(turn);
         if let Some(payload) = payload {

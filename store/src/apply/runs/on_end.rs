@@ -19,6 +19,9 @@ use crate::effect::Effect;
 use crate::schema::RunBlob;
 use crate::{legacy, lookups, schema};
 
+/// The label of a callback's task. Its value is the run that it reports.
+pub const CALLBACK_LABEL: &str = "campanile/callback-of";
+
 /// The retry policy of callbacks. The receiver may be down for long, so retries last a day and slow down to one an
 /// hour.
 const CALLBACK_RETRY: Retry = Retry {
@@ -123,7 +126,7 @@ impl Apply<'_> {
             // The placeholders refer to the task and the time of the run.
             (spec.labels, context.inherited) = (labels, self.inheritance(run, task));
         }
-        spec.labels.insert("campanile/callback-of".to_owned(), run.id.to_string());
+        spec.labels.insert(CALLBACK_LABEL.to_owned(), run.id.to_string());
         spec.carried = Some(context).filter(|context| *context != RunContext::default()).map(Box::new);
         let of = run.occurrence();
         self.make_one_shot(&task.namespace, spec, of.task, WorkCause::Callback { of, state: run.state })

@@ -167,7 +167,7 @@ impl Apply<'_> {
         if self.level() >= Level::V16 {
             schema::delete_namespace_calendars(self.overlay, self.partition, name);
             schema::delete_minute_counts(self.overlay, self.partition, name);
-            self.delete_namespace_events(name);
+            self.delete_namespace_events(name)?;
         }
         if self.level() >= Level::V17 {
             self.delete_namespace_failures(name)?;

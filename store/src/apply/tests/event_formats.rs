@@ -43,7 +43,7 @@ pub(super) fn script_events() -> Machine {
         wait: Millis(61_000),
         debounce: Some(EventKey(1)),
         unless: Some((payment.clone(), EventKey(2))),
-        restores: 0,
+        ..Delay::default()
     };
     match_next(&mut m, vec![(delayed, Match::Delay(Box::new(delay)))]);
     send(&mut m, "payment", "4");

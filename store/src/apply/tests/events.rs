@@ -25,7 +25,7 @@ pub(super) fn send(m: &mut Machine, kind: &str, id: &str) -> Intake {
     }
 }
 
-fn inbox(m: &Machine) -> Inbox {
+pub(super) fn inbox(m: &Machine) -> Inbox {
     m.view().inbox("default").unwrap()
 }
 
@@ -44,8 +44,9 @@ pub(super) fn match_next(m: &mut Machine, found: Vec<(Candidate, Match)>) {
 pub(super) fn read(m: &Machine, next: u64) -> SourceRead {
     let row: SourceRow = m.view().named("default", "s").unwrap().unwrap();
     let holder = m.view().shards().unwrap().shards[usize::from(row.shard().0)];
-    let position = SourcePosition { stream: "id".into(), partitions: vec![SourcePartition { id: 0, next, lag: 1 }] };
-    SourceRead { name: "s".into(), holder, revision: row.revision, messages: Vec::new(), position: Ok(position) }
+    let position =
+        SourcePosition { stream: "id".into(), partitions: vec![SourcePartition { id: 0, next, lag: 1 }], last: None };
+    SourceRead::new("s", holder, row.revision, Ok(position))
 }
 
 fn filtered(m: &mut Machine) -> TaskId {
@@ -107,7 +108,7 @@ fn a_delayed_match_waits_for_earlier_events_that_may_withdraw_it() {
         wait: Millis::from_secs(10),
         debounce: None,
         unless: Some((payment.clone(), EventKey(0))),
-        restores: 0,
+        ..Delay::default()
     };
     match_next(&mut m, vec![(Candidate::Task(id), Match::Delay(Box::new(delay)))]);
     m.now = at(9);

@@ -496,7 +496,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
 }
 
 /// Runs the transcript and the other scripts, which together use every command.
-pub(super) fn all_scripts() -> [Machine; 7] {
+pub(super) fn all_scripts() -> [Machine; 8] {
     [
         record_transcript().m,
         super::workflow_formats::script_workflows(),
@@ -505,6 +505,7 @@ pub(super) fn all_scripts() -> [Machine; 7] {
         super::alerts::script_operations(),
         super::plugins::script_plugins(),
         super::jobs::script_jobs(),
+        super::kept_events::script_kept_events(),
     ]
 }
 
@@ -612,10 +613,12 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
                 (schema::EVENTS, 1) => add::<StoredEvent>(all, value),
                 (schema::EVENTS, 2) => add::<schema::AcceptedEvent>(all, value),
                 (schema::EVENTS, 3) => add::<DelayedMatch>(all, value),
-                (schema::EVENTS, 4) => add::<schema::DelayedId>(all, value),
+                (schema::EVENTS, 4) => add::<MatchId>(all, value),
                 (schema::EVENTS, 5) => add::<Listener>(all, value),
                 (schema::EVENTS, 6 | 7) => add::<schema::Waiter>(all, value),
                 (schema::EVENTS, 8) => add::<schema::RunBlobRow>(all, value),
+                (schema::EVENTS, 10 | 11) => add::<KeptMatch>(all, value),
+                (schema::EVENTS, 12) => {}
                 (schema::EVENTS, _) => add::<schema::KeptKey>(all, value),
                 (_, 0) => add::<schema::PatternCounts>(all, value),
                 (_, 1) => add::<IndexRow>(all, value),
@@ -630,6 +633,9 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
         schema::SOURCES if key[1] == 5 => add::<Notification>(all, value),
         schema::SOURCES if key[1] == 6 => add::<NodeInfo>(all, value),
         schema::SOURCES if key[1] == 7 => add::<campanile_model::Plugin>(all, value),
+        schema::SOURCES if key[1] == 9 => add::<HookCounts>(all, value),
+        schema::SOURCES if key[1] == 10 => add::<KeptMessage>(all, value),
+        schema::SOURCES if key[1] == 11 => add::<AbandonedSession>(all, value),
         schema::SOURCES => add::<campanile_model::PluginModule>(all, value),
         schema::DELAYED if key[1] == 0 => add::<DelayedJob>(all, value),
         schema::COUNTS if key[1] == 0 => add::<TaskCounts>(all, value),

@@ -11,6 +11,7 @@ mod golden;
 mod history;
 mod history_formats;
 mod jobs;
+mod kept_events;
 mod level_1;
 mod plugins;
 mod properties;

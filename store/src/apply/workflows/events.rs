@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use campanile_model::{
     EventKey, EventPosition, EventWait, GraphHeader, Json, Level, ListenerId, Run, RunState, StepKey, StepRow,
-    StepStage, StepState, TaskName, WorkflowRun, limits,
+    StepStage, StepState, TaskName, TaskState, WorkflowRun, limits,
 };
 use campanile_seam::sometimes;
 
@@ -58,6 +58,21 @@ impl Apply<'_> {
             sees_events.then(|| retried.and_then(|retried| retried.events.first).map_or(next, |first| first.min(next)));
         let taken_before = start.events_taken.clone();
         Ok((first.unwrap_or_default(), EventPosition { first, of_children, taken_before, ..EventPosition::default() }))
+    }
+
+    /// Returns what a new run of a task would wait for, in its own steps and in those of its child workflows.
+    pub fn event_waits_of(&self, task: &TaskState) -> StoreResult<Vec<EventWait>> {
+        if !task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
+            return Ok(Vec::new());
+        }
+        let graph = (task.id, task.version);
+        let mut waits = self.waits_of_children(&task.namespace, graph)?;
+        for step in schema::graph_header(&self.read(), graph)?.event_steps {
+            waits.extend(schema::compiled_step(&self.read(), graph, step)?.event().cloned());
+        }
+        waits.sort_by_key(ListenerId::of);
+        waits.dedup_by_key(|wait| ListenerId::of(wait));
+        Ok(waits)
     }
 
     /// Returns what the child workflows of a version wait for, directly or through theirs.

@@ -31,7 +31,10 @@ impl View {
                 ("events", inbox.sent, stored.len() as u64 - own),
                 ("own events", inbox.own, own),
                 ("unmatched events", inbox.backlog(), unmatched),
-                ("pending rows", inbox.pending, count(&events, 3) + count(&events, 8)),
+                ("pending rows", inbox.pending, count(&events, 3) + count(&events, 8) + count(&events, 10)),
+                ("waiting matches", inbox.waiting.count, count(&events, 10)),
+                ("unfired matches", inbox.unfired.count, count(&events, 11)),
+                ("ids of hooks", inbox.hook_ids.count, count(&events, 12)),
                 ("rows of the index", inbox.indexed, index_rows.len() as u64),
                 ("listeners", listeners.len() as u64, indexed_listeners as u64),
                 ("waiters", sum(|listener| listener.waiters), count(&events, 6)),
@@ -46,7 +49,7 @@ impl View {
             let listening = listening.filter(|task| task.status != TaskStatus::Deleted).count();
             let current = index_rows.iter().filter(is_current).count();
             for (what, holds) in [
-                ("no identity outlives its event", count(&events, 2) <= inbox.sent),
+                ("no identity outlives its event", count(&events, 2) <= inbox.sent + inbox.hook_ids.count),
                 ("no debounce key outlives its match", count(&events, 4) <= count(&events, 3)),
                 ("a delayed match has a time", count(&events, 3) == 0 || inbox.next_due.is_some()),
                 ("a retired row will be tidied", count(&index, 2) == 0 || inbox.retired_from.is_some()),
@@ -65,6 +68,12 @@ impl View {
                 let exists = self.notification(&namespace, &name, number)?.is_some();
                 violations.require(exists, || format!("alert rule {name} lacks notification {number}"));
             }
+        }
+        for (namespace, name, source) in self.all_named::<campanile_model::SourceRow>(None)? {
+            let kept = self.kept_messages(&namespace, &name, 0).collect::<StoreResult<Vec<_>>>()?;
+            let found = (kept.len() as u64, kept.iter().map(|kept| kept.message.bytes() as u64).sum());
+            let counted = (source.details.kept.count, source.details.kept.bytes);
+            violations.require(found == counted, || format!("source {name} miscounts its kept messages"));
         }
         let left = events.keys().chain(index.keys()).next();
         violations.require(left.is_none(), || format!("the deleted namespace {left:?} has rows about events"));
