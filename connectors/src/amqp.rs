@@ -1,30 +1,50 @@
-//! AMQP 0-9-1, as RabbitMQ speaks it. The broker keeps the position: a message stays in its queue until it is
-//! acknowledged. No message is ever requeued on purpose, because a quorum queue drops one after 20 deliveries.
+//! AMQP 0-9-1, as RabbitMQ speaks it: connections and publishing.
+
+mod message;
+mod queue;
+mod stream;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use campanile_model::{BrokerSpec, PublishTarget, SourcePosition};
+use campanile_model::{BrokerSpec, PublishTarget};
 use campanile_seam::broker::{Call, Message, Publisher, Reader, Subscription};
 use futures::StreamExt;
-use lapin::options::{BasicAckOptions, BasicPublishOptions, QueueDeclareOptions};
+use lapin::message::Delivery;
+use lapin::options::{BasicPublishOptions, QueueDeclareOptions};
 use lapin::tcp::{OwnedIdentity, OwnedTLSConfig};
 use lapin::types::{AMQPValue, FieldTable, ShortString};
 use lapin::uri::AMQPUri;
 use lapin::{BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, Consumer};
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
-use crate::support::{CLIENT_NAME, Checks, PREFETCH, cannot, next_of, single_partition};
+use crate::support::{CLIENT_NAME, cannot};
 
+/// How long one of several hosts has to answer.
+const HOST_TIMEOUT: Duration = Duration::from_secs(3);
+const NORMAL_CLOSE: u16 = 200;
 /// The most channels that publish at one time on a connection.
 const PUBLISH_CHANNELS: usize = 64;
 /// The broker gives the messages of a node that has vanished to another after two missed heartbeats.
 const HEARTBEAT_SECONDS: u16 = 5;
 const PERSISTENT: u8 = 2;
 
+/// Connects to the first host that answers.
 async fn open(broker: &BrokerSpec) -> Result<Connection, String> {
+    let hosts = broker.address()?.hosts;
+    let (last, others) = hosts.split_last().ok_or("the URL has no host")?;
+    for host in others {
+        if let Ok(Ok(connection)) = timeout(HOST_TIMEOUT, open_host(broker, host)).await {
+            return Ok(connection);
+        }
+    }
+    open_host(broker, last).await
+}
+
+async fn open_host(broker: &BrokerSpec, (host, port): &(String, u16)) -> Result<Connection, String> {
     let address = broker.address()?;
-    let (scheme, (host, port)) = (if address.is_tls { "amqps" } else { "amqp" }, &address.hosts[0]);
+    let scheme = if address.is_tls { "amqps" } else { "amqp" };
     let vhost = if address.path.is_empty() { "%2f" } else { &address.path };
     let mut uri: AMQPUri = format!("{scheme}://{host}:{port}/{vhost}").parse()?;
     uri.query.heartbeat = Some(HEARTBEAT_SECONDS);
@@ -41,79 +61,48 @@ async fn open(broker: &BrokerSpec) -> Result<Connection, String> {
 }
 
 pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, String> {
-    let (connection, queue) = (open(&subscription.broker).await?, ShortString::truncated(subscription.source.topic));
+    let connection = open(&subscription.broker).await?;
     let channel = connection.create_channel().await.map_err(cannot("open a channel"))?;
-    channel.basic_qos(PREFETCH, Default::default()).await.map_err(cannot("set the prefetch count"))?;
-    let tag = ShortString::truncated(subscription.client_id);
-    let consumer = channel.basic_consume(queue.clone(), tag, Default::default(), FieldTable::default()).await;
-    Ok(Box::new(AmqpReader {
-        consumer: consumer.map_err(cannot("read the queue"))?,
-        channel,
-        _connection: connection,
-        queue,
-        unacknowledged: None,
-        count: subscription.position.as_ref().map_or(0, next_of),
-        lag: 0,
-        checks: Checks::default(),
-    }))
+    let link = Link { connection, channel, queue: ShortString::truncated(subscription.source.topic.clone()) };
+    // The protocol does not tell a queue's type, but only a stream takes a consumer with an offset.
+    match stream::consume(&link, &subscription).await {
+        Ok(consumer) => stream::reader(link, consumer, &subscription),
+        Err(error) if error.to_string().contains("x-stream-offset") => {
+            let channel = link.connection.create_channel().await.map_err(cannot("open a channel"))?;
+            Ok(queue::reader(Link { channel, ..link }, subscription))
+        }
+        Err(error) => Err(cannot("read the queue")(error)),
+    }
 }
 
-struct AmqpReader {
-    consumer: Consumer,
+/// A reader's connection to its queue.
+struct Link {
+    connection: Connection,
     channel: Channel,
-    _connection: Connection,
     queue: ShortString,
-    /// The tag of the last message that was returned, until it is acknowledged. It is valid only on this channel.
-    unacknowledged: Option<u64>,
-    count: u64,
-    lag: u64,
-    checks: Checks,
 }
 
-fn header_text(value: &AMQPValue) -> Option<String> {
-    match value {
-        AMQPValue::LongString(text) => String::from_utf8(text.as_bytes().to_vec()).ok(),
-        AMQPValue::ShortString(text) => Some(text.to_string()),
-        _ => None,
+impl Link {
+    /// Returns how many messages wait in the queue.
+    async fn message_count(&self) -> Result<u64, String> {
+        let passive = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
+        let queue = self.channel.queue_declare(self.queue.clone(), passive, FieldTable::default()).await;
+        Ok(queue.map_err(cannot("find the queue"))?.message_count().into())
+    }
+
+    async fn close(&self) -> Result<(), String> {
+        // The broker confirms this after it has handled the channel's acknowledgements.
+        let closed = self.channel.close(NORMAL_CLOSE, CLIENT_NAME.into()).await;
+        closed
+            .and(self.connection.close(NORMAL_CLOSE, CLIENT_NAME.into()).await)
+            .map_err(cannot("close the connection"))
     }
 }
 
-impl Reader for AmqpReader {
-    fn next(&mut self, wait: Duration) -> Call<'_, Option<Message>> {
-        Box::pin(async move {
-            let Ok(next) = tokio::time::timeout(wait, self.consumer.next()).await else { return Ok(None) };
-            let ended = "the broker has ended the subscription; the queue may have been deleted";
-            let delivery = next.ok_or(ended)?.map_err(cannot("read the queue"))?;
-            (self.unacknowledged, self.count) = (Some(delivery.delivery_tag), self.count + 1);
-            let properties = &delivery.properties;
-            let headers = properties.headers().iter().flat_map(FieldTable::inner);
-            Ok(Some(Message {
-                id: properties.message_id().as_ref().map(ShortString::to_string).filter(|id| !id.is_empty()),
-                topic: delivery.routing_key.to_string(),
-                content_type: properties.content_type().as_ref().map(ShortString::to_string),
-                headers: headers.filter_map(|(name, value)| Some((name.to_string(), header_text(value)?))).collect(),
-                body: delivery.data,
-            }))
-        })
-    }
-
-    fn position(&mut self) -> Call<'_, SourcePosition> {
-        Box::pin(async move {
-            if self.checks.is_due() {
-                let passive = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
-                let queue = self.channel.queue_declare(self.queue.clone(), passive, FieldTable::default()).await;
-                self.lag = queue.map_err(cannot("find the queue"))?.message_count().into();
-            }
-            Ok(single_partition(String::new(), self.count, self.lag))
-        })
-    }
-
-    fn acknowledge(&mut self) -> Call<'_, ()> {
-        Box::pin(async move {
-            let Some(tag) = self.unacknowledged.take() else { return Ok(()) };
-            self.channel.basic_ack(tag, BasicAckOptions { multiple: true }).await.map_err(cannot("acknowledge"))
-        })
-    }
+async fn next_delivery(consumer: &mut Consumer, wait: Duration) -> Result<Option<Delivery>, String> {
+    let Ok(next) = timeout(wait, consumer.next()).await else { return Ok(None) };
+    let ended = "the broker has ended the subscription; the queue may have been deleted";
+    next.ok_or(ended)?.map(Some).map_err(cannot("read the queue"))
 }
 
 pub async fn connect(broker: BrokerSpec) -> Result<Arc<dyn Publisher>, String> {

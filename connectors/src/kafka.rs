@@ -1,24 +1,24 @@
-//! Kafka. The position has the next offset of each partition. A reader assigns all partitions to itself, so it joins no
-//! consumer group, and it reads only committed records. librdkafka's calls block, so they run on blocking threads.
+//! Kafka: connections and publishing. librdkafka's calls block, so they run on blocking threads.
 
+mod reader;
+mod topic;
 mod topic_id;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use campanile_model::{BrokerSpec, PublishTarget, SaslMechanism, SourcePartition, SourcePosition, SourceStart};
-use campanile_seam::broker::{Call, Message, Publisher, Reader, Subscription};
+use campanile_model::{BrokerSpec, PublishTarget, SaslMechanism};
+use campanile_seam::broker::{Call, Message, Publisher};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Header, Headers, OwnedHeaders};
+use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
-use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionList};
+use rdkafka::{ClientConfig, ClientContext};
 use tokio::task::spawn_blocking;
 
-use crate::support::{CLIENT_NAME, Checks, ID_HEADER, PREFETCH, cannot};
+use crate::support::{CLIENT_NAME, ID_HEADER, PREFETCH, cannot};
+pub use reader::subscribe;
 
 /// Below the node's own timeout, so that errors name their causes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,7 +84,7 @@ fn refused_settings(error: KafkaError) -> String {
 }
 
 /// Describes a failed request. It discards the client's queued records, so the client cannot read afterwards.
-fn explain(client: &Client, error: KafkaError) -> String {
+fn explain(client: &Client, error: impl ToString) -> String {
     (0..PREFETCH).take_while(|_| client.poll(Duration::from_millis(10)).is_some()).for_each(drop);
     let reason = client.context().0.lock().expect("no holder panics").take();
     format!("cannot connect: {}", reason.unwrap_or_else(|| error.to_string()))
@@ -109,189 +109,6 @@ impl<T: Send + Sync> Drop for Shared<T> {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn_blocking(move || drop(client));
         }
-    }
-}
-
-pub async fn subscribe(Subscription { broker, source, position, .. }: Subscription) -> Result<Box<dyn Reader>, String> {
-    let client = Shared(Some(Arc::new(blocking(move || open(&broker)).await?)));
-    let (id, ranges) = describe(&client, &source.topic).await?;
-    let from_latest = position.is_none() && source.start == SourceStart::Latest;
-    // A topic that was created again is read from its start.
-    let stored = position.filter(|position| position.stream == id).unwrap_or_default().partitions;
-    let (partitions, records, checks) = Default::default();
-    let mut reader = KafkaReader { client, topic: source.topic, id, partitions, records, checks };
-    reader.assign(ranges, &stored, from_latest)?;
-    Ok(Box::new(reader))
-}
-
-/// The first offset and the end of each partition.
-type Ranges = BTreeMap<i32, (i64, i64)>;
-
-/// Returns a topic's id and its ranges.
-async fn describe(client: &Shared<Client>, topic: &str) -> Result<(String, Ranges), String> {
-    let (client, topic) = (client.get(), topic.to_owned());
-    blocking(move || {
-        let (broker, ranges) = fetch_ranges(&client, &topic)?;
-        let id = topic_id::topic_id(client.client(), broker, &topic, REQUEST_TIMEOUT);
-        Ok((format!("{:032x}", id.ok_or_else(|| format!("cannot read the id of topic {topic:?}"))?), ranges))
-    })
-    .await
-}
-
-/// Returns a broker that has just answered, and a topic's ranges.
-fn fetch_ranges(client: &Client, topic: &str) -> Result<(i32, Ranges), String> {
-    let metadata = client.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(|error| explain(client, error))?;
-    let info = metadata.topics().first().ok_or_else(|| format!("there is no topic {topic:?}"))?;
-    match info.error().map(RDKafkaErrorCode::from) {
-        Some(RDKafkaErrorCode::UnknownTopicOrPartition) => return Err(format!("there is no topic {topic:?}")),
-        Some(code) => return Err(format!("cannot read topic {topic:?}: {code}")),
-        None => {}
-    }
-    // A list that names `Beginning` or `End` as the time gets those offsets, with one request for each broker.
-    let offsets = |place: Offset| {
-        let wanted = info.partitions().iter().map(|partition| ((topic.to_owned(), partition.id()), place)).collect();
-        let found = client.offsets_for_times(TopicPartitionList::from_topic_map(&wanted)?, REQUEST_TIMEOUT)?;
-        let offset = |entry: &rdkafka::topic_partition_list::TopicPartitionListElem| {
-            entry.error().map(|()| (entry.partition(), entry.offset().to_raw().unwrap_or_default()))
-        };
-        found.elements().iter().map(offset).collect::<Result<BTreeMap<_, _>, KafkaError>>()
-    };
-    let both = offsets(Offset::Beginning).and_then(|firsts| Ok((firsts, offsets(Offset::End)?)));
-    let (firsts, ends) = both.map_err(cannot(&format!("read the offsets of topic {topic:?}")))?;
-    let broker = info.partitions().first().map_or(metadata.orig_broker_id(), |partition| partition.leader());
-    Ok((broker, firsts.into_iter().zip(ends.into_values()).map(|((id, first), end)| (id, (first, end))).collect()))
-}
-
-/// How far a partition was read, and where it ended at the last check.
-struct Offsets {
-    next: i64,
-    end: i64,
-}
-
-struct Record {
-    partition: i32,
-    offset: i64,
-    message: Message,
-}
-
-impl From<BorrowedMessage<'_>> for Record {
-    fn from(record: BorrowedMessage<'_>) -> Self {
-        let text =
-            |header: Header<&[u8]>| Some((header.key.to_owned(), str::from_utf8(header.value?).ok()?.to_owned()));
-        // The library panics on a name that is not UTF-8.
-        let header = |all, index| catch_unwind(AssertUnwindSafe(|| BorrowedHeaders::try_get(all, index))).ok()?;
-        let headers = record.headers().into_iter().flat_map(|all| (0..all.count()).map(move |at| header(all, at)));
-        let headers: Vec<_> = headers.flatten().filter_map(text).collect();
-        let (topic, partition, offset) = (record.topic().to_owned(), record.partition(), record.offset());
-        let place = || format!("{topic}-{partition}-{offset}-{}", record.timestamp().to_millis().unwrap_or_default());
-        let id = headers.iter().find(|(name, id)| name == ID_HEADER && !id.is_empty());
-        let id = Some(id.map_or_else(place, |(_, id)| id.clone()));
-        let body = record.payload().unwrap_or_default().to_vec();
-        Self { partition, offset, message: Message { id, topic, content_type: None, headers, body } }
-    }
-}
-
-/// Waits for the first record, and takes those that have arrived with it.
-fn fetch_records(client: &Client, mut wait: Duration) -> Result<VecDeque<Record>, String> {
-    let mut records = VecDeque::new();
-    while records.len() < PREFETCH.into()
-        && let Some(result) = client.poll(std::mem::take(&mut wait))
-    {
-        match result {
-            Ok(record) => records.push_back(record.into()),
-            Err(error) => match error.rdkafka_error_code() {
-                // The client connects again by itself, and `position` fails if no broker answers.
-                Some(RDKafkaErrorCode::BrokerTransportFailure | RDKafkaErrorCode::AllBrokersDown) => {}
-                Some(RDKafkaErrorCode::Resolve | RDKafkaErrorCode::GroupAuthorizationFailed) => {}
-                _ => return Err(cannot("read the topic")(error)),
-            },
-        }
-    }
-    Ok(records)
-}
-
-struct KafkaReader {
-    client: Shared<Client>,
-    topic: String,
-    id: String,
-    partitions: BTreeMap<i32, Offsets>,
-    /// Fetched, and not returned yet.
-    records: VecDeque<Record>,
-    checks: Checks,
-}
-
-impl KafkaReader {
-    /// Records the ends of all partitions, and starts to read those that are new to this reader.
-    fn assign(&mut self, ranges: Ranges, stored: &[SourcePartition], from_latest: bool) -> Result<(), String> {
-        let mut added = TopicPartitionList::new();
-        for (id, (first, end)) in ranges {
-            if let Some(offsets) = self.partitions.get_mut(&id) {
-                offsets.end = end;
-                continue;
-            }
-            let stored =
-                stored.iter().find(|partition| partition.id as i32 == id).map(|partition| partition.next as i64);
-            let next = stored.unwrap_or(if from_latest { end } else { first });
-            if !(first..=end).contains(&next) {
-                return Err(format!(
-                    "offset {next} of partition {id} is out of range, so messages are lost; to go on without them, \
-                     delete the source and create it again"
-                ));
-            }
-            added.add_partition_offset(&self.topic, id, Offset::Offset(next)).map_err(cannot("seek"))?;
-            self.partitions.insert(id, Offsets { next, end });
-        }
-        if added.count() == 0 {
-            return Ok(());
-        }
-        self.client.get().incremental_assign(&added).map_err(cannot("assign the partitions"))
-    }
-}
-
-impl Reader for KafkaReader {
-    fn next(&mut self, wait: Duration) -> Call<'_, Option<Message>> {
-        Box::pin(async move {
-            if self.records.is_empty() {
-                let client = self.client.get();
-                self.records = blocking(move || fetch_records(&client, wait)).await?;
-            }
-            let Some(record) = self.records.pop_front() else { return Ok(None) };
-            self.partitions.entry(record.partition).and_modify(|offsets| offsets.next = record.offset + 1);
-            Ok(Some(record.message))
-        })
-    }
-
-    fn position(&mut self) -> Call<'_, SourcePosition> {
-        Box::pin(async move {
-            if self.checks.is_due() {
-                let (id, ranges) = describe(&self.client, &self.topic).await?;
-                if id != self.id {
-                    return Err("the topic was created again, and is read from its start".to_owned());
-                }
-                self.assign(ranges, &[], false)?;
-            }
-            if self.records.is_empty() {
-                // Offsets have gaps where transactions ended or were aborted.
-                for entry in self.client.get().position().map_err(cannot("read the position"))?.elements() {
-                    if let (Some(offsets), Offset::Offset(next)) =
-                        (self.partitions.get_mut(&entry.partition()), entry.offset())
-                    {
-                        offsets.next = offsets.next.max(next);
-                    }
-                }
-            }
-            let partition = |(id, Offsets { next, end }): (&i32, &Offsets)| SourcePartition {
-                id: *id as u32,
-                next: *next as u64,
-                lag: (end - next).max(0) as u64,
-            };
-            let partitions = self.partitions.iter().map(partition).collect();
-            Ok(SourcePosition { stream: self.id.clone(), partitions })
-        })
-    }
-
-    fn acknowledge(&mut self) -> Call<'_, ()> {
-        Box::pin(async { Ok(()) })
     }
 }
 
@@ -322,7 +139,18 @@ impl Publisher for KafkaPublisher {
             let key = message.id.as_deref().unwrap_or_default();
             let record = FutureRecord::to(&message.topic).key(key).payload(&message.body).headers(headers);
             let producer = self.0.get();
-            producer.send(record, REQUEST_TIMEOUT).await.map(drop).map_err(|(error, _)| cannot("send")(error))
+            producer.send(record, REQUEST_TIMEOUT).await.map(drop).map_err(|(error, _)| {
+                match error.rdkafka_error_code() {
+                    Some(
+                        RDKafkaErrorCode::UnknownTopicOrPartition
+                        | RDKafkaErrorCode::UnknownTopic
+                        | RDKafkaErrorCode::UnknownPartition,
+                    ) => {
+                        format!("there is no topic {:?}", message.topic)
+                    }
+                    _ => cannot("send")(error),
+                }
+            })
         })
     }
 

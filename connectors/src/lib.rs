@@ -12,7 +12,10 @@ mod mqtt;
 #[cfg(feature = "nats")]
 mod nats;
 #[cfg(any(feature = "amqp", feature = "kafka", feature = "mqtt", feature = "nats"))]
-#[cfg_attr(not(all(feature = "amqp", feature = "kafka")), allow(dead_code, reason = "each client uses a part"))]
+#[cfg_attr(
+    not(all(feature = "amqp", feature = "kafka", feature = "nats")),
+    allow(dead_code, reason = "each client uses a part")
+)]
 mod support;
 #[cfg(any(feature = "mqtt", feature = "nats"))]
 mod tls;
@@ -52,6 +55,11 @@ impl Connector for Connectors {
             BrokerKind::Nats => Box::pin(nats::connect(broker)),
             kind => unsupported(kind),
         }
+    }
+
+    #[cfg(feature = "mqtt")]
+    fn end_session(&self, broker: BrokerSpec, client_id: String) -> Call<'static, ()> {
+        Box::pin(mqtt::end_session(broker, client_id))
     }
 }
 

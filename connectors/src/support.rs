@@ -16,9 +16,22 @@ pub fn cannot<E: std::error::Error>(action: &str) -> impl Fn(E) -> String {
     move |error| format!("cannot {action}: {}", with_causes(&error))
 }
 
+/// Refuses a message for which the server would close the connection, and so fail the other messages on it.
+pub fn check_size(bytes: usize, max: usize, setting: &str) -> Result<(), String> {
+    if bytes > max {
+        return Err(format!("the message has {bytes} bytes with its headers, and the server's {setting} is {max}"));
+    }
+    Ok(())
+}
+
 /// Returns the position of a source with one partition.
 pub fn single_partition(stream: String, next: u64, lag: u64) -> SourcePosition {
-    SourcePosition { stream, partitions: vec![SourcePartition { id: 0, next, lag }] }
+    SourcePosition { stream, partitions: vec![SourcePartition { id: 0, next, lag }], last: None }
+}
+
+/// Returns an error that stops a source until a person says where it is to go on.
+pub fn needs_seek(what: impl std::fmt::Display) -> String {
+    format!("{what}, so the source does not know where to go on; choose a place with `campanile source seek`")
 }
 
 /// Returns `next` of a position with one partition.

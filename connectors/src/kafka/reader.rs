@@ -1,0 +1,247 @@
+//! Reads a Kafka topic. The position has the next offset of each partition. A reader assigns all partitions to itself,
+//! so it joins no consumer group, and it reads only committed records.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use campanile_model::{SourcePartition, SourcePosition, SourceSeek, SourceStart};
+use campanile_seam::broker::{Call, Gap, Message, Reader, Subscription};
+use rdkafka::consumer::Consumer;
+use rdkafka::error::RDKafkaErrorCode;
+use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Header, Headers};
+use rdkafka::{Message as _, Offset, TopicPartitionList};
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use super::topic::{self, Failure, Topic};
+use super::{Client, Shared, blocking, explain, open};
+use crate::support::{Checks, ID_HEADER, PREFETCH, cannot, needs_seek};
+
+pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, String> {
+    blocking(move || {
+        let (client, name) = (open(&subscription.broker)?, subscription.source.topic);
+        let topic = topic::describe(&client, &name).map_err(|failure| match failure {
+            Failure::Connection(error) => explain(&client, error),
+            Failure::Other(why) => why,
+        })?;
+        let mut seeks = subscription.seeks;
+        let (mut next, mut gaps) = (BTreeMap::new(), Vec::new());
+        match subscription.position {
+            Some(position) if position.stream == topic.id => {
+                next.extend(position.partitions.iter().map(|stored| (stored.id as i32, stored.next as i64)));
+            }
+            Some(_) => gaps.push((None, "the topic was created again, and is read from its start".to_owned())),
+            None if subscription.source.start == SourceStart::Latest => {
+                let mut latest = SourceSeek::default();
+                latest.to = Some(SourceStart::Latest);
+                seeks.insert(0, latest);
+            }
+            None => {}
+        }
+        for seek in seeks {
+            next.extend(sought(&client, &name, &topic, seek)?);
+        }
+        let partitions = next.into_iter().map(|(id, next)| (id, Offsets { next, end: next, is_assigned: false }));
+        let mut reader = KafkaReader {
+            client: Shared(Some(Arc::new(client))),
+            name,
+            id: topic.id.clone(),
+            partitions: partitions.collect(),
+            unreachable: Vec::new(),
+            records: VecDeque::new(),
+            gaps,
+            check: None,
+            checks: Checks::default(),
+        };
+        reader.assign(topic)?;
+        Ok(Box::new(reader) as Box<dyn Reader>)
+    })
+    .await
+}
+
+/// Returns the offsets that a seek stands for.
+fn sought(client: &Client, name: &str, topic: &Topic, seek: SourceSeek) -> Result<Vec<(i32, i64)>, String> {
+    let is_meant = |id: &i32| seek.partition.is_none_or(|only| only as i32 == *id);
+    if let Some(id) = topic.unreachable.iter().find(|id| is_meant(id)) {
+        return Err(format!("cannot find where to start in partition {id}, because its leader does not answer"));
+    }
+    let ids: Vec<i32> = topic.ranges.keys().copied().filter(is_meant).collect();
+    let by_time = seek.time.filter(|_| !ids.is_empty()).map(|time| Offset::Offset(time.as_millis().max(0)));
+    let by_time = by_time.map(|time| topic::offsets(client, name, &ids, time)).transpose().map_err(cannot("seek"))?;
+    let by_time: BTreeMap<i32, i64> = by_time.into_iter().flatten().filter(|(_, offset)| *offset >= 0).collect();
+    let offset = |id: i32| {
+        let (first, end) = topic.ranges[&id];
+        let next = seek.next.map(|next| i64::try_from(next).unwrap_or(i64::MAX).max(first));
+        let otherwise = if seek.to == Some(SourceStart::Earliest) { first } else { end };
+        (id, next.or(by_time.get(&id).copied()).unwrap_or(otherwise))
+    };
+    Ok(ids.into_iter().map(offset).collect())
+}
+
+/// How far a partition was read, and where it ended at the last check.
+struct Offsets {
+    next: i64,
+    end: i64,
+    /// Whether the client reads it. It does not until the partition's leader has confirmed `next`.
+    is_assigned: bool,
+}
+
+struct Record {
+    partition: i32,
+    offset: i64,
+    message: Message,
+}
+
+impl From<BorrowedMessage<'_>> for Record {
+    fn from(record: BorrowedMessage<'_>) -> Self {
+        let text =
+            |header: Header<&[u8]>| Some((header.key.to_owned(), str::from_utf8(header.value?).ok()?.to_owned()));
+        // The library panics on a name that is not UTF-8.
+        let header = |all, index| catch_unwind(AssertUnwindSafe(|| BorrowedHeaders::try_get(all, index))).ok()?;
+        let headers = record.headers().into_iter().flat_map(|all| (0..all.count()).map(move |at| header(all, at)));
+        let headers: Vec<_> = headers.flatten().filter_map(text).collect();
+        let (topic, partition, offset) = (record.topic().to_owned(), record.partition(), record.offset());
+        let place = || format!("{topic}-{partition}-{offset}-{}", record.timestamp().to_millis().unwrap_or_default());
+        let id = headers.iter().find(|(name, id)| name == ID_HEADER && !id.is_empty());
+        let id = Some(id.map_or_else(place, |(_, id)| id.clone()));
+        let (key, is_tombstone) = (record.key().map(<[u8]>::to_vec), record.payload().is_none());
+        let body = record.payload().unwrap_or_default().to_vec();
+        Self {
+            partition,
+            offset,
+            message: Message { id, topic, headers, body, key, is_tombstone, ..Message::default() },
+        }
+    }
+}
+
+/// Waits for the first record, and takes those that have arrived with it.
+fn fetch_records(client: &Client, mut wait: Duration) -> Result<VecDeque<Record>, String> {
+    let mut records = VecDeque::new();
+    while records.len() < PREFETCH.into()
+        && let Some(result) = client.poll(std::mem::take(&mut wait))
+    {
+        match result {
+            Ok(record) => records.push_back(record.into()),
+            Err(error) => match error.rdkafka_error_code() {
+                // The client connects again by itself, and `position` fails if no broker answers.
+                Some(RDKafkaErrorCode::BrokerTransportFailure | RDKafkaErrorCode::AllBrokersDown) => {}
+                Some(RDKafkaErrorCode::Resolve | RDKafkaErrorCode::GroupAuthorizationFailed) => {}
+                Some(RDKafkaErrorCode::NotLeaderForPartition | RDKafkaErrorCode::LeaderNotAvailable) => {}
+                Some(RDKafkaErrorCode::UnknownPartition | RDKafkaErrorCode::UnknownTopicOrPartition) => {
+                    return Err("the topic was deleted".to_owned());
+                }
+                _ => return Err(cannot("read the topic")(error)),
+            },
+        }
+    }
+    Ok(records)
+}
+
+struct KafkaReader {
+    client: Shared<Client>,
+    name: String,
+    id: String,
+    partitions: BTreeMap<i32, Offsets>,
+    unreachable: Vec<i32>,
+    /// Fetched, and not returned yet.
+    records: VecDeque<Record>,
+    gaps: Vec<Gap>,
+    /// Runs beside the reading, which must not wait for a leader that is down.
+    check: Option<JoinHandle<Result<Topic, Failure>>>,
+    checks: Checks,
+}
+
+impl KafkaReader {
+    /// Records the ends of the partitions, and starts to read those that the client does not read yet.
+    fn assign(&mut self, topic: Topic) -> Result<(), String> {
+        if topic.id != self.id {
+            return Err("the topic was created again, and is read from its start".to_owned());
+        }
+        let mut added = TopicPartitionList::new();
+        for (id, (first, end)) in topic.ranges {
+            let offsets = self.partitions.entry(id).or_insert(Offsets { next: first, end, is_assigned: false });
+            let next = offsets.next;
+            offsets.end = end;
+            if std::mem::replace(&mut offsets.is_assigned, true) {
+                continue;
+            }
+            if next > end {
+                return Err(needs_seek(format!("offset {next} of partition {id} is out of range: it ends at {end}")));
+            }
+            if next < first {
+                let detail =
+                    format!("partition {id} discarded records from offset {next} on before the source read them");
+                self.gaps.push((Some((first - next) as u64), detail));
+                offsets.next = first;
+            }
+            added.add_partition_offset(&self.name, id, Offset::Offset(offsets.next)).map_err(cannot("seek"))?;
+        }
+        self.unreachable = topic.unreachable;
+        if added.count() == 0 {
+            return Ok(());
+        }
+        self.client.get().incremental_assign(&added).map_err(cannot("assign the partitions"))
+    }
+}
+
+impl Reader for KafkaReader {
+    fn next(&mut self, wait: Duration) -> Call<'_, Option<Message>> {
+        Box::pin(async move {
+            if self.records.is_empty() {
+                let client = self.client.get();
+                self.records = blocking(move || fetch_records(&client, wait)).await?;
+            }
+            let Some(record) = self.records.pop_front() else { return Ok(None) };
+            self.partitions.entry(record.partition).and_modify(|offsets| offsets.next = record.offset + 1);
+            Ok(Some(record.message))
+        })
+    }
+
+    fn position(&mut self) -> Call<'_, SourcePosition> {
+        Box::pin(async move {
+            if let Some(check) = self.check.take_if(|check| check.is_finished()) {
+                self.assign(check.await.map_err(cannot("call the Kafka client"))?.map_err(
+                    |failure| match failure {
+                        Failure::Connection(error) => cannot("connect")(error),
+                        Failure::Other(why) => why,
+                    },
+                )?)?;
+            }
+            if self.check.is_none() && self.checks.is_due() {
+                let (client, name) = (self.client.get(), self.name.clone());
+                self.check = Some(spawn_blocking(move || topic::describe(&client, &name)));
+            }
+            if self.records.is_empty() {
+                // Offsets have gaps where transactions ended or were aborted.
+                for entry in self.client.get().position().map_err(cannot("read the position"))?.elements() {
+                    if let (Some(offsets), Offset::Offset(next)) =
+                        (self.partitions.get_mut(&entry.partition()), entry.offset())
+                    {
+                        offsets.next = offsets.next.max(next);
+                    }
+                }
+            }
+            let partition = |(id, Offsets { next, end, .. }): (&i32, &Offsets)| SourcePartition {
+                id: *id as u32,
+                next: *next as u64,
+                lag: (end - next).max(0) as u64,
+            };
+            let partitions = self.partitions.iter().map(partition).collect();
+            Ok(SourcePosition { stream: self.id.clone(), partitions, last: None })
+        })
+    }
+
+    fn acknowledge(&mut self) -> Call<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn take_gaps(&mut self) -> Vec<Gap> {
+        std::mem::take(&mut self.gaps)
+    }
+
+    fn warning(&self) -> Option<String> {
+        let ids: Vec<String> = self.unreachable.iter().map(i32::to_string).collect();
+        (!ids.is_empty()).then(|| format!("these partitions have no leader that answers, and wait: {}", ids.join(", ")))
+    }
+}
