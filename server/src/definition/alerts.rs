@@ -58,6 +58,9 @@ fn check_condition(when: &AlertCondition) -> Result<(), Rejection> {
         | AlertCondition::NoSuccessFor(span)
         | AlertCondition::QueueAge(span)
         | AlertCondition::Lateness(span)
+        | AlertCondition::UnfiredEvents(span)
+        | AlertCondition::SourceFaults(span)
+        | AlertCondition::HookRefusals(span)
         | AlertCondition::NodeDown(span) => check_range(&field, span, Millis(1), limits::ALERT_SPAN_MAX),
     }
 }
@@ -66,6 +69,11 @@ fn check_selector(selector: &AlertSelector, when: &AlertCondition) -> Result<(),
     match when {
         AlertCondition::NodeDown(_) if *selector != AlertSelector::default() => {
             return Err(invalid("match", "node_down watches all nodes, and takes no match"));
+        }
+        AlertCondition::SourceFaults(_) | AlertCondition::HookRefusals(_)
+            if selector.task.is_some() || selector.queue.is_some() =>
+        {
+            return Err(invalid("match", format!("{} matches only by labels", when.name())));
         }
         AlertCondition::QueueAge(_) if selector.task.is_some() || !selector.labels.is_empty() => {
             return Err(invalid(

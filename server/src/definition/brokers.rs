@@ -49,6 +49,10 @@ pub fn check_source(name: &str, source: &SourceSpec) -> Result<(), Rejection> {
     check_text("topic", &source.topic)?;
     source.kind.as_deref().map_or(Ok(()), check_given_type)?;
     source.content_type.as_deref().map_or(Ok(()), |text| check_text("content_type", text))?;
+    source.stream.as_deref().map_or(Ok(()), |name| check_text("stream", name))?;
+    if source.stream.as_ref().is_some_and(|name| name.contains([' ', '.', '*', '>', '/', '\\'])) {
+        return Err(invalid("stream", "the name of a stream has no spaces, dots, slashes or wildcards"));
+    }
     check_labels("labels", &source.labels)
 }
 

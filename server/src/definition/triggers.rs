@@ -1,8 +1,8 @@
 //! Validates triggers, waits for events, and hooks.
 
 use campanile_model::{
-    EventWait, HookSpec, Millis, OWN_EVENT_PREFIX, OwnEventType, Rejection, TaskSpec, Trigger, check_event_type,
-    limits, patterns_of,
+    EventWait, HookHmac, HookSpec, Millis, OWN_EVENT_PREFIX, OwnEventType, Rejection, SignatureScheme, TaskSpec,
+    Trigger, check_event_type, limits, patterns_of,
 };
 
 use super::{check_labels, check_max, check_name, check_range, invalid};
@@ -33,6 +33,9 @@ fn check_trigger(path: &str, trigger: &Trigger) -> Result<(), Rejection> {
     }
     if let Some(debounce) = &trigger.debounce {
         check_range(&field("debounce.wait"), debounce.wait, Millis(1), limits::TRIGGER_DELAY_MAX)?;
+        if let Some(max_wait) = debounce.max_wait {
+            check_range(&field("debounce.max_wait"), max_wait, debounce.wait, limits::TRIGGER_DELAY_MAX)?;
+        }
         check_expression(&field("debounce.key"), debounce.key.as_deref())?;
     }
     let Some(unless) = &trigger.unless else { return Ok(()) };
@@ -91,5 +94,46 @@ pub(super) fn check_given_type(kind: &str) -> Result<(), Rejection> {
 pub fn check_hook(name: &str, hook: &HookSpec) -> Result<(), Rejection> {
     check_name(name)?;
     check_given_type(&hook.kind)?;
+    if hook.hmac.is_some() != (hook.scheme == SignatureScheme::Hmac) {
+        return Err(invalid(
+            "hmac",
+            "the scheme hmac needs `hmac` with at least its `header`, and no other scheme takes it",
+        ));
+    }
+    hook.id_header.iter().try_for_each(|name| check_header_name("id_header", name))?;
+    hook.hmac.iter().try_for_each(|hmac| check_hmac(hmac, hook.id_header.is_some()))?;
     check_labels("labels", &hook.labels)
+}
+
+fn check_header_name(field: &str, name: &str) -> Result<(), Rejection> {
+    check_max(field, "the length in bytes", name.len(), limits::NAME_BYTES)?;
+    name.parse::<http::HeaderName>().map(drop).map_err(|_| invalid(field, "this is not the name of a header"))
+}
+
+fn check_hmac(hmac: &HookHmac, has_id: bool) -> Result<(), Rejection> {
+    check_header_name("hmac.header", &hmac.header)?;
+    hmac.timestamp_header.iter().try_for_each(|name| check_header_name("hmac.timestamp_header", name))?;
+    let signed = hmac.template();
+    for (field, text) in [("hmac.prefix", hmac.prefix.as_deref().unwrap_or_default()), ("hmac.signed", signed)] {
+        check_max(field, "the length in bytes", text.len(), limits::NAME_BYTES)?;
+    }
+    let literal = signed.strip_suffix("{body}").map(|start| start.replace("{timestamp}", "").replace("{id}", ""));
+    let rules = [
+        ("hmac.prefix", hmac.prefix.as_deref() == Some(""), "omit the prefix if there is none"),
+        (
+            "hmac.signed",
+            literal.is_none_or(|literal| literal.contains('{')),
+            "this must end in {body}, and may have {timestamp} and {id} before it",
+        ),
+        (
+            "hmac.signed",
+            signed.contains("{timestamp}") != hmac.timestamp_header.is_some(),
+            "{timestamp} and timestamp_header need each other",
+        ),
+        ("hmac.signed", signed.contains("{id}") && !has_id, "{id} needs the hook's id_header"),
+    ];
+    rules
+        .into_iter()
+        .find(|(_, is_broken, _)| *is_broken)
+        .map_or(Ok(()), |(field, _, message)| Err(invalid(field, message)))
 }

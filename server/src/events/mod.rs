@@ -3,4 +3,9 @@
 
 pub(crate) mod brokers;
 pub(crate) mod cloudevents;
+pub(crate) mod encodings;
+pub(crate) mod faults;
+pub(crate) mod hooks;
 pub(crate) mod inbox;
+pub(crate) mod matcher;
+pub(crate) mod message;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use campanile_model::api::Warning;
 use campanile_model::{
-    AlertRule, DELETED_KEPT, FanOut, Need, Overlap, RunId, RunPolicy, TaskChange, TaskName, TaskReply, TaskSpec,
-    TaskState, TaskStatus, limits,
+    AlertRule, DELETED_KEPT, FanOut, Level, Need, Overlap, RunId, RunPolicy, TaskChange, TaskMatches, TaskName,
+    TaskReply, TaskSpec, TaskState, TaskStatus, limits,
 };
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
@@ -41,7 +41,7 @@ impl Service {
         let calls = workflow.map(calls::of).unwrap_or_default();
         let (id, change) = (reply.id, reply.change);
         let mut advice = Advice::default();
-        if matches!(change, TaskChange::Updated | TaskChange::Paused | TaskChange::Deleted)
+        if matches!(change, TaskChange::Updated | TaskChange::Paused | TaskChange::Resumed | TaskChange::Deleted)
             || !successors.is_empty()
             || !calls.is_empty()
         {
@@ -81,9 +81,29 @@ fn consequences(
 ) -> ServiceResult<Advice> {
     let mut advice = Advice::default();
     match change {
-        TaskChange::Updated => advice.warnings.extend(old_runs(view, task)?),
-        TaskChange::Paused => advice.warnings.extend(still_triggered(view, task)?),
+        TaskChange::Updated => advice.warnings.extend(old_runs(view, task)?.into_iter().chain(unfired_warning(task))),
+        TaskChange::Paused => {
+            advice.warnings.extend(still_triggered(view, task)?);
+            if task.has_triggers() && view.level() >= Level::V17 {
+                let message = format!(
+                    "events that come during the pause fire nothing, also after a resume; they are kept for {}, and \
+                     `campanile event replay {}` fires them",
+                    limits::UNFIRED_KEPT,
+                    task.display_name()
+                );
+                advice.warnings.push(Warning::new("events_not_fired", message));
+            }
+        }
+        TaskChange::Resumed => advice.warnings.extend(unfired_warning(task)),
         TaskChange::Deleted => {
+            let TaskMatches { pending, unfired, .. } = task.details.matches;
+            if pending + unfired > 0 {
+                let message = format!(
+                    "this discards {} that had not fired it yet",
+                    pluralize((pending + unfired) as usize, "event")
+                );
+                advice.warnings.push(Warning::new("events_discarded", message));
+            }
             advice.fired = Some(task.tally.fired > 0);
             advice.live_runs = view.live_runs_of(task, limits::PAGE_ITEMS)?;
             advice.warnings.extend(still_needed(view, task)?);
@@ -97,7 +117,7 @@ fn consequences(
                 advice.warnings.push(Warning::new("dead_letters_discarded", message));
             }
         }
-        TaskChange::Created | TaskChange::Unchanged | TaskChange::Resumed => {}
+        TaskChange::Created | TaskChange::Unchanged => {}
     }
     advice.warnings.extend(successor_warnings(view, &task.namespace, successors)?);
     Ok(advice)
@@ -124,6 +144,19 @@ pub(super) fn successor_warnings(
         warnings.push(Warning::new(code, format!("task {name:?} {problem}")).with_field(*field));
     }
     Ok(warnings)
+}
+
+/// Warns that a task has events that did not fire it.
+pub(super) fn unfired_warning(task: &TaskState) -> Option<Warning> {
+    let (count, name) = (task.details.matches.unfired as usize, task.display_name());
+    let message = || {
+        format!(
+            "{} did not fire it; `campanile event pending {name}` says why, and `event replay` or `event cancel` \
+             deals with them",
+            pluralize(count, "event")
+        )
+    };
+    (count > 0).then(|| Warning::new("events_unfired", message()))
 }
 
 /// Warns that live runs finish under the version that fired them.
@@ -188,6 +221,6 @@ fn still_needed(view: &View, deleted: &TaskState) -> ServiceResult<Vec<Warning>>
     Ok(warnings.into_iter().flatten().map(|(code, message)| Warning::new(code, message)).collect())
 }
 
-fn pluralize(count: usize, noun: &str) -> String {
+pub(super) fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -165,7 +165,7 @@ fn match_warning(view: &View, namespace: &str, spec: &AlertSpec) -> ServiceResul
     {
         return nothing(format!("there is no queue {queue:?}"));
     }
-    if !labels.is_empty() {
+    if !labels.is_empty() && !matches!(spec.when, AlertCondition::SourceFaults(_) | AlertCondition::HookRefusals(_)) {
         let labels = labels.clone().into_iter().collect();
         let page =
             view.list_tasks(&TaskQuery { namespace: namespace.to_owned(), labels, max: 1, ..TaskQuery::default() })?;

@@ -1,13 +1,49 @@
 //! Operations on brokers and sources.
 
-use campanile_model::api::{BrokerView, SourceView, Written};
+use campanile_model::api::{BrokerView, Change, SourceView, Warning, Written};
 use campanile_model::{
-    BrokerSpec, Code, Command, EventAction, EventStep, LogPosition, Reply, SourceRead, SourceRow, SourceSpec,
+    BrokerKind, BrokerSpec, Code, Command, EventAction, EventStep, Level, LogPosition, Reply, SourceRead, SourceRow,
+    SourceSeek, SourceSpec, SourceStart,
 };
 
+use super::advice::pluralize;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::definition::{check_broker, check_source};
 use crate::error::unexpected_reply;
+
+/// Warns that a source keeps messages that it has rejected.
+pub(super) fn kept_warning(name: &str, source: &SourceRow) -> Option<Warning> {
+    let count = pluralize(source.details.kept.count as usize, "rejected message");
+    let message = format!(
+        "it keeps {count}; `campanile source replay {name}` reads them again, and `source purge` discards them"
+    );
+    (source.details.kept.count > 0).then(|| Warning::new("source_rejects", message))
+}
+
+/// Warns about what a new topic or broker means for the messages of a source that has been reading.
+fn position_warning(old: &SourceRow, new: &SourceSpec, kind: BrokerKind, level: Level) -> Option<Warning> {
+    let is_same = (&old.spec.broker, &old.spec.topic, &old.spec.stream) == (&new.broker, &new.topic, &new.stream);
+    let position = old.position.as_ref().filter(|_| !is_same)?;
+    let message = match (level >= Level::V17 && old.spec.continues_as(new, kind), kind) {
+        (true, BrokerKind::Nats) if old.spec.topic == new.topic => {
+            "the source keeps its position in the same stream or a mirror of it, and begins by its `start` in any other"
+        }
+        (true, BrokerKind::Nats) => {
+            "within its stream the source keeps its position, so older messages of the new subjects are not read; \
+             `campanile source seek` goes back"
+        }
+        (true, _) => return None,
+        (false, BrokerKind::Mqtt) => "the source starts a new session; what waits in the old one is not read",
+        (false, BrokerKind::Amqp) if position.stream.is_empty() => return None,
+        (false, _) if new.start == SourceStart::Latest => {
+            "the source loses its position, and goes on after the newest message"
+        }
+        (false, _) => {
+            "the source loses its position, and reads every message that the topic has, also any that it has read before"
+        }
+    };
+    Some(Warning::new("source_position", message).with_field("topic"))
+}
 
 fn set_source(namespace: String, name: &str, source: Option<SourceSpec>) -> Command {
     Command::EventAction { namespace, action: Box::new(EventAction::SetSource { name: name.to_owned(), source }) }
@@ -75,12 +111,94 @@ impl Service {
     ) -> ServiceResult<Written> {
         self.authorize(&op::PUT_SOURCE, by, Some(&namespace)).await?;
         check_source(&name, &source)?;
-        self.store(by, set_source(namespace, &name, Some(source)), name).await
+        self.barrier(Consistency::Linearizable).await?;
+        let mut warnings = Vec::new();
+        if let Some(broker) = self.view().named::<BrokerSpec>("", &source.broker)? {
+            if source.stream.is_some() && broker.kind != BrokerKind::Nats {
+                return Err(ServiceError::field(
+                    Code::InvalidField,
+                    "stream",
+                    "only a source of a nats broker takes a stream",
+                ));
+            }
+            if let Some(old) = self.view().named::<SourceRow>(&namespace, &name)? {
+                warnings.extend(position_warning(&old, &source, broker.kind, self.view().level()));
+                warnings.extend(kept_warning(&name, &old));
+            }
+        }
+        let mut written = self.store(by, set_source(namespace, &name, Some(source)), name).await?;
+        if written.change == Change::Updated {
+            written.warnings = warnings;
+        }
+        Ok(written)
+    }
+
+    /// Reads a source's row with every acknowledged write.
+    pub(super) async fn existing_source(&self, namespace: &str, name: &str) -> ServiceResult<SourceRow> {
+        self.barrier(Consistency::Linearizable).await?;
+        check_namespace(&self.view(), namespace)?;
+        let missing = || ServiceError::new(Code::SourceNotFound, format!("there is no source {name:?}"));
+        self.view().named(namespace, name)?.ok_or_else(missing)
+    }
+
+    /// Has a source go on at another place, from its next connection on.
+    pub async fn seek_source(
+        &self,
+        by: &Principal,
+        namespace: String,
+        name: String,
+        seek: SourceSeek,
+    ) -> ServiceResult<Written> {
+        self.authorize(&op::SEEK_SOURCE, by, Some(&namespace)).await?;
+        let row = self.existing_source(&namespace, &name).await?;
+        let kind = self.view().named::<BrokerSpec>("", &row.spec.broker)?.map(|broker| broker.kind);
+        let (places, partitions) = (
+            usize::from(seek.to.is_some()) + usize::from(seek.next.is_some()) + usize::from(seek.time.is_some()),
+            row.position.as_ref().map_or(0, |position| position.partitions.len()),
+        );
+        // A stream of RabbitMQ that has no offset yet is failing.
+        let is_queue = row.error.is_none() && row.position.as_ref().is_some_and(|position| position.stream.is_empty());
+        let is_kafka = kind == Some(BrokerKind::Kafka);
+        let rules = [
+            ("to", places != 1, "set exactly one of to, next and time"),
+            (
+                "to",
+                kind == Some(BrokerKind::Mqtt) || (kind == Some(BrokerKind::Amqp) && is_queue),
+                "the broker keeps this source's position; only streams and Kafka topics can be read from another place",
+            ),
+            ("partition", seek.partition.is_some() && !is_kafka, "only Kafka has partitions"),
+            (
+                "partition",
+                is_kafka && seek.next.is_some() && seek.partition.is_none() && partitions != 1,
+                "an offset needs its partition",
+            ),
+            (
+                "partition",
+                partitions > 0
+                    && seek.partition.is_some_and(|id| {
+                        row.position.iter().flat_map(|position| &position.partitions).all(|known| known.id != id)
+                    }),
+                "the source has no such partition",
+            ),
+        ];
+        if let Some((field, _, message)) = rules.into_iter().find(|(_, is_broken, _)| *is_broken) {
+            return Err(ServiceError::field(Code::InvalidField, field, message));
+        }
+        let action = Box::new(EventAction::SeekSource { name: name.clone(), seek });
+        let mut written = self.store(by, Command::EventAction { namespace, action }, name).await?;
+        let message = "messages that this skips never run, and those that it goes back to run again unless they are still in the event window";
+        written.warnings.push(Warning::new("source_position", message));
+        Ok(written)
     }
 
     pub async fn delete_source(&self, by: &Principal, namespace: String, name: String) -> ServiceResult<()> {
         self.authorize(&op::DELETE_SOURCE, by, Some(&namespace)).await?;
         self.write(by, set_source(namespace, &name, None)).await.map(drop)
+    }
+
+    /// Commits a step that this node has taken for a namespace's events.
+    pub async fn record_step(&self, namespace: String, step: EventStep) -> ServiceResult<()> {
+        self.write(&Principal::cluster(), Command::EventStep { namespace, step: Box::new(step) }).await.map(drop)
     }
 
     /// Commits what this node has read from a source, and returns the source's new revision.

@@ -1,14 +1,20 @@
 //! Finds what keeps a namespace's definitions from working: references to what is missing, calendars that run out,
-//! alert rules that cannot fire or notify, and backups that are not being written.
+//! alert rules that cannot fire or notify, backups that are not being written, and events that were lost or did
+//! not fire.
 
 use campanile_model::api::{Finding, Warning};
-use campanile_model::{AlertRule, RunState, TaskId, TaskState, TaskStatus, limits};
+use campanile_model::{AlertRule, HookCounts, Millis, RunState, SourceRow, TaskId, TaskState, TaskStatus, limits};
 use campanile_store::{TaskQuery, View};
 
+use super::advice::unfired_warning;
 use super::references::Offered;
 use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceResult, check_namespace, op};
 use crate::definition::calendar_warnings;
+use crate::events::faults;
+
+/// How long a gap of a source, and a refusal of a hook, is a finding.
+const RECENT: Millis = Millis::from_days(1);
 
 impl Service {
     /// Returns the findings about a page of the tasks that have names. The first page has those about all else too.
@@ -32,6 +38,7 @@ impl Service {
             for task in
                 page.items.into_iter().filter(|task| !task.name.is_empty() && task.status != TaskStatus::Finished)
             {
+                findings.extend(unfired_warning(&task).map(|warning| Finding::new("task", &task.name, warning)));
                 let Some(spec) = view.spec(task.id, task.version)? else { continue };
                 findings
                     .extend(offered.unmet(&spec)?.into_iter().map(|warning| Finding::new("task", &task.name, warning)));
@@ -64,6 +71,21 @@ impl Service {
         for (_, name, rule) in view.all_named::<AlertRule>(Some(namespace))? {
             let warnings = self.rule_warnings(view, namespace, &rule.spec)?.into_iter();
             findings.extend(warnings.map(|warning| Finding::new("alert", &name, warning)));
+        }
+        let since = self.clock.now().saturating_sub(RECENT);
+        for (_, name, source) in view.all_named::<SourceRow>(Some(namespace))? {
+            let found =
+                [("source_gap", faults::gap(&source, since)), ("source_partial", source.details.warning.clone())];
+            let warnings = found.into_iter().filter_map(|(code, message)| Some(Warning::new(code, message?)));
+            findings.extend(
+                warnings
+                    .chain(super::brokers::kept_warning(&name, &source))
+                    .map(|warning| Finding::new("source", &name, warning)),
+            );
+        }
+        for (_, name, counts) in view.all_named::<HookCounts>(Some(namespace))? {
+            let warning = faults::of_hook(&counts, since).map(|message| Warning::new("hook_refusals", message));
+            findings.extend(warning.map(|warning| Finding::new("hook", &name, warning)));
         }
         Ok(findings)
     }

@@ -31,6 +31,7 @@ mod jobs;
 mod leases;
 mod local_worker;
 mod logs;
+mod matches;
 mod namespaces;
 pub mod operations;
 mod partitioning;
@@ -39,6 +40,7 @@ mod queues;
 mod rate_limit;
 mod read;
 mod references;
+mod rejects;
 mod resume;
 mod runs;
 mod scan_limiter;
@@ -78,17 +80,20 @@ pub(crate) use cluster::{TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
 pub use dead_letters::DeadLetterFilter;
 pub use definitions::{BatchItem, BatchMode, PutRequest, batch_too_long};
 pub use events::EventQuery;
+pub use hooks::HookAnswer;
 pub use inbox::{CloudEventQuery, EventRange};
 pub use jobs::{Job, JobContext};
 use leases::Renewals;
 pub use leases::rejected_completion;
 pub use local_worker::LocalRun;
 pub use logs::read_local_output;
+pub use matches::MatchQuery;
 use operations as op;
 use partitioning::{PARTITIONS, partition_of};
 pub use queues::check_queue_settings;
 use rate_limit::RateLimiter;
 pub use read::Consistency;
+pub use rejects::RejectQuery;
 pub use runs::run_view;
 use scan_limiter::ScanLimiter;
 pub use selections::RunAction;
@@ -132,6 +137,7 @@ pub struct Inner {
     renewals: Renewals,
     probation: Probation,
     dumps: dumps::Dumps,
+    hooks: hooks::Hooks,
     staleness: staleness::Staleness,
     pub tracer: Tracer,
     /// See [`crate::NodeConfig::preferred_zone`].
@@ -229,6 +235,7 @@ impl Service {
             renewals,
             probation: Probation::default(),
             dumps: Default::default(),
+            hooks: Default::default(),
             staleness: Default::default(),
             tracer,
             preferred_zone,

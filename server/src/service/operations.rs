@@ -116,16 +116,29 @@ operations! {
     SEND_EVENTS = new("send_events", "POST", "/v1/namespaces/{ns}/cloudevents", Permission(Run))
         .body_bytes(limits::EVENT_BATCH_BYTES);
     LIST_EVENTS = new("list_events", "GET", "/v1/namespaces/{ns}/cloudevents", Permission(Read));
+    EVENTS_HANDSHAKE = new("events_handshake", "OPTIONS", "/v1/namespaces/{ns}/cloudevents", Permission(Run));
+    LIST_MATCHES = new("list_matches", "GET", "/v1/namespaces/{ns}/tasks/{name}/matches", Permission(Read));
+    CANCEL_MATCHES = new("cancel_matches", "POST", "/v1/namespaces/{ns}/tasks/{name}/matches/cancel", Permission(Run))
+        .class(Control);
+    REPLAY_MATCHES = new("replay_matches", "POST", "/v1/namespaces/{ns}/tasks/{name}/matches/replay", Permission(Run));
     LIST_HOOKS = new("list_hooks", "GET", "/v1/namespaces/{ns}/hooks", Permission(Read));
     GET_HOOK = new("get_hook", "GET", "/v1/namespaces/{ns}/hooks/{name}", Permission(Read));
     PUT_HOOK = new("put_hook", "PUT", "/v1/namespaces/{ns}/hooks/{name}", Permission(Operate));
     DELETE_HOOK = new("delete_hook", "DELETE", "/v1/namespaces/{ns}/hooks/{name}", Permission(Operate)).class(Control);
-    RECEIVE_HOOK = new("receive_hook", "POST", "/v1/namespaces/{ns}/hooks/{name}", Public);
+    RECEIVE_HOOK = new("receive_hook", "POST", "/v1/namespaces/{ns}/hooks/{name}", Public)
+        .body_bytes(limits::HOOK_BODY_BYTES);
     LIST_SOURCES = new("list_sources", "GET", "/v1/namespaces/{ns}/sources", Permission(Read));
     GET_SOURCE = new("get_source", "GET", "/v1/namespaces/{ns}/sources/{name}", Permission(Read));
     PUT_SOURCE = new("put_source", "PUT", "/v1/namespaces/{ns}/sources/{name}", Permission(Write)).class(Control);
     DELETE_SOURCE = new("delete_source", "DELETE", "/v1/namespaces/{ns}/sources/{name}", Permission(Write))
         .class(Control);
+    SEEK_SOURCE = new("seek_source", "POST", "/v1/namespaces/{ns}/sources/{name}/seek", Permission(Write));
+    LIST_REJECTED = new("list_rejected", "GET", "/v1/namespaces/{ns}/sources/{name}/rejected", Permission(Read));
+    REPLAY_REJECTED =
+        new("replay_rejected", "POST", "/v1/namespaces/{ns}/sources/{name}/rejected/replay", Permission(Write));
+    PURGE_REJECTED =
+        new("purge_rejected", "POST", "/v1/namespaces/{ns}/sources/{name}/rejected/purge", Permission(Write))
+            .class(Control);
     LIST_BROKERS = new("list_brokers", "GET", "/v1/brokers", Permission(Observe));
     GET_BROKER = new("get_broker", "GET", "/v1/brokers/{name}", Permission(Observe));
     PUT_BROKER = new("put_broker", "PUT", "/v1/brokers/{name}", Permission(Cluster)).class(Control);

@@ -11,7 +11,7 @@ use campanile_store::{RunQuery, TaskQuery, View};
 use campanile_timer::{Anchors, Plan, describe};
 
 use super::admission::check_page_size;
-use super::definitions::{expect_task, next_firing, write_response};
+use super::definitions::{expect_task, next_firing};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task, op};
 use crate::definition::Definition;
 use crate::definition::plan_cache::PlanCache;
@@ -166,7 +166,8 @@ impl Service {
         self.authorize(&op::RESUME_TASK, by, Some(&resume.task.namespace)).await?;
         let task = resume.task.clone();
         let command = if skip { Command::ResumeSkipping(resume) } else { Command::ResumeTask(resume) };
-        Ok(self.with_next_firing(write_response(&task, expect_task(self.write(by, command).await?)?)).await)
+        let reply = expect_task(self.write(by, command).await?)?;
+        Ok(self.with_next_firing(self.advised_response(&task, reply, None).await).await)
     }
 
     /// Returns a task's next occurrences after `after`, or after now. Runs as a scan, because a thousand occurrences

@@ -118,7 +118,13 @@ fn adds_data(command: &Command) -> bool {
     match command {
         Command::PutSecret { instead_of, .. } => instead_of.is_none(),
         Command::EventAction { action, .. } => {
-            matches!(**action, EventAction::Send(_) | EventAction::InstallPlugin { .. })
+            matches!(
+                **action,
+                EventAction::Send(_)
+                    | EventAction::Receive { .. }
+                    | EventAction::ReplayMatches { .. }
+                    | EventAction::InstallPlugin { .. }
+            )
         }
         Command::EventStep { step, .. } if let EventStep::Read(read) = &**step => !read.messages.is_empty(),
         Command::Workflow(command) => matches!(command.action, campanile_model::WorkflowAction::Retry(_)),

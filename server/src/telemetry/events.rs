@@ -25,6 +25,10 @@ pub struct EventMetrics {
     stored: Family<InboxLabels, Gauge>,
     backlog: Family<InboxLabels, Gauge>,
     pending: Family<InboxLabels, Gauge>,
+    unfired: Family<InboxLabels, Gauge>,
+    gaps: Family<SourceLabels, Counter>,
+    lost: Family<SourceLabels, Counter>,
+    kept: Family<SourceLabels, Gauge>,
     messages: Family<SourceLabels, Counter>,
     rejected: Family<SourceLabels, Counter>,
     lag: Family<SourceLabels, Gauge>,
@@ -45,6 +49,10 @@ impl EventMetrics {
             stored: register(registry, "events_stored", "Events within a namespace's window"),
             backlog: register(registry, "events_backlog", "Events that have yet to be matched"),
             pending: register(registry, "events_pending", "Delayed matches, and events that are kept for steps"),
+            unfired: register(registry, "events_unfired", "Matches that did not fire, and are kept for a replay"),
+            gaps: register(registry, "source_gaps", "Times that the broker no longer had a source's next message"),
+            lost: register(registry, "source_lost", "Messages in those gaps, as far as the broker tells"),
+            kept: register(registry, "source_kept", "Rejected messages that are kept for a replay"),
             messages: register(registry, "source_messages", "Messages that a source has read"),
             rejected: register(registry, "source_rejected", "Messages that could not become events"),
             lag: register(registry, "source_lag", "Messages that the broker has left for a source"),
@@ -54,28 +62,35 @@ impl EventMetrics {
 
     pub fn set_inboxes(&self, inboxes: Vec<(String, Inbox)>) {
         [&self.accepted, &self.dropped].into_iter().for_each(Family::clear);
-        [&self.stored, &self.backlog, &self.pending].into_iter().for_each(Family::clear);
+        [&self.stored, &self.backlog, &self.pending, &self.unfired].into_iter().for_each(Family::clear);
         for (namespace, inbox) in inboxes {
             let (labels, view) = (InboxLabels { namespace }, InboxView::from(inbox));
             for (counter, value) in [(&self.accepted, inbox.next), (&self.dropped, view.dropped)] {
                 counter.get_or_create(&labels).inc_by(value);
             }
-            for (gauge, value) in
-                [(&self.stored, view.stored), (&self.backlog, view.backlog), (&self.pending, view.pending)]
-            {
+            for (gauge, value) in [
+                (&self.stored, view.stored),
+                (&self.backlog, view.backlog),
+                (&self.pending, view.pending),
+                (&self.unfired, view.unfired),
+            ] {
                 gauge.get_or_create(&labels).set(value as i64);
             }
         }
     }
 
     pub fn set_sources(&self, sources: impl Iterator<Item = (String, String, SourceRow)>) {
-        [&self.messages, &self.rejected].into_iter().for_each(Family::clear);
-        [&self.lag, &self.failing].into_iter().for_each(Family::clear);
+        [&self.messages, &self.rejected, &self.gaps, &self.lost].into_iter().for_each(Family::clear);
+        [&self.lag, &self.failing, &self.kept].into_iter().for_each(Family::clear);
         for (namespace, source, row) in sources {
+            let replayed = row.details.kept.replayed;
             let view = SourceView::new(source.clone(), row, ShardOwner::default());
             let labels = SourceLabels { namespace, source };
             self.messages.get_or_create(&labels).inc_by(view.accepted + view.duplicates + view.rejected);
-            self.rejected.get_or_create(&labels).inc_by(view.rejected);
+            self.rejected.get_or_create(&labels).inc_by(view.rejected + replayed);
+            self.gaps.get_or_create(&labels).inc_by(view.gap_count);
+            self.lost.get_or_create(&labels).inc_by(view.lost);
+            self.kept.get_or_create(&labels).set(view.kept as i64);
             self.lag.get_or_create(&labels).set(view.lag() as i64);
             self.failing.get_or_create(&labels).set(view.error.is_some().into());
         }

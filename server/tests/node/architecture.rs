@@ -8,7 +8,17 @@ use syn::visit::{self, Visit};
 
 /// Modules of `server` that lie below `service`, in folders whose other files call it. Each counts as a top-level
 /// module.
-const BELOW_SERVICE: [&str; 4] = ["events/cloudevents", "executor/backups", "executor/output", "executor/plugins"];
+const BELOW_SERVICE: [&str; 9] = [
+    "events/cloudevents",
+    "events/encodings",
+    "events/faults",
+    "events/hooks",
+    "events/matcher",
+    "events/message",
+    "executor/backups",
+    "executor/output",
+    "executor/plugins",
+];
 
 fn manifest(path: &Path) -> toml::Table {
     std::fs::read_to_string(path).unwrap().parse().unwrap()

@@ -2,18 +2,21 @@
 //!
 //! A source belongs to a shard, so the shard's owner holds it under its delivery lease, and it moves when the shard does.
 
-mod message;
 mod publish;
+mod room;
+mod sessions;
 mod source;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use campanile_model::{BrokerSpec, LogPosition, ShardOwner, SourceRow, SourceSpec};
+use campanile_model::{AbandonedSession, BrokerSpec, Labels, LogPosition, ShardOwner, SourceRow, SourceSpec};
 use campanile_seam::broker::Connector;
 use campanile_seam::{self as seam};
 use campanile_store::{Effect, StoreResult};
-use tokio::sync::oneshot;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::Shared;
 
 use crate::service::Service;
 pub use publish::Publishers;
@@ -21,31 +24,51 @@ use source::Source;
 
 const EFFECT_BUFFER: usize = 16;
 
-/// What a source's connection was made from. The source is restarted when this changes.
-type Settings = (LogPosition, SourceSpec, Option<BrokerSpec>, ShardOwner);
+/// What this node is to do for a source. The work starts again when this changes.
+#[derive(Clone, PartialEq)]
+enum Duty {
+    /// The definitions are without their labels.
+    Read {
+        namespace: String,
+        name: String,
+        spec: SourceSpec,
+        broker: Option<BrokerSpec>,
+        holder: ShardOwner,
+    },
+    EndSession(Box<AbandonedSession>),
+}
+
+/// Completes when its sender is dropped.
+type Signal = Shared<oneshot::Receiver<()>>;
+
+fn signal() -> (oneshot::Sender<()>, Signal) {
+    let (sender, receiver) = oneshot::channel();
+    (sender, receiver.shared())
+}
 
 /// Reads the sources that this node holds, until the node stops.
 pub async fn read_sources(service: Service, connector: Option<Arc<dyn Connector>>) -> StoreResult<()> {
     let is_relevant = |effect: &Effect| matches!(effect, Effect::SourcesChanged | Effect::ShardsMoved);
     let mut effects = service.replica.subscribe("sources", EFFECT_BUFFER, is_relevant);
-    // Dropping a sender stops its source.
-    let mut running: BTreeMap<(String, String), (Settings, oneshot::Sender<()>)> = BTreeMap::new();
+    // By the source's id. Dropping a sender stops its work.
+    let mut running: BTreeMap<LogPosition, (Duty, oneshot::Sender<()>)> = BTreeMap::new();
+    let mut endings: BTreeMap<LogPosition, Signal> = BTreeMap::new();
     loop {
-        let held = held_sources(&service)?;
-        running.retain(|name, (settings, _)| held.get(name) == Some(settings));
-        for ((namespace, name), settings) in held {
-            let (service, connector, holder) = (service.clone(), connector.clone(), settings.3);
-            running.entry((namespace.clone(), name.clone())).or_insert_with(|| {
-                let (stop, stopped) = oneshot::channel();
+        let duties = duties(&service)?;
+        running.retain(|id, (duty, _)| duties.get(id) == Some(duty));
+        endings.retain(|_, ended| ended.clone().now_or_never().is_none());
+        for (id, duty) in duties {
+            running.entry(id).or_insert_with(|| {
+                let ((stop, stopped), (end, ended)) = (signal(), signal());
+                let (work, earlier) =
+                    (fulfil(service.clone(), connector.clone(), duty.clone(), stopped), endings.insert(id, ended));
                 seam::spawn(async move {
-                    let source = Source { service, connector, namespace, name, holder };
-                    tokio::select! {
-                        biased;
-                        _ = stopped => {}
-                        () = source.run() => {}
-                    }
+                    // The earlier reader first acknowledges what it has committed.
+                    futures::future::OptionFuture::from(earlier).await;
+                    work.await;
+                    drop(end);
                 });
-                (settings, stop)
+                (duty, stop)
             });
         }
         if effects.next().await.is_none() {
@@ -54,18 +77,36 @@ pub async fn read_sources(service: Service, connector: Option<Arc<dyn Connector>
     }
 }
 
-/// Returns the sources that this node is to read, by namespace and name.
-fn held_sources(service: &Service) -> StoreResult<BTreeMap<(String, String), Settings>> {
-    let (view, mut held) = (service.view(), BTreeMap::new());
+async fn fulfil(service: Service, connector: Option<Arc<dyn Connector>>, duty: Duty, stopped: Signal) {
+    match duty {
+        Duty::Read { namespace, name, holder, .. } => {
+            Source { service, connector, namespace, name, holder, stopped }.run().await
+        }
+        Duty::EndSession(session) => tokio::select! {
+            biased;
+            _ = stopped => {}
+            () = sessions::end(&service, connector, &session) => {}
+        },
+    }
+}
+
+fn duties(service: &Service) -> StoreResult<BTreeMap<LogPosition, Duty>> {
+    let (view, mut duties) = (service.view(), BTreeMap::new());
     let shards = view.shards()?.shards;
+    let holder = |row: &SourceRow| {
+        Some(shards[usize::from(row.shard().0)]).filter(|holder| holder.owner == service.node && !view.is_held())
+    };
     for (namespace, name, row) in view.all_named::<SourceRow>(None)? {
-        let holder = shards[usize::from(row.shard().0)];
-        if holder.owner == service.node && !row.spec.paused && !view.is_held() {
-            let broker = view.named("", &row.spec.broker)?;
-            held.insert((namespace, name), (row.id, row.spec, broker, holder));
+        if let Some(holder) = holder(&row).filter(|_| !row.spec.paused) {
+            let mut broker: Option<BrokerSpec> = view.named("", &row.spec.broker)?;
+            broker.iter_mut().for_each(|broker| broker.labels = Labels::new());
+            duties.insert(row.id, Duty::Read { namespace, name, spec: row.spec.without_labels(), broker, holder });
         }
     }
-    Ok(held)
+    let abandoned = view.all_named::<AbandonedSession>(None)?.into_iter().map(|(.., session)| session);
+    let held = abandoned.filter(|session| holder(&session.source).is_some());
+    duties.extend(held.map(|session| (session.source.id, Duty::EndSession(Box::new(session)))));
+    Ok(duties)
 }
 
 /// Returns a broker's definition with its secrets, if the namespace may use it.

@@ -31,7 +31,13 @@ impl Publishers {
     pub fn publish(&self, namespace: &str, claimed: &LocalRun, target: &PublishTarget) -> Call<'static, ()> {
         let connection = usable_broker(&self.service, namespace, &target.broker)
             .map(|broker| self.connection(&target.broker, broker));
-        let (message, target) = (message_of(namespace, claimed, target), target.clone());
+        let (run, cluster) = (&claimed.run, self.service.replica.cluster_id());
+        // A run from below level 17 may have published under its plain id already.
+        let id = match cluster.filter(|_| run.details.has_tagged_id) {
+            Some(cluster) => format!("{}_{}", run.occurrence(), cluster.tag()),
+            None => run.occurrence().to_string(),
+        };
+        let (message, target) = (message_of(id, namespace, claimed, target), target.clone());
         Box::pin(async move {
             let publishing = async { connection?.await?.publish(&target, message).await };
             publishing.await.map_err(|error| format!("cannot publish to broker {:?}: {error}", target.broker))
@@ -56,9 +62,8 @@ impl Publishers {
     }
 }
 
-fn message_of(namespace: &str, claimed: &LocalRun, target: &PublishTarget) -> Message {
+fn message_of(id: String, namespace: &str, claimed: &LocalRun, target: &PublishTarget) -> Message {
     let (run, payload) = (&claimed.run, claimed.payload.as_ref());
-    let id = run.occurrence().to_string();
     let (content_type, body) = if target.format == EventFormat::Cloudevents {
         (cloudevents::STRUCTURED, cloudevents::of_run(run, (namespace, &claimed.task), &id, payload))
     } else {
@@ -71,5 +76,12 @@ fn message_of(namespace: &str, claimed: &LocalRun, target: &PublishTarget) -> Me
     ];
     let trace = run.trace().map(|(parent, _)| ("traceparent", parent.to_owned()));
     let headers = own.into_iter().chain(trace).map(|(name, value)| (name.to_owned(), value)).collect();
-    Message { id: Some(id), topic: target.topic.clone(), content_type: Some(content_type.to_owned()), headers, body }
+    Message {
+        id: Some(id),
+        topic: target.topic.clone(),
+        content_type: Some(content_type.to_owned()),
+        headers,
+        body,
+        ..Message::default()
+    }
 }

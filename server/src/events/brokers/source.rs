@@ -2,16 +2,20 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use campanile_model::{
-    CloudEvent, Code, LogPosition, Rejection, ShardOwner, SourcePosition, SourceRead, SourceRow, limits,
+    BrokerKind, BrokerSpec, Code, Level, LogPosition, RejectStreak, ShardOwner, SourceGap, SourceRead, SourceRow,
+    limits,
 };
 use campanile_seam::broker::{Connector, Reader, Subscription};
-use campanile_seam::{self as seam, knob};
+use campanile_seam::{self as seam};
+use futures::FutureExt;
 use rand::Rng;
 
-use super::{message, usable_broker, with_timeout};
+use super::room::{is_full_of_rejects, room};
+use super::{Signal, sessions, usable_broker, with_timeout};
+use crate::events::message;
 use crate::service::{Consistency, Service, ServiceError};
 
 /// How long a read waits for the first message of a batch, and for each further one.
@@ -26,11 +30,15 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long a connection stays open while the node has no lease or cannot commit. A change of leader is shorter, and
 /// reconnecting makes some brokers count a redelivery.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// How long a reader gets to close, and this node to apply a commit.
+const SHORT_WAIT: Duration = Duration::from_secs(2);
 
 /// Why a connection ends.
 enum Stop {
     /// The source's status is to show this.
     Failed(String),
+    /// The same, and connecting again would only reject more messages.
+    Rejecting(String),
     /// The cluster is unavailable, or the source has changed.
     Interrupted,
 }
@@ -47,14 +55,30 @@ impl From<campanile_store::StoreError> for Stop {
     }
 }
 
-type Messages = Vec<Result<CloudEvent, (String, Rejection)>>;
-
 pub(super) struct Source {
     pub service: Service,
     pub connector: Option<Arc<dyn Connector>>,
     pub namespace: String,
     pub name: String,
     pub holder: ShardOwner,
+    /// The source ends after this, once it has acknowledged what it has committed.
+    pub stopped: Signal,
+}
+
+/// One connection, and what the source has done on it.
+struct Connection {
+    reader: Box<dyn Reader>,
+    /// The source's row and its broker when the connection was made.
+    row: SourceRow,
+    broker: BrokerSpec,
+    client_id: String,
+    streak: RejectStreak,
+    /// The next commit, without its position. After a commit, it has that commit's position.
+    read: SourceRead,
+    /// The current Raft term, and since when the connection has been read in it.
+    term: (u64, Instant),
+    /// When the broker's secrets were last compared.
+    checked_at: Instant,
 }
 
 impl Source {
@@ -63,13 +87,40 @@ impl Source {
         let (clock, mut delay) = (&self.service.clock, RETRY_DELAY);
         loop {
             let started = clock.instant();
-            if let Err(Stop::Failed(error)) = self.read().await {
-                self.report(error).await;
+            match self.connect_and_read().await {
+                _ if self.is_stopped() => return,
+                Stop::Failed(error) => self.report(error).await,
+                Stop::Rejecting(error) => {
+                    self.report(error.clone()).await;
+                    // Below level 17, the row does not remember the rejections.
+                    while !self.has_level_17() && self.unless_stopped(clock.sleep(MAX_RETRY_DELAY)).await.is_ok() {
+                        self.report(error.clone()).await;
+                    }
+                }
+                Stop::Interrupted => {}
             }
             let has_lasted = clock.instant().saturating_duration_since(started) > MAX_RETRY_DELAY;
             delay = if has_lasted { RETRY_DELAY } else { (delay * 2).min(MAX_RETRY_DELAY) };
-            clock.sleep(delay).await;
+            if self.unless_stopped(clock.sleep(delay)).await.is_err() {
+                return;
+            }
         }
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.stopped.clone().now_or_never().is_some()
+    }
+
+    async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Result<T, Stop> {
+        tokio::select! {
+            biased;
+            _ = self.stopped.clone() => Err(Stop::Interrupted),
+            result = work => Ok(result),
+        }
+    }
+
+    fn has_level_17(&self) -> bool {
+        self.service.view().level() >= Level::V17
     }
 
     fn row(&self) -> Result<SourceRow, Stop> {
@@ -82,61 +133,179 @@ impl Source {
         self.row()
     }
 
-    /// Connects, and reads until something fails.
-    async fn read(&self) -> Result<Infallible, Stop> {
-        self.wait_for_room().await?;
-        let row = self.current_row().await?;
-        let connector = self.connector.as_ref().ok_or("this node was built without clients for brokers".to_owned())?;
-        let cluster = self.service.replica.cluster_id().ok_or(Stop::Interrupted)?;
-        let subscription = Subscription {
-            broker: usable_broker(&self.service, &self.namespace, &row.spec.broker)?,
-            source: row.spec.clone(),
-            client_id: format!("campanile-{cluster}-{}", row.id.0),
-            position: row.position.clone(),
+    async fn connect_and_read(&self) -> Stop {
+        let mut connection = match self.unless_stopped(self.connect()).await.flatten() {
+            Ok(connection) => connection,
+            Err(stop) => return stop,
         };
-        let mut reader = with_timeout(connector.subscribe(subscription)).await?;
-        let (mut revision, mut committed, mut messages) = (row.revision, None, Vec::new());
+        let Err(stop) = self.read(&mut connection).await;
+        // The broker releases what is left when it notices that the connection is gone.
+        let _ = seam::timeout(SHORT_WAIT, connection.reader.close()).await;
+        stop
+    }
+
+    async fn connect(&self) -> Result<Connection, Stop> {
+        self.wait_for_room(None).await?;
+        let row = self.current_row().await?;
+        self.check_rejects(&row, row.details.streak)?;
+        let connector = self.connector.as_ref().ok_or("this node was built without clients for brokers".to_owned())?;
+        let client_id = sessions::client_id(&self.service, &row).ok_or(Stop::Interrupted)?;
+        let broker = usable_broker(&self.service, &self.namespace, &row.spec.broker)?;
+        let subscription = Subscription {
+            broker: broker.clone(),
+            source: row.spec.clone(),
+            client_id: client_id.clone(),
+            position: row.position.clone(),
+            old_topics: row.details.old_topics.clone(),
+            seeks: row.details.seeks.clone(),
+        };
+        let reader = with_timeout(connector.subscribe(subscription)).await?;
+        let read = SourceRead::new(&self.name, self.holder, row.revision, Err(String::new()));
+        let (now, streak) = (self.service.clock.instant(), row.details.streak);
+        let term = (self.service.replica.status().term, now);
+        Ok(Connection { reader, row, broker, client_id, streak, read, term, checked_at: now })
+    }
+
+    /// Fails if the source must not reject more messages.
+    fn check_rejects(&self, row: &SourceRow, streak: RejectStreak) -> Result<(), Stop> {
+        let name = &self.name;
+        let why = if streak.is_too_long() {
+            let last = row.rejects.last().map(|last| format!(", the last because {}", last.detail)).unwrap_or_default();
+            format!("it rejected {} messages in a row{last}", streak.rejected)
+        } else if is_full_of_rejects(&self.service.view(), (&self.namespace, name), row)? {
+            format!("it has no room for more than its {} rejected messages", row.details.kept.count)
+        } else {
+            return Ok(());
+        };
+        Err(Stop::Rejecting(format!(
+            "the source has stopped, because {why}; correct it and run `campanile source replay {name}`, or discard \
+             the rejected messages with `campanile source purge {name}`"
+        )))
+    }
+
+    /// Reads until something fails. The first position is committed before any message is read, so that `start: latest`
+    /// holds from now on.
+    async fn read(&self, connection: &mut Connection) -> Result<Infallible, Stop> {
+        let mut is_drained = false;
         loop {
-            // The first position is committed before any message is read, so that `start: latest` holds from now on.
-            let position = with_timeout(reader.position()).await?;
-            let is_news = committed.as_ref() != Some(&position) || self.row()?.error.is_some();
-            if !messages.is_empty() || is_news {
-                revision = self.commit(revision, messages, &position).await?;
-                with_timeout(reader.acknowledge()).await?;
-                committed = Some(position);
+            if self.prepare_commit(connection, is_drained).await? {
+                self.commit(&mut connection.read).await?;
+                // The broker sends more for each acknowledgement.
+                let (room, _) = room(&self.service.view(), &self.namespace)?;
+                let limited = with_timeout(connection.reader.limit(room as usize)).await;
+                with_timeout(connection.reader.acknowledge()).await?;
+                limited?;
             }
-            let room = self.wait_for_room().await?;
-            messages = self.read_batch(&mut *reader, &row, room).await?;
+            self.check_unchanged(connection).await?;
+            let room = self.unless_stopped(self.wait_for_room(Some(&mut *connection))).await??;
+            is_drained = self.read_batch(connection, room.min(limits::EVENT_BATCH)).await?;
         }
     }
 
-    async fn read_batch(&self, reader: &mut dyn Reader, row: &SourceRow, max: usize) -> Result<Messages, Stop> {
-        let (mut messages, mut bytes, mut ends_at) = (Vec::new(), 0, None);
-        let (clock, unique) = (&self.service.clock, seam::rng().next_u64());
-        while messages.len() < max && bytes < BATCH_BYTES && ends_at.is_none_or(|at| clock.instant() < at) {
-            let wait = if messages.is_empty() { IDLE_WAIT } else { BATCH_WAIT };
-            let Some(message) = with_timeout(reader.next(wait)).await? else { break };
+    /// Completes the connection's next commit, and returns whether it has anything to record.
+    async fn prepare_commit(&self, connection: &mut Connection, is_drained: bool) -> Result<bool, Stop> {
+        let Connection { reader, read, term, .. } = connection;
+        let (mut position, clock) = (with_timeout(reader.position()).await?, &self.service.clock);
+        let (gaps, warning) = (reader.take_gaps(), reader.warning());
+        for (messages, detail) in &gaps {
+            tracing::warn!(namespace = self.namespace, source = self.name, messages, detail, "a source has a gap");
+        }
+        let before = (read.caught_up_in, read.warning.clone(), read.client_id.is_some());
+        if self.has_level_17() {
+            let current_term = self.service.replica.status().term;
+            if term.0 != current_term {
+                (*term, read.caught_up_in) = ((current_term, clock.instant()), None);
+            }
+            let is_at_end = is_drained && position.partitions.iter().all(|partition| partition.lag == 0);
+            if is_at_end && clock.instant().saturating_duration_since(term.1) >= IDLE_WAIT {
+                read.caught_up_in = Some(current_term);
+            }
+            (read.caught_up_in, read.warning) = (read.caught_up_in.filter(|_| warning.is_none()), warning);
+            read.gaps =
+                gaps.into_iter().map(|(messages, detail)| SourceGap::new(clock.now(), messages, detail)).collect();
+            read.client_id = Some(connection.client_id.clone());
+        } else {
+            // A gap cannot be recorded yet, and Kafka's sources have always stopped at one.
+            let counted = gaps.into_iter().find(|(messages, _)| messages.is_some());
+            if let Some((_, detail)) = counted.filter(|_| connection.broker.kind == BrokerKind::Kafka) {
+                return Err(Stop::Failed(detail));
+            }
+            (position.last, read.rejected) = (None, Vec::new());
+        }
+        let is_news = read.position.as_ref() != Ok(&position)
+            || before != (read.caught_up_in, read.warning.clone(), read.client_id.is_some());
+        read.position = Ok(position);
+        Ok(is_news || !read.messages.is_empty() || !read.gaps.is_empty() || self.row()?.error.is_some())
+    }
+
+    /// Fails if the source has been moved by a seek, has rejected too much, or has other credentials now.
+    async fn check_unchanged(&self, connection: &mut Connection) -> Result<(), Stop> {
+        let row = if connection.streak.is_too_long() { self.current_row().await? } else { self.row()? };
+        self.check_rejects(
+            &row,
+            if row.details.streak.is_too_long() { row.details.streak } else { connection.streak },
+        )?;
+        let now = self.service.clock.instant();
+        if now.saturating_duration_since(connection.checked_at) >= IDLE_WAIT {
+            connection.checked_at = now;
+            let mut broker = usable_broker(&self.service, &self.namespace, &row.spec.broker)?;
+            broker.labels.clone_from(&connection.broker.labels);
+            if broker != connection.broker {
+                return Err(Stop::Interrupted);
+            }
+        }
+        if row.revision > connection.read.revision { Err(Stop::Interrupted) } else { Ok(()) }
+    }
+
+    /// Adds at most `max` messages to the next commit. Returns whether the broker had no more.
+    async fn read_batch(&self, connection: &mut Connection, max: usize) -> Result<bool, Stop> {
+        let Connection { reader, row, streak, read, .. } = connection;
+        let (clock, unique, mut bytes, mut ends_at) = (&self.service.clock, seam::rng().next_u64(), 0, None);
+        while read.messages.len() < max
+            && bytes < BATCH_BYTES
+            && !streak.is_too_long()
+            && ends_at.is_none_or(|at| clock.instant() < at)
+        {
+            let next = match read.messages.is_empty() {
+                true => self.unless_stopped(with_timeout(reader.next(IDLE_WAIT))).await?,
+                false => with_timeout(reader.next(BATCH_WAIT)).await,
+            };
+            let Some(mut message) = next? else { return Ok(true) };
             ends_at.get_or_insert_with(|| clock.instant() + BATCH_TIME);
-            bytes += message.body.len();
-            messages.push(message::to_event(
-                &self.name,
-                &row.spec,
-                message,
-                format!("{unique:016x}-{}", messages.len()),
-            ));
+            let event =
+                message::to_event(&self.name, &row.spec, &message, || format!("{unique:016x}-{}", read.messages.len()));
+            bytes += event.as_ref().map_or(message.bytes(), |event| event.bytes());
+            streak.add(event.is_err());
+            if event.is_err() {
+                reader.reject_last();
+                message.is_cut = message.body.len() > limits::KEPT_MESSAGE_BYTES;
+                message.body.truncate(limits::KEPT_MESSAGE_BYTES);
+                message.headers.retain(|(name, _)| !message::is_credential(name));
+                read.rejected.push(message);
+            }
+            read.messages.push(event);
         }
-        Ok(messages)
+        Ok(false)
     }
 
-    /// Waits until this node has its lease and the namespace can take events. Returns how many it can take.
-    async fn wait_for_room(&self) -> Result<usize, Stop> {
+    /// Waits until this node has its lease and the namespace can take events. Returns how many to read.
+    async fn wait_for_room(&self, mut connection: Option<&mut Connection>) -> Result<usize, Stop> {
         let clock = &self.service.clock;
         let mut leased_at = clock.instant();
         loop {
             if self.service.replica.may_deliver(self.service.view().index()) {
                 leased_at = clock.instant();
-                match self.room()? {
-                    (0, Some(quota)) => self.report(format!("the namespace's quota of {quota} is full")).await,
+                let (room, quota) = room(&self.service.view(), &self.namespace)?;
+                let taken = match &mut connection {
+                    Some(connection) => with_timeout(connection.reader.limit(room as usize)).await?,
+                    None => 0,
+                };
+                match (room, quota) {
+                    (0, _) if taken > 0 => return Ok(taken),
+                    (0, Some(quota)) => {
+                        connection.iter_mut().for_each(|connection| connection.read.caught_up_in = None);
+                        self.report(format!("the namespace's quota of {quota} is full")).await;
+                    }
                     (0, None) => {}
                     (room, _) => return Ok(room as usize),
                 }
@@ -147,32 +316,21 @@ impl Source {
         }
     }
 
-    /// Returns how many events fit into the next batch, and the quota that limits them, if one does.
-    fn room(&self) -> Result<(u64, Option<&'static str>), Stop> {
-        let view = self.service.view();
-        let (namespace, inbox) =
-            (view.namespace(&self.namespace)?.ok_or(Stop::Interrupted)?, view.inbox(&self.namespace)?);
-        let quota = namespace.quota();
-        let runs = quota.live_runs.unwrap_or(u64::MAX).saturating_sub(namespace.counts.live_runs);
-        let limits = [
-            (quota.events.unwrap_or(limits::EVENTS_KEPT).saturating_sub(inbox.sent), Some("events")),
-            (runs, Some("live runs")),
-            (runs.saturating_sub(inbox.backlog()), None),
-            (knob!(EventBacklog, limits::EVENT_BACKLOG).saturating_sub(inbox.backlog()), None),
-        ];
-        let batch = (limits::EVENT_BATCH as u64, None);
-        Ok(limits.into_iter().fold(batch, |least, limit| if limit.0 < least.0 { limit } else { least }))
+    /// Commits a read, and empties it for the next messages.
+    async fn commit(&self, read: &mut SourceRead) -> Result<(), Stop> {
+        read.revision = self.propose(read).await?;
+        (read.messages, read.rejected, read.gaps) = Default::default();
+        let quota = self.service.view().namespace(&self.namespace)?.map(|row| row.quota()).unwrap_or_default();
+        if quota.live_runs.or(quota.events).is_some() {
+            // The room that is left must count these messages.
+            self.service.replica.wait_applied(read.revision.index(), SHORT_WAIT).await;
+        }
+        Ok(())
     }
 
-    /// Commits messages with the position after them, and returns the source's new revision.
-    async fn commit(
-        &self,
-        revision: LogPosition,
-        messages: Messages,
-        position: &SourcePosition,
-    ) -> Result<LogPosition, Stop> {
-        let (name, holder, clock) = (self.name.clone(), self.holder, &self.service.clock);
-        let read = SourceRead { name, holder, revision, messages, position: Ok(position.clone()) };
+    /// Proposes a read until it is committed, and returns the source's new revision.
+    async fn propose(&self, read: &mut SourceRead) -> Result<LogPosition, Stop> {
+        let clock = &self.service.clock;
         let (mut may_be_committed, mut refused_at) = (false, clock.instant());
         loop {
             let ServiceError(rejection) = match self.service.record_read(self.namespace.clone(), read.clone()).await {
@@ -183,9 +341,12 @@ impl Source {
                 Code::LeaseLost if may_be_committed => {
                     // Only this node moves the position while it holds the source.
                     let row = self.current_row().await?;
-                    let is_holder = self.service.view().shards()?.shards[usize::from(row.shard().0)] == holder;
-                    let is_committed = is_holder && row.position.as_ref() == Some(position);
-                    return is_committed.then_some(row.revision).ok_or(Stop::Interrupted);
+                    let is_holder = self.service.view().shards()?.shards[usize::from(row.shard().0)] == self.holder;
+                    let is_committed = is_holder && row.position.as_ref() == read.position.as_ref().ok();
+                    // A seek has changed the revision too.
+                    return (is_committed && row.details.seeks.is_empty())
+                        .then_some(row.revision)
+                        .ok_or(Stop::Interrupted);
                 }
                 // Others have taken the room. The source connects again with a smaller batch if that lasts.
                 Code::QuotaExceeded => {}
@@ -196,9 +357,12 @@ impl Source {
                 code if code.is_retryable() => may_be_committed |= code == Code::OutcomeUnknown,
                 _ => return Err(Stop::Interrupted),
             }
-            if clock.instant().saturating_duration_since(refused_at) > PATIENCE {
+            if clock.instant().saturating_duration_since(refused_at) > PATIENCE
+                || (self.is_stopped() && !may_be_committed)
+            {
                 return Err(Stop::Interrupted);
             }
+            read.caught_up_in = None;
             clock.sleep(RETRY_DELAY).await;
         }
     }
@@ -209,8 +373,7 @@ impl Source {
         let Ok(row) = self.row() else { return };
         if row.error.is_none_or(|(shown, _)| shown != error) {
             tracing::warn!(namespace = self.namespace, source = self.name, error, "a source cannot be read");
-            let (name, messages) = (self.name.clone(), Vec::new());
-            let read = SourceRead { name, holder: self.holder, revision: row.revision, messages, position: Err(error) };
+            let read = SourceRead::new(&self.name, self.holder, row.revision, Err(error));
             // The next failure is reported again.
             let _ = self.service.record_read(self.namespace.clone(), read).await;
         }

@@ -1,29 +1,29 @@
-//! The leader's work on events: it matches them, fires delayed matches, and removes what has expired.
+//! The leader's work on events: it matches them, fires matches that have waited, and removes what has expired.
 //!
 //! A namespace's inbox says what is left to do, so a new leader continues where the last one stopped. Each namespace
 //! has at most one proposal in flight, and namespaces do not wait for each other.
 
-mod matcher;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
-use campanile_model::{Command, EventStep, Millis, Reply, Timestamp};
+use campanile_model::{Command, EventStep, Inbox, Level, MatchId, Millis, Reply, SourceRow, Timestamp, limits};
 use campanile_raft::{EffectEvent, Lane, Replica};
 use campanile_seam::{self as seam, Clock};
 use campanile_store::{Effect, StoreResult, View};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
+use super::matcher::Matcher;
 use crate::expression::Engine;
 use crate::leader::leading::{wait_for_resume, while_leading};
-use matcher::Matcher;
 
 const EFFECT_BUFFER: usize = 1024;
 /// The namespaces that are worked on at one time.
 const CONCURRENT_NAMESPACES: usize = 4;
 /// When to look at an inbox again after a proposal, unless its effect comes first.
 const RETRY_DELAY: Millis = Millis(50);
+/// How often to look whether a source has caught up, or whether a run has made room.
+const POLL_INTERVAL: Millis = Millis(100);
 /// Expired events are removed together, at most this often.
 const TIDY_INTERVAL: Millis = Millis::from_secs(1);
 /// The longest sleep while an inbox waits for a time, because the clock may jump.
@@ -69,6 +69,7 @@ impl Worker {
     async fn work_as_leader(&self) -> StoreResult<()> {
         let is_relevant = |effect: &Effect| matches!(effect, Effect::InboxChanged { .. });
         let mut effects = self.replica.subscribe("inboxes", EFFECT_BUFFER, is_relevant);
+        let leads_since = self.now();
         let mut changed: Vec<String> = self.replica.store().view().namespaces()?.into_keys().collect();
         let (mut turns, mut busy, mut steps) =
             (BTreeMap::<String, Turn>::new(), BTreeSet::new(), FuturesUnordered::new());
@@ -89,7 +90,9 @@ impl Worker {
                 turn.at = None;
                 busy.insert(namespace.clone());
                 let (namespace, tidy_at) = (namespace.clone(), turn.tidy_at);
-                steps.push(async move { self.step(&namespace, tidy_at).await.map(|next| (namespace, next)) });
+                steps.push(
+                    async move { self.step(&namespace, tidy_at, leads_since).await.map(|next| (namespace, next)) },
+                );
             }
             tokio::select! {
                 biased;
@@ -113,21 +116,28 @@ impl Worker {
     }
 
     /// Proposes what a namespace's inbox needs now, and returns its next turn.
-    async fn step(&self, namespace: &str, tidy_at: Timestamp) -> StoreResult<Turn> {
+    async fn step(&self, namespace: &str, tidy_at: Timestamp, leads_since: Timestamp) -> StoreResult<Turn> {
         let (view, now) = (self.replica.store().view(), self.now());
         let inbox = view.inbox(namespace)?;
         let first_expiry = first_expiry(&view, namespace, inbox.kept_from..inbox.cursor.event)?;
+        let first_expiry = [first_expiry, inbox.unfired.first, inbox.hook_ids.first].into_iter().flatten().min();
+        let fires = [self.delayed_step(&view, namespace, inbox, leads_since)?, waiting_step(&view, namespace, inbox)?];
         let tidy = if inbox.has_rows_to_tidy() { Some(now) } else { first_expiry }.map(|at| at.max(tidy_at));
         let mut steps = Vec::new();
         if inbox.backlog() > 0 {
             let matcher = Matcher::new(self.engine.get_or_init(Engine::default).clone(), view, namespace);
             steps.push(seam::run_blocking(move || matcher.next_step(inbox)).await??);
         }
-        steps.extend(inbox.next_due.is_some_and(|at| at <= now).then_some(EventStep::FireDelayed));
+        steps.extend(fires.into_iter().flatten());
         let is_tidying = tidy.is_some_and(|at| at <= now);
         steps.extend(is_tidying.then_some(EventStep::Tidy));
         if steps.is_empty() {
-            return Ok(Turn { at: inbox.next_due.into_iter().chain(tidy).min(), tidy_at });
+            let poll_at = now.saturating_add(POLL_INTERVAL);
+            let due_at = inbox.next_due.map(|at| if at <= now { poll_at } else { at });
+            return Ok(Turn {
+                at: [due_at, inbox.waiting.first.map(|_| poll_at), tidy].into_iter().flatten().min(),
+                tidy_at,
+            });
         }
         let command = |step| Command::EventStep { namespace: namespace.to_owned(), step: Box::new(step) };
         let replies = self.replica.propose_as_leader(Lane::Outcome, steps.into_iter().map(command).collect()).await;
@@ -136,6 +146,36 @@ impl Worker {
         let tidy_at = if is_tidy { now.saturating_add(TIDY_INTERVAL) } else { tidy_at };
         Ok(Turn { at: Some(self.now().saturating_add(RETRY_DELAY)), tidy_at })
     }
+
+    /// Returns the step that fires the delayed matches that are due. While a source is catching up, those with `unless`
+    /// wait for a limited time, because the event that withdraws them may be on its way.
+    fn delayed_step(
+        &self,
+        view: &View,
+        namespace: &str,
+        inbox: Inbox,
+        leads_since: Timestamp,
+    ) -> StoreResult<Option<EventStep>> {
+        let now = self.now();
+        let Some(due_at) = inbox.next_due.filter(|at| *at <= now) else { return Ok(None) };
+        let term = Some(self.replica.status().term);
+        let is_behind = |(.., source): &(_, _, SourceRow)| !source.spec.paused && source.details.caught_up_in != term;
+        if view.level() < Level::V17 || !view.all_named(Some(namespace))?.iter().any(is_behind) {
+            return Ok(Some(EventStep::FireDelayed));
+        }
+        let after =
+            Some(now.saturating_sub(limits::SOURCE_CATCH_UP)).filter(|at| *at >= leads_since).unwrap_or(Timestamp::MIN);
+        let first = view.next_delayed_match(namespace, MatchId::first_at(due_at))?;
+        let is_held = first.is_some_and(|(id, first)| id.at <= now && id.at > after && first.delay.unless.is_some());
+        Ok((!is_held).then_some(EventStep::FireDelayedHolding { after }))
+    }
+}
+
+/// Returns the step that fires the matches that wait for room, if there is some.
+fn waiting_step(view: &View, namespace: &str, inbox: Inbox) -> StoreResult<Option<EventStep>> {
+    let row = (inbox.waiting.count > 0).then(|| view.namespace(namespace)).transpose()?.flatten();
+    let has_room = row.is_some_and(|row| row.quota().live_runs.is_none_or(|max| row.counts.live_runs < max));
+    Ok(has_room.then_some(EventStep::FireWaiting))
 }
 
 /// Returns when the first of a namespace's events with these numbers expires.

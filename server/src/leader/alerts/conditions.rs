@@ -63,7 +63,15 @@ impl Subject<'_> {
             AlertCondition::NoSuccessFor(span) => self.no_success(span, rule.spec.selector.task.is_some()),
             AlertCondition::Lateness(span) => self.lateness(span),
             AlertCondition::Anomaly(anomaly) => self.anomaly(anomaly),
-            AlertCondition::QueueAge(_) | AlertCondition::NodeDown(_) => Ok(Verdict::Clear),
+            AlertCondition::UnfiredEvents(span) => {
+                let failed_at = self.task.details.matches.failed_at.filter(|at| self.now.since(*at) < span);
+                let why = |at| format!("at {at}, a filter's error, a quota or a loop kept an event from firing it");
+                Ok(failed_at.map(why).into())
+            }
+            AlertCondition::QueueAge(_)
+            | AlertCondition::NodeDown(_)
+            | AlertCondition::SourceFaults(_)
+            | AlertCondition::HookRefusals(_) => Ok(Verdict::Clear),
         }
     }
 

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    AlertCondition, AlertFinding, AlertRule, AlertSubject, Command, EventStep, FINISHED_KEPT, Level, Millis, Run,
-    TaskId, TaskName, TaskState, TaskStatus, Timestamp, limits, parse_private_queue,
+    AlertCondition, AlertFinding, AlertRule, AlertSubject, Command, EventStep, FINISHED_KEPT, HookCounts, HookSpec,
+    Level, Millis, Run, SourceRow, TaskId, TaskName, TaskState, TaskStatus, Timestamp, labels_match, limits,
+    parse_private_queue,
 };
 use campanile_store::{StoreResult, TaskQuery, View};
 
 use super::conditions::{Subject, Verdict, rounded};
 use super::memory::{AlertKey, Memory};
 use super::rules::{Rules, is_about_tasks, selects};
+use crate::events::faults;
 
 /// What one round reads at most: live runs, tasks of the sweeps, named tasks, and firing and pending alerts.
 const LIVE_RUNS: usize = 2000;
@@ -251,11 +253,15 @@ impl<'m> Round<'m> {
             (AlertSubject::Node(node), AlertCondition::NodeDown(span)) => {
                 self.memory.down_since.get(node).map(|_| node_down(span)).into()
             }
+            (AlertSubject::Source(_) | AlertSubject::Hook(_), _) => {
+                let mut findings = self.judge_others(&key.0, rule)?.into_iter();
+                findings.find(|(subject, _)| *subject == key.2).and_then(|(_, why)| why).into()
+            }
             _ => Verdict::Clear,
         })
     }
 
-    /// Judges the queues or the nodes that a rule watches.
+    /// Judges the queues, nodes, sources or hooks that a rule watches.
     fn judge_others(&self, namespace: &str, rule: &AlertRule) -> StoreResult<Vec<AlertFinding>> {
         match rule.spec.when {
             AlertCondition::QueueAge(span) => {
@@ -277,6 +283,26 @@ impl<'m> Round<'m> {
             AlertCondition::NodeDown(span) => {
                 let down = self.memory.down_since.iter().filter(|(_, since)| self.now.since(**since) >= span);
                 Ok(down.map(|(node, _)| (AlertSubject::Node(*node), Some(node_down(span)))).collect())
+            }
+            AlertCondition::SourceFaults(span) => {
+                let mut sources = self.view.all_named::<SourceRow>(Some(namespace))?;
+                sources.retain(|(.., source)| labels_match(&rule.spec.selector.labels, &source.spec.labels));
+                let since = self.now.saturating_sub(span);
+                Ok(sources
+                    .into_iter()
+                    .map(|(_, name, row)| (AlertSubject::Source(name), faults::of_source(&row, since)))
+                    .collect())
+            }
+            AlertCondition::HookRefusals(span) => {
+                let mut findings = Vec::new();
+                for (_, name, counts) in self.view.all_named::<HookCounts>(Some(namespace))? {
+                    let hook = self.view.named::<HookSpec>(namespace, &name)?;
+                    if hook.is_some_and(|hook| labels_match(&rule.spec.selector.labels, &hook.labels)) {
+                        findings
+                            .push((AlertSubject::Hook(name), faults::of_hook(&counts, self.now.saturating_sub(span))));
+                    }
+                }
+                Ok(findings)
             }
             _ => Ok(Vec::new()),
         }

@@ -16,7 +16,13 @@ pub struct Rules {
 }
 
 pub fn is_about_tasks(when: &AlertCondition) -> bool {
-    !matches!(when, AlertCondition::QueueAge(_) | AlertCondition::NodeDown(_))
+    !matches!(
+        when,
+        AlertCondition::QueueAge(_)
+            | AlertCondition::NodeDown(_)
+            | AlertCondition::SourceFaults(_)
+            | AlertCondition::HookRefusals(_)
+    )
 }
 
 pub fn selects(selector: &AlertSelector, name: &str, spec: &TaskSpec) -> bool {

@@ -73,14 +73,15 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         return ServiceError::new(Code::MethodNotAllowed, message).into_response();
     }
     // Reject a body whose declared length is too large without waiting for all of it.
-    let max_bytes = operation.body_bytes;
-    if body.size_hint().lower() > max_bytes as u64 {
+    // A hook does that itself, to count the refusal.
+    let (max_bytes, is_hook) = (operation.body_bytes, operation.name == op::RECEIVE_HOOK.name);
+    if !is_hook && body.size_hint().lower() > max_bytes as u64 {
         discard_body(&parts, &mut body, max_bytes).await;
         return too_large(max_bytes).into_response();
     }
-    // Batches have their own admission control.
+    // Batches and hooks have their own admission control.
     let is_batch = [op::CREATE_BATCH.name, op::TRIGGER_BATCH.name].contains(&operation.name);
-    let permit = if is_batch { Ok(None) } else { api.bodies.admit(&api.service.caller_key(&caller), &body) };
+    let permit = if is_batch || is_hook { Ok(None) } else { api.bodies.admit(&api.service.caller_key(&caller), &body) };
     let body = match permit {
         Ok(None) => body,
         // The permit lives only as long as the body, so a handler that then waits (a long poll) does not block other
@@ -289,7 +290,9 @@ mod tests {
             })
             .collect();
         let undocumented = ["/v1/openapi.json", "/v1/errors/{code}", "/livez", "/readyz", "/metrics"];
-        let listed = op::ALL.iter().filter(|operation| !undocumented.contains(&operation.route));
+        let listed = op::ALL
+            .iter()
+            .filter(|operation| !undocumented.contains(&operation.route) && operation.method != "OPTIONS");
         let listed: BTreeSet<(String, String)> =
             listed.map(|operation| (operation.method.to_owned(), operation.route.to_owned())).collect();
         assert_eq!(listed, documented);

@@ -1,7 +1,7 @@
 //! Extracts bodies, query parameters, headers and page tokens from requests. Bodies are bounded in size and time.
 //! Invalid input becomes a problem response.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
@@ -9,8 +9,9 @@ use axum::http::request::Parts;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use campanile_model::api::{Change, Written};
+use campanile_model::api::{Change, Settled, Written};
 use campanile_model::json::{MAX_DEPTH, check, object};
+use campanile_model::text::percent_decode;
 use campanile_model::{Code, Idempotency, Level, PutMode, Rejection, TaskName, limits};
 use campanile_seam::{self as seam, knob};
 use http::HeaderMap;
@@ -27,15 +28,28 @@ pub async fn body(body: Body, max: usize) -> Result<Bytes, ServiceError> {
     match within_read_timeout(Limited::new(body, max).collect()).await? {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(too_large(max)),
-        Err(error) => Err(ServiceError::new(Code::MalformedJson, format!("cannot read the whole body: {error}"))),
+        Err(error) => Err(unreadable(error)),
     }
 }
 
 /// Fails if reading a body takes longer than the request read timeout.
 pub async fn within_read_timeout<T>(reading: impl Future<Output = T>) -> Result<T, ServiceError> {
-    seam::timeout(limits::REQUEST_READ.to_std(), reading).await.ok_or_else(|| {
-        ServiceError::new(Code::RequestTimeout, format!("the body did not arrive within {}", limits::REQUEST_READ))
-    })
+    seam::timeout(limits::REQUEST_READ.to_std(), reading).await.ok_or_else(too_slow)
+}
+
+fn too_slow() -> ServiceError {
+    ServiceError::new(Code::RequestTimeout, format!("the body did not arrive within {}", limits::REQUEST_READ))
+}
+
+fn unreadable(error: impl std::fmt::Display) -> ServiceError {
+    ServiceError::new(Code::MalformedJson, format!("cannot read the whole body: {error}"))
+}
+
+/// Reads the next part of a body, within the read timeout of a request that began at `started`.
+pub async fn next_chunk(body: &mut Body, clock: &seam::Clock, started: Instant) -> Result<Option<Bytes>, ServiceError> {
+    let left = limits::REQUEST_READ.to_std().saturating_sub(clock.instant().saturating_duration_since(started));
+    let frame = seam::timeout(left, body.frame()).await.filter(|_| !left.is_zero()).ok_or_else(too_slow)?;
+    Ok(frame.transpose().map_err(unreadable)?.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
 pub fn too_large(max: usize) -> ServiceError {
@@ -141,22 +155,6 @@ impl<T: DeserializeOwned> Params<T> {
         })?;
         Ok(Self(params))
     }
-}
-
-/// Decodes percent-encoded bytes. Text that is not a valid escape is taken literally.
-pub fn percent_decode(mut text: &[u8]) -> Vec<u8> {
-    let (mut bytes, digit) = (Vec::with_capacity(text.len()), |byte: &u8| char::from(*byte).to_digit(16));
-    while let [first, rest @ ..] = text {
-        let (byte, rest) = match rest {
-            [high, low, rest @ ..] if let (b'%', Some(high), Some(low)) = (first, digit(high), digit(low)) => {
-                ((high * 16 + low) as u8, rest)
-            }
-            _ => (*first, rest),
-        };
-        bytes.push(byte);
-        text = rest;
-    }
-    bytes
 }
 
 /// An empty object: the query of a request without parameters, or the body of a request that takes none.
@@ -270,6 +268,12 @@ pub fn written(written: Written) -> (http::StatusCode, axum::Json<Written>) {
         if written.change == Change::Created { http::StatusCode::CREATED } else { http::StatusCode::OK },
         axum::Json(written),
     )
+}
+
+/// Returns the response to one page of a replay, a cancellation or a purge.
+pub fn settled(list: &str, (mut settled, next): (Settled, Option<Vec<u8>>)) -> axum::Json<Settled> {
+    settled.next_page_token = next.map(|position| page_token(list, &position));
+    axum::Json(settled)
 }
 
 /// Returns the `Idempotency-Key`, if any, with a fingerprint of the request.

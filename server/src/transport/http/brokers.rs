@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use campanile_model::api::{BrokerView, Page, Problem, SOURCE_READ_ONLY_FIELDS, SourceView, Written};
-use campanile_model::{BrokerSpec, SourceSpec};
+use campanile_model::{BrokerSpec, SourceSeek, SourceSpec};
 use http::StatusCode;
 
 use super::{Api, ServiceResult};
@@ -93,7 +93,7 @@ pub async fn get_source(
     api.service.get_source(&caller, &ns, &name).await.map(Json)
 }
 
-/// Creates or replaces a source. It keeps its position unless its broker or its topic changes.
+/// Creates or replaces a source. The response warns if it loses its position.
 #[utoipa::path(put, path = op::PUT_SOURCE.route, operation_id = op::PUT_SOURCE.name, tag = "brokers", request_body = SourceSpec,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
     responses((status = 201, body = Written), (status = 200, body = Written)))]
@@ -109,7 +109,22 @@ pub async fn put_source(
     api.service.put_source(&caller, ns, name, json(request, SOURCE_READ_ONLY_FIELDS).await?).await.map(written)
 }
 
-/// Deletes a source and its position.
+/// Has a source go on at another place in its stream or topic.
+#[utoipa::path(post, path = op::SEEK_SOURCE.route, operation_id = op::SEEK_SOURCE.name, tag = "brokers", request_body = SourceSeek,
+    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
+    responses((status = 200, body = Written), (status = 404, body = Problem)))]
+pub async fn seek_source(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<Json<Written>> {
+    let (ns, name) = path.parts();
+    api.service.seek_source(&caller, ns, name, json(request, &[]).await?).await.map(Json)
+}
+
+/// Deletes a source with its position, its session at the broker, and the rejected messages that it keeps.
 #[utoipa::path(delete, path = op::DELETE_SOURCE.route, operation_id = op::DELETE_SOURCE.name, tag = "brokers",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem)))]

@@ -1,5 +1,6 @@
 //! Handlers for CloudEvents: the three modes of their HTTP binding, and the list of recent ones.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -10,13 +11,14 @@ use axum::response::{IntoResponse, Response};
 use campanile_model::api::{CloudEventPage, EVENT_NUMBER, EventResults, Problem};
 use campanile_model::{CloudEvent, Code, Level, Millis, Rejection, limits};
 use futures::{StreamExt, stream};
-use http::header::{ACCEPT, CONTENT_TYPE};
-use http::{HeaderMap, StatusCode};
+use http::header::{ACCEPT, ALLOW, CONTENT_ENCODING, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Deserialize;
 
 use super::events::event_stream;
 use super::{Api, ServiceResult};
 use crate::events::cloudevents::{self, ReadEvent, STRUCTURED, with_trace};
+use crate::events::encodings;
 use crate::service::operations as op;
 use crate::service::{CloudEventQuery, EventRange, Principal, ServiceError};
 use crate::transport::common::extract::{self, Empty, Params, Segments, page_position, page_size, page_token};
@@ -42,7 +44,13 @@ pub async fn send(
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<(StatusCode, Json<EventResults>)> {
-    let body = extract::body(request, limits::EVENT_BATCH_BYTES).await?;
+    let mut body = extract::body(request, limits::EVENT_BATCH_BYTES).await?;
+    if let Some(encoding) = headers.get(CONTENT_ENCODING).cloned() {
+        let decompress = move || {
+            encodings::decompress(encoding.to_str().ok(), &body, limits::EVENT_BATCH_BYTES).map(Cow::into_owned)
+        };
+        body = api.batches.compute(decompress).await??.into();
+    }
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let (media_type, trace) = (cloudevents::media_type(content_type), extract::trace(&headers, Level::V16));
     let traced = move |event: ReadEvent| event.map(|event| with_trace(event, trace.as_deref()));
@@ -62,16 +70,22 @@ pub async fn send(
     Ok((StatusCode::ACCEPTED, Json(results)))
 }
 
-/// Returns the attributes in the `ce-` headers, percent-decoded.
+/// Answers the handshake of the CloudEvents webhook specification: a caller that may send events may do so from anywhere.
+pub async fn handshake(headers: HeaderMap) -> Response {
+    let mut answer = HeaderMap::from_iter([(ALLOW, HeaderValue::from_static("GET, HEAD, POST, OPTIONS"))]);
+    if let Some(origin) = headers.get("webhook-request-origin") {
+        answer.insert("webhook-allowed-origin", origin.clone());
+        answer.insert("webhook-allowed-rate", HeaderValue::from_static("*"));
+    }
+    answer.into_response()
+}
+
+/// Returns the attributes in the `ce-` headers.
 fn attributes(headers: &HeaderMap) -> impl Iterator<Item = Result<(String, String), Rejection>> {
     headers.iter().filter_map(|(header, value)| {
         let name = header.as_str().strip_prefix("ce-")?;
-        let invalid = |_| Rejection::new(Code::InvalidField, format!("{header} is not UTF-8")).with_field(name);
-        Some(
-            String::from_utf8(extract::percent_decode(value.as_bytes()))
-                .map(|value| (name.to_owned(), value))
-                .map_err(invalid),
-        )
+        let invalid = || Rejection::new(Code::InvalidField, format!("{header} is not UTF-8")).with_field(name);
+        Some(encodings::attribute(value.as_bytes()).map(|value| (name.to_owned(), value)).ok_or_else(invalid))
     })
 }
 

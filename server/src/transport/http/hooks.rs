@@ -1,19 +1,24 @@
 //! Handlers for hooks.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use campanile_model::api::{EventResults, HookView, Page, Problem, Written};
+use axum::response::{IntoResponse, Response};
+use campanile_model::api::{EventResults, HOOK_READ_ONLY_FIELDS, HookView, Page, Problem, Written};
 use campanile_model::{HookSpec, limits};
+use futures::stream;
 use http::{HeaderMap, StatusCode};
 
 use super::{Api, ServiceResult};
-use crate::secrets::signature::SignedRequest;
-use crate::service::Principal;
 use crate::service::operations as op;
+use crate::service::{HookAnswer, Principal};
 use crate::transport::common::extract::{
-    Empty, NoBody, Params, ResourcePath, Segments, Unconditional, body, json, written,
+    Empty, NoBody, Params, ResourcePath, Segments, Unconditional, discard, json, next_chunk, written,
 };
+
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lists all hooks by name.
 #[utoipa::path(get, path = op::LIST_HOOKS.route, operation_id = op::LIST_HOOKS.name, tag = "events",
@@ -27,7 +32,7 @@ pub async fn list(
     Ok(Json(Page { items: api.service.list_hooks(&caller, &ns).await?, next_page_token: None }))
 }
 
-/// Reads a hook.
+/// Reads a hook, with what became of its requests.
 #[utoipa::path(get, path = op::GET_HOOK.route, operation_id = op::GET_HOOK.name, tag = "events",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
     responses((status = 200, body = HookView), (status = 404, body = Problem)))]
@@ -54,7 +59,7 @@ pub async fn put(
     request: Body,
 ) -> ServiceResult<(StatusCode, Json<Written>)> {
     let (ns, name) = path.parts();
-    api.service.put_hook(&caller, ns, name, json(request, &["name"]).await?).await.map(written)
+    api.service.put_hook(&caller, ns, name, json(request, HOOK_READ_ONLY_FIELDS).await?).await.map(written)
 }
 
 /// Deletes a hook.
@@ -73,7 +78,8 @@ pub async fn delete(
     api.service.delete_hook(&caller, ns, name).await.map(|()| StatusCode::NO_CONTENT)
 }
 
-/// Receives a signed webhook. The query is ignored, because senders may add their own.
+/// Receives a signed webhook. The query is ignored, because senders may add their own. A hook for Slack
+/// answers 200 with text instead.
 #[utoipa::path(post, path = op::RECEIVE_HOOK.route, operation_id = op::RECEIVE_HOOK.name, tag = "events", security(()),
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
     request_body(content = Object, description = "The event's data, signed as the hook's scheme requires"),
@@ -83,9 +89,18 @@ pub async fn receive(
     State(api): State<Api>,
     Segments(path): Segments<ResourcePath>,
     headers: HeaderMap,
-    request: Body,
-) -> ServiceResult<(StatusCode, Json<EventResults>)> {
-    let ((ns, name), body) = (path.parts(), body(request, limits::BODY_BYTES).await?);
-    let results = api.service.receive_hook(ns, &name, SignedRequest { headers: &headers, body: &body }).await?;
-    Ok((StatusCode::ACCEPTED, Json(results)))
+    mut request: Body,
+) -> ServiceResult<Response> {
+    let (clock, started) = (&api.service.clock, api.service.clock.instant());
+    let chunks =
+        stream::unfold(&mut request, async |body| Some((next_chunk(body, clock, started).await.transpose()?, body)));
+    let answer = api.service.receive_hook(path.parts(), &headers, Box::pin(chunks)).await;
+    if answer.is_err() {
+        // A sender that is still writing would not read the response.
+        discard(&mut request, 2 * limits::HOOK_BODY_BYTES, DISCARD_TIMEOUT).await;
+    }
+    Ok(match answer? {
+        HookAnswer::Events(results) => (StatusCode::ACCEPTED, Json(results)).into_response(),
+        HookAnswer::Text(text) => text.into_response(),
+    })
 }

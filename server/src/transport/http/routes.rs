@@ -8,7 +8,7 @@ use http::Method;
 
 use super::{
     Api, access, activity, alerts, backfills, batch, brokers, calendars, cloudevents, cluster, dumps, events, health,
-    history, hooks, jobs, logs, namespaces, plugins, runs, secrets, session, tasks, work, workflows,
+    history, hooks, jobs, logs, matches, namespaces, plugins, rejects, runs, secrets, session, tasks, work, workflows,
 };
 use crate::service::operations::{self as op, Operation};
 
@@ -65,6 +65,9 @@ handlers! {
         DELETE_CALENDAR => calendars::delete,
         SEND_EVENTS => cloudevents::send,
         LIST_EVENTS => cloudevents::list,
+        LIST_MATCHES => matches::list,
+        CANCEL_MATCHES => matches::cancel,
+        REPLAY_MATCHES => matches::replay,
         LIST_HOOKS => hooks::list,
         GET_HOOK => hooks::get,
         PUT_HOOK => hooks::put,
@@ -74,6 +77,10 @@ handlers! {
         GET_SOURCE => brokers::get_source,
         PUT_SOURCE => brokers::put_source,
         DELETE_SOURCE => brokers::delete_source,
+        SEEK_SOURCE => brokers::seek_source,
+        LIST_REJECTED => rejects::list,
+        REPLAY_REJECTED => rejects::replay,
+        PURGE_REJECTED => rejects::purge,
         LIST_BROKERS => brokers::list,
         GET_BROKER => brokers::get,
         PUT_BROKER => brokers::put,
@@ -157,6 +164,7 @@ handlers! {
         LIST_AUDIT => access::list_audit,
     }
     undocumented {
+        EVENTS_HANDSHAKE => cloudevents::handshake,
         LIVEZ => health::livez,
         READYZ => health::readyz,
         METRICS => health::metrics,

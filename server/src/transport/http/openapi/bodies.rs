@@ -300,7 +300,7 @@ pub fn add_constraints(schemas: &mut Value) {
 const ROUND_TRIP_BODIES: [(&str, &[&str]); 9] = [
     ("AlertSpec", campanile_model::api::ALERT_READ_ONLY_FIELDS),
     ("CalendarSpec", campanile_model::api::CALENDAR_READ_ONLY_FIELDS),
-    ("HookSpec", &["name"]),
+    ("HookSpec", campanile_model::api::HOOK_READ_ONLY_FIELDS),
     ("BrokerSpec", &["name"]),
     ("SourceSpec", campanile_model::api::SOURCE_READ_ONLY_FIELDS),
     ("TaskSpec", &READ_ONLY_FIELDS),

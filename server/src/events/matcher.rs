@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use campanile_model::{
-    Candidate, Delay, EVENT_STEP, EventKey, EventMatches, EventStep, Inbox, IndexRow, Json, Match, StoredEvent,
-    Trigger, limits, triggers_for,
+    Candidate, Delay, EVENT_STEP, EventKey, EventMatches, EventStep, Inbox, IndexRow, Json, Level, Match, Millis,
+    StoredEvent, Trigger, limits, patterns_of, triggers_for,
 };
 use campanile_seam::knob;
 use campanile_store::{Candidates, StoreResult, View};
@@ -18,7 +18,7 @@ const CANDIDATES_PER_MATCH: usize = 4;
 /// The bytes of events and of errors that one proposal handles.
 const MAX_BYTES: usize = 2 << 20;
 
-pub(super) struct Matcher {
+pub struct Matcher {
     engine: Engine,
     view: View,
     namespace: String,
@@ -36,7 +36,7 @@ impl Matcher {
         Self { engine, view, namespace, templates, matches: 0, candidates: 0, bytes: 0, cost: 0 }
     }
 
-    fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         let max = knob!(EventStep, EVENT_STEP);
         self.matches >= max
             || self.candidates >= max * CANDIDATES_PER_MATCH
@@ -91,8 +91,19 @@ impl Matcher {
         result
     }
 
+    /// Evaluates a task's triggers for an event that has been matched before.
+    pub fn match_again(&mut self, stored: &StoredEvent, triggers: &[Trigger]) -> Option<Match> {
+        let is_selected = |(_, trigger): &(u8, Trigger)| {
+            patterns_of(&stored.event.kind).any(|pattern| pattern == trigger.event.kind)
+                && trigger.takes_source_of(&stored.event)
+        };
+        let triggers: Vec<_> = (0..).zip(triggers.iter().cloned()).filter(is_selected).collect();
+        self.matches += 1;
+        self.first_match(&mut EventScope { stored, scope: None }, &Vec::from_iter(&triggers))
+    }
+
     /// Returns the match of the first trigger that holds. If none does, returns the first error.
-    fn first_match(&mut self, event: &mut EventScope<'_>, triggers: &[&Trigger]) -> Option<Match> {
+    fn first_match(&mut self, event: &mut EventScope<'_>, triggers: &[&(u8, Trigger)]) -> Option<Match> {
         let mut first_error = None;
         for trigger in triggers {
             match self.match_trigger(event, trigger) {
@@ -104,16 +115,23 @@ impl Matcher {
         first_error
     }
 
-    fn match_trigger(&mut self, event: &mut EventScope<'_>, trigger: &Trigger) -> Result<Option<Match>, String> {
+    fn match_trigger(
+        &mut self,
+        event: &mut EventScope<'_>,
+        (position, trigger): &(u8, Trigger),
+    ) -> Result<Option<Match>, String> {
         if let Some(condition) = &trigger.event.condition
             && !self.evaluate(event, "if", condition, Scope::is_true)?
         {
             return Ok(None);
         }
         let Some(wait) = trigger.wait() else { return Ok(Some(Match::Fire)) };
-        let mut delay = Delay { wait, debounce: None, unless: None, restores: 0 };
+        let mut delay = Delay { wait, ..Delay::default() };
         if let Some(debounce) = &trigger.debounce {
-            delay.debounce = Some(self.key(event, "debounce.key", debounce.key.as_deref())?);
+            let key = self.key(event, "debounce.key", debounce.key.as_deref())?;
+            let is_shared = debounce.shared || debounce.key.is_none() || self.view.level() < Level::V17;
+            delay.debounce = Some(if is_shared { key } else { key.of_trigger(*position) });
+            delay.max_wait = debounce.max_wait.map(|max| Millis(max.0 + trigger.delay.unwrap_or_default().0));
         }
         if let Some(unless) = &trigger.unless {
             self.bytes += unless.matcher.as_ref().map_or(0, String::len);
