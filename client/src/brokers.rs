@@ -1,7 +1,7 @@
 //! Client methods for brokers and sources.
 
-use campanile_model::api::{BrokerView, Page, SourceView, Written};
-use campanile_model::{BrokerSpec, SourceSpec};
+use campanile_model::api::{BrokerView, KeptMessageView, MessageSelection, Page, Settled, SourceView, Written};
+use campanile_model::{BrokerSpec, SourceSeek, SourceSpec};
 use http::Method;
 
 use crate::call::{Call, Idempotency};
@@ -50,12 +50,34 @@ impl Client {
         self.send(Call::get(self.source_path(name))).await?.json()
     }
 
-    /// Creates or replaces a source. It keeps its position unless its broker or its topic changes.
+    /// Creates or replaces a source. The response warns if it loses its position.
     pub async fn put_source(&self, name: &str, spec: &SourceSpec) -> Result<Written> {
         self.send(Call::new(Method::PUT, self.source_path(name), Idempotency::Idempotent).json(spec)?).await?.json()
     }
 
-    /// Deletes a source and its position.
+    /// Has a source go on at another place in its stream or topic.
+    pub async fn seek_source(&self, name: &str, seek: &SourceSeek) -> Result<Written> {
+        let path = format!("{}/seek", self.source_path(name));
+        self.send(Call::new(Method::POST, path, Idempotency::NonIdempotent).json(seek)?).await?.json()
+    }
+
+    /// Returns a page of the rejected messages that a source keeps, oldest first.
+    pub async fn list_rejected(&self, source: &str, page_token: Option<&str>) -> Result<Page<KeptMessageView>> {
+        let path = self.namespace_path().literal("/sources").segment(source).literal("/rejected");
+        self.send(Call::get(path.query("page_token", page_token).finish())).await?.json()
+    }
+
+    /// Reads a page of those messages again with the source's current definition.
+    pub async fn replay_rejected(&self, source: &str, selection: &MessageSelection) -> Result<Settled> {
+        self.settle(format!("{}/rejected/replay", self.source_path(source)), selection).await
+    }
+
+    /// Discards a page of those messages.
+    pub async fn purge_rejected(&self, source: &str, selection: &MessageSelection) -> Result<Settled> {
+        self.settle(format!("{}/rejected/purge", self.source_path(source)), selection).await
+    }
+
+    /// Deletes a source with its position and the rejected messages that it keeps.
     pub async fn delete_source(&self, name: &str) -> Result<()> {
         self.send(Call::new(Method::DELETE, self.source_path(name), Idempotency::Idempotent)).await.map(drop)
     }

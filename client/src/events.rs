@@ -1,12 +1,15 @@
 //! Client methods for events and hooks.
 
-use campanile_model::api::{CloudEventPage, EventResult, EventResults, HookView, Page, Written};
+use campanile_model::api::{
+    CloudEventPage, EventResult, EventResults, HookView, MatchSelection, MatchView, Page, Settled, Written,
+};
 use campanile_model::{CloudEvent, HookSpec, Millis};
 use http::Method;
 
 use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::path::PathBuilder;
 
 /// Selects a namespace's recent events. By default they come newest first.
 #[derive(Clone, Debug, Default)]
@@ -56,6 +59,31 @@ impl Client {
             .query("limit", query.limit)
             .query("page_token", query.page_token.as_ref());
         self.send(Call::get(target.finish()).long_poll(query.wait.unwrap_or_default().to_std())).await?.json()
+    }
+
+    fn matches_path(&self, task: &str) -> PathBuilder {
+        self.namespace_path().literal("/tasks").segment(task).literal("/matches")
+    }
+
+    /// Returns a page of the events that wait to fire a task, and of those that did not fire it. A page may be empty
+    /// although another follows.
+    pub async fn list_matches(&self, task: &str, page_token: Option<&str>) -> Result<Page<MatchView>> {
+        self.send(Call::get(self.matches_path(task).query("page_token", page_token).finish())).await?.json()
+    }
+
+    /// Removes a page of a task's matches, so that they never fire.
+    pub async fn cancel_matches(&self, task: &str, selection: &MatchSelection) -> Result<Settled> {
+        self.settle(self.matches_path(task).literal("/cancel").finish(), selection).await
+    }
+
+    /// Gives a page of the events that did not fire a task to its current triggers.
+    pub async fn replay_matches(&self, task: &str, selection: &MatchSelection) -> Result<Settled> {
+        self.settle(self.matches_path(task).literal("/replay").finish(), selection).await
+    }
+
+    /// If a response is lost and the call is retried, the result counts only what the retry has done.
+    pub(crate) async fn settle(&self, path: String, selection: &impl serde::Serialize) -> Result<Settled> {
+        self.send(Call::new(Method::POST, path, Idempotency::Idempotent).json(selection)?).await?.json()
     }
 
     fn hook_path(&self, name: &str) -> String {

@@ -72,7 +72,7 @@ class Replay(MatchCase):
         self.send_in_pause(event())
         self.assertEqual(self.replay(reason="rejected"), {"done": 0, "left": {}})
         for reason, printed in [("filter_error", "0 events"), ("paused", "1 event")]:
-            self.assertEqual(self.cli("event", "replay", "a", "--reason", reason), f"replayed {printed}\n")
+            self.assertEqual(self.cli("event", "replay", "a", "--because", reason), f"replayed {printed}\n")
 
     def test_listing_needs_the_permission_to_read_and_the_rest_that_to_run(self):
         self.listen("a")

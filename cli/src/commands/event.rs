@@ -1,4 +1,4 @@
-//! The `event` command: sends CloudEvents, and shows the recent ones.
+//! The `event` command: sends CloudEvents, shows the recent ones, and deals with those that have no run.
 
 use campanile_client::{Client, CloudEventQuery};
 use campanile_model::api::{EVENT_ACCEPTED_AT, EventResult};
@@ -9,6 +9,7 @@ use rand::Rng;
 
 use super::definition::parse_json;
 use super::failure::Failure;
+use super::matches;
 use super::output::{Output, excerpt, or_dash, table};
 use super::words::{self, plural};
 use campanile_definitions::documents;
@@ -21,6 +22,12 @@ pub enum Event {
     List(Filter),
     /// Print the latest events, and then each new one
     Tail(Filter),
+    /// List the events that wait to fire a task, and those that did not fire it
+    Pending(matches::Pending),
+    /// Fire a task for the events that a pause, a filter's error or a quota left unfired
+    Replay(matches::Replay),
+    /// Discard events that wait to fire a task, or did not fire it
+    Cancel(matches::Cancel),
 }
 
 #[derive(Debug, Args)]
@@ -69,6 +76,9 @@ impl Event {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::Send(send) => send.run(client, output).await,
+            Self::Pending(pending) => pending.run(client, output).await,
+            Self::Replay(replay) => replay.run(client, output).await,
+            Self::Cancel(cancel) => cancel.run(client, output).await,
             Self::List(filter) => {
                 let (events, _) = filter.latest(client).await?;
                 output.print(&events, |events| {

@@ -25,6 +25,7 @@ mod graph;
 mod hook;
 mod import;
 mod init;
+mod matches;
 mod namespace;
 mod next;
 mod output;

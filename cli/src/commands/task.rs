@@ -224,7 +224,15 @@ impl Task {
                 print_written(output, &written)
             }
             Self::Get { name, status } if status || !output.is_json() => {
-                output.print(&list::get_with_status(client, &name).await?, show::task)
+                let task = list::get_with_status(client, &name).await?;
+                output.print(&task, show::task)?;
+                if !output.is_json()
+                    && let Some(matches) = super::matches::summary(client, &task).await
+                {
+                    output.flush()?;
+                    output.note(&format!("events without a run: {matches}"));
+                }
+                Ok(())
             }
             Self::Get { name, .. } => output.print(&client.get_task(&name).await?, show::task),
             Self::List(list) => list.run(client, output).await,

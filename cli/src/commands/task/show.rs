@@ -171,6 +171,7 @@ pub fn trigger(trigger: &campanile_model::Trigger) -> String {
         trigger.event.source.as_ref().map(|source| format!("from {source}")),
         trigger.event.condition.as_ref().map(|condition| format!("if {}", condition.trim())),
         trigger.debounce.as_ref().map(|debounce| format!("debounced for {}", debounce.wait)),
+        trigger.debounce.as_ref().and_then(|debounce| debounce.max_wait).map(|max| format!("(at most {max})")),
         trigger.delay.map(|delay| format!("after {delay}")),
         trigger.unless.as_ref().map(|unless| format!("unless {}", unless.kind)),
     ];

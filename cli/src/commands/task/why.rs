@@ -45,6 +45,8 @@ impl Why {
         let mut report = Report { client, task: &task, clock, since, until, sentences: Vec::new() };
         report.add_state();
         report.add_occurrences().await?;
+        let matches = super::super::matches::summary(client, &task).await;
+        report.sentences.extend(matches.map(|text| format!("Events without a run: {text}.")));
         report.add_events().await?;
         report.add_outlook();
         let sentences = report.sentences;
@@ -127,9 +129,6 @@ impl Report<'_> {
             format!("Task {name} is {state}. Its schedule: {}.", schedules.join("; "))
         });
         self.sentences.extend((!triggers.is_empty()).then(|| format!("It fires {}.", triggers.join("; "))));
-        if spec.triggers.iter().any(|trigger| trigger.wait().is_some()) {
-            self.sentences.push("An event that still waits for its delay is not listed here.".into());
-        }
         self.sentences.extend(self.task.problem.as_ref().map(|problem| format!("It does not fire: {problem}.")));
     }
 
@@ -230,11 +229,11 @@ impl Report<'_> {
             Reason::NotStarted => "no worker or limit let the run start within start_by".into(),
             Reason::Replaced => "a later run with the same dedup key replaced the waiting one".into(),
             Reason::Debounced => "a later event had the same debounce key".into(),
-            Reason::Withdrawn => "the event of the trigger's `unless` arrived in time".into(),
-            Reason::FilterError => "an expression of the trigger raised an error, which the ledger shows".into(),
-            Reason::ChainTooDeep => {
-                format!("tasks had triggered each other {} times in a row", limits::EVENT_CHAIN_DEPTH)
+            Reason::Withdrawn => {
+                "the event of the trigger's `unless` arrived in time, or a caller cancelled the match".into()
             }
+            Reason::FilterError => "an expression of the trigger raised an error, which the ledger shows".into(),
+            Reason::ChainTooDeep => "tasks kept triggering each other".into(),
             Reason::Rejected => "a quota or the task's keys refused the event; the ledger has the details".into(),
             Reason::Calendar => {
                 let rules = || spec.schedules.iter().filter_map(|schedule| schedule.calendars());

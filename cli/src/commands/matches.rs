@@ -1,0 +1,164 @@
+//! The verbs of `event` about the events that have matched a task and have no run.
+
+use campanile_client::Client;
+use campanile_model::Reason;
+use campanile_model::api::{MatchSelection, MatchState, MatchView, Settled, TaskView};
+use clap::Args;
+
+use super::failure::Failure;
+use super::output::{Output, excerpt, json_name, or_dash, table};
+use super::words::{plural, words};
+
+/// The most matches that a summary counts.
+const MAX_COUNTED: usize = 1000;
+
+#[derive(Debug, Args)]
+pub struct Pending {
+    #[arg(value_name = "TASK")]
+    task: String,
+    /// How many events to show at most
+    #[arg(long, value_name = "COUNT", default_value_t = 1000)]
+    limit: usize,
+}
+
+#[derive(Debug, Args)]
+pub struct Replay {
+    #[arg(value_name = "TASK")]
+    task: String,
+    /// Only the event with this id
+    #[arg(long)]
+    id: Option<String>,
+    /// Only events that did not fire for this reason
+    #[arg(long, value_name = "REASON", value_parser = words::<Reason>(&["paused", "filter_error", "rejected", "chain_too_deep"]))]
+    because: Option<Reason>,
+    /// Also replay events whose trigger has an `unless` that nothing was watching for
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("which").required(true).multiple(true))]
+pub struct Cancel {
+    #[arg(value_name = "TASK")]
+    task: String,
+    /// Only the event with this id
+    #[arg(long, group = "which")]
+    id: Option<String>,
+    /// Only events in this state
+    #[arg(long, group = "which", value_parser = words::<MatchState>(&["delayed", "waiting", "unfired"]))]
+    state: Option<MatchState>,
+    /// All of the task's events that have no run
+    #[arg(long, group = "which", conflicts_with_all = ["id", "state"])]
+    all: bool,
+}
+
+/// Returns the first `limit` of a task's matches, and whether it may have more.
+async fn read(client: &Client, task: &str, limit: usize) -> Result<(Vec<MatchView>, bool), Failure> {
+    let (mut matches, mut token) = (Vec::new(), None);
+    loop {
+        let page = client.list_matches(task, token.as_deref()).await?;
+        matches.extend(page.items);
+        token = page.next_page_token;
+        if token.is_none() || matches.len() > limit {
+            let has_more = matches.len() > limit;
+            matches.truncate(limit);
+            return Ok((matches, has_more));
+        }
+    }
+}
+
+/// Counts a task's matches in words, if it has any. A node of an earlier release cannot tell.
+pub async fn summary(client: &Client, task: &TaskView) -> Option<String> {
+    if task.spec.triggers.is_empty() && task.tally.events == 0 {
+        return None;
+    }
+    let (matches, has_more) = read(client, &task.id.to_string(), MAX_COUNTED).await.ok()?;
+    let counts = matches.chunk_by(|first, second| first.state == second.state);
+    let counts: Vec<_> =
+        counts.map(|of_state| format!("{} {}", of_state.len(), json_name(of_state[0].state))).collect();
+    let more = if has_more { " and more" } else { "" };
+    (!counts.is_empty()).then(|| format!("{}{more}; see `campanile event pending {}`", counts.join(", "), task.name))
+}
+
+/// Asks for one page after another, and prints the sum. Fails if some of the selected items are left.
+pub async fn settle(
+    output: &mut Output,
+    (verb, noun): (&str, &str),
+    page: impl AsyncFn(Option<String>) -> Result<Settled, campanile_client::Error>,
+) -> Result<(), Failure> {
+    let mut total = Settled::default();
+    let ended = loop {
+        let settled = match page(total.next_page_token.take()).await {
+            Ok(settled) => settled,
+            Err(error) if total.done == 0 => return Err(error.into()),
+            Err(error) => break Err(error),
+        };
+        (total.done, total.next_page_token) = (total.done + settled.done, settled.next_page_token);
+        settled.left.into_iter().for_each(|(why, count)| *total.left.entry(why).or_default() += count);
+        if total.next_page_token.is_none() {
+            break Ok(());
+        }
+    };
+    output.print(&total, |total| {
+        let left = total.left.iter().map(|(why, count)| format!("kept {}: {why}\n", plural(*count, noun)));
+        format!("{verb} {}\n{}", plural(total.done, noun), left.collect::<String>())
+    })?;
+    output.flush()?;
+    ended?;
+    match total.left.values().sum() {
+        0 => Ok(()),
+        left => Err(Failure::failed(format!("{} could not be {verb}", plural(left, noun)))),
+    }
+}
+
+impl Pending {
+    pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let (matches, has_more) = read(client, &self.task, self.limit).await?;
+        let row = |found: &MatchView| {
+            let why = found.reason.map(|reason| match &found.detail {
+                Some(detail) => format!("{}: {}", json_name(reason), excerpt(detail)),
+                None => json_name(reason),
+            });
+            let (event, accepted_at) = (&found.event, found.accepted_at.to_string());
+            vec![
+                json_name(found.state),
+                accepted_at,
+                or_dash(found.due_at),
+                event.kind.clone(),
+                excerpt(&event.id),
+                or_dash(why),
+            ]
+        };
+        output.print(&matches, |matches| {
+            table(&["STATE", "ACCEPTED", "DUE", "TYPE", "ID", "REASON"], matches.iter().map(row))
+        })?;
+        if has_more {
+            output.flush()?;
+            output.note("there are more; raise --limit");
+        }
+        Ok(())
+    }
+}
+
+impl Replay {
+    pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let page = async |token| {
+            let mut selection = MatchSelection::default();
+            (selection.id, selection.reason) = (self.id.clone(), self.because);
+            (selection.force, selection.page_token) = (self.force, token);
+            client.replay_matches(&self.task, &selection).await
+        };
+        settle(output, ("replayed", "event"), page).await
+    }
+}
+
+impl Cancel {
+    pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let page = async |token| {
+            let mut selection = MatchSelection::default();
+            (selection.id, selection.state, selection.page_token) = (self.id.clone(), self.state, token);
+            client.cancel_matches(&self.task, &selection).await
+        };
+        settle(output, ("cancelled", "event"), page).await
+    }
+}
