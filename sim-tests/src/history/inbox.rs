@@ -21,6 +21,8 @@ pub enum InboxEvent {
         #[serde(rename = "sample")]
         event: Sample,
         is_duplicate: Option<bool>,
+        #[serde(default)]
+        is_from_source: bool,
     },
     /// The log recorded a broker's message as rejected.
     Rejected { id: String },
@@ -48,7 +50,7 @@ pub enum InboxEvent {
     AlertAnnounced { is_firing: bool },
     /// The client has stopped sending, the sources have read everything, and the client is about to read the inbox.
     Draining,
-    /// The client has read an empty inbox.
+    /// The client has read an empty inbox, and has then replayed what a pause had left unfired.
     Drained,
 }
 

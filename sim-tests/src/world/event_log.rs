@@ -127,6 +127,7 @@ fn accepted(at: Timestamp, command: &Command, reply: &Reply, rows: &[Row]) -> Ve
                     at,
                     event: sample_of(event),
                     is_duplicate: Some(intake.duplicate),
+                    is_from_source: false,
                 })
                 .collect()
         }
@@ -149,7 +150,7 @@ fn messages(at: Timestamp, read: &SourceRead) -> Vec<InboxEvent> {
     // A source that reads by position must not read a message again.
     let is_duplicate = (read.name == LOG_TOPIC).then_some(false);
     let messages = read.messages.iter().map(|message| match message {
-        Ok(event) => InboxEvent::Offered { at, event: sample_of(event), is_duplicate },
+        Ok(event) => InboxEvent::Offered { at, event: sample_of(event), is_duplicate, is_from_source: true },
         Err((id, _)) => InboxEvent::Rejected { id: id.clone() },
     });
     messages.collect()

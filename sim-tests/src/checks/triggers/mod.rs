@@ -3,6 +3,7 @@
 //! - Every event that was acknowledged, and every message of the broker, reaches the log.
 //! - An event is a duplicate exactly if its identity was accepted within the window.
 //! - An accepted event fires each task that it matches exactly once, or stands in its ledger with the right reason.
+//! - A replay fires an event that a pause or a filter's error has left unfired once, and none that has fired.
 //! - A step that waits for an event ends with it, and not without it.
 //! - A run that publishes succeeds only after the broker has its message.
 //! - An alert fires and resolves in turns, with one event each time.
@@ -18,7 +19,7 @@ use super::index::Facts;
 use super::report::Report;
 use crate::history::{Event, InboxEvent, Sample};
 use crate::verdict::Finding;
-use crate::workload::generate::events::{ORDER, PAYMENT};
+use crate::workload::generate::events::{ORDER, PAYMENT, PING};
 
 pub fn check(facts: &Facts) -> Finding {
     let (mut report, mut model) = (Report::new("triggers"), Model::default());
@@ -42,6 +43,8 @@ struct Model<'h> {
     published: BTreeSet<&'h str>,
     /// The matches that are not decided.
     open: Vec<Match<'h>>,
+    /// The matches that did not fire, and may be replayed.
+    unfired: Vec<Match<'h>>,
     /// The accepted events in order, and whether the cluster is known to have matched each.
     accepted: Vec<(Timestamp, &'h Sample, bool)>,
     alert_is_firing: bool,
@@ -66,10 +69,16 @@ struct Match<'h> {
     trigger: &'h Trigger,
     accepted_at: Timestamp,
     due_at: Timestamp,
+    /// When the first of the events came that it has debounced, or it itself.
+    first_at: Timestamp,
     /// Why it must not fire.
     reason: Option<Reason>,
     /// Whether its task has been paused since the event was accepted.
     may_be_paused: bool,
+    /// Whether it is from a source, and so fires later if the quota of runs is full.
+    may_wait: bool,
+    /// Whether a source has brought the event of its `unless` after it was due.
+    may_be_withdrawn: bool,
     /// Whether it was accepted before the client began to wait for an empty inbox.
     is_awaited: bool,
 }
@@ -99,8 +108,10 @@ impl<'h> Model<'h> {
             InboxEvent::Sent { id } => _ = self.sent.insert(id),
             InboxEvent::Rejected { id } => _ = self.logged.insert(id),
             InboxEvent::Published { id } => _ = self.published.insert(id),
-            InboxEvent::Made { at, event } => self.accept(*at, event),
-            InboxEvent::Offered { at, event, is_duplicate } => return self.offer(*at, event, *is_duplicate),
+            InboxEvent::Made { at, event } => self.accept(*at, event, false),
+            InboxEvent::Offered { at, event, is_duplicate, is_from_source } => {
+                return self.offer(*at, event, *is_duplicate, *is_from_source);
+            }
             InboxEvent::Decided { at, task, id, scheduled_at, reason } => {
                 return self.decide(*at, (*task, id, *scheduled_at), *reason);
             }
@@ -123,27 +134,35 @@ impl<'h> Model<'h> {
                 return require(is_due, || "an event about the alert has no change".to_owned());
             }
             InboxEvent::Draining => {
-                self.open.iter_mut().for_each(|open| open.is_awaited = true);
+                self.open.iter_mut().chain(&mut self.unfired).for_each(|open| open.is_awaited = true);
                 let lost = self.sent.difference(&self.logged).next();
                 return lost.map_or(Ok(()), |id| Err(format!("event {id} was sent, but is not in the log")));
             }
             InboxEvent::Drained => {
                 self.is_drained = true;
                 let lost = self.open.iter().find(|open| open.is_awaited);
+                let lost =
+                    lost.or(self.unfired.iter().find(|unfired| unfired.is_awaited && unfired.event.kind == PING));
                 return lost
-                    .map_or(Ok(()), |lost| Err(format!("a match neither fired nor is in the ledger: {lost:?}")));
+                    .map_or(Ok(()), |lost| Err(format!("a match has no decision, or was not replayed: {lost:?}")));
             }
         }
         Ok(())
     }
 
-    fn offer(&mut self, at: Timestamp, event: &'h Sample, claim: Option<bool>) -> Result<(), String> {
+    fn offer(
+        &mut self,
+        at: Timestamp,
+        event: &'h Sample,
+        claim: Option<bool>,
+        is_from_source: bool,
+    ) -> Result<(), String> {
         let identity = (event.source.as_str(), event.id.as_str());
         let is_duplicate = self.accepted_at.get(&identity).is_some_and(|first| at.since(*first) < self.window);
         self.logged.insert(&event.id);
         if !is_duplicate {
             self.accepted_at.insert(identity, at);
-            self.accept(at, event);
+            self.accept(at, event, is_from_source);
         }
         require(claim.is_none_or(|claim| claim == is_duplicate), || {
             format!(
@@ -154,22 +173,28 @@ impl<'h> Model<'h> {
         })
     }
 
-    fn accept(&mut self, at: Timestamp, event: &'h Sample) {
+    fn accept(&mut self, at: Timestamp, event: &'h Sample, is_from_source: bool) {
         self.accepted.push((at, event, false));
         let can_cancel = |open: &&mut Match| open.reason.is_none() && at < open.due_at && open.event.key == event.key;
-        for open in self.open.iter_mut().filter(can_cancel) {
+        for open in &mut self.open {
             if open.trigger.unless.as_ref().is_some_and(|unless| selects(&unless.kind, event)) {
-                open.reason = Some(Reason::Withdrawn);
+                open.may_be_withdrawn |= is_from_source && open.event.key == event.key;
+                if can_cancel(&open) {
+                    open.reason = Some(Reason::Withdrawn);
+                }
             }
         }
         for (id, task) in &self.tasks {
             let Some((trigger, reason)) = first_match(task.triggers, event) else { continue };
+            let mut first_at = at;
             if trigger.debounce.is_some() && reason.is_none() {
                 let earlier = self.open.iter_mut().filter(can_cancel).filter(|open| open.task == *id);
-                earlier.for_each(|open| open.reason = Some(Reason::Debounced));
+                earlier.for_each(|open| (open.reason, first_at) = (Some(Reason::Debounced), open.first_at));
             }
             let waits = trigger.delay.iter().chain(trigger.debounce.as_ref().map(|debounce| &debounce.wait));
             let due_at = waits.fold(at, |due_at, wait| due_at.saturating_add(*wait));
+            let max_wait = trigger.debounce.as_ref().and_then(|debounce| debounce.max_wait);
+            let due_at = max_wait.map_or(due_at, |max| due_at.min(first_at.saturating_add(max)));
             let (task, may_be_paused) = (*id, task.is_paused);
             self.open.push(Match {
                 task,
@@ -177,8 +202,11 @@ impl<'h> Model<'h> {
                 trigger,
                 accepted_at: at,
                 due_at,
+                first_at,
                 reason,
                 may_be_paused,
+                may_wait: is_from_source && trigger.wait().is_none(),
+                may_be_withdrawn: false,
                 is_awaited: false,
             });
         }
@@ -194,7 +222,14 @@ impl<'h> Model<'h> {
             let time = if reason.is_none() { open.due_at } else { open.accepted_at };
             (open.task, open.event.id.as_str(), time) == (task, id, scheduled_at)
         };
-        let Some(position) = self.open.iter().position(is_meant) else {
+        let is_fired_now =
+            |open: &Match| reason.is_none() && scheduled_at == at && (open.task, open.event.id.as_str()) == (task, id);
+        let has_waited = || self.open.iter().position(|open| open.may_wait && is_fired_now(open));
+        let Some(position) = self.open.iter().position(is_meant).or_else(has_waited) else {
+            if let Some(position) = self.unfired.iter().position(is_fired_now) {
+                let replayed = self.unfired.remove(position);
+                return require(!self.tasks[&task].is_paused, || format!("a paused task was replayed: {replayed:?}"));
+            }
             return Err(format!("task {task} decided event {id} for {scheduled_at} again, or without a match"));
         };
         let (open, task) = (self.open.remove(position), &self.tasks[&task]);
@@ -204,15 +239,19 @@ impl<'h> Model<'h> {
             (None, None) => at >= open.due_at && !task.is_paused,
             (Some(Reason::Paused), None) => open.may_be_paused,
             (Some(Reason::Overlap), None) => task.may_skip,
+            (Some(Reason::Withdrawn), None) => open.may_be_withdrawn,
             (reason, expected) => reason == expected,
         };
-        require(is_right, || format!("a match was decided at {at} with the reason {reason:?}: {open:?}"))
+        require(is_right, || format!("a match was decided at {at} with the reason {reason:?}: {open:?}"))?;
+        self.unfired.extend(matches!(reason, Some(Reason::Paused | Reason::FilterError)).then_some(open));
+        Ok(())
     }
 
-    fn end_workflow(&self, id: &str, accepted_at: Timestamp, has_succeeded: bool) -> Result<(), String> {
-        let is_order =
-            |at: Timestamp, event: &Sample| (at, event.id.as_str(), &*event.kind) == (accepted_at, id, ORDER);
-        let mut later = self.accepted.iter().skip_while(|(at, event, _)| !is_order(*at, event));
+    fn end_workflow(&self, id: &str, fired_at: Timestamp, has_succeeded: bool) -> Result<(), String> {
+        let is_order = |(at, event, _): &(Timestamp, &Sample, bool)| {
+            *at <= fired_at && (event.id.as_str(), &*event.kind) == (id, ORDER)
+        };
+        let mut later = self.accepted.iter().skip(self.accepted.iter().rposition(is_order).unwrap_or(usize::MAX));
         let key = later.next().map(|(_, order, _)| order.key);
         let mut payments = later.filter(|(_, event, _)| event.kind == PAYMENT && Some(event.key) == key);
         match has_succeeded {

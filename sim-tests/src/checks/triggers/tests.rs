@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use crate::checks::testing::{Script, TASK, accepts, refuses, second};
 use crate::history::InboxEvent::{self, Drained, Draining};
 use crate::history::{Event, Sample};
-use crate::workload::generate::events::{ORDER, PAYMENT};
+use crate::workload::generate::events::{ORDER, PAYMENT, PING};
 
 const NAME: &str = "triggers";
 
@@ -20,7 +20,7 @@ fn history(trigger: &Value, events: impl IntoIterator<Item = InboxEvent>) -> Scr
 
 fn offered(at_s: i64, id: &str, kind: &str, passes: Option<bool>) -> InboxEvent {
     let event = Sample { id: id.into(), kind: kind.into(), passes, ..Sample::default() };
-    InboxEvent::Offered { at: second(at_s), event, is_duplicate: None }
+    InboxEvent::Offered { at: second(at_s), event, is_duplicate: None, is_from_source: false }
 }
 
 fn order(at_s: i64, id: &str) -> InboxEvent {
@@ -41,6 +41,20 @@ fn an_event_fires_its_task_exactly_once() {
     accepts(NAME, history(on, [order(1, "a"), order(11, "a"), decided(11, "a", None)]));
     refuses(NAME, history(on, [order(1, "a"), decided(1, "a", Some(Reason::Paused))]));
     refuses(NAME, history(on, [InboxEvent::Sent { id: "a".into() }, Draining]));
+}
+
+#[test]
+fn a_replay_fires_an_unfired_event_exactly_once() {
+    let pause = |is_paused| InboxEvent::Paused { task: TASK, is_paused };
+    let replayed = |times| {
+        let start =
+            [pause(true), offered(1, "a", PING, None), decided(1, "a", Some(Reason::Paused)), pause(false), Draining];
+        let replays = std::iter::repeat_n(decided(5, "a", None), times);
+        history(&json!({"event": {"type": PING}}), start.into_iter().chain(replays).chain([Drained]))
+    };
+    refuses(NAME, replayed(0));
+    accepts(NAME, replayed(1));
+    refuses(NAME, replayed(2));
 }
 
 #[test]

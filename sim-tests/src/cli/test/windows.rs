@@ -20,7 +20,8 @@ pub fn shorten_waits(spec: &mut TaskSpec) {
     shorten_retry(&mut spec.retry);
     spec.rate_limit.iter_mut().for_each(|limit| raise(&mut limit.rate));
     for trigger in &mut spec.triggers {
-        trigger.delay.iter_mut().chain(trigger.debounce.as_mut().map(|it| &mut it.wait)).for_each(shorten);
+        let debounce = trigger.debounce.iter_mut().flat_map(|it| it.max_wait.iter_mut().chain([&mut it.wait]));
+        trigger.delay.iter_mut().chain(debounce).for_each(shorten);
     }
     let Target::Workflow(workflow) = &mut spec.target else { return };
     workflow.defaults.retry.iter_mut().for_each(shorten_retry);

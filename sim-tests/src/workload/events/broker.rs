@@ -90,7 +90,8 @@ impl Publisher for Broker {
     fn publish<'a>(&'a self, _: &'a PublishTarget, message: Message) -> Call<'a, ()> {
         Box::pin(async move {
             self.may_fail()?;
-            self.recorder.record(Event::Inbox(InboxEvent::Published { id: message.id.unwrap_or_default() }));
+            let id = message.id.as_ref().and_then(|id| id.split_once('_')).ok_or("the id lacks the cluster's tag")?.0;
+            self.recorder.record(Event::Inbox(InboxEvent::Published { id: id.to_owned() }));
             self.may_fail()
         })
     }
@@ -150,7 +151,7 @@ impl Reader for TopicReader {
 
     fn position(&mut self) -> Call<'_, SourcePosition> {
         let partitions = vec![SourcePartition { id: 0, next: self.next as u64, lag: 0 }];
-        Box::pin(async move { Ok(SourcePosition { stream: String::new(), partitions }) })
+        Box::pin(async move { Ok(SourcePosition { stream: String::new(), partitions, last: None }) })
     }
 
     fn acknowledge(&mut self) -> Call<'_, ()> {

@@ -1,5 +1,5 @@
 //! The event workload. In a namespace of its own, one client sends events over HTTP and through a fake broker, sends
-//! some of them again, and changes and pauses the tasks that they fire. At the end it waits until the inbox is empty,
+//! some of them again, changes and pauses the tasks that they fire, and replays what did not fire. At the end it waits until the inbox is empty,
 //! and deletes the namespace.
 //!
 //! The history has this namespace's tasks and runs only as [`InboxEvent`]s, so other checkers do not see them.
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, CloudEventQuery, Condition, Error};
-use campanile_model::api::{PutNamespace, RunSelection};
+use campanile_model::api::{MatchSelection, MatchState, PutNamespace, RunSelection};
 use campanile_model::{
     AlertCondition, AlertSpec, BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, RunState,
     SourceSpec, SourceStart, TaskSpec,
@@ -73,7 +73,8 @@ impl Driver {
 
     async fn set_up(&mut self) -> Result<(), Error> {
         let window = Millis::from_secs(self.generator.pick([10, 3600]));
-        let quota = Some(Quota { event_window: Some(window), ..Quota::default() });
+        let live_runs = self.generator.pick([None, None, Some(6)]);
+        let quota = Some(Quota { event_window: Some(window), live_runs, ..Quota::default() });
         let put = &PutNamespace { quota, networks: None };
         self.nodes.call_with_retry(|client| async move { client.put_namespace(NAMESPACE, put).await }).await?;
         self.record(InboxEvent::Window { window });
@@ -106,12 +107,13 @@ impl Driver {
         self.nodes.call_with_retry(put).await.map(drop)
     }
 
-    /// Creates a source, or changes its label, which makes its holder's next read stale.
+    /// Creates a source, or changes its label and at times its content type, which makes its holder's next read stale.
     async fn put_source(&mut self, name: &str) -> Result<(), Error> {
         let mut spec = SourceSpec::new(BROKER, name);
         if name == LOG_TOPIC {
             spec.start = SourceStart::Latest;
         }
+        spec.content_type = self.generator.pick([None, Some("application/json")]).map(str::to_owned);
         spec.labels.insert("changed".to_owned(), self.recorder.now().to_string());
         let spec = &spec;
         self.nodes.call_with_retry(|client| async move { client.put_source(name, spec).await }).await.map(drop)
@@ -121,7 +123,7 @@ impl Driver {
     async fn act(&mut self) -> Result<(), Error> {
         let (topic, count) = (self.generator.pick([LOG_TOPIC, QUEUE_TOPIC]), self.generator.pick([1, 1, 1, 2, 6]));
         let task = self.generator.pick([PING_TASK, CHANGING_TASKS[0]]);
-        match self.generator.rng.random_range(0..20) {
+        match self.generator.rng.random_range(0..21) {
             0..7 => self.send(count).await,
             7 => self.race_debounce().await,
             8..14 => {
@@ -133,6 +135,7 @@ impl Driver {
                 self.put_task(name, &spec).await
             }
             16 => self.put_source(topic).await,
+            20 => unless("invalid_field", self.replay(task).await).map(drop),
             17 => {
                 self.nodes.call_with_retry(|client| async move { client.pause_task(task, None).await }).await.map(drop)
             }
@@ -173,10 +176,38 @@ impl Driver {
         let events = &events;
         match self.nodes.call_once(|client| async move { client.send_events(events).await }).await {
             Ok(_) => events.iter().for_each(|event| self.record(InboxEvent::Sent { id: event.id.clone() })),
-            Err(error) if is_transient(&error) => {}
+            Err(error) if is_transient(&error) || error.code() == Some("quota_exceeded") => {}
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Replays a task's unfired events, and returns whether that has left none. A paused task refuses.
+    async fn replay(&mut self, task: &str) -> Result<bool, Error> {
+        let (mut selection, mut is_complete) = (MatchSelection::default(), true);
+        loop {
+            let asked = &selection;
+            let page =
+                self.nodes.call_with_retry(|client| async move { client.replay_matches(task, asked).await }).await?;
+            (is_complete, selection.page_token) = (is_complete && page.left.is_empty(), page.next_page_token);
+            if selection.page_token.is_none() {
+                return Ok(is_complete);
+            }
+        }
+    }
+
+    /// Cancels the workflow's unfired matches, for which events are kept.
+    async fn cancel_unfired(&mut self) -> Result<(), Error> {
+        let mut selection = MatchSelection::default();
+        selection.state = Some(MatchState::Unfired);
+        loop {
+            let asked = &selection;
+            let cancel = |client: Client| async move { client.cancel_matches(WORKFLOW_TASK, asked).await };
+            selection.page_token = self.nodes.call_with_retry(cancel).await?.next_page_token;
+            if selection.page_token.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// Retries the workflow's failed runs, for which events are kept, in a version that needs none.
@@ -202,7 +233,12 @@ impl Driver {
             }
             if page.inbox.backlog == 0 {
                 self.retry_workflows().await?;
+                self.cancel_unfired().await?;
             }
+            sleep(RETRY_DELAY).await;
+        }
+        self.nodes.call_with_retry(|client| async move { client.resume_task(PING_TASK, None).await }).await?;
+        while !self.replay(PING_TASK).await? {
             sleep(RETRY_DELAY).await;
         }
         self.record(InboxEvent::Drained);

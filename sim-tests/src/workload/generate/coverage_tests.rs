@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 106] = [
+const UNPLANNED_ROUTES: [(&str, &str); 113] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -36,6 +36,13 @@ const UNPLANNED_ROUTES: [(&str, &str); 106] = [
     ("delete /v1/cluster/dumps/{id}", "a backup needs real files"),
     ("post /v1/namespaces/{ns}/cloudevents", "event workload"),
     ("get /v1/namespaces/{ns}/cloudevents", "event workload"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/matches", "tested with real processes"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/matches/cancel", "event workload"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/matches/replay", "event workload"),
+    ("post /v1/namespaces/{ns}/sources/{name}/seek", "tested with real brokers"),
+    ("get /v1/namespaces/{ns}/sources/{name}/rejected", "tested with real brokers"),
+    ("post /v1/namespaces/{ns}/sources/{name}/rejected/replay", "tested with real brokers"),
+    ("post /v1/namespaces/{ns}/sources/{name}/rejected/purge", "tested with real brokers"),
     ("get /v1/namespaces/{ns}/hooks", "tested with real processes"),
     ("get /v1/namespaces/{ns}/hooks/{name}", "tested with real processes"),
     ("put /v1/namespaces/{ns}/hooks/{name}", "tested with real processes"),
@@ -126,12 +133,17 @@ const UNPLANNED_ROUTES: [(&str, &str); 106] = [
 ];
 
 /// Query parameters that no plan uses, each with the reason.
-const UNPLANNED_PARAMETERS: [(&str, &str, &str); 77] = [
+const UNPLANNED_PARAMETERS: [(&str, &str, &str); 82] = [
     ("get /v1/namespaces/{ns}/findings", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/calendars", "include", "route not planned"),
     ("get /v1/namespaces/{ns}/calendars/{name}", "include", "route not planned"),
     ("put /v1/namespaces/{ns}/calendars/{name}", "dry_run", "tested with real processes"),
     ("get /v1/cluster/dumps/{id}", "page_token", "route not planned"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/matches", "state", "route not planned"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/matches", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/matches", "page_token", "route not planned"),
+    ("get /v1/namespaces/{ns}/sources/{name}/rejected", "limit", "route not planned"),
+    ("get /v1/namespaces/{ns}/sources/{name}/rejected", "page_token", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "type", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "source", "route not planned"),
     ("get /v1/namespaces/{ns}/cloudevents", "from", "route not planned"),

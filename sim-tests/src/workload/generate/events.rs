@@ -13,7 +13,7 @@ use crate::history::Sample;
 pub const ORDER: &str = "shop.order";
 pub const PAYMENT: &str = "shop.payment";
 /// Only one task has a trigger for this type, so its events can fire at intake.
-const PING: &str = "sensor.ping";
+pub const PING: &str = "sensor.ping";
 const SOURCES: [&str; 2] = ["/shop", "/app"];
 
 pub const BROKER: &str = "bus";
@@ -61,7 +61,7 @@ pub fn fixed_tasks() -> [(&'static str, TaskSpec); 6] {
         ("reminder", json!({"event": {"type": ORDER}, "delay": "1500ms", "unless": payment(KEY)}), None),
         (
             "summary",
-            json!({"event": {"type": "shop.*", "if": FILTER}, "debounce": {"key": KEY, "wait": DEBOUNCE}}),
+            json!({"event": {"type": "shop.*", "if": FILTER}, "debounce": {"key": KEY, "wait": DEBOUNCE, "max_wait": "1800ms", "shared": true}}),
             None,
         ),
         (RELAY_TASK, json!({"event": {"type": PAYMENT}}), Some(publish)),
