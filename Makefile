@@ -32,7 +32,7 @@ announce = [ -e "$(TARGET)/$(PROFILE)/campanile" ] || echo "setup: compiling Cam
 keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campanile" target/$(PROFILE)/campanile
 
 .PHONY: build install package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage \
-	jobs brokers operations openapi sdks grpc plugins console console-test generate compat kubernetes sim sim-build sim-unit stories scenarios \
+	jobs brokers brokers-long operations openapi sdks grpc plugins console console-test generate compat kubernetes sim sim-build sim-unit stories scenarios \
 	regressions sweep sim-usage cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
@@ -74,7 +74,7 @@ test: tools
 		--beside lint-sim sim-build stories scenarios regressions sweep sim-usage cost
 
 test-long: tools
-	@SEEDS=300 $(VENV)/python scripts/stages.py compat kubernetes --beside sim-build hunt sweep
+	@SEEDS=300 $(VENV)/python scripts/stages.py compat kubernetes brokers-long --beside sim-build hunt sweep
 
 # The only files with unsafe code.
 UNSAFE := bench/src/cluster/launcher.rs cli/src/allocator.rs cli/src/commands/serve.rs raft/tests/memory.rs \
@@ -136,6 +136,10 @@ compat: test-build
 		python3 tests/compat/mixed.py "$$old" "$(CAMPANILE_BINARY)"; \
 		python3 tests/compat/levels.py "$$old" "$(CAMPANILE_BINARY)"; \
 	done
+
+# Every set-up of the brokers, with the slow ones and those of RabbitMQ.
+brokers-long: test-build
+	CAMPANILE_TEST_LONG=1 $(VENV)/pytest tests/brokers/test_accounting.py
 
 # The Helm chart in a real Kubernetes API server.
 kubernetes: test-build
