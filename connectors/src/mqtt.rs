@@ -18,6 +18,7 @@ use crate::support::{ID_HEADER, PREFETCH, cannot, check_size, next_of, single_pa
 
 const SESSION_SECONDS: u32 = (limits::SESSION_KEPT.0 / 1000) as u32;
 const KEEP_ALIVE_SECONDS: u16 = 10;
+const UNUSED_FILTER: &str = "campanile/no-such-subscription";
 
 /// A connection, and the task that drives it until it fails or is dropped.
 struct Connection {
@@ -199,7 +200,14 @@ impl Reader for MqttReader {
     fn close(&mut self) -> Call<'_, ()> {
         // The driver must not wait for a reader that has stopped.
         self.incoming.close();
-        Box::pin(self.connection.close())
+        Box::pin(async move {
+            // A server that writes to a closed socket drops what it has not read yet. Its answer to any request shows
+            // that it has read the acknowledgements.
+            if let Ok(asked) = self.connection.client.unsubscribe_tracked(UNUSED_FILTER).await {
+                let _ = asked.wait_completion_async().await;
+            }
+            self.connection.close().await
+        })
     }
 }
 

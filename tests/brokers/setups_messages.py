@@ -169,6 +169,69 @@ def a_payment_counts_after_an_outage_of(play, stops_server):
     return Account(ran=601)
 
 
+@row(Nats, KafkaMock)
+def a_payment_that_is_read_before_its_order_counts(play):
+    payments = f"{play.name}paid"
+    unless = {"type": "payment", "key": "event.data.n", "match": "event.data.pays"}
+    trigger = {"event": {"type": "shop.plain"}, "delay": "1ms", "unless": unless}
+    play.call("PUT", "tasks/cancel", {"triggers": [trigger], "target": {"queue": {"name": "cancellations"}}})
+    play.server.create_topic(payments)
+    play.read("payments", topic=payments, type="payment")
+    play.begin()
+    play.pause()
+
+    def pay(order, count):
+        play.server.publish(payments, [Message(json.dumps({"pays": order}).encode())])
+        play.source("payments", accepted=count)
+
+    # A payment that was also sent before its order withdraws nothing.
+    pay(1, count=1)
+    paid, early, unpaid = play.send(3)
+    pay(paid, count=2)
+    play.resume()
+    wait_for("three decisions", lambda: len(play.items("tasks/cancel/ledger")) == 3)
+    cancelled = [play.call("GET", f"runs/{one['id']}")["payload"]["n"] for one in play.items("tasks/cancel/runs")]
+    assert sorted(cancelled) == [early, unpaid]
+    return Account(ran=3)
+
+
+@row(Nats)
+def a_seek_takes_the_rejected_messages_that_it_reads_again(play):
+    play.server.create_topic(play.name)
+    sent = play.send(10)
+    play.put_source(type=None)
+    play.source(kept=10)
+    play.read()
+    play.seek("earliest")
+    play.ran(sent)
+    play.source(kept=None, rejected=0)
+    return Account(ran=10)
+
+
+@row(Nats)
+def latest_means_the_time_of_the_request(play):
+    play.put_source(start="latest")
+    play.source(state="failing")
+    play.server.create_topic(play.name)
+    play.ran(play.send(10))
+    play.pause()
+    play.cli("source", "seek", "s", "--to", "latest")
+    later = play.send(5)
+    play.resume()
+    play.ran(later)
+    return Account(ran=15)
+
+
+@row(Nats)
+def a_full_quota_of_pending_events_leaves_messages_in_the_broker(play):
+    play.node.call("PUT", play.path, {"quota": {"pending_events": 10}})
+    play.call("PUT", "tasks/t", {**ON_SHOP_EVENTS, "triggers": [{"event": {"type": "shop.*"}, "delay": "1h"}]})
+    play.begin()
+    play.send(100)
+    play.failing("pending events")
+    return Account(matches=10, in_broker=90)
+
+
 # Edits, and the limits and faults of servers.
 
 

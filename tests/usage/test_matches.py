@@ -134,14 +134,23 @@ class Replay(MatchCase):
         self.assertEqual([self.replay()["done"], self.replay()["done"]], [1, 0])
         self.assertEqual((self.kept(), self.runs("a")), ([("0", "delayed", None)], []))
 
-    def test_an_unless_that_was_not_watched_needs_force(self):
+    def test_a_replay_needs_force_if_the_event_of_unless_has_come(self):
         self.listen("a", on(when="event.data.totl >= 0", delay="1ms", unless=PAYMENT))
-        self.send(*orders(1))
+        self.send(*orders(2), event("payment", {"order": 0}))
         self.settle()
         self.listen("a", on(delay="1ms", unless=PAYMENT))
-        self.assertIn("`unless` may have come unnoticed", self.cli("event", "replay", "a", status=1))
+        self.assertIn("`unless` has come since", self.cli("event", "replay", "a", status=1))
+        self.assertEqual(self.fired(), ["1"])
         self.assertIn("replayed 1 event", self.cli("event", "replay", "a", "--force"))
         self.assertEqual(self.fired(), ["0"])
+
+    def test_a_replay_needs_force_if_the_window_no_longer_tells(self):
+        self.node.call("PUT", self.path, {"quota": {"event_window": "1s"}})
+        self.listen("a", on(when="event.data.totl >= 0", delay="1ms", unless=PAYMENT))
+        self.send(*orders(1))
+        wait_for("the event to expire", lambda: self.inbox()["stored"] == 0)
+        self.listen("a", on(delay="1ms", unless=PAYMENT))
+        self.assertIn("`unless` may have come unnoticed", self.cli("event", "replay", "a", status=1))
 
     def test_a_replayed_workflow_sees_the_events_since_its_own(self):
         self.listen("a", target=workflow({"paid": {"event": {**PAYMENT, "key": "payload.id"}}}))
@@ -201,6 +210,7 @@ class Pending(MatchCase):
         self.send(event(data={}), *orders(2))
         self.matches("a")
         self.assertIn("discards 3 events", self.cli("task", "delete", "a"))
+        wait_for("room in the quota", lambda: (self.inbox()["pending"], self.inbox().get("unfired")) == (0, None))
         self.listen("a")
         self.assertEqual(self.kept(), [])
         self.assertNotIn("discards", self.cli("task", "delete", "a"))

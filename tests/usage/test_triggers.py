@@ -112,6 +112,20 @@ class Triggers(EventCase):
         for task, waiting in [("own", ["user", "order"]), ("shared", ["order"]), ("keyless", ["order"])]:
             self.assertEqual([one["event"]["id"] for one in self.matches(task)], waiting, task)
 
+    def test_debounce_keys_follow_their_triggers_when_those_change_places(self):
+        triggers = [on(kind, debounce={"key": "event.data.id", "wait": "1h"}) for kind in ("user", "order")]
+        self.listen("a", *triggers)
+        self.send(event("user", {"id": 1}, id="first"))
+        self.listen("a", *reversed(triggers))
+        self.send(event("order", {"id": 1}, id="order"), event("user", {"id": 1}, id="second"))
+        self.assertEqual([one["event"]["id"] for one in self.matches("a")], ["order", "second"])
+
+    def test_doctor_names_an_event_for_which_match_fails(self):
+        self.listen("a", on(delay="1h", unless=PAYMENT))
+        self.send(event(data={"id": 1}), event("payment", {"order_id": 1}, id="misspelt"))
+        self.assertEqual(len(self.matches("a")), 1)
+        self.assertRegex(self.diagnosis(), "event misspelt .* raised an error")
+
     def test_pending_matches_have_a_quota(self):
         self.node.call("PUT", self.path, {"quota": {"pending_events": 1}})
         self.listen("a", on(delay="500ms"))

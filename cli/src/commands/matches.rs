@@ -31,7 +31,7 @@ pub struct Replay {
     /// Only events that did not fire for this reason
     #[arg(long, value_name = "REASON", value_parser = words::<Reason>(&["paused", "filter_error", "rejected", "chain_too_deep"]))]
     because: Option<Reason>,
-    /// Also replay events whose trigger has an `unless` that nothing was watching for
+    /// Also replay events that the trigger's `unless` withdraws, or may have withdrawn
     #[arg(long)]
     force: bool,
 }

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{SourcePartition, SourcePosition, SourceSeek, SourceStart};
+use campanile_model::{SourcePartition, SourcePosition, SourceSeek, SourceStart, Timestamp};
 use campanile_seam::broker::{Call, Gap, Message, Reader, Subscription};
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode;
@@ -106,11 +106,12 @@ impl From<BorrowedMessage<'_>> for Record {
         let id = headers.iter().find(|(name, id)| name == ID_HEADER && !id.is_empty());
         let id = Some(id.map_or_else(place, |(_, id)| id.clone()));
         let (key, is_tombstone) = (record.key().map(<[u8]>::to_vec), record.payload().is_none());
+        let sent_at = record.timestamp().to_millis().map(Timestamp::from_millis);
         let body = record.payload().unwrap_or_default().to_vec();
         Self {
             partition,
             offset,
-            message: Message { id, topic, headers, body, key, is_tombstone, ..Message::default() },
+            message: Message { id, topic, headers, body, sent_at, key, is_tombstone, ..Message::default() },
         }
     }
 }

@@ -11,7 +11,7 @@ use async_nats::jetstream::consumer::{AckPolicy, Consumer, pull};
 use async_nats::jetstream::stream::{RetentionPolicy, Stream};
 use async_nats::jetstream::{self, Context};
 use async_nats::{Client, HeaderMap};
-use campanile_model::{SourcePosition, SourceSpec};
+use campanile_model::{SourcePosition, SourceSpec, Timestamp};
 use campanile_seam::broker::{Call, Gap, Message, Reader, Subscription};
 use futures::StreamExt;
 
@@ -225,6 +225,7 @@ impl Reader for NatsReader {
                 topic: message.subject.to_string(),
                 headers: headers.collect(),
                 body: message.payload.to_vec(),
+                sent_at: Some(Timestamp::from_millis((self.last / 1_000_000) as i64)),
                 has_encoded_attributes: true,
                 ..Message::default()
             }))

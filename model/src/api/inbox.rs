@@ -178,7 +178,7 @@ pub struct MatchSelection {
     /// Only unfired matches with this reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
-    /// For a replay: also fires a match with `unless` for which no later event was watched.
+    /// For a replay: also fires a match that the event of its `unless` withdraws, or may have withdrawn.
     #[serde(skip_serializing_if = "is_default")]
     pub force: bool,
     /// `next_page_token` of the previous response.

@@ -42,6 +42,10 @@ pub struct Inbox {
     /// The matches that are kept for a replay, and the ids that hooks remember, both by the times when they expire.
     pub unfired: TimedRows,
     pub hook_ids: TimedRows,
+    /// Where the search for the matches of deleted tasks goes on.
+    pub orphans_from: Option<(crate::api::MatchState, MatchId)>,
+    /// The latest event for which the `match` of a wait raised an error.
+    pub match_failed: Option<u64>,
 }
 
 /// Counts rows that are ordered by a time.
@@ -65,7 +69,7 @@ impl TimedRows {
 
 extended_layout! {
     Inbox, [next, cursor, kept_from, sent, own, pending, next_due, indexed, indexed_own, revision, retired_from, dropped],
-    [restored_from, first_restored_from, waiting, unfired, hook_ids]
+    [restored_from, first_restored_from, waiting, unfired, hook_ids, orphans_from, match_failed]
 }
 
 /// How far the numbers that readers see jump with each restore. The old cluster may have gone on after the backup.
@@ -90,9 +94,9 @@ impl Inbox {
         self.next - self.cursor.event
     }
 
-    /// Returns whether the index has rows that no unmatched event needs.
+    /// Returns whether the index has rows that no unmatched event needs, or a deleted task may have matches.
     pub fn has_rows_to_tidy(&self) -> bool {
-        self.retired_from.is_some_and(|from| from <= self.cursor.event)
+        self.retired_from.is_some_and(|from| from <= self.cursor.event) || self.orphans_from.is_some()
     }
 }
 
@@ -128,15 +132,23 @@ pub struct StoredEvent {
     pub chain: EventChain,
     /// Whether its matches wait while the quota of runs is full. A source's do, because its message was taken.
     pub may_wait: bool,
-    /// Whether its source was catching up, so that it may have been sent long before it was accepted.
-    pub is_late: bool,
+    pub late: Option<Late>,
+}
+
+/// Describes an event that may have been sent long before it was accepted, because its source was catching up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Late {
+    /// The source, within which events keep their order. `None` for a message that was rejected at first.
+    pub source: Option<crate::LogPosition>,
+    /// The earliest and the latest time at which it may have been sent.
+    pub sent: (Timestamp, Timestamp),
 }
 
 impl StoredEvent {
     /// Creates an event that came from outside.
     pub fn new(event: CloudEvent, accepted_at: Timestamp) -> Self {
         let (starters, chain) = Default::default();
-        Self { event, accepted_at, depth: 0, starters, about: None, chain, may_wait: false, is_late: false }
+        Self { event, accepted_at, depth: 0, starters, about: None, chain, may_wait: false, late: None }
     }
 
     /// Returns what makes the event's runs the same work as others. `window` is that of its namespace.
@@ -153,7 +165,7 @@ impl StoredEvent {
     }
 }
 
-extended_layout! { StoredEvent, [event, accepted_at, depth], [starters, about, chain, may_wait, is_late] }
+extended_layout! { StoredEvent, [event, accepted_at, depth], [starters, about, chain, may_wait, late] }
 
 impl Versioned for StoredEvent {
     const NAME: &'static str = "event";
@@ -215,8 +227,8 @@ pub struct IndexedTriggers {
     pub triggers: Vec<(u8, Trigger)>,
 }
 
-/// Returns the triggers of one task's rows that apply to an event, apart from their `if`, with their positions.
-pub fn triggers_for<'r>(rows: &'r [IndexRow], number: u64, stored: &StoredEvent) -> Vec<&'r (u8, Trigger)> {
+/// Returns the triggers of one task's rows that apply to an event, apart from their `if`, in the task's order.
+pub fn triggers_for<'r>(rows: &'r [IndexRow], number: u64, stored: &StoredEvent) -> Vec<&'r Trigger> {
     let in_force = rows.iter().filter_map(|row| match row {
         IndexRow::Triggers(row) if row.covers(number, stored.accepted_at) => Some(&row.triggers),
         _ => None,
@@ -224,7 +236,7 @@ pub fn triggers_for<'r>(rows: &'r [IndexRow], number: u64, stored: &StoredEvent)
     let mut triggers: Vec<_> =
         in_force.flatten().filter(|(_, trigger)| trigger.takes_source_of(&stored.event)).collect();
     triggers.sort_by_key(|(position, _)| *position);
-    triggers
+    triggers.into_iter().map(|(_, trigger)| trigger).collect()
 }
 
 impl IndexedTriggers {
@@ -279,12 +291,6 @@ impl EventKey {
     pub fn of(value: Option<&Json>) -> Self {
         value.map_or_else(Self::default, |value| Self(xxhash_rust::xxh3::xxh3_128(value.canonical().as_bytes())))
     }
-
-    /// Returns a key that only the trigger at this position has. The first trigger's keys stay as they are.
-    #[must_use]
-    pub fn of_trigger(self, position: u8) -> Self {
-        Self(self.0.wrapping_add(position.into()))
-    }
 }
 
 /// How a match waits before it fires.
@@ -300,11 +306,20 @@ pub struct Delay {
     pub first_at: Option<Timestamp>,
     /// Whether the task was paused when the event came. Later events still withdraw the match, and it does not fire.
     pub is_paused: bool,
+    /// Keeps the debounce keys of a task's triggers apart. 0 below level 17.
+    pub scope: u64,
     /// See [`KeptMatch::waits`].
     pub waits: Vec<EventWait>,
 }
 
-extended_layout! { Delay, [wait, debounce, unless], [restores, max_wait, first_at, is_paused, waits] }
+extended_layout! { Delay, [wait, debounce, unless], [restores, max_wait, first_at, is_paused, scope, waits] }
+
+impl Delay {
+    /// Returns the key under which the task's latest debounced match is found.
+    pub fn debounce_key(&self) -> Option<EventKey> {
+        self.debounce.map(|key| EventKey(key.0.wrapping_add(self.scope.into())))
+    }
+}
 
 /// A match that waits for room for its run, or did not fire and waits for a replay.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

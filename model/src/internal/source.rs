@@ -110,6 +110,8 @@ pub struct BrokerMessage {
     pub content_type: Option<String>,
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
+    /// When the broker stored it, or the sender says that it sent it.
+    pub sent_at: Option<Timestamp>,
     /// For Kafka: the record's key, and whether it has no value.
     pub key: Option<Vec<u8>>,
     pub is_tombstone: bool,

@@ -11,6 +11,7 @@ use campanile_model::{
 use campanile_seam::knob;
 use campanile_store::{Candidates, StoreResult, View};
 
+use super::withdrawals::{Found, Wanted, Withdrawals};
 use crate::expression::{Engine, Scope, Template, Variable};
 
 /// The candidates that one proposal evaluates for each match that it may hold. Most filters are false.
@@ -23,6 +24,7 @@ pub struct Matcher {
     view: View,
     namespace: String,
     templates: BTreeMap<String, Result<Arc<Template>, String>>,
+    pub withdrawals: Withdrawals,
     /// What the proposal has used so far.
     matches: usize,
     candidates: usize,
@@ -33,7 +35,17 @@ pub struct Matcher {
 impl Matcher {
     pub fn new(engine: Engine, view: View, namespace: &str) -> Self {
         let (namespace, templates) = (namespace.to_owned(), BTreeMap::new());
-        Self { engine, view, namespace, templates, matches: 0, candidates: 0, bytes: 0, cost: 0 }
+        Self {
+            engine,
+            view,
+            namespace,
+            templates,
+            withdrawals: Withdrawals::default(),
+            matches: 0,
+            candidates: 0,
+            bytes: 0,
+            cost: 0,
+        }
     }
 
     pub fn is_full(&self) -> bool {
@@ -45,7 +57,7 @@ impl Matcher {
     }
 
     /// Matches from the inbox's cursor on, until the proposal is full. Always makes progress.
-    pub fn next_step(mut self, inbox: Inbox) -> StoreResult<EventStep> {
+    pub fn next_step(&mut self, inbox: Inbox) -> StoreResult<EventStep> {
         let (view, max, mut events) = (self.view.clone(), knob!(EventStep, EVENT_STEP), Vec::new());
         let (mut after, mut by_type) = (inbox.cursor.after, BTreeMap::<String, Rc<Candidates>>::new());
         for row in view.events(&self.namespace, inbox.cursor.event..inbox.next, false).take(max) {
@@ -58,7 +70,7 @@ impl Matcher {
             if after.take().is_none() {
                 by_type.insert(kind.clone(), candidates.clone());
             }
-            let matches = self.match_event(number, &stored, &candidates, max);
+            let matches = self.match_event(number, &stored, &candidates, max)?;
             let is_last = matches.stopped_at.is_some();
             events.push(matches);
             self.bytes += stored.event.bytes();
@@ -70,15 +82,29 @@ impl Matcher {
     }
 
     /// Evaluates at most `max` candidates for an event.
-    fn match_event(&mut self, number: u64, stored: &StoredEvent, candidates: &Candidates, max: usize) -> EventMatches {
+    fn match_event(
+        &mut self,
+        number: u64,
+        stored: &StoredEvent,
+        candidates: &Candidates,
+        max: usize,
+    ) -> StoreResult<EventMatches> {
         let (mut result, mut event) = (EventMatches::default(), EventScope { stored, scope: None });
         for (position, (candidate, rows)) in candidates.iter().enumerate() {
             let matched = match (candidate, rows.first()) {
                 // An event for which `match` raises an error is not the one that anything waits for.
                 (Candidate::Listener(_), Some(IndexRow::Listener(matcher))) => {
-                    self.key(&mut event, "match", matcher.as_deref()).ok().map(Match::Key)
+                    let is_recorded = self.view.level() >= Level::V17;
+                    let key = self.key(&mut event, "match", matcher.as_deref());
+                    key.map_or_else(|_| is_recorded.then(|| Match::Error(String::new())), |key| Some(Match::Key(key)))
                 }
-                _ => self.first_match(&mut event, &triggers_for(rows, number, stored)),
+                _ => match self.first_match(&mut event, &triggers_for(rows, number, stored)) {
+                    Some(Match::Delay(delay)) if stored.late.is_some() => {
+                        let withdrawn = self.withdrawal(&delay, (number, stored), number)?;
+                        Some(withdrawn.unwrap_or(Match::Delay(delay)))
+                    }
+                    matched => matched,
+                },
             };
             self.bytes += if let Some(Match::Error(error)) = &matched { error.len() } else { 0 };
             (self.candidates, self.matches) = (self.candidates + 1, self.matches + usize::from(matched.is_some()));
@@ -88,22 +114,50 @@ impl Matcher {
                 break;
             }
         }
-        result
+        Ok(result)
+    }
+
+    /// Returns what becomes of an event's delayed match instead, if an event below the number `before` withdraws it.
+    pub fn withdrawal(
+        &mut self,
+        delay: &Delay,
+        (number, stored): (u64, &StoredEvent),
+        before: u64,
+    ) -> StoreResult<Option<Match>> {
+        let (own, sent_from) = ((number, stored.late), stored.late.map_or(stored.accepted_at, |late| late.sent.0));
+        let Some((wait, key)) = &delay.unless else { return Ok(None) };
+        let (view, namespace, mut withdrawals) =
+            (self.view.clone(), self.namespace.clone(), std::mem::take(&mut self.withdrawals));
+        let key_of = |stored: &StoredEvent| {
+            self.key(&mut EventScope { stored, scope: None }, "match", wait.matcher.as_deref()).ok()
+        };
+        let found = withdrawals.find((&view, &namespace), &Wanted { wait, key: *key, sent_from, own, before }, key_of);
+        self.withdrawals = withdrawals;
+        Ok(match found? {
+            Found::Event(number) => {
+                let event =
+                    view.events(&namespace, number..number + 1, false).next().transpose()?.map(|(_, by)| by.event);
+                Some(Match::Withdrawn(
+                    event.map(|by| format!("by event {} from {}", by.id, by.source)).unwrap_or_default(),
+                ))
+            }
+            Found::TooMany => Some(Match::Error("unless: too many events may have withdrawn this one".to_owned())),
+            Found::Nothing => None,
+        })
     }
 
     /// Evaluates a task's triggers for an event that has been matched before.
     pub fn match_again(&mut self, stored: &StoredEvent, triggers: &[Trigger]) -> Option<Match> {
-        let is_selected = |(_, trigger): &(u8, Trigger)| {
+        let is_selected = |trigger: &&Trigger| {
             patterns_of(&stored.event.kind).any(|pattern| pattern == trigger.event.kind)
                 && trigger.takes_source_of(&stored.event)
         };
-        let triggers: Vec<_> = (0..).zip(triggers.iter().cloned()).filter(is_selected).collect();
         self.matches += 1;
-        self.first_match(&mut EventScope { stored, scope: None }, &Vec::from_iter(&triggers))
+        self.first_match(&mut EventScope { stored, scope: None }, &Vec::from_iter(triggers.iter().filter(is_selected)))
     }
 
     /// Returns the match of the first trigger that holds. If none does, returns the first error.
-    fn first_match(&mut self, event: &mut EventScope<'_>, triggers: &[&(u8, Trigger)]) -> Option<Match> {
+    fn first_match(&mut self, event: &mut EventScope<'_>, triggers: &[&Trigger]) -> Option<Match> {
         let mut first_error = None;
         for trigger in triggers {
             match self.match_trigger(event, trigger) {
@@ -115,11 +169,7 @@ impl Matcher {
         first_error
     }
 
-    fn match_trigger(
-        &mut self,
-        event: &mut EventScope<'_>,
-        (position, trigger): &(u8, Trigger),
-    ) -> Result<Option<Match>, String> {
+    fn match_trigger(&mut self, event: &mut EventScope<'_>, trigger: &Trigger) -> Result<Option<Match>, String> {
         if let Some(condition) = &trigger.event.condition
             && !self.evaluate(event, "if", condition, Scope::is_true)?
         {
@@ -128,9 +178,11 @@ impl Matcher {
         let Some(wait) = trigger.wait() else { return Ok(Some(Match::Fire)) };
         let mut delay = Delay { wait, ..Delay::default() };
         if let Some(debounce) = &trigger.debounce {
-            let key = self.key(event, "debounce.key", debounce.key.as_deref())?;
-            let is_shared = debounce.shared || debounce.key.is_none() || self.view.level() < Level::V17;
-            delay.debounce = Some(if is_shared { key } else { key.of_trigger(*position) });
+            delay.debounce = Some(self.key(event, "debounce.key", debounce.key.as_deref())?);
+            if self.view.level() >= Level::V17 {
+                let own = (!debounce.shared && debounce.key.is_some()).then_some(&trigger.event);
+                delay.scope = xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(&own).unwrap_or_default()) | 1;
+            }
             delay.max_wait = debounce.max_wait.map(|max| Millis(max.0 + trigger.delay.unwrap_or_default().0));
         }
         if let Some(unless) = &trigger.unless {

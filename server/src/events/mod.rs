@@ -9,3 +9,4 @@ pub(crate) mod hooks;
 pub(crate) mod inbox;
 pub(crate) mod matcher;
 pub(crate) mod message;
+pub(crate) mod withdrawals;

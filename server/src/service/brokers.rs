@@ -2,14 +2,18 @@
 
 use campanile_model::api::{BrokerView, Change, SourceView, Warning, Written};
 use campanile_model::{
-    BrokerKind, BrokerSpec, Code, Command, EventAction, EventStep, Level, LogPosition, Reply, SourceRead, SourceRow,
-    SourceSeek, SourceSpec, SourceStart,
+    BrokerKind, BrokerSpec, Code, Command, EventAction, EventStep, Level, LogPosition, Millis, Reply, SourceRead,
+    SourceRow, SourceSeek, SourceSpec, SourceStart,
 };
+use campanile_store::View;
 
 use super::advice::pluralize;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
 use crate::definition::{check_broker, check_source};
 use crate::error::unexpected_reply;
+
+/// How far a caller's clock may be ahead of the node's.
+const CLOCK_SKEW: Millis = Millis::from_mins(1);
 
 /// Warns that a source keeps messages that it has rejected.
 pub(super) fn kept_warning(name: &str, source: &SourceRow) -> Option<Warning> {
@@ -18,6 +22,22 @@ pub(super) fn kept_warning(name: &str, source: &SourceRow) -> Option<Warning> {
         "it keeps {count}; `campanile source replay {name}` reads them again, and `source purge` discards them"
     );
     (source.details.kept.count > 0).then(|| Warning::new("source_rejects", message))
+}
+
+/// Warns that sources take their positions along to a broker's new hosts.
+fn moved_warning(view: &View, name: &str, new: &BrokerSpec) -> ServiceResult<Option<Warning>> {
+    let hosts = |broker: &BrokerSpec| broker.address().map(|address| address.hosts).unwrap_or_default();
+    let has_moved = |old: BrokerSpec| hosts(&old).iter().all(|host| !hosts(new).contains(host));
+    let sources = view.all_named::<SourceRow>(None)?;
+    let has_position = |row: &SourceRow| row.position.as_ref().is_some_and(|position| !position.stream.is_empty());
+    let count = sources.iter().filter(|(.., row)| row.spec.broker == name && has_position(row)).count();
+    let message = format!(
+        "the positions of {} were made at the old address; if this is another server, they may skip or repeat messages, \
+         so choose each place with `campanile source seek`",
+        pluralize(count, "source")
+    );
+    let is_moved = count > 0 && view.named("", name)?.is_some_and(has_moved);
+    Ok(is_moved.then(|| Warning::new("source_position", message).with_field("url")))
 }
 
 /// Warns about what a new topic or broker means for the messages of a source that has been reading.
@@ -70,7 +90,12 @@ impl Service {
     pub async fn put_broker(&self, by: &Principal, name: String, broker: BrokerSpec) -> ServiceResult<Written> {
         self.authorize(&op::PUT_BROKER, by, None).await?;
         check_broker(&name, &broker)?;
-        self.store(by, Command::SetBroker { name: name.clone(), broker: Some(Box::new(broker)) }, name).await
+        self.barrier(Consistency::Linearizable).await?;
+        let warning = moved_warning(&self.view(), &name, &broker)?;
+        let mut written =
+            self.store(by, Command::SetBroker { name: name.clone(), broker: Some(Box::new(broker)) }, name).await?;
+        written.warnings.extend(warning);
+        Ok(written)
     }
 
     pub async fn delete_broker(&self, by: &Principal, name: String) -> ServiceResult<()> {
@@ -124,6 +149,11 @@ impl Service {
             if let Some(old) = self.view().named::<SourceRow>(&namespace, &name)? {
                 warnings.extend(position_warning(&old, &source, broker.kind, self.view().level()));
                 warnings.extend(kept_warning(&name, &old));
+                let mut resumed = old.spec.clone();
+                resumed.paused = false;
+                if old.spec.paused && !source.paused && resumed != source {
+                    warnings.push(Warning::new("source_resumed", "the source was paused, and this resumes it"));
+                }
             }
         }
         let mut written = self.store(by, set_source(namespace, &name, Some(source)), name).await?;
@@ -147,7 +177,7 @@ impl Service {
         by: &Principal,
         namespace: String,
         name: String,
-        seek: SourceSeek,
+        mut seek: SourceSeek,
     ) -> ServiceResult<Written> {
         self.authorize(&op::SEEK_SOURCE, by, Some(&namespace)).await?;
         let row = self.existing_source(&namespace, &name).await?;
@@ -166,6 +196,7 @@ impl Service {
                 kind == Some(BrokerKind::Mqtt) || (kind == Some(BrokerKind::Amqp) && is_queue),
                 "the broker keeps this source's position; only streams and Kafka topics can be read from another place",
             ),
+            ("time", seek.time > Some(self.clock.now().saturating_add(CLOCK_SKEW)), "the time is in the future"),
             ("partition", seek.partition.is_some() && !is_kafka, "only Kafka has partitions"),
             (
                 "partition",
@@ -183,6 +214,10 @@ impl Service {
         ];
         if let Some((field, _, message)) = rules.into_iter().find(|(_, is_broken, _)| *is_broken) {
             return Err(ServiceError::field(Code::InvalidField, field, message));
+        }
+        // What is published until the source connects again is newer than the seek.
+        if seek.to == Some(SourceStart::Latest) && (row.spec.paused || row.error.is_some()) {
+            (seek.to, seek.time) = (None, Some(self.clock.now()));
         }
         let action = Box::new(EventAction::SeekSource { name: name.clone(), seek });
         let mut written = self.store(by, Command::EventAction { namespace, action }, name).await?;

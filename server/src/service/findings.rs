@@ -6,7 +6,7 @@ use campanile_model::api::{Finding, Warning};
 use campanile_model::{AlertRule, HookCounts, Millis, RunState, SourceRow, TaskId, TaskState, TaskStatus, limits};
 use campanile_store::{TaskQuery, View};
 
-use super::advice::unfired_warning;
+use super::advice::{pluralize, unfired_warning};
 use super::references::Offered;
 use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceResult, check_namespace, op};
@@ -71,6 +71,22 @@ impl Service {
         for (_, name, rule) in view.all_named::<AlertRule>(Some(namespace))? {
             let warnings = self.rule_warnings(view, namespace, &rule.spec)?.into_iter();
             findings.extend(warnings.map(|warning| Finding::new("alert", &name, warning)));
+        }
+        let inbox = view.inbox(namespace)?;
+        if let Some(first) = inbox.waiting.first {
+            let message = format!(
+                "it is full, and {} from sources wait for it, the oldest since about {first}",
+                pluralize(inbox.waiting.count as usize, "event")
+            );
+            findings.push(Finding::new("quota", "live_runs", Warning::new("events_waiting", message)));
+        }
+        for row in inbox.match_failed.into_iter().flat_map(|number| view.events(namespace, number..number + 1, false)) {
+            let event = row?.1.event;
+            let message = format!(
+                "the `match` of an `unless` or of a step raised an error for this {} event, so it withdrew and woke nothing",
+                event.kind
+            );
+            findings.push(Finding::new("event", event.id, Warning::new("match_error", message)));
         }
         let since = self.clock.now().saturating_sub(RECENT);
         for (_, name, source) in view.all_named::<SourceRow>(Some(namespace))? {

@@ -61,7 +61,8 @@ impl Service {
         self.authorize(&op::REPLAY_MATCHES, by, Some(&namespace)).await?;
         self.barrier(Consistency::Linearizable).await?;
         let (action, count, mut settled, next) = self.read(&namespace, move |view| plan_replay(view, &query)).await?;
-        let why = "the namespace's quotas, or the task's overlap or keys, do not let it fire now";
+        let why =
+            "the namespace's quotas, or the task's overlap or keys, do not let it fire now, or another request took it";
         self.settle(by, namespace, action, (count, why), &mut settled).await?;
         Ok((settled, next))
     }
@@ -114,14 +115,24 @@ fn plan_replay(view: &View, query: &MatchQuery) -> ServiceResult<(EventAction, u
             next = Some(position_of(state, id));
             break;
         }
-        let matched = match matcher.match_again(&kept.event, &triggers) {
-            None => Err("the task's triggers do not match it now".to_owned()),
-            Some(Match::Error(error)) => Err(text::shorten(error, limits::REASON_BYTES)),
-            Some(_) if kept.is_due || state == Delayed => Ok(Match::Fire),
-            Some(Match::Delay(delay)) if delay.unless.is_some() && !query.selection.force => {
+        let (matched, inbox) = (matcher.match_again(&kept.event, &triggers), view.inbox(&task.namespace)?);
+        let watched = match &matched {
+            Some(Match::Delay(delay)) if delay.unless.is_some() && !query.selection.force => Some(delay),
+            _ => None,
+        };
+        let withdrawn =
+            watched.map(|delay| matcher.withdrawal(delay, (id.event, &kept.event), inbox.next)).transpose()?;
+        let was_watched = kept.is_due || state == Delayed;
+        let matched = match (matched, withdrawn) {
+            (None, _) => Err("the task's triggers do not match it now".to_owned()),
+            (Some(Match::Error(error)), _) => Err(text::shorten(error, limits::REASON_BYTES)),
+            (_, Some(Some(_))) => {
+                Err("the event of its `unless` has come since; force replays it all the same".to_owned())
+            }
+            (_, Some(None)) if !was_watched && id.event < inbox.kept_from => {
                 Err("the event of its `unless` may have come unnoticed; force replays it all the same".to_owned())
             }
-            Some(matched) => Ok(matched),
+            (Some(matched), _) => Ok(if was_watched { Match::Fire } else { matched }),
         };
         match matched {
             Ok(matched) => matches.push((id, matched)),

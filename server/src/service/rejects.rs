@@ -54,7 +54,8 @@ impl Service {
                 Err((_, rejection)) => *settled.left.entry(rejection.message).or_default() += 1,
             }
         }
-        let (count, why) = (messages.len(), "the namespace's quota does not allow so large a payload");
+        let (count, why) =
+            (messages.len(), "the namespace's quota does not allow so large a payload, or another request took it");
         self.settle(by, namespace, EventAction::SettleRejected { source, messages }, (count, why), &mut settled)
             .await?;
         Ok((settled, next))

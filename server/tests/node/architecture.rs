@@ -8,13 +8,14 @@ use syn::visit::{self, Visit};
 
 /// Modules of `server` that lie below `service`, in folders whose other files call it. Each counts as a top-level
 /// module.
-const BELOW_SERVICE: [&str; 9] = [
+const BELOW_SERVICE: [&str; 10] = [
     "events/cloudevents",
     "events/encodings",
     "events/faults",
     "events/hooks",
     "events/matcher",
     "events/message",
+    "events/withdrawals",
     "executor/backups",
     "executor/output",
     "executor/plugins",

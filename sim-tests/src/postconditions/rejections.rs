@@ -2,8 +2,8 @@
 //! Otherwise a valid command could be rejected forever without any checker noticing.
 
 use campanile_model::{
-    Code, Command, FanOut, Json, PutMode, Role, RunId, RunSource, RunState, Secret, TaskId, TaskState, TaskStatus,
-    limits, parse_private_queue,
+    Code, Command, EventAction, FanOut, Json, PutMode, Role, RunId, RunSource, RunState, Secret, TaskId, TaskState,
+    TaskStatus, limits, parse_private_queue,
 };
 use campanile_store::RunBlob;
 use campanile_store::schema::{NAMESPACES, Subspace, TtlKeyKind};
@@ -145,6 +145,9 @@ fn is_over_quota(step: &Step, namespace: &str) -> bool {
     };
     let retried_task = target_run(step.command).and_then(|(_, run)| step.task(step.old_rows().ended_run(run)?.task));
     let command_exceeds = match step.command {
+        Command::EventAction { action, .. } if let EventAction::Send(events) = &**action => {
+            is_over(row.counts.live_runs, events.len() as u64, row.quota().live_runs)
+        }
         Command::PutTask(put) => {
             is_too_long(&put.spec.payload) || (task.is_none() && is_over(row.counts.tasks, 1, row.quota().tasks))
         }

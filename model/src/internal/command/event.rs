@@ -20,7 +20,6 @@ const FIRE_WEIGHT: usize = 4;
 
 /// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(clippy::large_enum_variant, reason = "a command holds it in a box")]
 pub enum EventAction {
     /// The reply is [`crate::Reply::Events`].
     Send(Vec<CloudEvent>),
@@ -124,6 +123,7 @@ fn intake_weight(events: usize) -> usize {
 
 /// A node's command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(clippy::large_enum_variant, reason = "a command holds it in a box")]
 pub enum EventStep {
     /// Applies the matches of consecutive events. A no-op unless the inbox is at `from` and has this `revision`. It may
     /// stop early, and leaves the cursor where it did.
@@ -201,6 +201,8 @@ pub enum Match {
     Delay(Box<Delay>),
     /// An expression of the trigger raised this error.
     Error(String),
+    /// The event of the trigger's `unless` was sent later, but accepted earlier. The text names it. From level 17 on.
+    Withdrawn(String),
 }
 
 /// A no-op unless `holder` owns the source's shard, and the source is still at `revision`.
@@ -222,10 +224,15 @@ pub struct SourceRead {
     pub warning: Option<String>,
     /// The Raft term in which the holder, on this connection, has come to the end of the topic.
     pub caught_up_in: Option<u64>,
+    /// When each message was sent, if that is known. The others were not sent before `behind_since`.
+    pub sent_at: Vec<Option<Timestamp>>,
+    pub behind_since: Timestamp,
+    /// The numbers of kept messages that the broker has sent again among `messages`.
+    pub superseded: Vec<u64>,
 }
 
 extended_layout! {
-    SourceRead, [name, holder, revision, messages, position], [client_id, rejected, gaps, warning, caught_up_in]
+    SourceRead, [name, holder, revision, messages, position], [client_id, rejected, gaps, warning, caught_up_in, sent_at, behind_since, superseded]
 }
 
 impl SourceRead {
@@ -238,7 +245,22 @@ impl SourceRead {
     ) -> Self {
         let (name, (messages, client_id, rejected, gaps, warning, caught_up_in)) =
             (name.to_owned(), Default::default());
-        Self { name, holder, revision, messages, position, client_id, rejected, gaps, warning, caught_up_in }
+        let (sent_at, behind_since, superseded) = Default::default();
+        Self {
+            name,
+            holder,
+            revision,
+            messages,
+            position,
+            client_id,
+            rejected,
+            gaps,
+            warning,
+            caught_up_in,
+            sent_at,
+            behind_since,
+            superseded,
+        }
     }
 }
 

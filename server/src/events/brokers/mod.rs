@@ -32,7 +32,7 @@ enum Duty {
         namespace: String,
         name: String,
         spec: SourceSpec,
-        broker: Option<BrokerSpec>,
+        broker: Option<Box<BrokerSpec>>,
         holder: ShardOwner,
     },
     EndSession(Box<AbandonedSession>),
@@ -98,7 +98,7 @@ fn duties(service: &Service) -> StoreResult<BTreeMap<LogPosition, Duty>> {
     };
     for (namespace, name, row) in view.all_named::<SourceRow>(None)? {
         if let Some(holder) = holder(&row).filter(|_| !row.spec.paused) {
-            let mut broker: Option<BrokerSpec> = view.named("", &row.spec.broker)?;
+            let mut broker = view.named::<BrokerSpec>("", &row.spec.broker)?.map(Box::new);
             broker.iter_mut().for_each(|broker| broker.labels = Labels::new());
             duties.insert(row.id, Duty::Read { namespace, name, spec: row.spec.without_labels(), broker, holder });
         }

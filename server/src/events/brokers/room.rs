@@ -11,12 +11,16 @@ pub(super) fn room(view: &View, namespace: &str) -> StoreResult<Room> {
     let Some(row) = view.namespace(namespace)? else { return Ok((0, None)) };
     let (quota, inbox) = (row.quota(), view.inbox(namespace)?);
     let runs = quota.live_runs.unwrap_or(u64::MAX).saturating_sub(row.counts.live_runs + inbox.waiting.count);
-    // What the live runs wait for may be behind messages that start runs. The matches of those then wait here.
-    let (matches, name) = match runs == 0 && view.level() >= Level::V17 && view.has_event_waiters(namespace)? {
-        true => {
-            (quota.pending_events.unwrap_or(limits::EVENTS_PENDING).saturating_sub(inbox.pending), "pending events")
-        }
-        false => (runs, "live runs"),
+    let (kept, has_waiters) =
+        (quota.pending_events.unwrap_or(limits::EVENTS_PENDING), || view.has_event_waiters(namespace));
+    let (pending, unfired) = (kept.saturating_sub(inbox.pending), kept.saturating_sub(inbox.unfired.count));
+    let (matches, name) = match [(runs, "live runs"), (pending, "pending events")].into_iter().min().unwrap_or_default()
+    {
+        _ if view.level() < Level::V17 => (runs, "live runs"),
+        _ if unfired == 0 => (0, "pending events, with unfired ones to replay or cancel,"),
+        // What is awaited may be behind messages that need room. Their matches then wait here, or are kept unfired.
+        (0, _) if has_waiters()? => (unfired, "pending events"),
+        (room, name) => (room.min(unfired), name),
     };
     let limits = [
         (quota.events.unwrap_or(limits::EVENTS_KEPT).saturating_sub(inbox.sent), Some("events")),

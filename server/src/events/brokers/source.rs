@@ -1,14 +1,15 @@
 //! Reads one source: takes a batch of messages, commits it with the position after it, and only then acknowledges it.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use campanile_model::{
-    BrokerKind, BrokerSpec, Code, Level, LogPosition, RejectStreak, ShardOwner, SourceGap, SourceRead, SourceRow,
-    limits,
+    BrokerKind, BrokerSpec, Code, KeptMessage, Level, LogPosition, Millis, RejectStreak, ShardOwner, SourceGap,
+    SourceRead, SourceRow, SourceSeek, SourceStart, Timestamp, limits,
 };
-use campanile_seam::broker::{Connector, Reader, Subscription};
+use campanile_seam::broker::{Connector, Message, Reader, Subscription};
 use campanile_seam::{self as seam};
 use futures::FutureExt;
 use rand::Rng;
@@ -30,6 +31,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long a connection stays open while the node has no lease or cannot commit. A change of leader is shorter, and
 /// reconnecting makes some brokers count a redelivery.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// How long before a node starts to read a source its last holder may have stopped.
+const HANDOVER: Millis = Millis::from_secs(30);
 /// How long a reader gets to close, and this node to apply a commit.
 const SHORT_WAIT: Duration = Duration::from_secs(2);
 
@@ -75,6 +78,8 @@ struct Connection {
     streak: RejectStreak,
     /// The next commit, without its position. After a commit, it has that commit's position.
     read: SourceRead,
+    /// The numbers of the source's kept messages, which a seek or a person may bring again, by their fingerprints.
+    kept: BTreeMap<u128, u64>,
     /// The current Raft term, and since when the connection has been read in it.
     term: (u64, Instant),
     /// When the broker's secrets were last compared.
@@ -151,19 +156,42 @@ impl Source {
         let connector = self.connector.as_ref().ok_or("this node was built without clients for brokers".to_owned())?;
         let client_id = sessions::client_id(&self.service, &row).ok_or(Stop::Interrupted)?;
         let broker = usable_broker(&self.service, &self.namespace, &row.spec.broker)?;
+        let (mut seeks, failing_since) = (row.details.seeks.clone(), row.error.as_ref().map(|(_, since)| *since));
+        // A new source that could not connect at once must not skip what has come since.
+        if row.position.is_none() && row.spec.start == SourceStart::Latest && failing_since.is_some() {
+            seeks.insert(0, SourceSeek::default());
+            seeks[0].time = failing_since;
+        }
         let subscription = Subscription {
             broker: broker.clone(),
             source: row.spec.clone(),
             client_id: client_id.clone(),
             position: row.position.clone(),
             old_topics: row.details.old_topics.clone(),
-            seeks: row.details.seeks.clone(),
+            seeks,
         };
         let reader = with_timeout(connector.subscribe(subscription)).await?;
-        let read = SourceRead::new(&self.name, self.holder, row.revision, Err(String::new()));
+        let mut read = SourceRead::new(&self.name, self.holder, row.revision, Err(String::new()));
+        read.behind_since = failing_since.unwrap_or(self.service.clock.now()).saturating_sub(HANDOVER);
+        let kept = if row.details.kept.count > 0 {
+            self.kept_messages(row.details.kept.first).await?
+        } else {
+            BTreeMap::new()
+        };
         let (now, streak) = (self.service.clock.instant(), row.details.streak);
         let term = (self.service.replica.status().term, now);
-        Ok(Connection { reader, row, broker, client_id, streak, read, term, checked_at: now })
+        Ok(Connection { reader, row, broker, client_id, streak, read, kept, term, checked_at: now })
+    }
+
+    async fn kept_messages(&self, first: u64) -> Result<BTreeMap<u128, u64>, Stop> {
+        let (view, namespace, name) = (self.service.view(), self.namespace.clone(), self.name.clone());
+        let read = move || {
+            let numbered = |kept: KeptMessage| Some((fingerprint(&kept.message)?, kept.number));
+            view.kept_messages(&namespace, &name, first)
+                .filter_map(|kept| kept.map(numbered).transpose())
+                .collect::<Result<_, _>>()
+        };
+        Ok(seam::run_blocking(read).await.map_err(|_| Stop::Interrupted)??)
     }
 
     /// Fails if the source must not reject more messages.
@@ -224,13 +252,17 @@ impl Source {
             read.gaps =
                 gaps.into_iter().map(|(messages, detail)| SourceGap::new(clock.now(), messages, detail)).collect();
             read.client_id = Some(connection.client_id.clone());
+            // Below level 17, the time was left out.
+            if (is_at_end && before.0 == Some(current_term)) || read.behind_since == Timestamp::default() {
+                read.behind_since = clock.now();
+            }
         } else {
             // A gap cannot be recorded yet, and Kafka's sources have always stopped at one.
             let counted = gaps.into_iter().find(|(messages, _)| messages.is_some());
             if let Some((_, detail)) = counted.filter(|_| connection.broker.kind == BrokerKind::Kafka) {
                 return Err(Stop::Failed(detail));
             }
-            (position.last, read.rejected) = (None, Vec::new());
+            (position.last, read.rejected, read.sent_at, read.behind_since) = Default::default();
         }
         let is_news = read.position.as_ref() != Ok(&position)
             || before != (read.caught_up_in, read.warning.clone(), read.client_id.is_some());
@@ -259,7 +291,7 @@ impl Source {
 
     /// Adds at most `max` messages to the next commit. Returns whether the broker had no more.
     async fn read_batch(&self, connection: &mut Connection, max: usize) -> Result<bool, Stop> {
-        let Connection { reader, row, streak, read, .. } = connection;
+        let Connection { reader, row, streak, read, kept, .. } = connection;
         let (clock, unique, mut bytes, mut ends_at) = (&self.service.clock, seam::rng().next_u64(), 0, None);
         while read.messages.len() < max
             && bytes < BATCH_BYTES
@@ -276,6 +308,8 @@ impl Source {
                 message::to_event(&self.name, &row.spec, &message, || format!("{unique:016x}-{}", read.messages.len()));
             bytes += event.as_ref().map_or(message.bytes(), |event| event.bytes());
             streak.add(event.is_err());
+            read.sent_at.push(message.sent_at.or_else(|| event.as_ref().ok()?.attribute("time")?.parse().ok()));
+            read.superseded.extend((!kept.is_empty()).then(|| kept.remove(&fingerprint(&message)?)).flatten());
             if event.is_err() {
                 reader.reject_last();
                 message.is_cut = message.body.len() > limits::KEPT_MESSAGE_BYTES;
@@ -319,7 +353,7 @@ impl Source {
     /// Commits a read, and empties it for the next messages.
     async fn commit(&self, read: &mut SourceRead) -> Result<(), Stop> {
         read.revision = self.propose(read).await?;
-        (read.messages, read.rejected, read.gaps) = Default::default();
+        (read.messages, read.rejected, read.gaps, read.sent_at, read.superseded) = Default::default();
         let quota = self.service.view().namespace(&self.namespace)?.map(|row| row.quota()).unwrap_or_default();
         if quota.live_runs.or(quota.events).is_some() {
             // The room that is left must count these messages.
@@ -378,4 +412,10 @@ impl Source {
             let _ = self.service.record_read(self.namespace.clone(), read).await;
         }
     }
+}
+
+/// Identifies a message that has an id. Two without one may be equal, and still be two.
+fn fingerprint(message: &Message) -> Option<u128> {
+    let id = xxhash_rust::xxh3::xxh3_64(message.id.as_ref()?.as_bytes());
+    Some(xxhash_rust::xxh3::xxh3_128_with_seed(&message.body, id))
 }

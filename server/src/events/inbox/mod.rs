@@ -4,7 +4,7 @@
 //! has at most one proposal in flight, and namespaces do not wait for each other.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::OnceLock;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use campanile_model::{Command, EventStep, Inbox, Level, MatchId, Millis, Reply, SourceRow, Timestamp, limits};
 use campanile_raft::{EffectEvent, Lane, Replica};
@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::matcher::Matcher;
+use super::withdrawals::Withdrawals;
 use crate::expression::Engine;
 use crate::leader::leading::{wait_for_resume, while_leading};
 
@@ -24,6 +25,8 @@ const CONCURRENT_NAMESPACES: usize = 4;
 const RETRY_DELAY: Millis = Millis(50);
 /// How often to look whether a source has caught up, or whether a run has made room.
 const POLL_INTERVAL: Millis = Millis(100);
+/// How long the leader remembers what it has read in search of withdrawals.
+const WITHDRAWALS_KEPT: Millis = Millis::from_mins(1);
 /// Expired events are removed together, at most this often.
 const TIDY_INTERVAL: Millis = Millis::from_secs(1);
 /// The longest sleep while an inbox waits for a time, because the clock may jump.
@@ -31,9 +34,10 @@ const MAX_SLEEP: Millis = Millis::from_secs(1);
 
 /// Works on the inboxes whenever this node leads, until the node stops.
 pub async fn run(replica: Replica, clock: Clock) -> StoreResult<()> {
-    let worker = Worker { replica, clock, engine: OnceLock::new() };
+    let worker = Worker { replica, clock, engine: OnceLock::new(), withdrawals: Mutex::default() };
     let work = || async {
         wait_for_resume(&worker.replica).await;
+        worker.withdrawals().clear();
         worker.work_as_leader().await
     };
     while_leading(&worker.replica, work).await
@@ -43,6 +47,8 @@ struct Worker {
     replica: Replica,
     clock: Clock,
     engine: OnceLock<Engine>,
+    /// By namespace, with the time at which each is dropped.
+    withdrawals: Mutex<BTreeMap<String, (Timestamp, Withdrawals)>>,
 }
 
 /// When an inbox is looked at next, and when it may be tidied next.
@@ -61,6 +67,10 @@ impl Turn {
 }
 
 impl Worker {
+    fn withdrawals(&self) -> MutexGuard<'_, BTreeMap<String, (Timestamp, Withdrawals)>> {
+        self.withdrawals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the time that the next log entry will have.
     fn now(&self) -> Timestamp {
         self.clock.now().max(self.replica.store().view().time())
@@ -124,9 +134,17 @@ impl Worker {
         let fires = [self.delayed_step(&view, namespace, inbox, leads_since)?, waiting_step(&view, namespace, inbox)?];
         let tidy = if inbox.has_rows_to_tidy() { Some(now) } else { first_expiry }.map(|at| at.max(tidy_at));
         let mut steps = Vec::new();
+        self.withdrawals().retain(|_, (until, _)| now < *until);
         if inbox.backlog() > 0 {
-            let matcher = Matcher::new(self.engine.get_or_init(Engine::default).clone(), view, namespace);
-            steps.push(seam::run_blocking(move || matcher.next_step(inbox)).await??);
+            let mut matcher = Matcher::new(self.engine.get_or_init(Engine::default).clone(), view, namespace);
+            // A namespace that starts from its first event may have been created again.
+            let earlier = self.withdrawals().remove(namespace).filter(|_| inbox.cursor.event > 0);
+            let until = earlier.as_ref().map_or(now.saturating_add(WITHDRAWALS_KEPT), |(until, _)| *until);
+            matcher.withdrawals = earlier.unwrap_or_default().1;
+            let (step, withdrawals) =
+                seam::run_blocking(move || (matcher.next_step(inbox), matcher.withdrawals)).await?;
+            self.withdrawals().insert(namespace.to_owned(), (until, withdrawals));
+            steps.push(step?);
         }
         steps.extend(fires.into_iter().flatten());
         let is_tidying = tidy.is_some_and(|at| at <= now);

@@ -77,7 +77,7 @@ struct Match<'h> {
     may_be_paused: bool,
     /// Whether it is from a source, and so fires later if the quota of runs is full.
     may_wait: bool,
-    /// Whether a source has brought the event of its `unless` after it was due.
+    /// Whether a source has brought it after the event of its `unless`, or that event after it was due.
     may_be_withdrawn: bool,
     /// Whether it was accepted before the client began to wait for an empty inbox.
     is_awaited: bool,
@@ -195,6 +195,10 @@ impl<'h> Model<'h> {
             let due_at = waits.fold(at, |due_at, wait| due_at.saturating_add(*wait));
             let max_wait = trigger.debounce.as_ref().and_then(|debounce| debounce.max_wait);
             let due_at = max_wait.map_or(due_at, |max| due_at.min(first_at.saturating_add(max)));
+            let withdraws = |other: &Sample| {
+                other.key == event.key && trigger.unless.iter().any(|unless| selects(&unless.kind, other))
+            };
+            let may_be_withdrawn = is_from_source && self.accepted.iter().any(|(_, other, _)| withdraws(other));
             let (task, may_be_paused) = (*id, task.is_paused);
             self.open.push(Match {
                 task,
@@ -206,7 +210,7 @@ impl<'h> Model<'h> {
                 reason,
                 may_be_paused,
                 may_wait: is_from_source && trigger.wait().is_none(),
-                may_be_withdrawn: false,
+                may_be_withdrawn,
                 is_awaited: false,
             });
         }

@@ -73,7 +73,7 @@ impl Driver {
 
     async fn set_up(&mut self) -> Result<(), Error> {
         let window = Millis::from_secs(self.generator.pick([10, 3600]));
-        let live_runs = self.generator.pick([None, None, Some(6)]);
+        let live_runs = self.generator.pick([None, None, Some(4)]);
         let quota = Some(Quota { event_window: Some(window), live_runs, ..Quota::default() });
         let put = &PutNamespace { quota, networks: None };
         self.nodes.call_with_retry(|client| async move { client.put_namespace(NAMESPACE, put).await }).await?;

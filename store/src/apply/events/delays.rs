@@ -30,9 +30,10 @@ impl Apply<'_> {
         earliest: Timestamp,
     ) -> StoreResult<()> {
         let namespace = &task.namespace.clone();
-        if let Some(debounce) = delay.debounce
-            && let Some(other) = schema::debounced(&self.read(), self.inbox_key(namespace), task.id, debounce)?
-        {
+        let latest = |key| schema::debounced(&self.read(), self.inbox_key(namespace), task.id, key);
+        // A match from below level 17 is under its plain key.
+        let mut others = delay.debounce_key().into_iter().chain(delay.debounce).map(latest);
+        if let Some(other) = others.find_map(Result::transpose).transpose()? {
             // A replayed event may be older than the one that waits.
             if other.event > number {
                 self.record_unfired(task, stored, Reason::Debounced, "");
@@ -63,7 +64,7 @@ impl Apply<'_> {
         self.delayed_matches(namespace).set(self.overlay, id, Some(&delayed));
         let delay = &delayed.delay;
         delay
-            .debounce
+            .debounce_key()
             .into_iter()
             .for_each(|debounce| schema::set_debounced(self.overlay, key, id.task, debounce, Some(id)));
         if let Some((unless, value)) = &delay.unless {
@@ -98,7 +99,7 @@ impl Apply<'_> {
         reason: Reason,
     ) -> StoreResult<Option<DelayedMatch>> {
         let is_in_time = |delayed: &DelayedMatch| {
-            by.accepted_at < delayed.fires_at(id.at, self.gap()) || (by.is_late && reason == Reason::Withdrawn)
+            by.accepted_at < delayed.fires_at(id.at, self.gap()) || (by.late.is_some() && reason == Reason::Withdrawn)
         };
         let delayed = self.delayed_matches(&task.namespace).get(&self.read(), id)?.filter(is_in_time);
         if let Some(delayed) = &delayed {
@@ -115,7 +116,7 @@ impl Apply<'_> {
         let key = self.inbox_key(namespace);
         self.delayed_matches(namespace).set::<DelayedMatch>(self.overlay, id, None);
         self.inbox_mut(namespace).pending -= 1;
-        if let Some(debounce) = delay.debounce
+        if let Some(debounce) = delay.debounce_key()
             && schema::debounced(&self.read(), key, id.task, debounce)? == Some(id)
         {
             schema::set_debounced(self.overlay, key, id.task, debounce, None);

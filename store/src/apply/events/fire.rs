@@ -34,6 +34,7 @@ impl Apply<'_> {
             (Match::Error(error), _) => {
                 self.leave_unfired(&mut task, (number, stored), (Reason::FilterError, error), false)?
             }
+            (Match::Withdrawn(by), _) => self.record_unfired(&mut task, stored, Reason::Withdrawn, by),
             // A replay must know whether a later event has withdrawn the match.
             (Match::Delay(delay), Ok(stored)) if !is_paused || self.level() >= Level::V17 => {
                 self.delay_match(

@@ -27,7 +27,7 @@ impl Apply<'_> {
 
     pub(super) fn receive(&mut self, namespace: &str, hook: &str, event: &CloudEvent, keeps_id: bool) -> ApplyResult {
         let sender = if keeps_id { Sender::HookWithIds } else { Sender::Caller };
-        let results = self.accept_events(namespace, std::iter::once(event), sender)?;
+        let results = self.accept_events(namespace, std::iter::once((event, None)), sender)?;
         if let Some(Ok(intake)) = results.first() {
             self.change_hook_counts(namespace, hook, |counts| {
                 *if intake.duplicate { &mut counts.duplicates } else { &mut counts.accepted } += 1;

@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use campanile_model::codec::Marked;
 use campanile_model::{
-    Candidate, CloudEvent, Code, Counts, FIRES_AT_INTAKE, IndexRow, Intake, Match, Rejection, StoredEvent, TaskId,
-    limits, triggers_for,
+    Candidate, CloudEvent, Code, Counts, FIRES_AT_INTAKE, IndexRow, Intake, Late, Match, Rejection, StoredEvent,
+    TaskId, limits, triggers_for,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -24,9 +24,7 @@ pub(super) enum Sender {
     /// A hook whose sender gives each delivery an id, and may repeat it days later.
     HookWithIds,
     /// A source from level 17 on. It has taken its messages, so their matches wait for room instead of being refused.
-    Source {
-        is_late: bool,
-    },
+    Source,
 }
 
 /// What the index has for a type.
@@ -49,14 +47,14 @@ impl Apply<'_> {
     pub(super) fn accept_events<'e>(
         &mut self,
         namespace: &str,
-        events: impl Iterator<Item = &'e CloudEvent>,
+        events: impl Iterator<Item = (&'e CloudEvent, Option<Late>)>,
         sender: Sender,
     ) -> ApplyResult<Vec<Result<Intake, Rejection>>> {
         self.check_namespace_open(namespace)?;
         let (key, quota) = (self.inbox_key(namespace), self.cached.namespaces[namespace].row.quota());
         let (mut results, mut new, mut identities) = (Vec::new(), Vec::new(), BTreeSet::new());
         let mut cache = IndexCache::default();
-        for event in events {
+        for (event, late) in events {
             if let Some(message) = quota.payload_error(namespace, event.data.as_ref()) {
                 results.push(Err(Rejection::new(Code::QuotaExceeded, message).with_field("data")));
                 continue;
@@ -74,15 +72,14 @@ impl Apply<'_> {
             }
             let matched = self.look_up(namespace, &event.kind, &mut cache)?.tasks;
             results.push(Ok(Intake { duplicate: false, matched }));
-            new.push((event, identity));
+            new.push((event, late, identity));
         }
-        let (may_wait, is_late) =
-            (matches!(sender, Sender::Source { .. }), matches!(sender, Sender::Source { is_late: true }));
+        let may_wait = matches!(sender, Sender::Source);
         let matching = results.iter().flatten().filter(|intake| intake.matched > 0 && !may_wait).count();
         self.check_room(namespace, new.len() as u64, matching as u64)?;
-        for (event, identity) in new {
+        for (event, late, identity) in new {
             let starters = self.caller.iter().cloned().collect();
-            let stored = StoredEvent { starters, may_wait, is_late, ..StoredEvent::new(event.clone(), self.time) };
+            let stored = StoredEvent { starters, may_wait, late, ..StoredEvent::new(event.clone(), self.time) };
             let is_next = self.inbox(namespace).backlog() == 0;
             let number = self.store_event(namespace, &stored);
             let kept_until = matches!(sender, Sender::HookWithIds).then(|| self.keep_hook_id(namespace, identity));
@@ -155,7 +152,7 @@ fn plain_matches(candidates: &Candidates, number: u64, stored: &StoredEvent) -> 
     for (candidate, rows) in candidates {
         let Candidate::Task(task) = candidate else { return None };
         match triggers_for(rows, number, stored).first() {
-            Some((_, trigger)) if trigger.event.condition.is_some() || trigger.wait().is_some() => return None,
+            Some(trigger) if trigger.event.condition.is_some() || trigger.wait().is_some() => return None,
             Some(_) => tasks.push(*task),
             None => {}
         }

@@ -4,7 +4,7 @@
 use campanile_model::api::MatchState::{self, Delayed, Unfired, Waiting};
 use campanile_model::{
     Code, Counts, DelayedMatch, EVENT_STEP, EventChain, EventWait, KeptMatch, Level, ListenerId, Match, MatchId,
-    Reason, Reply, StoredEvent, TaskName, TaskState, TaskStatus, limits, text,
+    Reason, Reply, StoredEvent, TaskName, TaskState, TaskStatus, Timestamp, limits, text,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -12,7 +12,7 @@ use super::STEP_BYTES;
 use super::delays::end_pending;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::error::StoreResult;
-use crate::schema::{Matches, Wait, Waiter};
+use crate::schema::{self, Matches, Wait, Waiter};
 
 impl Apply<'_> {
     /// Has the later events that a match's workflow waits for kept, or ends that.
@@ -154,6 +154,39 @@ impl Apply<'_> {
             }
             (from, bytes, done) = (id, bytes + kept.event.event.bytes(), done + 1);
         }
+    }
+
+    /// Has the matches of a task that is being deleted removed, so that they do not fill the quota.
+    pub fn orphan_matches(&mut self, task: &TaskState) {
+        if task.details.matches.pending + task.details.matches.unfired > 0 {
+            self.inbox_mut(&task.namespace).orphans_from = Some((Delayed, MatchId::first_at(Timestamp::MIN)));
+        }
+    }
+
+    /// Does one bounded step of that, and returns whether more is left.
+    pub(super) fn remove_orphans(&mut self, namespace: &str) -> StoreResult<bool> {
+        let (mut bytes, mut next) = (0, self.inbox(namespace).orphans_from);
+        for _ in 0..knob!(EventStep, EVENT_STEP) {
+            let Some((state, from)) = next.filter(|_| bytes < STEP_BYTES) else { break };
+            let found = Matches(self.inbox_key(namespace), state).scan(&self.read(), from).next().transpose()?;
+            let Some((id, row)) = found else {
+                let later = [Delayed, Waiting, Unfired].into_iter().skip_while(|other| *other != state).nth(1);
+                next = later.map(|state| (state, MatchId::first_at(Timestamp::MIN)));
+                continue;
+            };
+            (next, bytes) = (Some((state, id.successor())), bytes + row.len());
+            match self.undeleted_task(id.task)? {
+                Some(_) => {}
+                None if state == Delayed => {
+                    self.remove_delayed(namespace, id, &schema::decode::<DelayedMatch>(&row)?.delay)?
+                }
+                None => self.remove_kept(namespace, (state, id), &schema::decode(&row)?)?,
+            }
+        }
+        if next != self.inbox(namespace).orphans_from {
+            self.inbox_mut(namespace).orphans_from = next;
+        }
+        Ok(next.is_some())
     }
 
     fn task_of_matches(&self, namespace: &str, name: &str) -> ApplyResult<TaskState> {

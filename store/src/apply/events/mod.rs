@@ -36,9 +36,9 @@ const STEP_BYTES: usize = 4 << 20;
 impl Apply<'_> {
     pub fn handle_event_action(&mut self, namespace: &str, action: &EventAction) -> ApplyResult {
         match action {
-            EventAction::Send(events) => {
-                self.accept_events(namespace, events.iter(), Sender::Caller).map(Reply::Events)
-            }
+            EventAction::Send(events) => self
+                .accept_events(namespace, events.iter().map(|event| (event, None)), Sender::Caller)
+                .map(Reply::Events),
             EventAction::SetHook { name, hook } => self.set_hook(namespace, name, hook.as_ref()),
             EventAction::SetSource { name, source } => self.set_source(namespace, name, source.as_ref()),
             EventAction::SetAlert { name, spec } => self.set_alert_rule(namespace, name, spec.as_ref()),
@@ -118,6 +118,10 @@ impl Apply<'_> {
                     }
                     (Candidate::Task(task), _) => {
                         self.apply_match(*task, (number, &stored), matched, &tasks).map(|()| true)?
+                    }
+                    (Candidate::Listener(_), Match::Error(_)) => {
+                        self.inbox_mut(namespace).match_failed = Some(number);
+                        true
                     }
                     (Candidate::Listener(_), _) => true,
                 };

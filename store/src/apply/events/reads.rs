@@ -3,8 +3,8 @@
 //! A source's messages and its position are written by one command, so neither moves without the other.
 
 use campanile_model::{
-    BrokerMessage, CloudEvent, Code, KeptMessage, Level, RejectStreak, RejectedMessage, Rejection, Reply, SourceRead,
-    SourceRow, limits, text,
+    BrokerMessage, CloudEvent, Code, KeptMessage, Late, Level, RejectStreak, RejectedMessage, Rejection, Reply,
+    SourceRead, SourceRow, Timestamp, limits, text,
 };
 use campanile_seam::sometimes;
 
@@ -53,8 +53,20 @@ impl Apply<'_> {
     fn record_messages(&mut self, namespace: &str, row: &mut SourceRow, read: &SourceRead) -> ApplyResult<()> {
         let is_level_17 = self.level() >= Level::V17;
         let is_late = read.caught_up_in.is_none() || read.caught_up_in != row.details.caught_up_in;
-        let sender = if is_level_17 { Sender::Source { is_late } } else { Sender::Caller };
-        let mut results = self.accept_events(namespace, read.messages.iter().flatten(), sender)?.into_iter();
+        let (source, now, sent_at) =
+            (Some(row.id), self.time, read.sent_at.iter().copied().chain(std::iter::repeat(None)));
+        let late =
+            |at| (is_level_17 && is_late).then(|| Late { source, sent: sent_between(at, read.behind_since, now) });
+        let events =
+            read.messages.iter().zip(sent_at).filter_map(|(message, at)| Some((message.as_ref().ok()?, late(at))));
+        let sender = if is_level_17 { Sender::Source } else { Sender::Caller };
+        let mut results = self.accept_events(namespace, events, sender)?.into_iter();
+        for number in &read.superseded {
+            if let Some(kept) = self.named_row::<KeptMessage>(namespace, &schema::numbered_name(&read.name, *number))? {
+                self.remove_message((namespace, &read.name), row, &kept);
+                count_replay(row);
+            }
+        }
         let mut unreadable = read.rejected.iter();
         for message in &read.messages {
             let result = match message {
@@ -115,6 +127,7 @@ impl Apply<'_> {
     fn remove_message(&mut self, (namespace, source): Name<'_>, row: &mut SourceRow, kept: &KeptMessage) {
         let name = schema::numbered_name(source, kept.number);
         schema::set_named_row::<KeptMessage>(self.overlay, self.partition, (namespace, &name), None);
+        row.rejects.retain(|listed| *listed != kept.rejection);
         let counts = &mut row.details.kept;
         (counts.count, counts.bytes) = (counts.count - 1, counts.bytes - kept.message.bytes() as u64);
         counts.first = if counts.count == 0 { counts.next } else { counts.first };
@@ -132,26 +145,38 @@ impl Apply<'_> {
             let kept = self.named_row::<KeptMessage>(namespace, &schema::numbered_name(source, *number))?;
             found.extend(kept.map(|kept| (kept, event)));
         }
-        let events = found.iter().filter_map(|(_, event)| event.as_ref());
-        let (mut results, mut done) =
-            (self.accept_events(namespace, events, Sender::Source { is_late: true })?.into_iter(), 0);
+        let now = self.time;
+        let late = |kept: &KeptMessage| Late {
+            source: None,
+            sent: sent_between(kept.message.sent_at, kept.rejection.at, now),
+        };
+        let events = found.iter().filter_map(|(kept, event)| Some((event.as_ref()?, Some(late(kept)))));
+        let (mut results, mut done) = (self.accept_events(namespace, events, Sender::Source)?.into_iter(), 0);
         for (kept, event) in &found {
             match event.as_ref().and_then(|_| results.next()) {
                 Some(Err(_)) => continue,
                 Some(Ok(intake)) => {
                     *if intake.duplicate { &mut row.duplicates } else { &mut row.accepted } += 1;
-                    row.rejected = row.rejected.saturating_sub(1);
-                    row.details.kept.replayed += 1;
+                    count_replay(&mut row);
                 }
                 None => {}
             }
-            row.rejects.retain(|listed| *listed != kept.rejection);
             self.remove_message((namespace, source), &mut row, kept);
             (row.details.streak, done) = (RejectStreak::default(), done + 1);
         }
         schema::set_named_row(self.overlay, self.partition, (namespace, source), Some(&row));
         Ok(Reply::Lines { done })
     }
+}
+
+/// Counts a rejected message as one that was read again.
+fn count_replay(row: &mut SourceRow) {
+    (row.rejected, row.details.kept.replayed) = (row.rejected.saturating_sub(1), row.details.kept.replayed + 1);
+}
+
+/// Returns the earliest and the latest time at which a message was sent.
+fn sent_between(known: Option<Timestamp>, earliest: Timestamp, now: Timestamp) -> (Timestamp, Timestamp) {
+    known.map_or((earliest, now), |at| (at.min(now), at.min(now)))
 }
 
 /// Returns an event that a quota has refused as a message in structured mode.

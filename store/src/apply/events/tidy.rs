@@ -14,7 +14,7 @@ impl Apply<'_> {
         let has_expired = self.remove_expired_events(namespace)?
             | self.remove_expired_matches(namespace)?
             | self.remove_expired_hook_ids(namespace)?;
-        Ok(has_expired | self.tidy_index(namespace)?)
+        Ok(has_expired | self.remove_orphans(namespace)? | self.tidy_index(namespace)?)
     }
 
     fn remove_expired_events(&mut self, namespace: &str) -> StoreResult<bool> {

@@ -99,6 +99,7 @@ impl Apply<'_> {
         self.stop_backfill(&task)?;
         self.forget_backup_task(&task)?;
         self.retire_triggers(&mut task)?;
+        self.orphan_matches(&task);
         self.announce_change(&task, TaskChange::Deleted)?;
         self.update_counts(&task.namespace, |counts| counts.tasks -= 1);
         task.status = TaskStatus::Deleted;

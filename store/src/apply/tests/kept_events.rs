@@ -132,6 +132,14 @@ fn a_source_that_is_catching_up_withdraws_a_match_that_is_held() {
 }
 
 #[test]
+fn the_matches_of_a_deleted_task_are_removed() {
+    let mut m = script_kept_events();
+    m.delete("a", false);
+    step(&mut m, EventStep::Tidy);
+    assert_eq!((inbox(&m).pending, inbox(&m).unfired.count, inbox(&m).has_rows_to_tidy()), (0, 0, false));
+}
+
+#[test]
 fn a_debounced_series_fires_by_its_longest_wait() {
     let mut m = Machine::new();
     let task = listen(&mut m, "a", Trigger::on("edit").only_if("true"));
