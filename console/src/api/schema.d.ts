@@ -5534,12 +5534,6 @@ content: {
 };
 };
 responses: {
-200: {
-headers: {
-[name: string]: unknown;
-};
-content?: never;
-};
 202: {
 headers: {
 [name: string]: unknown;

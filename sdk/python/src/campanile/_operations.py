@@ -574,7 +574,7 @@ class Operations:
         self._sender.send(call)
 
     def get_hook(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.HookView:
-        """Reads a hook."""
+        """Reads a hook, with what became of its requests."""
         call = build_call(
             "get_hook",
             "GET",
@@ -589,7 +589,8 @@ class Operations:
     def receive_hook(
         self, name: str, body: Mapping[str, Any], *, headers: Mapping[str, str] | None = None
     ) -> types.EventResults:
-        """Receives a signed webhook. The query is ignored, because senders may add their own."""
+        """Receives a signed webhook. The query is ignored, because senders may add their own. A hook for Slack
+        answers 200 with text instead."""
         call = build_call(
             "receive_hook",
             "POST",
@@ -1237,7 +1238,8 @@ class Operations:
         return cast("types.PageSourceView", self._sender.send(call))
 
     def delete_source(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
-        """Deletes a source and its position."""
+        """Deletes a source with its position, its session at the broker, and the rejected messages that it
+        keeps."""
         call = build_call(
             "delete_source",
             "DELETE",
@@ -1265,11 +1267,80 @@ class Operations:
     def put_source(
         self, name: str, body: types.SourceSpecSentBack, *, headers: Mapping[str, str] | None = None
     ) -> types.Written:
-        """Creates or replaces a source. It keeps its position unless its broker or its topic changes."""
+        """Creates or replaces a source. The response warns if it loses its position."""
         call = build_call(
             "put_source",
             "PUT",
             "/v1/namespaces/{}/sources/{}",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("name", "change"),
+        )
+        return cast("types.Written", self._sender.send(call))
+
+    def list_rejected(
+        self,
+        name: str,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> types.PageKeptMessageView:
+        """Lists the rejected messages that a source keeps, oldest first."""
+        call = build_call(
+            "list_rejected",
+            "GET",
+            "/v1/namespaces/{}/sources/{}/rejected",
+            self._sender.settings.namespace,
+            name,
+            query={"limit": limit, "page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageKeptMessageView", self._sender.send(call))
+
+    def purge_rejected(
+        self, name: str, body: types.MessageSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.Settled:
+        """Discards kept messages, a page at a time."""
+        call = build_call(
+            "purge_rejected",
+            "POST",
+            "/v1/namespaces/{}/sources/{}/rejected/purge",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("done", "left"),
+        )
+        return cast("types.Settled", self._sender.send(call))
+
+    def replay_rejected(
+        self, name: str, body: types.MessageSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.Settled:
+        """Reads kept messages again with the source's current definition, a page at a time."""
+        call = build_call(
+            "replay_rejected",
+            "POST",
+            "/v1/namespaces/{}/sources/{}/rejected/replay",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("done", "left"),
+        )
+        return cast("types.Settled", self._sender.send(call))
+
+    def seek_source(
+        self, name: str, body: types.SourceSeek, *, headers: Mapping[str, str] | None = None
+    ) -> types.Written:
+        """Has a source go on at another place in its stream or topic."""
+        call = build_call(
+            "seek_source",
+            "POST",
+            "/v1/namespaces/{}/sources/{}/seek",
             self._sender.settings.namespace,
             name,
             body=body,
@@ -1497,6 +1568,63 @@ class Operations:
             expects=("task_id", "tally", "folded"),
         )
         return cast("types.LedgerView", self._sender.send(call))
+
+    def list_matches(
+        self,
+        name: str,
+        *,
+        state: Literal["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"]
+        | str
+        | None = None,
+        limit: int | None = None,
+        page_token: str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> types.PageMatchView:
+        """Lists the events that wait to fire a task, and those that did not fire it and can be replayed. A page may
+        be empty although another follows."""
+        call = build_call(
+            "list_matches",
+            "GET",
+            "/v1/namespaces/{}/tasks/{}/matches",
+            self._sender.settings.namespace,
+            name,
+            query={"state": state, "limit": limit, "page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageMatchView", self._sender.send(call))
+
+    def cancel_matches(
+        self, name: str, body: types.MatchSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.Settled:
+        """Removes matches so that they never fire, a page at a time."""
+        call = build_call(
+            "cancel_matches",
+            "POST",
+            "/v1/namespaces/{}/tasks/{}/matches/cancel",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("done", "left"),
+        )
+        return cast("types.Settled", self._sender.send(call))
+
+    def replay_matches(
+        self, name: str, body: types.MatchSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.Settled:
+        """Gives the events that did not fire a task to its current triggers, a page at a time."""
+        call = build_call(
+            "replay_matches",
+            "POST",
+            "/v1/namespaces/{}/tasks/{}/matches/replay",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("done", "left"),
+        )
+        return cast("types.Settled", self._sender.send(call))
 
     def pause_task(
         self, name: str, *, if_match: str | None = None, headers: Mapping[str, str] | None = None
@@ -2454,7 +2582,7 @@ class AsyncOperations:
         await self._sender.send(call)
 
     async def get_hook(self, name: str, *, headers: Mapping[str, str] | None = None) -> types.HookView:
-        """Reads a hook."""
+        """Reads a hook, with what became of its requests."""
         call = build_call(
             "get_hook",
             "GET",
@@ -2469,7 +2597,8 @@ class AsyncOperations:
     async def receive_hook(
         self, name: str, body: Mapping[str, Any], *, headers: Mapping[str, str] | None = None
     ) -> types.EventResults:
-        """Receives a signed webhook. The query is ignored, because senders may add their own."""
+        """Receives a signed webhook. The query is ignored, because senders may add their own. A hook for Slack
+        answers 200 with text instead."""
         call = build_call(
             "receive_hook",
             "POST",
@@ -3121,7 +3250,8 @@ class AsyncOperations:
         return cast("types.PageSourceView", await self._sender.send(call))
 
     async def delete_source(self, name: str, *, headers: Mapping[str, str] | None = None) -> None:
-        """Deletes a source and its position."""
+        """Deletes a source with its position, its session at the broker, and the rejected messages that it
+        keeps."""
         call = build_call(
             "delete_source",
             "DELETE",
@@ -3149,11 +3279,80 @@ class AsyncOperations:
     async def put_source(
         self, name: str, body: types.SourceSpecSentBack, *, headers: Mapping[str, str] | None = None
     ) -> types.Written:
-        """Creates or replaces a source. It keeps its position unless its broker or its topic changes."""
+        """Creates or replaces a source. The response warns if it loses its position."""
         call = build_call(
             "put_source",
             "PUT",
             "/v1/namespaces/{}/sources/{}",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("name", "change"),
+        )
+        return cast("types.Written", await self._sender.send(call))
+
+    async def list_rejected(
+        self,
+        name: str,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> types.PageKeptMessageView:
+        """Lists the rejected messages that a source keeps, oldest first."""
+        call = build_call(
+            "list_rejected",
+            "GET",
+            "/v1/namespaces/{}/sources/{}/rejected",
+            self._sender.settings.namespace,
+            name,
+            query={"limit": limit, "page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageKeptMessageView", await self._sender.send(call))
+
+    async def purge_rejected(
+        self, name: str, body: types.MessageSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.Settled:
+        """Discards kept messages, a page at a time."""
+        call = build_call(
+            "purge_rejected",
+            "POST",
+            "/v1/namespaces/{}/sources/{}/rejected/purge",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("done", "left"),
+        )
+        return cast("types.Settled", await self._sender.send(call))
+
+    async def replay_rejected(
+        self, name: str, body: types.MessageSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.Settled:
+        """Reads kept messages again with the source's current definition, a page at a time."""
+        call = build_call(
+            "replay_rejected",
+            "POST",
+            "/v1/namespaces/{}/sources/{}/rejected/replay",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("done", "left"),
+        )
+        return cast("types.Settled", await self._sender.send(call))
+
+    async def seek_source(
+        self, name: str, body: types.SourceSeek, *, headers: Mapping[str, str] | None = None
+    ) -> types.Written:
+        """Has a source go on at another place in its stream or topic."""
+        call = build_call(
+            "seek_source",
+            "POST",
+            "/v1/namespaces/{}/sources/{}/seek",
             self._sender.settings.namespace,
             name,
             body=body,
@@ -3381,6 +3580,63 @@ class AsyncOperations:
             expects=("task_id", "tally", "folded"),
         )
         return cast("types.LedgerView", await self._sender.send(call))
+
+    async def list_matches(
+        self,
+        name: str,
+        *,
+        state: Literal["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"]
+        | str
+        | None = None,
+        limit: int | None = None,
+        page_token: str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> types.PageMatchView:
+        """Lists the events that wait to fire a task, and those that did not fire it and can be replayed. A page may
+        be empty although another follows."""
+        call = build_call(
+            "list_matches",
+            "GET",
+            "/v1/namespaces/{}/tasks/{}/matches",
+            self._sender.settings.namespace,
+            name,
+            query={"state": state, "limit": limit, "page_token": page_token},
+            headers=headers,
+            expects=("items",),
+        )
+        return cast("types.PageMatchView", await self._sender.send(call))
+
+    async def cancel_matches(
+        self, name: str, body: types.MatchSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.Settled:
+        """Removes matches so that they never fire, a page at a time."""
+        call = build_call(
+            "cancel_matches",
+            "POST",
+            "/v1/namespaces/{}/tasks/{}/matches/cancel",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("done", "left"),
+        )
+        return cast("types.Settled", await self._sender.send(call))
+
+    async def replay_matches(
+        self, name: str, body: types.MatchSelection, *, headers: Mapping[str, str] | None = None
+    ) -> types.Settled:
+        """Gives the events that did not fire a task to its current triggers, a page at a time."""
+        call = build_call(
+            "replay_matches",
+            "POST",
+            "/v1/namespaces/{}/tasks/{}/matches/replay",
+            self._sender.settings.namespace,
+            name,
+            body=body,
+            headers=headers,
+            expects=("done", "left"),
+        )
+        return cast("types.Settled", await self._sender.send(call))
 
     async def pause_task(
         self, name: str, *, if_match: str | None = None, headers: Mapping[str, str] | None = None

@@ -44,6 +44,13 @@ class AlertConditionFailureRate(TypedDict):
     """A share of a task's latest runs has failed."""
 
 
+class AlertConditionHookRefusals(TypedDict):
+    """Within this time, a hook has refused a request."""
+
+    hook_refusals: Millis
+    """Within this time, a hook has refused a request."""
+
+
 class AlertConditionLateness(TypedDict):
     """A task's latest occurrence fired more than this long after it was due."""
 
@@ -91,6 +98,20 @@ class AlertConditionQueueAge(TypedDict):
 
     queue_age: Millis
     """A run has waited in a queue for this long."""
+
+
+class AlertConditionSourceFaults(TypedDict):
+    """A source is failing or, within this time, has had a gap or has rejected a message."""
+
+    source_faults: Millis
+    """A source is failing or, within this time, has had a gap or has rejected a message."""
+
+
+class AlertConditionUnfiredEvents(TypedDict):
+    """Within this time, an event did not fire a task because of a filter's error, a quota or a loop."""
+
+    unfired_events: Millis
+    """Within this time, an event did not fire a task because of a filter's error, a quota or a loop."""
 
 
 AlertMail = TypedDict(
@@ -167,7 +188,7 @@ AlertSpec = TypedDict(
         "when": "AlertCondition",
     },
 )
-"""A rule. It has one alert for each task, queue or node that meets its condition."""
+"""A rule. It has one alert for each task, queue, node, source or hook that meets its condition."""
 
 AlertSpecSentBack = TypedDict(
     "AlertSpecSentBack",
@@ -185,7 +206,7 @@ AlertSpecSentBack = TypedDict(
         "error": "NotRequired[Any]",
     },
 )
-"""A rule. It has one alert for each task, queue or node that meets its condition."""
+"""A rule. It has one alert for each task, queue, node, source or hook that meets its condition."""
 
 
 class AlertTest(TypedDict):
@@ -198,11 +219,13 @@ class AlertTest(TypedDict):
 
 
 class AlertView(TypedDict):
-    """An alert about a task, a queue or a node."""
+    """An alert about a task, a queue, a node, a source or a hook."""
 
+    hook: NotRequired[str | None]
     node: NotRequired[NodeId | None]
     queue: NotRequired[str | None]
     since: Timestamp
+    source: NotRequired[str | None]
     summary: str
     """Why the alert fired."""
     task: NotRequired[str | None]
@@ -383,7 +406,7 @@ class BrokerSpec(TypedDict):
     """For NATS: a token, an NKey seed, or the contents of a credentials file."""
     url: str
     """`nats://`, `amqp://`, `mqtt://` or `kafka://`, and a host. For TLS: `tls://`, `amqps://`, `mqtts://` or
-    `kafkas://`. NATS and Kafka take several hosts, separated by commas."""
+    `kafkas://`. NATS, Kafka and AMQP take several hosts, separated by commas."""
     username: NotRequired[str | None]
 
 
@@ -407,7 +430,7 @@ class BrokerSpecSentBack(TypedDict):
     """For NATS: a token, an NKey seed, or the contents of a credentials file."""
     url: str
     """`nats://`, `amqp://`, `mqtt://` or `kafka://`, and a host. For TLS: `tls://`, `amqps://`, `mqtts://` or
-    `kafkas://`. NATS and Kafka take several hosts, separated by commas."""
+    `kafkas://`. NATS, Kafka and AMQP take several hosts, separated by commas."""
     username: NotRequired[str | None]
     name: NotRequired[Any]
     """Read-only: ignored in requests"""
@@ -462,7 +485,7 @@ class BrokerView(TypedDict):
     """For NATS: a token, an NKey seed, or the contents of a credentials file."""
     url: str
     """`nats://`, `amqp://`, `mqtt://` or `kafka://`, and a host. For TLS: `tls://`, `amqps://`, `mqtts://` or
-    `kafkas://`. NATS and Kafka take several hosts, separated by commas."""
+    `kafkas://`. NATS, Kafka and AMQP take several hosts, separated by commas."""
     username: NotRequired[str | None]
     name: str
 
@@ -828,6 +851,9 @@ class Debounce(TypedDict):
 
     key: NotRequired[str | None]
     """A CEL expression over `event`. Default: all events of the task have one key."""
+    max_wait: NotRequired[Millis | None]
+    shared: NotRequired[bool]
+    """Makes equal keys one key among the task's triggers that set this. Otherwise each trigger has its own keys."""
     wait: Millis
 
 
@@ -1002,7 +1028,7 @@ class Finding(TypedDict):
     field: NotRequired[str | None]
     message: str
     kind: str
-    """`task`, `calendar` or `alert`."""
+    """`task`, `calendar`, `alert`, `source`, `hook`, `event` or `quota`."""
     name: str
 
 
@@ -1068,9 +1094,27 @@ class Held(TypedDict):
     token: Token
 
 
+class HookHmac(TypedDict):
+    """How a sender signs with an HMAC. The signature may be hexadecimal or base64."""
+
+    algorithm: NotRequired[HmacAlgorithm]
+    header: str
+    """The header that has the signature."""
+    prefix: NotRequired[str | None]
+    """The text before the signature, such as `sha256=`."""
+    signed: NotRequired[str | None]
+    """What is signed: a text with `{timestamp}` or `{id}` that ends in `{body}`. Default: `{timestamp}.{body}`, or
+    `{body}` without a `timestamp_header`."""
+    timestamp_header: NotRequired[str | None]
+    """The header that has the time of the request. The signature must cover it."""
+
+
 class HookSpec(TypedDict):
     """Turns signed webhooks into events."""
 
+    hmac: NotRequired[HookHmac | None]
+    id_header: NotRequired[str | None]
+    """The header whose value is the event's id, such as `x-github-delivery`."""
     labels: NotRequired[BTreeMap]
     scheme: NotRequired[SignatureScheme]
     secret: str
@@ -1082,6 +1126,9 @@ class HookSpec(TypedDict):
 class HookSpecSentBack(TypedDict):
     """Turns signed webhooks into events."""
 
+    hmac: NotRequired[HookHmac | None]
+    id_header: NotRequired[str | None]
+    """The header whose value is the event's id, such as `x-github-delivery`."""
     labels: NotRequired[BTreeMap]
     scheme: NotRequired[SignatureScheme]
     secret: str
@@ -1090,18 +1137,35 @@ class HookSpecSentBack(TypedDict):
     """The type of the events."""
     name: NotRequired[Any]
     """Read-only: ignored in requests"""
+    accepted: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    duplicates: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    refused: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    refusals: NotRequired[Any]
+    """Read-only: ignored in requests"""
 
 
 class HookView(TypedDict):
-    """A hook with its definition."""
+    """A hook with its definition, and what became of its requests."""
 
+    hmac: NotRequired[HookHmac | None]
+    id_header: NotRequired[str | None]
+    """The header whose value is the event's id, such as `x-github-delivery`."""
     labels: NotRequired[BTreeMap]
     scheme: NotRequired[SignatureScheme]
     secret: str
     """The name of the namespace's secret that signs the requests."""
     type: str
     """The type of the events."""
+    accepted: NotRequired[int]
+    """How many requests became events, were duplicates of earlier events, and were refused."""
+    duplicates: NotRequired[int]
     name: str
+    refusals: NotRequired[list[RejectedMessage]]
+    """The latest refusals, oldest first."""
+    refused: NotRequired[int]
 
 
 class HttpTarget(TypedDict):
@@ -1152,11 +1216,14 @@ class InboxView(TypedDict):
     backlog: int
     """The events that have yet to be matched."""
     dropped: int
-    """The cluster's own events that found the inbox full, and events that could not be kept for a step."""
+    """The cluster's own events that found the inbox full, and events that could not be kept for a step or a
+    replay."""
     pending: int
-    """Delayed matches, and events that are kept for workflow steps that have not started."""
+    """Pending matches, and events that are kept for workflow steps that have not started."""
     stored: int
     """The events within the window, without the cluster's own."""
+    unfired: NotRequired[int]
+    """The matches that did not fire, and are kept for a replay."""
 
 
 class JobLineError(TypedDict):
@@ -1169,6 +1236,26 @@ class JobLineJob(TypedDict):
     job: Triggered
     line: int
     status: int
+
+
+class KeptMessageView(TypedDict):
+    """A rejected message that its source keeps for a replay."""
+
+    at: Timestamp
+    """When it was rejected."""
+    body: NotRequired[str | None]
+    """The body, if it is UTF-8."""
+    body_base64: NotRequired[str | None]
+    """The body in base64, if it is not."""
+    code: str
+    """An error code."""
+    content_type: NotRequired[str | None]
+    detail: str
+    headers: Mapping[str, str]
+    id: str
+    topic: str
+    truncated: NotRequired[bool]
+    """Whether only the start of the body was kept."""
 
 
 class LedgerLineView(TypedDict):
@@ -1223,6 +1310,40 @@ class LogLine(TypedDict):
     number: int
     """A gap in the numbers means that output was dropped: only the start and the end of long output are kept."""
     text: str
+
+
+class MatchSelection(TypedDict):
+    """Selects matches of a task."""
+
+    force: NotRequired[bool]
+    """For a replay: also fires a match that the event of its `unless` withdraws, or may have withdrawn."""
+    id: NotRequired[str | None]
+    """Only events with this id."""
+    page_token: NotRequired[str | None]
+    """`next_page_token` of the previous response."""
+    reason: NotRequired[Reason | None]
+    state: NotRequired[MatchState | None]
+
+
+class MatchView(TypedDict):
+    """An event that has matched a task, and has no run."""
+
+    accepted_at: Timestamp
+    detail: NotRequired[str | None]
+    due_at: NotRequired[Timestamp | None]
+    event: CloudEvent
+    expires_at: NotRequired[Timestamp | None]
+    reason: NotRequired[Reason | None]
+    state: MatchState
+
+
+class MessageSelection(TypedDict):
+    """Selects the messages that a source keeps."""
+
+    id: NotRequired[str | None]
+    """Only messages with this id. Default: all."""
+    page_token: NotRequired[str | None]
+    """`next_page_token` of the previous response."""
 
 
 class NamespaceView(TypedDict):
@@ -1365,6 +1486,20 @@ class PageHookView(TypedDict):
     """One page of a list. The last page has no `next_page_token`."""
 
     items: list[HookView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageKeptMessageView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[KeptMessageView]
+    next_page_token: NotRequired[str | None]
+
+
+class PageMatchView(TypedDict):
+    """One page of a list. The last page has no `next_page_token`."""
+
+    items: list[MatchView]
     next_page_token: NotRequired[str | None]
 
 
@@ -1593,7 +1728,8 @@ class Problem(TypedDict):
 
 
 class PublishTarget(TypedDict):
-    """Publishes a run's payload to a broker, at least once. The message's id is the occurrence id."""
+    """Publishes a run's payload to a broker, at least once. The message's id is the occurrence id and the cluster's
+    tag."""
 
     broker: str
     exchange: NotRequired[str | None]
@@ -1825,7 +1961,7 @@ class RejectRequest(TypedDict):
 
 
 class RejectedMessage(TypedDict):
-    """A message that could not become an event."""
+    """A message, or a request to a hook, that could not become an event."""
 
     at: Timestamp
     code: str
@@ -2180,6 +2316,17 @@ class Session(TypedDict):
     permissions: list[Right]
 
 
+class Settled(TypedDict):
+    """What one page of a replay, a cancellation or a purge has done."""
+
+    done: int
+    """How many matches or messages it has dealt with."""
+    left: Mapping[str, int]
+    """How many of the selected ones are still kept, by the reason."""
+    next_page_token: NotRequired[str | None]
+    """Send the request again with this token to go on."""
+
+
 class ShardMap(TypedDict):
     """The node that delivers the webhooks of each shard."""
 
@@ -2205,6 +2352,15 @@ class SignalRequest(TypedDict):
 Silence = TypedDict("Silence", {"for": "Millis | float | timedelta"})
 
 
+class SourceGap(TypedDict):
+    """Messages that the broker no longer had when the source came to read them."""
+
+    at: Timestamp
+    detail: str
+    messages: NotRequired[int | None]
+    """Absent if the broker does not tell."""
+
+
 class SourcePartition(TypedDict):
     """A source's position in one partition. Only Kafka has more than one."""
 
@@ -2213,6 +2369,17 @@ class SourcePartition(TypedDict):
     """How many messages the broker had left at the last report. MQTT does not tell."""
     next: int
     """The offset or the sequence number of the next message. For AMQP and MQTT, how many messages were read."""
+
+
+class SourceSeek(TypedDict):
+    """Where a source is to go on reading. Exactly one of `to`, `next` and `time` is set."""
+
+    next: NotRequired[int | None]
+    """At the message with this offset or sequence number."""
+    partition: NotRequired[int | None]
+    """For Kafka: only this partition. Default: all."""
+    time: NotRequired[Timestamp | None]
+    to: NotRequired[SourceStart | None]
 
 
 class SourceSpec(TypedDict):
@@ -2225,6 +2392,8 @@ class SourceSpec(TypedDict):
     paused: NotRequired[bool]
     """A paused source reads nothing, and keeps its position."""
     start: NotRequired[SourceStart]
+    stream: NotRequired[str | None]
+    """For NATS: the stream to read. A mirror needs it, and so does a subject that several streams store."""
     topic: str
     """A NATS subject, a Kafka topic, an AMQP queue or an MQTT topic filter."""
     type: NotRequired[str | None]
@@ -2242,6 +2411,8 @@ class SourceSpecSentBack(TypedDict):
     paused: NotRequired[bool]
     """A paused source reads nothing, and keeps its position."""
     start: NotRequired[SourceStart]
+    stream: NotRequired[str | None]
+    """For NATS: the stream to read. A mirror needs it, and so does a subject that several streams store."""
     topic: str
     """A NATS subject, a Kafka topic, an AMQP queue or an MQTT topic filter."""
     type: NotRequired[str | None]
@@ -2267,6 +2438,18 @@ class SourceSpecSentBack(TypedDict):
     """Read-only: ignored in requests"""
     failing_since: NotRequired[Any]
     """Read-only: ignored in requests"""
+    kept: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    lost: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    gap_count: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    gaps: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    warning: NotRequired[Any]
+    """Read-only: ignored in requests"""
+    seeks: NotRequired[Any]
+    """Read-only: ignored in requests"""
 
 
 class SourceView(TypedDict):
@@ -2279,6 +2462,8 @@ class SourceView(TypedDict):
     paused: NotRequired[bool]
     """A paused source reads nothing, and keeps its position."""
     start: NotRequired[SourceStart]
+    stream: NotRequired[str | None]
+    """For NATS: the stream to read. A mirror needs it, and so does a subject that several streams store."""
     topic: str
     """A NATS subject, a Kafka topic, an AMQP queue or an MQTT topic filter."""
     type: NotRequired[str | None]
@@ -2290,6 +2475,14 @@ class SourceView(TypedDict):
     error: NotRequired[str | None]
     """Why the source is failing."""
     failing_since: NotRequired[Timestamp | None]
+    gap_count: NotRequired[int]
+    """How often the broker no longer had what the source was to read next."""
+    gaps: NotRequired[list[SourceGap]]
+    """The latest gaps, oldest first."""
+    kept: NotRequired[int]
+    """How many rejected messages are kept for a replay."""
+    lost: NotRequired[int]
+    """How many messages the gaps had, as far as the broker tells."""
     name: str
     node: NodeId
     """The node that holds the source; 0 while no node is up."""
@@ -2297,7 +2490,11 @@ class SourceView(TypedDict):
     rejected: int
     rejects: list[RejectedMessage]
     """The latest rejected messages, oldest first."""
+    seeks: NotRequired[list[SourceSeek]]
+    """The seeks that the next connection will make."""
     state: SourceState
+    warning: NotRequired[str | None]
+    """Why a part of the topic is not being read."""
 
 
 Step = TypedDict(
@@ -2965,6 +3162,9 @@ AlertCondition: TypeAlias = (
     | AlertConditionLateness
     | AlertConditionNodeDown
     | AlertConditionAnomaly
+    | AlertConditionUnfiredEvents
+    | AlertConditionSourceFaults
+    | AlertConditionHookRefusals
 )
 """When an alert fires. It resolves when the condition no longer holds."""
 
@@ -3050,7 +3250,9 @@ EventFormat: TypeAlias = Literal["payload", "cloudevents"] | str
 EventId: TypeAlias = str
 """position of an event in the log"""
 
-SignatureScheme: TypeAlias = Literal["standard_webhooks", "github"] | str
+HmacAlgorithm: TypeAlias = Literal["sha1", "sha256", "sha512"] | str
+
+SignatureScheme: TypeAlias = Literal["standard_webhooks", "github", "stripe", "slack", "hmac"] | str
 """How a webhook's sender signs its requests."""
 
 HttpMethod: TypeAlias = Literal["POST", "GET", "PUT", "PATCH", "DELETE"] | str
@@ -3088,6 +3290,9 @@ Reason: TypeAlias = (
 )
 """Why an occurrence did not fire."""
 
+MatchState: TypeAlias = Literal["delayed", "waiting", "unfired"] | str
+"""Why a match has no run."""
+
 NamespaceState: TypeAlias = Literal["active", "deleting"] | str
 
 OnFinish: TypeAlias = Literal["keep", "delete"] | str
@@ -3117,7 +3322,7 @@ Right: TypeAlias = (
 """A permission. Every route requires one."""
 
 SourceStart: TypeAlias = Literal["earliest", "latest"] | str
-"""Where a new source begins in a NATS stream or a Kafka topic."""
+"""Where a new source begins in a stream of NATS or RabbitMQ, or in a Kafka topic."""
 
 SourceState: TypeAlias = Literal["starting", "reading", "failing", "paused"] | str
 

@@ -13,7 +13,10 @@ export type AlertCondition =
   | { queue_age: Millis }
   | { lateness: Millis }
   | { node_down: Millis }
-  | { anomaly: T.Anomaly };
+  | { anomaly: T.Anomaly }
+  | { unfired_events: Millis }
+  | { source_faults: Millis }
+  | { hook_refusals: Millis };
 export type AlertReceiver = {
   body?: null | T.Json;
   format?: T.AlertFormat;
@@ -85,7 +88,7 @@ export type CompleteRun = {
   delay?: null | RetryAsked;
 };
 export type CreateToken = { expires_in?: null | Millis; grants: T.Grant[]; name: string };
-export type Debounce = { key?: string | null; wait: Millis };
+export type Debounce = { key?: string | null; max_wait?: null | Millis; shared?: boolean; wait: Millis };
 export type Dedup = { key: string; mode?: T.DedupMode; ttl: Millis };
 export type ExecLimits = {
   cpu?: null | Millis;
@@ -194,6 +197,12 @@ export type Schedule =
       shift?: null | T.Shift;
     };
 export type Silence = { for: Millis };
+export type SourceSeek = {
+  next?: number | null;
+  partition?: number | null;
+  time?: null | Timestamp;
+  to?: null | T.SourceStart;
+};
 export type Step = {
   concurrency?: null | T.Concurrency;
   event?: null | T.EventWait;
@@ -320,6 +329,9 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
     queue_age: 'duration',
     lateness: 'duration',
     node_down: 'duration',
+    unfired_events: 'duration',
+    source_faults: 'duration',
+    hook_refusals: 'duration',
   },
   AlertReceiver: { group: 'duration' },
   AlertSpecSentBack: { for: 'duration', notify: 'AlertReceiver', when: 'AlertCondition' },
@@ -331,7 +343,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   CompleteRequest: { runs: 'CompleteRun' },
   CompleteRun: { retry: 'duration', delay: 'duration' },
   CreateToken: { expires_in: 'duration' },
-  Debounce: { wait: 'duration' },
+  Debounce: { max_wait: 'duration', wait: 'duration' },
   Dedup: { ttl: 'duration' },
   ExecLimits: { cpu: 'duration' },
   ExecTarget: { limits: 'ExecLimits' },
@@ -348,6 +360,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   RunSelection: { since: 'instant', until: 'instant' },
   Schedule: { at: 'instant', delay: 'duration', every: 'duration' },
   Silence: { for: 'duration' },
+  SourceSeek: { time: 'instant' },
   Step: { repeat: 'Repeat', retry: 'Retry', sleep: 'duration', target: 'Target', timeout: 'duration', undo: 'Undo' },
   StepDefaults: { retry: 'Retry', timeout: 'duration' },
   Target: { exec: 'ExecTarget', workflow: 'Workflow', backup: 'BackupTarget' },

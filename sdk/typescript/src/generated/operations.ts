@@ -1110,6 +1110,55 @@ export class Operations {
     return this.#send(operation, { name }, undefined, options);
   }
 
+  /** `GET /v1/namespaces/{ns}/sources/{name}/rejected` */
+  listRejected(
+    name: string,
+    options?: CallOptions & { limit?: number; page_token?: string },
+  ): Promise<T.PageKeptMessageView> {
+    const operation = {
+      id: 'list_rejected',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/sources/{name}/rejected',
+      query: ['limit', 'page_token'],
+      fields: ['items'],
+    };
+    return this.#send(operation, { name }, undefined, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/sources/{name}/rejected/purge` */
+  purgeRejected(name: string, body: T.MessageSelection, options?: CallOptions): Promise<T.Settled> {
+    const operation = {
+      id: 'purge_rejected',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/sources/{name}/rejected/purge',
+      fields: ['done', 'left'],
+    };
+    return this.#send(operation, { name }, body, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/sources/{name}/rejected/replay` */
+  replayRejected(name: string, body: T.MessageSelection, options?: CallOptions): Promise<T.Settled> {
+    const operation = {
+      id: 'replay_rejected',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/sources/{name}/rejected/replay',
+      fields: ['done', 'left'],
+    };
+    return this.#send(operation, { name }, body, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/sources/{name}/seek` */
+  seekSource(name: string, body: I.SourceSeek, options?: CallOptions): Promise<T.Written> {
+    const operation = {
+      id: 'seek_source',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/sources/{name}/seek',
+      times: { body: 'SourceSeek' },
+      fields: ['name', 'change'],
+    };
+    return this.#send(operation, { name }, body, options);
+  }
+
   /** `GET /v1/namespaces/{ns}/tasks` */
   listTasks(
     options?: CallOptions & {
@@ -1284,6 +1333,47 @@ export class Operations {
       fields: ['task_id', 'tally', 'folded', 'items'],
     };
     return this.#send(operation, { name }, undefined, options);
+  }
+
+  /** `GET /v1/namespaces/{ns}/tasks/{name}/matches` */
+  listMatches(
+    name: string,
+    options?: CallOptions & {
+      state?: 'pending' | 'running' | 'retrying' | 'succeeded' | 'failed' | 'cancelled' | 'timed_out' | 'missed';
+      limit?: number;
+      page_token?: string;
+    },
+  ): Promise<T.PageMatchView> {
+    const operation = {
+      id: 'list_matches',
+      method: 'GET',
+      path: '/v1/namespaces/{ns}/tasks/{name}/matches',
+      query: ['state', 'limit', 'page_token'],
+      fields: ['items'],
+    };
+    return this.#send(operation, { name }, undefined, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/tasks/{name}/matches/cancel` */
+  cancelMatches(name: string, body: T.MatchSelection, options?: CallOptions): Promise<T.Settled> {
+    const operation = {
+      id: 'cancel_matches',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/tasks/{name}/matches/cancel',
+      fields: ['done', 'left'],
+    };
+    return this.#send(operation, { name }, body, options);
+  }
+
+  /** `POST /v1/namespaces/{ns}/tasks/{name}/matches/replay` */
+  replayMatches(name: string, body: T.MatchSelection, options?: CallOptions): Promise<T.Settled> {
+    const operation = {
+      id: 'replay_matches',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/tasks/{name}/matches/replay',
+      fields: ['done', 'left'],
+    };
+    return this.#send(operation, { name }, body, options);
   }
 
   /** `POST /v1/namespaces/{ns}/tasks/{name}/pause` */

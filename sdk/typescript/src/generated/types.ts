@@ -10,7 +10,10 @@ export type AlertCondition =
   | { queue_age: Millis }
   | { lateness: Millis }
   | { node_down: Millis }
-  | { anomaly: Anomaly };
+  | { anomaly: Anomaly }
+  | { unfired_events: Millis }
+  | { source_faults: Millis }
+  | { hook_refusals: Millis };
 export type AlertFormat = 'json' | 'slack' | 'dingtalk' | 'alertmanager' | (string & {});
 export type AlertMail = {
   from: string;
@@ -52,9 +55,11 @@ export type AlertSpec = {
 };
 export type AlertTest = { delivered: boolean; error?: string | null; warnings?: Warning[] };
 export type AlertView = {
+  hook?: string | null;
   node?: null | NodeId;
   queue?: string | null;
   since: Timestamp;
+  source?: string | null;
   summary: string;
   task?: string | null;
 };
@@ -288,7 +293,7 @@ export type DeadRequest = {
   task?: string | null;
 };
 export type DeadRun = { code?: string | null; replayed_as?: null | RunId; run: RunId };
-export type Debounce = { key?: string | null; wait: Millis };
+export type Debounce = { key?: string | null; max_wait?: null | Millis; shared?: boolean; wait: Millis };
 export type Dedup = { key: string; mode?: DedupMode; ttl: Millis };
 export type DedupMode = 'reject' | 'replace' | 'extend' | (string & {});
 export type Delivery = 'at_least_once' | 'at_most_once' | (string & {});
@@ -366,9 +371,36 @@ export type ForecastMinute = { count: number; minute: Timestamp };
 export type Grant = { namespace?: string | null; queues?: string[]; role: string };
 export type HandlerTarget = { labels?: BTreeMap; name: string };
 export type Held = { run: RunId; token: Token };
+export type HmacAlgorithm = 'sha1' | 'sha256' | 'sha512' | (string & {});
 export type Holding = 'ok' | 'cancel' | 'lost' | 'refused' | (string & {});
-export type HookSpec = { labels?: BTreeMap; scheme?: SignatureScheme; secret: string; type: string };
-export type HookView = { labels?: BTreeMap; scheme?: SignatureScheme; secret: string; type: string; name: string };
+export type HookHmac = {
+  algorithm?: HmacAlgorithm;
+  header: string;
+  prefix?: string | null;
+  signed?: string | null;
+  timestamp_header?: string | null;
+};
+export type HookSpec = {
+  hmac?: null | HookHmac;
+  id_header?: string | null;
+  labels?: BTreeMap;
+  scheme?: SignatureScheme;
+  secret: string;
+  type: string;
+};
+export type HookView = {
+  hmac?: null | HookHmac;
+  id_header?: string | null;
+  labels?: BTreeMap;
+  scheme?: SignatureScheme;
+  secret: string;
+  type: string;
+  accepted?: number;
+  duplicates?: number;
+  name: string;
+  refusals?: RejectedMessage[];
+  refused?: number;
+};
 export type HttpMethod = 'POST' | 'GET' | 'PUT' | 'PATCH' | 'DELETE' | (string & {});
 export type HttpTarget = {
   body?: BodyFormat;
@@ -384,11 +416,23 @@ export type HttpTarget = {
   templates?: boolean;
   url: string;
 };
-export type InboxView = { backlog: number; dropped: number; pending: number; stored: number };
+export type InboxView = { backlog: number; dropped: number; pending: number; stored: number; unfired?: number };
 export type JobLine =
   { job: Triggered; line: number; status: number } | { error: Problem; line: number; status: number };
 export type Join = 'all' | 'strict' | 'always' | 'first' | (string & {}) | number;
 export type Json = unknown;
+export type KeptMessageView = {
+  at: Timestamp;
+  body?: string | null;
+  body_base64?: string | null;
+  code: string;
+  content_type?: string | null;
+  detail: string;
+  headers: Record<string, string>;
+  id: string;
+  topic: string;
+  truncated?: boolean;
+};
 export type Kind = 'fired' | 'skipped' | 'missed' | 'paused' | 'deduplicated' | (string & {});
 export type LedgerLineView = {
   backfill?: boolean;
@@ -416,6 +460,24 @@ export type LedgerView = {
 export type Level = number;
 export type LoadSample = { at: Timestamp; decisions: number; requests: number; webhooks: number };
 export type LogLine = { error?: boolean; number: number; text: string };
+export type MatchSelection = {
+  force?: boolean;
+  id?: string | null;
+  page_token?: string | null;
+  reason?: null | Reason;
+  state?: null | MatchState;
+};
+export type MatchState = 'delayed' | 'waiting' | 'unfired' | (string & {});
+export type MatchView = {
+  accepted_at: Timestamp;
+  detail?: string | null;
+  due_at?: null | Timestamp;
+  event: CloudEvent;
+  expires_at?: null | Timestamp;
+  reason?: null | Reason;
+  state: MatchState;
+};
+export type MessageSelection = { id?: string | null; page_token?: string | null };
 export type Millis = string;
 export type NamespaceState = 'active' | 'deleting' | (string & {});
 export type NamespaceView = {
@@ -474,6 +536,8 @@ export type PageBrokerView = { items: BrokerView[]; next_page_token?: string | n
 export type PageCalendarView = { items: CalendarView[]; next_page_token?: string | null };
 export type PageFinding = { items: Finding[]; next_page_token?: string | null };
 export type PageHookView = { items: HookView[]; next_page_token?: string | null };
+export type PageKeptMessageView = { items: KeptMessageView[]; next_page_token?: string | null };
+export type PageMatchView = { items: MatchView[]; next_page_token?: string | null };
 export type PageNodeLoad = { items: NodeLoad[]; next_page_token?: string | null };
 export type PageOutage = { items: Outage[]; next_page_token?: string | null };
 export type PagePauseView = { items: PauseView[]; next_page_token?: string | null };
@@ -757,19 +821,28 @@ export type SecretView = { changed_at: Timestamp; hosts?: string[]; name: string
 export type SelectedRun = { code?: string | null; detail?: string | null; retried_as?: null | RunId; run: RunId };
 export type SelectedRuns = { next_page_token?: string | null; runs: SelectedRun[] };
 export type Session = { authentication: boolean; name: string; node: NodeId; permissions: Right[] };
+export type Settled = { done: number; left: Record<string, number>; next_page_token?: string | null };
 export type ShardMap = { owners: NodeId[] };
 export type Shift = 'next' | 'previous' | (string & {});
 export type Signal = { fail_unless?: string | null; not_by_starter?: boolean };
 export type SignalRequest = { output?: null | Json };
-export type SignatureScheme = 'standard_webhooks' | 'github' | (string & {});
+export type SignatureScheme = 'standard_webhooks' | 'github' | 'stripe' | 'slack' | 'hmac' | (string & {});
 export type Silence = { for: Millis };
+export type SourceGap = { at: Timestamp; detail: string; messages?: number | null };
 export type SourcePartition = { id: number; lag: number; next: number };
+export type SourceSeek = {
+  next?: number | null;
+  partition?: number | null;
+  time?: null | Timestamp;
+  to?: null | SourceStart;
+};
 export type SourceSpec = {
   broker: string;
   content_type?: string | null;
   labels?: BTreeMap;
   paused?: boolean;
   start?: SourceStart;
+  stream?: string | null;
   topic: string;
   type?: string | null;
 };
@@ -781,18 +854,25 @@ export type SourceView = {
   labels?: BTreeMap;
   paused?: boolean;
   start?: SourceStart;
+  stream?: string | null;
   topic: string;
   type?: string | null;
   accepted: number;
   duplicates: number;
   error?: string | null;
   failing_since?: null | Timestamp;
+  gap_count?: number;
+  gaps?: SourceGap[];
+  kept?: number;
+  lost?: number;
   name: string;
   node: NodeId;
   partitions: SourcePartition[];
   rejected: number;
   rejects: RejectedMessage[];
+  seeks?: SourceSeek[];
   state: SourceState;
+  warning?: string | null;
 };
 export type Step = {
   concurrency?: null | Concurrency;
@@ -1148,11 +1228,17 @@ export type CalendarSpecSentBack = {
   updated_at?: unknown;
 };
 export type HookSpecSentBack = {
+  hmac?: null | HookHmac;
+  id_header?: string | null;
   labels?: BTreeMap;
   scheme?: SignatureScheme;
   secret: string;
   type: string;
   name?: unknown;
+  accepted?: unknown;
+  duplicates?: unknown;
+  refused?: unknown;
+  refusals?: unknown;
 };
 export type BrokerSpecSentBack = {
   kind: BrokerKind;
@@ -1173,6 +1259,7 @@ export type SourceSpecSentBack = {
   labels?: BTreeMap;
   paused?: boolean;
   start?: SourceStart;
+  stream?: string | null;
   topic: string;
   type?: string | null;
   name?: unknown;
@@ -1185,6 +1272,12 @@ export type SourceSpecSentBack = {
   rejects?: unknown;
   error?: unknown;
   failing_since?: unknown;
+  kept?: unknown;
+  lost?: unknown;
+  gap_count?: unknown;
+  gaps?: unknown;
+  warning?: unknown;
+  seeks?: unknown;
 };
 export type TaskSpecSentBack = {
   broadcast?: null | Broadcast;
