@@ -26,6 +26,7 @@ const EFFECT_BUFFER: usize = 16;
 
 /// What this node is to do for a source. The work starts again when this changes.
 #[derive(Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a node has few sources")]
 enum Duty {
     /// The definitions are without their labels.
     Read {
