@@ -196,6 +196,20 @@ impl Driver {
         }
     }
 
+    async fn has_waiting_workflow(&mut self) -> Result<bool, Error> {
+        let mut token = None;
+        loop {
+            let from = token.as_deref();
+            let list = |client: Client| async move { client.list_matches(WORKFLOW_TASK, from).await };
+            let page = self.nodes.call_with_retry(list).await?;
+            let is_waiting = page.items.iter().any(|found| found.state == MatchState::Waiting);
+            if is_waiting || page.next_page_token.is_none() {
+                return Ok(is_waiting);
+            }
+            token = page.next_page_token;
+        }
+    }
+
     /// Cancels the workflow's unfired matches, for which events are kept.
     async fn cancel_unfired(&mut self) -> Result<(), Error> {
         let mut selection = MatchSelection::default();
@@ -231,7 +245,8 @@ impl Driver {
             if page.inbox.backlog + page.inbox.pending == 0 {
                 break;
             }
-            if page.inbox.backlog == 0 {
+            // A match that waits for room would run the version that needs no payment.
+            if page.inbox.backlog == 0 && !self.has_waiting_workflow().await? {
                 self.retry_workflows().await?;
                 self.cancel_unfired().await?;
             }

@@ -36,7 +36,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 113] = [
     ("delete /v1/cluster/dumps/{id}", "a backup needs real files"),
     ("post /v1/namespaces/{ns}/cloudevents", "event workload"),
     ("get /v1/namespaces/{ns}/cloudevents", "event workload"),
-    ("get /v1/namespaces/{ns}/tasks/{name}/matches", "tested with real processes"),
+    ("get /v1/namespaces/{ns}/tasks/{name}/matches", "event workload"),
     ("post /v1/namespaces/{ns}/tasks/{name}/matches/cancel", "event workload"),
     ("post /v1/namespaces/{ns}/tasks/{name}/matches/replay", "event workload"),
     ("post /v1/namespaces/{ns}/sources/{name}/seek", "tested with real brokers"),
