@@ -67,7 +67,7 @@ pub fn describe(client: &Client, topic: &str) -> Result<Topic, Failure> {
         return Err(Failure::Other(format!("cannot connect to a leader of topic {topic:?}: {why}")));
     };
     let id = topic_id(client.client(), *leader, topic, REQUEST_TIMEOUT);
-    let id = id.ok_or_else(|| Failure::Other(format!("cannot read the id of topic {topic:?}")))?;
+    let id = id.ok_or_else(|| Failure::Other(format!("the leader of topic {topic:?} does not answer with its id")))?;
     let ranges: BTreeMap<_, _> = answers.into_iter().flat_map(|(_, answer)| answer.unwrap_or_default()).collect();
     let unreachable = info.partitions().iter().map(|partition| partition.id()).filter(|id| !ranges.contains_key(id));
     Ok(Topic { id: format!("{id:032x}"), unreachable: unreachable.collect(), ranges })
