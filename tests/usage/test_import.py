@@ -2,7 +2,7 @@
 
 import json
 
-from harness import DEFAULT, run
+from harness import DEFAULT, run, wait_for
 from support import BINARY, Case
 
 CRONTAB = """\
@@ -122,6 +122,8 @@ class Import(Case):
 
     def test_commands_that_no_node_allows_are_reported_once(self):
         self.start()
+        probe = {"target": {"exec": {"argv": ["/opt/probe"]}}}
+        wait_for("the node's list", lambda: "no node allows" in str(self.node.call("PUT", f"{DEFAULT}/tasks/p", probe)))
         crontab = "0 1 1 1 * /opt/a\n0 2 1 1 * /opt/b\n"
         printed = self.cli("import", "crontab", "-", "--source", "s", "--exec", stdin=crontab)
         self.assertEqual(printed.count("no node allows shell commands"), 1, printed)
