@@ -216,10 +216,10 @@ class Calls(Case):
 
         async def gather():
             async with AsyncClient(url, **self.options) as other:
-                return await asyncio.gather(*(other.trigger("a", n) for n in range(calls)))
+                return await asyncio.gather(*(other.trigger_task("a") for _ in range(calls)))
 
         with ThreadPoolExecutor(calls) as threads:
-            answers = [*asyncio.run(gather()), *threads.map(client.trigger, ["a"] * calls)]
+            answers = [*asyncio.run(gather()), *threads.map(client.trigger_task, ["a"] * calls)]
         self.assertEqual(len({answer["run"] for answer in answers}), 2 * calls)
         self.assertLessEqual(max(peaks), REQUESTS)
 
@@ -265,6 +265,13 @@ class Credentials(Case):
                 self.assertNotIn("CERTIFICATE", str(error))
 
         wait_for("the node", is_serving)
+
+        async def list_tasks(**options):
+            async with AsyncClient(url, token_file=token_file, **options) as other:
+                return [(await other.list_tasks())["items"] for _ in range(2)]
+
+        self.assertEqual(asyncio.run(list_tasks(ca=keys / "ca.pem")), [[], []])
+        self.assertRaisesRegex(UnreachableError, "CERTIFICATE_VERIFY_FAILED", asyncio.run, list_tasks())
         with Client(url, token_file=token_file) as untrusting:
             self.assertRaisesRegex(UnreachableError, "CERTIFICATE_VERIFY_FAILED", untrusting.list_tasks)
 

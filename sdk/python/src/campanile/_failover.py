@@ -11,14 +11,13 @@ from email.utils import mktime_tz, parsedate_tz
 from enum import Enum, auto
 from typing import Any
 
-import httpx
-
 from ._call import Call
+from ._connections import CONNECT_TIMEOUT
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, UnreachableError, api_error
+from ._http import Request, Response, TransportError, encode_request
 from ._response import read_body, report_refused_items
 from ._settings import Settings
 
-CONNECT_TIMEOUT = 2.0
 REQUEST_TIMEOUT = 10.0
 BACK_OFFS = 6
 FIRST_BACK_OFF = 0.1
@@ -59,11 +58,11 @@ class Failure(Exception):
 class Failover:
     """The requests of one call."""
 
-    def __init__(self, settings: Settings, call: Call) -> None:
+    def __init__(self, settings: Settings, call: Call, started_at: float) -> None:
         self._settings = settings
-        self._call = call
+        self.call = call
         self._index = settings.preferred
-        self._deadline = time.monotonic() + (call.timeout or settings.timeout) + call.wait
+        self._deadline = started_at + (call.timeout or settings.timeout) + call.wait
         self._failures = 0
         self._back_offs = 0
         self._retry_after = 0.0
@@ -72,46 +71,40 @@ class Failover:
         self._has_refreshed_token = False
         self.must_read_token = settings.token.source is not None and not settings.token.value
 
-    def request(self, queued: float) -> httpx.Request:
+    def request(self, queued: float) -> Request:
         """Returns the next request. The caller has read the token if `must_read_token` was set.
 
         The request has waited `queued` seconds behind others that got responses, which is no sign of a fault.
         """
         self.must_read_token = False
-        settings, call = self._settings, self._call
+        settings, call = self._settings, self.call
         self._deadline += max(queued, 0)
         if time.monotonic() >= self._deadline:
             raise self._final(self._error or UnreachableError("no node responded in time"))
-        headers = dict(settings.headers)
+        endpoint = settings.endpoints[self._index]
+        headers = {"host": endpoint.authority, **settings.headers}
         if settings.token.value:
             headers["authorization"] = f"Bearer {settings.token.value}"
         headers.update(call.headers)
-        for name, value in headers.items():
-            if not value.isprintable():
-                raise ValueError(f"the header {name} has a control character")
         # A write that cannot be repeated gains nothing from giving up on a slow node early.
         limit = max(self._deadline - time.monotonic(), 0.001)
         if call.is_repeatable:
             # A long poll that is repeated starts its wait again.
             limit = min(max(limit, call.wait and call.wait + CONNECT_TIMEOUT), REQUEST_TIMEOUT + call.wait)
-        return httpx.Request(
-            call.method,
-            f"{settings.endpoints[self._index]}{call.target}",
-            headers={name.encode(): value.strip().encode() for name, value in headers.items()},
-            content=call.content,
-            extensions={"timeout": httpx.Timeout(limit, connect=min(limit, CONNECT_TIMEOUT)).as_dict()},
+        return Request(
+            endpoint, encode_request(call.method, endpoint.prefix + call.target, headers, call.content), limit
         )
 
-    def parse(self, response: httpx.Response) -> Any:
+    def parse(self, response: Response) -> Any:
         """Returns the body of a successful response, or raises `Failure`."""
-        endpoint, status = self._settings.endpoints[self._index], response.status_code
-        if response.is_success:
+        endpoint, status = self._settings.endpoints[self._index], response.status
+        if 200 <= status < 300:
             try:
-                body = read_body(self._call, response)
+                body = read_body(self.call, response)
             except ValueError as error:
                 message = f"{endpoint} returned {status}, but not Campanile's response: {error}"
                 raise Failure(Kind.INDETERMINATE, UnreachableError(message, status=status)) from None
-            report_refused_items(self._call, body)
+            report_refused_items(self.call, body)
             return body
         seconds = _retry_after(response)
         if problem := _problem(response):
@@ -120,19 +113,19 @@ class Failover:
             raise Failure(kind, api_error(problem, status), min(seconds, LONGEST_BACK_OFF))
         # A proxy or another program has responded.
         message = f"{endpoint} returned {status} without a Campanile error body"
-        if response.is_server_error:
+        if status >= 500:
             raise Failure(Kind.INDETERMINATE, UnreachableError(message, status=status), seconds)
         if status == 429:
             raise Failure(Kind.NODE_UNAVAILABLE, ApiError(message, status=status), seconds)
         raise Failure(Kind.UNAUTHENTICATED if status == 401 else Kind.PERMANENT, ApiError(message, status=status))
 
-    def delay_after(self, failure: Failure | httpx.RequestError) -> float:
+    def unanswered(self, error: TransportError) -> Failure:
+        kind = Kind.NODE_UNAVAILABLE if error.is_unsent else Kind.INDETERMINATE
+        return Failure(kind, UnreachableError(f"{self._settings.endpoints[self._index]}: {error}"))
+
+    def delay_after(self, failure: Failure) -> float:
         """Returns the seconds to wait before the next request, or raises the error that ends the call."""
         settings = self._settings
-        if isinstance(failure, httpx.RequestError):
-            is_unsent = isinstance(failure, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout)
-            error = UnreachableError(f"{settings.endpoints[self._index]}: {str(failure) or type(failure).__name__}")
-            failure = Failure(Kind.NODE_UNAVAILABLE if is_unsent else Kind.INDETERMINATE, error)
         if failure.kind is Kind.UNAUTHENTICATED and settings.token.source and not self._has_refreshed_token:
             self._has_refreshed_token = self.must_read_token = True
             return 0.0
@@ -143,9 +136,9 @@ class Failover:
         if settings.preferred == self._index:
             settings.preferred = following
         self._index = following
-        if failure.kind is Kind.INDETERMINATE and not self._call.is_read:
+        if failure.kind is Kind.INDETERMINATE and not self.call.is_read:
             self._may_have_applied = True
-            if not self._call.is_repeatable:
+            if not self.call.is_repeatable:
                 raise self._final(failure.error) from None
 
         # A node's error says more than a connection error.
@@ -166,11 +159,11 @@ class Failover:
     def _final(self, error: CampanileError) -> CampanileError:
         if self._may_have_applied:
             error = OutcomeUnknownError(f"the write may have taken effect: {error}", error.problem, error.status)
-        error.idempotency_key = self._call.headers.get("idempotency-key")
+        error.idempotency_key = self.call.headers.get("idempotency-key")
         return error
 
 
-def _problem(response: httpx.Response) -> Any:
+def _problem(response: Response) -> Any:
     """Returns the body if it is a node's error. A gateway's errors may have a `code` too."""
     try:
         body = json.loads(response.content)
@@ -179,7 +172,7 @@ def _problem(response: httpx.Response) -> Any:
     return body if isinstance(body, dict) and isinstance(body.get("code"), str) and "retryable" in body else None
 
 
-def _retry_after(response: httpx.Response) -> float:
+def _retry_after(response: Response) -> float:
     text = response.headers.get("retry-after", "")
     if text.isdecimal():
         return float(text)

@@ -112,9 +112,9 @@ class Protocol:
             for attempt in self._attempts.values():
                 attempt.lose("the worker has stopped")
                 self._executor.interrupt(attempt)
-            # The HTTP library can swallow a cancellation that coincides with one of its timeouts.
-            while pending := [task for task in tasks if task.cancel()]:
-                await asyncio.wait(pending, timeout=BUSY_TICK)
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
             await self._sender.close()
 
     async def _repeat(self, kind: str, step: Callable[[], Awaitable[None]], retry_delay: float) -> None:

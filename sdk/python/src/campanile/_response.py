@@ -3,17 +3,16 @@
 import json
 from typing import Any
 
-import httpx
-
 from ._call import NDJSON, Call
 from ._errors import CampanileError, api_error, batch_error
+from ._http import Response
 from ._log import log
 
 
-def read_body(call: Call, response: httpx.Response) -> Any:
+def read_body(call: Call, response: Response) -> Any:
     """Raises `ValueError` unless the response has the form that the call expects."""
     if call.expects is None:
-        if response.status_code != 204:
+        if response.status != 204:
             raise ValueError("expected status 204")
         return None
     if call.expects == NDJSON:
@@ -30,7 +29,7 @@ def read_body(call: Call, response: httpx.Response) -> Any:
 
 def _object(content: bytes, fields: tuple[str, ...]) -> Any:
     try:
-        body = json.loads(content)
+        body = json.loads(content.decode())
     except ValueError:
         raise ValueError("expected JSON") from None
     # Nodes of another release may lack some of the fields.

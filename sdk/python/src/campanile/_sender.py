@@ -1,26 +1,21 @@
-"""Sends calls over pooled connections. A forked process must never use its parent's connections.
-
-The HTTP library's pool does work for every waiting request at each request. So calls wait here instead, and each
-request in flight has a transport to itself.
-"""
+"""Sends calls over pooled connections. A forked process must never use its parent's connections."""
 
 import asyncio
 import os
 import threading
 import time
 from collections.abc import Generator
-from contextlib import aclosing, closing
+from contextlib import closing
 from typing import Any, Generic, TypeAlias, TypeVar
 
-import httpx
-
 from ._call import Call
+from ._connections import AsyncConnection, C, Connection, IdleConnections
 from ._failover import Failover, Failure
+from ._http import TransportError
 from ._settings import Settings
 
 T = TypeVar("T")
-Slots = TypeVar("Slots", threading.Semaphore, asyncio.Semaphore)
-Transport = TypeVar("Transport", httpx.HTTPTransport, httpx.AsyncHTTPTransport)
+Slots = TypeVar("Slots", "_Semaphore", asyncio.Semaphore)
 
 Calls: TypeAlias = Generator[Call | float, Any, T]
 """An operation of several calls, for both senders. It yields a call to get its result, or seconds to pause."""
@@ -29,60 +24,88 @@ REQUESTS = 32
 LONG_POLLS = 100
 """They are counted apart, so that they never hold up other requests."""
 
-# Nodes close a connection that is idle for 30 s.
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=1, keepalive_expiry=5)
+
+class _Semaphore:
+    """Unlike that of `threading`, it takes no lock while a slot is free."""
+
+    def __init__(self, count: int) -> None:
+        self._free = [True] * count
+        self._freed = threading.Condition()
+        self._waiting = 0
+
+    def __enter__(self) -> None:
+        if self._take():
+            return
+        with self._freed:
+            self._waiting += 1
+            try:
+                self._freed.wait_for(self._take)
+            finally:
+                self._waiting -= 1
+
+    def __exit__(self, *_: object) -> None:
+        self._free.append(True)
+        if self._waiting:
+            with self._freed:
+                self._freed.notify()
+
+    def _take(self) -> bool:
+        try:
+            return self._free.pop()
+        except IndexError:
+            return False
 
 
-class _Pool(Generic[Slots, Transport]):
-    def __init__(self, settings: Settings, slots: type[Slots], transport: type[Transport]) -> None:
-        self._settings = settings
+class _Pool(Generic[Slots, C]):
+    def __init__(self, slots: type[Slots]) -> None:
         self._requests: Slots = slots(REQUESTS)
         self._long_polls: Slots = slots(LONG_POLLS)
-        self._transport: type[Transport] = transport
-        self.idle: list[Transport] = []
-        self.all: list[Transport] = []
+        self.idle: IdleConnections[C] = IdleConnections()
         self.answered_at = 0.0
 
     def slots(self, call: Call) -> Slots:
         return self._long_polls if call.wait else self._requests
 
-    def take(self) -> Transport:
-        try:
-            return self.idle.pop()
-        except IndexError:
-            transport = self._transport(verify=self._settings.tls, limits=_LIMITS)
-            self.all.append(transport)
-            return transport
+
+_BlockingPool: TypeAlias = _Pool[_Semaphore, Connection]
+_AsyncPool: TypeAlias = _Pool[asyncio.Semaphore, AsyncConnection]
 
 
 class Sender:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
-        self._pools: dict[int, _Pool[threading.Semaphore, httpx.HTTPTransport]] = {}
+        self._pools: dict[int, _BlockingPool] = {}
         """By process id."""
 
     def send(self, call: Call) -> Any:
-        pool = self._pools.get(os.getpid()) or self._pools.setdefault(
-            os.getpid(), _Pool(self.settings, threading.Semaphore, httpx.HTTPTransport)
-        )
-        failover = Failover(self.settings, call)
+        pool = self._pools.get(os.getpid()) or self._pools.setdefault(os.getpid(), _Pool(_Semaphore))
+        return self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
+
+    def _send_alone(self, pool: _BlockingPool, failover: Failover, delay: float = 0.0) -> Any:
         while True:
-            if failover.must_read_token:
-                self.settings.token.read()
-            queued_at = time.monotonic()
+            if delay:
+                time.sleep(delay)
             try:
-                with pool.slots(call):
-                    request, transport = failover.request(pool.answered_at - queued_at), pool.take()
-                    try:
-                        with closing(transport.handle_request(request)) as response:
-                            response.read()
-                    finally:
-                        pool.idle.append(transport)
-                    pool.answered_at = time.monotonic()
-                return failover.parse(response)
-            except (Failure, httpx.RequestError) as failure:
+                return self._request(pool, failover)
+            except Failure as failure:
                 delay = failover.delay_after(failure)
-            time.sleep(delay)
+
+    def _request(self, pool: _BlockingPool, failover: Failover) -> Any:
+        if failover.must_read_token:
+            self.settings.token.read()
+        queued_at = time.monotonic()
+        try:
+            with pool.slots(failover.call):
+                request, response = failover.request(pool.answered_at - queued_at), None
+                connection = pool.idle.take(request.endpoint) or Connection(request, self.settings.tls)
+                try:
+                    response = connection.exchange(request)
+                finally:
+                    pool.idle.give_back(request.endpoint, connection, response)
+                pool.answered_at = time.monotonic()
+        except TransportError as error:
+            raise failover.unanswered(error) from None
+        return failover.parse(response)
 
     def run(self, calls: Calls[T]) -> T:
         with closing(calls):
@@ -105,11 +128,7 @@ class Sender:
 
     def close(self) -> None:
         if pool := self._pools.pop(os.getpid(), None):
-            for transport in pool.all:
-                transport.close()
-
-
-_AsyncPool: TypeAlias = _Pool[asyncio.Semaphore, httpx.AsyncHTTPTransport]
+            pool.idle.close()
 
 
 class AsyncSender:
@@ -120,24 +139,33 @@ class AsyncSender:
 
     async def send(self, call: Call) -> Any:
         pool = self._pool()
-        failover = Failover(self.settings, call)
+        return await self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
+
+    async def _send_alone(self, pool: _AsyncPool, failover: Failover, delay: float = 0.0) -> Any:
         while True:
-            if failover.must_read_token:
-                await asyncio.to_thread(self.settings.token.read)
-            queued_at = time.monotonic()
+            if delay:
+                await asyncio.sleep(delay)
             try:
-                async with pool.slots(call):
-                    request, transport = failover.request(pool.answered_at - queued_at), pool.take()
-                    try:
-                        async with aclosing(await transport.handle_async_request(request)) as response:
-                            await response.aread()
-                    finally:
-                        pool.idle.append(transport)
-                    pool.answered_at = time.monotonic()
-                return failover.parse(response)
-            except (Failure, httpx.RequestError) as failure:
+                return await self._request(pool, failover)
+            except Failure as failure:
                 delay = failover.delay_after(failure)
-            await asyncio.sleep(delay)
+
+    async def _request(self, pool: _AsyncPool, failover: Failover) -> Any:
+        if failover.must_read_token:
+            await asyncio.to_thread(self.settings.token.read)
+        queued_at = time.monotonic()
+        try:
+            async with pool.slots(failover.call):
+                request, response = failover.request(pool.answered_at - queued_at), None
+                connection = pool.idle.take(request.endpoint) or await AsyncConnection.open(request, self.settings.tls)
+                try:
+                    response = await connection.exchange(request)
+                finally:
+                    pool.idle.give_back(request.endpoint, connection, response)
+                pool.answered_at = time.monotonic()
+        except TransportError as error:
+            raise failover.unanswered(error) from None
+        return failover.parse(response)
 
     async def run(self, calls: Calls[T]) -> T:
         with closing(calls):
@@ -156,8 +184,9 @@ class AsyncSender:
 
     async def close(self) -> None:
         if pool := self._pools.pop((os.getpid(), asyncio.get_running_loop()), None):
-            for transport in pool.all:
-                await transport.aclose()
+            pool.idle.close()
+            # The loop closes the sockets in its next round.
+            await asyncio.sleep(0)
 
     def _pool(self) -> _AsyncPool:
         key = (os.getpid(), asyncio.get_running_loop())
@@ -165,5 +194,5 @@ class AsyncSender:
             for process, loop in list(self._pools):
                 if loop.is_closed():
                     self._pools.pop((process, loop), None)
-            self._pools[key] = _Pool(self.settings, asyncio.Semaphore, httpx.AsyncHTTPTransport)
+            self._pools[key] = _Pool(asyncio.Semaphore)
         return self._pools[key]

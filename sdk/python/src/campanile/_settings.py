@@ -7,10 +7,10 @@ import ssl
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeAlias, TypedDict
-
-import httpx
+from urllib.parse import quote
 
 from ._errors import CampanileError
+from ._http import Endpoint
 from ._times import Seconds, seconds
 
 Endpoints: TypeAlias = str | Sequence[str] | None
@@ -87,28 +87,35 @@ def _variable(name: str) -> str:
     return os.environ.get(f"CAMPANILE_{name}", "")
 
 
-def _parse_endpoints(given: str | Sequence[str]) -> list[httpx.URL]:
+def _parse_endpoints(given: str | Sequence[str]) -> list[Endpoint]:
     """Parses a list such as `http://a:1,2,b:3/prefix`. A bare port is on the host before it, with its prefix."""
-    endpoints: list[httpx.URL] = []
+    endpoints: list[Endpoint] = []
+    scheme = host = prefix = ""
     items = given.split(",") if isinstance(given, str) else given
     for item in filter(None, map(str.strip, items)):
         if item.isdigit():
             if not endpoints:
                 raise ValueError(f"the port {item} has no host before it")
-            item = str(endpoints[-1].copy_with(port=int(item)))
+            item = f"{scheme}{host}:{item}{prefix}"
         match = _ENDPOINT.fullmatch(item)
         if not match or not 1 <= int(match[3] or 1) <= 65535:
             raise ValueError(f"the endpoint {item!r} is not [http:// or https://]host[:port][/prefix]")
-        endpoints.append(httpx.URL(("" if match[1] else "http://") + item.rstrip("/")))
+        scheme, host = match[1] or "http://", match[2].lower().encode("idna").decode()
+        prefix = quote((match[4] or "").rstrip("/"), safe="/%:@!$&'()*+,;=")
+        is_tls = scheme == "https://"
+        default_port = 443 if is_tls else 80
+        port = int(match[3] or default_port)
+        authority = host if port == default_port else f"{host}:{port}"
+        endpoints.append(Endpoint(scheme + authority + prefix, is_tls, host.strip("[]"), port, authority, prefix))
     if not endpoints:
         raise ValueError("give at least one endpoint")
     return endpoints
 
 
-def _tls_context(ca: str | os.PathLike[str] | ssl.SSLContext, endpoints: list[httpx.URL]) -> ssl.SSLContext:
+def _tls_context(ca: str | os.PathLike[str] | ssl.SSLContext, endpoints: list[Endpoint]) -> ssl.SSLContext:
     if isinstance(ca, ssl.SSLContext):
         return ca
-    if all(endpoint.scheme == "http" for endpoint in endpoints):
+    if not any(endpoint.is_tls for endpoint in endpoints):
         # Loading the system's CAs is slow. This context trusts none.
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:

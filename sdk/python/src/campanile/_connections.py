@@ -1,0 +1,224 @@
+"""Blocking and asyncio connections, and those that wait for their next request. Each has one request at a time."""
+
+import asyncio
+import select
+import socket
+import ssl
+import time
+from collections import defaultdict, deque
+from contextlib import suppress
+from contextvars import Context
+from typing import Any, Generic, TypeVar, cast
+
+from ._http import Endpoint, Request, Response, ResponseReader, TransportError
+
+CONNECT_TIMEOUT = 2.0
+KEEP_ALIVE = 5.0
+"""Nodes close a connection that is idle for 30 s."""
+READ_BYTES = 64 * 1024
+
+
+class Connection:
+    def __init__(self, request: Request, tls: ssl.SSLContext) -> None:
+        endpoint = request.endpoint
+        try:
+            self._socket = socket.create_connection(
+                (endpoint.host, endpoint.port), min(request.timeout, CONNECT_TIMEOUT)
+            )
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if endpoint.is_tls:
+                self._socket = _for_http1(tls).wrap_socket(self._socket, server_hostname=endpoint.host)
+        except OSError as error:
+            raise TransportError(error, is_unsent=True) from None
+
+    def exchange(self, request: Request) -> Response:
+        reader = ResponseReader()
+        try:
+            if self._socket.gettimeout() != request.timeout:
+                self._socket.settimeout(request.timeout)
+            is_sent = self._send(request.data)
+            while not (response := reader.feed(self._socket.recv(READ_BYTES))):
+                pass
+        except (OSError, ValueError) as error:
+            raise TransportError(error) from None
+        response.keeps_connection &= is_sent
+        return response
+
+    def _send(self, data: bytes) -> bool:
+        """A server may refuse a large request, and close the connection before it has all of it."""
+        try:
+            # `sendall` would apply the timeout to the whole request.
+            sent = self._socket.send(data)
+            while sent < len(data):
+                sent += self._socket.send(memoryview(data)[sent:])
+        except (ConnectionError, ssl.SSLError):
+            return False
+        return True
+
+    def is_usable(self) -> bool:
+        return not _is_readable(self._socket)
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+class AsyncConnection(asyncio.BufferedProtocol):
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        # Without a buffer of its own, asyncio allocates 256 KiB for each read.
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        self._pending: tuple[ResponseReader, asyncio.Future[Response]] | None = None
+        self._timeout = self._gives_up_at = self._timer_at = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        """It outlasts a request, so that most requests need not set one."""
+
+    @classmethod
+    async def open(cls, request: Request, tls: ssl.SSLContext) -> "AsyncConnection":
+        loop, endpoint, connection = asyncio.get_running_loop(), request.endpoint, cls()
+        options: dict[str, Any] = {"ssl": _for_http1(tls)} if endpoint.is_tls else {}
+        # uvloop lacks this option.
+        if isinstance(loop, asyncio.BaseEventLoop):
+            options["happy_eyeballs_delay"] = 0.25
+        # `wait_for` can swallow a cancellation before Python 3.12.
+        opening = loop.create_task(loop.create_connection(lambda: connection, endpoint.host, endpoint.port, **options))
+        try:
+            await asyncio.wait([opening], timeout=min(request.timeout, CONNECT_TIMEOUT))
+        except BaseException:
+            if not opening.cancel() and not opening.cancelled() and not opening.exception():
+                connection.close()
+            raise
+        if opening.cancel():
+            raise TransportError(TimeoutError("timed out"), is_unsent=True)
+        try:
+            opening.result()
+        except OSError as error:
+            raise TransportError(error, is_unsent=True) from None
+        return connection
+
+    async def exchange(self, request: Request) -> Response:
+        answered: asyncio.Future[Response] = self._loop.create_future()
+        self._pending = ResponseReader(), answered
+        self._timeout, self._gives_up_at = request.timeout, self._loop.time() + request.timeout
+        if not self._timer or self._timer_at > self._gives_up_at:
+            self._set_timer()
+        try:
+            if self._transport.is_closing():
+                raise TransportError(ConnectionError("the connection was closed"), is_unsent=True)
+            self._transport.write(request.data)
+            response = await answered
+        finally:
+            self._pending = None
+        response.keeps_connection &= not self._transport.is_closing() and not self._transport.get_write_buffer_size()
+        return response
+
+    def is_usable(self) -> bool:
+        # The loop may not have run since the other side closed the connection.
+        return not self._transport.is_closing() and not _is_readable(self._transport.get_extra_info("socket"))
+
+    def close(self) -> None:
+        # The loop may have been closed.
+        with suppress(RuntimeError):
+            self._transport.abort()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._gives_up_at = self._loop.time() + self._timeout
+        if self._pending:
+            self._feed(bytes(self._buffer[:nbytes]))
+        else:
+            self.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._timer:
+            self._timer.cancel()
+        if exc:
+            self._finish(TransportError(exc))
+        else:
+            self._feed(b"")
+
+    def _feed(self, data: bytes) -> None:
+        try:
+            if self._pending and (response := self._pending[0].feed(data)):
+                self._finish(response)
+        except ValueError as error:
+            self._finish(TransportError(error))
+
+    def _set_timer(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+        self._timer_at = self._gives_up_at
+        # The timer must not keep the context variables of a caller alive.
+        self._timer = self._loop.call_at(self._gives_up_at, self._check_silence, context=Context())
+
+    def _check_silence(self) -> None:
+        self._timer = None
+        if self._pending and self._loop.time() < self._gives_up_at:
+            self._set_timer()
+        else:
+            self._finish(TransportError(TimeoutError("timed out")))
+
+    def _finish(self, outcome: Response | TransportError) -> None:
+        pending, self._pending = self._pending, None
+        if pending and not pending[1].done():
+            if isinstance(outcome, Response):
+                pending[1].set_result(outcome)
+            else:
+                pending[1].set_exception(outcome)
+
+
+C = TypeVar("C", Connection, AsyncConnection)
+
+
+class IdleConnections(Generic[C]):
+    """Threads can share it without a lock."""
+
+    def __init__(self) -> None:
+        self._idle: defaultdict[Endpoint, deque[tuple[C, float]]] = defaultdict(deque)
+        self._is_closed = False
+
+    def take(self, endpoint: Endpoint) -> C | None:
+        idle = self._idle[endpoint]
+        try:
+            while True:
+                connection, since = idle.pop()
+                if time.monotonic() - since < KEEP_ALIVE and connection.is_usable():
+                    return connection
+                connection.close()
+        except IndexError:
+            return None
+
+    def give_back(self, endpoint: Endpoint, connection: C, response: Response | None) -> None:
+        if response and response.keeps_connection:
+            self._idle[endpoint].append((connection, time.monotonic()))
+        else:
+            connection.close()
+        if self._is_closed:
+            self.close()
+
+    def close(self) -> None:
+        """A connection that is in use closes when its request ends."""
+        self._is_closed = True
+        for idle in list(self._idle.values()):
+            with suppress(IndexError):
+                while True:
+                    idle.pop()[0].close()
+
+
+def _for_http1(tls: ssl.SSLContext) -> ssl.SSLContext:
+    """The user's context may offer HTTP/2."""
+    tls.set_alpn_protocols(["http/1.1"])
+    return tls
+
+
+def _is_readable(idle: socket.socket) -> bool:
+    """An idle connection is readable if the other side has closed it, or is about to."""
+    if not hasattr(select, "poll"):
+        return bool(select.select([idle], [], [], 0)[0])
+    poll = select.poll()
+    poll.register(idle.fileno(), select.POLLIN)
+    return bool(poll.poll(0))
