@@ -1,6 +1,7 @@
 """Describes one API call, and decides whether it may be repeated. This module does no I/O."""
 
-import uuid
+import functools
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -9,7 +10,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from ._encode import encode_json
-from ._times import convert_times, seconds
+from ._times import Duration, convert_times, seconds
 
 JSON = "application/json"
 NDJSON = "application/x-ndjson"
@@ -23,6 +24,7 @@ _SLOW_OPERATIONS = {"add_node", "remove_node", "transfer_leader", "read_dump", "
 _SLOW_SECONDS = 60.0
 _SECONDS_PER_LINE = 0.002
 _BATCHES = {"create_batch", "trigger_batch", "send_events"}
+_TRACE_HEADERS = ("traceparent", "tracestate")
 
 _trace: ContextVar[tuple[str | None, str | None]] = ContextVar("campanile_trace", default=(None, None))
 
@@ -37,7 +39,7 @@ def trace_context(traceparent: str | None, tracestate: str | None = None) -> Ite
         _trace.reset(previous)
 
 
-@dataclass
+@dataclass(slots=True)
 class Call:
     """A request that is not yet bound to an endpoint."""
 
@@ -76,11 +78,11 @@ def build_call(
     if parameters:
         target += "?" + urlencode(parameters, doseq=True, quote_via=quote)
 
-    given = dict(zip(("traceparent", "tracestate"), _trace.get(), strict=True))
+    given = dict(zip(_TRACE_HEADERS, _trace.get(), strict=True))
     given.update((name.lower(), value) for name, value in convert_times(f"{operation}.header", headers or {}).items())
     fields = body if isinstance(body, Mapping) else {}
     if "idempotency-key" in given and not given["idempotency-key"] and _gets_default_key(operation, fields):
-        given["idempotency-key"] = uuid.uuid4().hex
+        given["idempotency-key"] = random_key()
     sent = {name: value for name, value in given.items() if value is not None}
     if body is not None:
         sent.setdefault("content-type", media_type)
@@ -104,6 +106,30 @@ def build_call(
     elif wait := parameters.get("wait") or (operation == "claim" and fields.get("wait")):
         call.wait = seconds(wait)
     return call
+
+
+def trigger_call(namespace: str, name: str, body: Any, key: str, ttl: Duration | None) -> Call:
+    """Builds the most frequent call, with less work than `build_call`."""
+    target, trace = _trigger_target(namespace, name), _trace.get()
+    headers, content = {"idempotency-key": key}, None
+    if trace != (None, None):
+        headers.update(
+            (header, value) for header, value in zip(_TRACE_HEADERS, trace, strict=True) if value is not None
+        )
+    if ttl is not None:
+        ttl = headers["idempotency-ttl"] = convert_times("duration", ttl)
+    if body:
+        headers["content-type"], content = JSON, encode_json(body)
+    return Call("POST", target, headers, content, False, True, ("run", "occurrence_id"), False)
+
+
+@functools.lru_cache(256, typed=True)
+def _trigger_target(namespace: str, name: str) -> str:
+    return f"/v1/namespaces/{_escape(namespace)}/tasks/{_escape(name)}/trigger"
+
+
+def random_key() -> str:
+    return os.urandom(16).hex()
 
 
 def _gets_default_key(operation: str, fields: Mapping[str, Any]) -> bool:

@@ -1,11 +1,12 @@
 """The two clients: the generated call of every operation, and shorter forms of the common ones."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
-from typing import Any, ParamSpec
+from typing import Any, ParamSpec, cast
 
 from typing_extensions import Self, Unpack
 
 from . import types
+from ._call import trigger_call
 from ._definition import TaskOptions, definition, warn_of_lost_work
 from ._jobs import BatchJob, JobOptions, Jobs, RunFilter, key_or_random, trigger_body
 from ._operations import AsyncOperations, Operations
@@ -53,6 +54,9 @@ class Client(Operations):
         With `wait`, at most a minute, the answer has the run's `state` at its end or after that time.
         """
         body, key = trigger_body(payload, options), key_or_random(idempotency_key)
+        if wait is None:
+            call = trigger_call(self._sender.settings.namespace, name, body, key, idempotency_ttl)
+            return cast("types.Triggered", self._sender.send(call))
         return self.trigger_task(name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl)
 
     def trigger_many(
@@ -138,6 +142,9 @@ class AsyncClient(AsyncOperations):
         With `wait`, at most a minute, the answer has the run's `state` at its end or after that time.
         """
         body, key = trigger_body(payload, options), key_or_random(idempotency_key)
+        if wait is None:
+            call = trigger_call(self._sender.settings.namespace, name, body, key, idempotency_ttl)
+            return cast("types.Triggered", await self._sender.send(call))
         return await self.trigger_task(name, body, wait=wait, idempotency_key=key, idempotency_ttl=idempotency_ttl)
 
     async def trigger_many(

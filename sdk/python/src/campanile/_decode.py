@@ -25,6 +25,7 @@ _COLLECTIONS: dict[Any, Callable[[Any], Any]] = {
     **dict.fromkeys((abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
     **dict.fromkeys((abc.Set, abc.MutableSet), set),
 }
+_PLAIN = (str, int, float, bool)
 _FRACTION = re.compile(r"\.(\d+)")
 
 
@@ -43,6 +44,8 @@ class _Decoder:
     """The arguments of the generic class whose fields are being read."""
 
     def decode(self, kind: Any, value: Any, path: str) -> Any:
+        if type(value) is kind and kind in _PLAIN:
+            return value
         if isinstance(kind, TypeVar):
             return self.variables[kind](value, path) if kind in self.variables else value
         if kind is Any or kind is object:

@@ -4,14 +4,13 @@ import hashlib
 import math
 import threading
 import time
-import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from typing_extensions import TypedDict
 
 from . import types
-from ._call import NDJSON, build_call
+from ._call import NDJSON, build_call, random_key
 from ._encode import encode_json
 from ._errors import ApiError, CampanileError, OutcomeUnknownError, api_error, batch_error
 from ._failover import BACK_OFFS, FIRST_BACK_OFF, KINDS, Kind
@@ -191,11 +190,14 @@ class _Batch:
 def key_or_random(key: str | None, default: str | None = None) -> str:
     if key == "":
         raise ValueError("the idempotency key is empty; pass None for a random one")
-    return key or default or uuid.uuid4().hex
+    return key or default or random_key()
 
 
 def trigger_body(payload: Any, options: JobOptions) -> Any:
-    return _given({**options, "payload": payload}, {*JobOptions.__annotations__, "payload"}) or None
+    if not options:
+        return None if payload is None else {"payload": payload}
+    fields = _given({**options, "payload": payload}, {*JobOptions.__annotations__, "payload"})
+    return convert_times("trigger_task.body", fields) or None
 
 
 def _given(job: Mapping[str, Any], known: Iterable[str]) -> dict[str, Any]:

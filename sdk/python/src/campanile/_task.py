@@ -150,7 +150,7 @@ class Task(Generic[P, R]):
 
     def _checked(self, payload: Any) -> Any:
         """Refuses a payload now that the worker would refuse later. Without one, the task's own applies."""
-        encoded = json.loads(encode_json(self.definition.get("payload") if payload is None else payload))
+        encoded = json.loads(encode_json(self.definition.get("payload") if payload is None else payload).decode())
         try:
             self._read_payload(encoded)
         except Mismatch as error:
