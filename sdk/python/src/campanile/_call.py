@@ -39,6 +39,11 @@ def trace_context(traceparent: str | None, tracestate: str | None = None) -> Ite
         _trace.reset(previous)
 
 
+def adopt_trace(traceparent: str | None, tracestate: str | None) -> None:
+    """Like `trace_context`, for all that remains of the current context."""
+    _trace.set((traceparent, tracestate))
+
+
 @dataclass(slots=True)
 class Call:
     """A request that is not yet bound to an endpoint."""

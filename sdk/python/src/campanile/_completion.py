@@ -22,13 +22,14 @@ class Completion(NamedTuple):
     """For a cluster that does not know one of the fields."""
 
     def encode(self) -> bytes:
-        return b',"result":%b%b' % (encode_json(self.result), self.fields)
+        return b',"result":"%b"%b' % (self.result.encode(), self.fields)
 
 
 def release(delay: float) -> Completion:
     return Completion("release", b',"delay":' + encode_json(duration(delay)))
 
 
+SUCCEED = Completion("succeed")
 RELEASE = Completion("release")
 DECLINE = Completion("decline")
 UNHANDLED = Completion("decline", b',"unhandled":true', fallback=release(5))
@@ -36,7 +37,7 @@ UNHANDLED = Completion("decline", b',"unhandled":true', fallback=release(5))
 
 def output_completion(output: object) -> Completion:
     if output is None:
-        return Completion("succeed")
+        return SUCCEED
     try:
         return Completion("succeed", b',"output":' + encode_value("the output", output))
     except ValueError as error:

@@ -14,7 +14,7 @@ from contextvars import Context
 from functools import partial
 
 from ._attempt import Attempt
-from ._call import trace_context
+from ._call import adopt_trace
 from ._completion import DECLINE, Completion, error_completion, leaves, output_completion
 from ._handlers import Handler
 from ._job import Cancelled, Job, Release
@@ -36,8 +36,11 @@ class Executor:
     def start(self, work: list[tuple[Attempt, Handler]]) -> None:
         """Each handler gets a context of its own, so that no job sees the context variables of another."""
         on_loop = []
+        last, is_async = None, False
         for attempt, handler in work:
-            if inspect.iscoroutinefunction(handler):
+            if handler is not last:
+                last, is_async = handler, inspect.iscoroutinefunction(handler)
+            if is_async:
                 on_loop.append((attempt, Job(attempt), handler))
             else:
                 self._pool.submit(partial(Context().run, self._run_plain, attempt, Job(attempt), handler))
@@ -65,9 +68,9 @@ class Executor:
             return self._on_exit(attempt, DECLINE)
         attempt.thread = threading.get_ident()
         try:
-            with trace_context(job.traceparent, job.tracestate):
-                output = handler(job)
-            if inspect.isawaitable(output):
+            adopt_trace(job.traceparent, job.tracestate)
+            output = handler(job)
+            if output is not None and inspect.isawaitable(output):
                 # A plain decorator has wrapped an async function.
                 attempt.thread = None
                 self._loop.call_soon_threadsafe(self._create_tasks, [(attempt, job, lambda _: output)])
@@ -96,8 +99,8 @@ class Executor:
             return DECLINE
         attempt.thread = threading.get_ident()
         try:
-            with trace_context(job.traceparent, job.tracestate):
-                output = await handler(job)
+            adopt_trace(job.traceparent, job.tracestate)
+            output = await handler(job)
             _exit_if_forked(attempt, None)
             return output_completion(output)
         except KeyboardInterrupt:

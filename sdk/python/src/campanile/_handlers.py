@@ -24,9 +24,14 @@ class Key(NamedTuple):
         return f"the {what} {self.name!r}" + (f" of the workflow {self.workflow!r}" if self.workflow else "")
 
 
+_DEFAULT = Key("default")
+
+
 class Handlers:
     def __init__(self) -> None:
         self._handlers: dict[Key, Handler] = {}
+        self._fingerprint: tuple[object, str] = (None, "")
+        """The dictionary that was hashed last, and its hash."""
 
     def __bool__(self) -> bool:
         return bool(self._handlers)
@@ -39,13 +44,18 @@ class Handlers:
         self._handlers = {**self._handlers, **dict.fromkeys(keys, handler)}
 
     def find(self, run: ClaimedRun) -> Handler | None:
-        return next((self._handlers[key] for key in (*keys_of(run), Key("default")) if key in self._handlers), None)
+        for key in keys_of(run):
+            if key in self._handlers:
+                return self._handlers[key]
+        return self._handlers.get(_DEFAULT)
 
     def fingerprint(self) -> str | None:
         """The same for workers that handle the same runs, and None for one that handles all."""
-        if Key("default") in self._handlers:
+        if _DEFAULT in (handlers := self._handlers):
             return None
-        return hashlib.sha256(repr(sorted(map(tuple, self._handlers))).encode()).hexdigest()[:16]
+        if self._fingerprint[0] is not handlers:
+            self._fingerprint = handlers, hashlib.sha256(repr(sorted(map(tuple, handlers))).encode()).hexdigest()[:16]
+        return self._fingerprint[1]
 
 
 def keys_of(run: ClaimedRun) -> list[Key]:

@@ -1,5 +1,6 @@
 """Converts Python's times and durations to the API's text, and back. Older nodes accept only whole milliseconds."""
 
+import functools
 import math
 import re
 from collections.abc import Mapping
@@ -23,6 +24,11 @@ def seconds(value: Duration) -> float:
         return value.total_seconds()
     if not isinstance(value, str):
         return value
+    return _parse_duration(value)
+
+
+@functools.lru_cache(64)
+def _parse_duration(value: str) -> float:
     text = value.lower().removeprefix("p").replace("t", "", 1)
     if not text or _DURATION_PART.sub("", text):
         raise ValueError(f"{value!r} is not a duration such as 30s or 1h30m")
