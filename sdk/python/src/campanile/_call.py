@@ -63,6 +63,8 @@ class Call:
     """How long the node may hold the request open. It is added to the timeouts."""
     timeout: float | None = None
     """Replaces the client's timeout."""
+    shares: object = None
+    """Equal for the triggers that can be lines of one batch."""
 
 
 def build_call(
@@ -125,7 +127,9 @@ def trigger_call(namespace: str, name: str, body: Any, key: str, ttl: Duration |
         ttl = headers["idempotency-ttl"] = convert_times("duration", ttl)
     if body:
         headers["content-type"], content = JSON, encode_json(body)
-    return Call("POST", target, headers, content, False, True, ("run", "occurrence_id"), False)
+    # A header loses the spaces around its value, and a line does not.
+    shares = (target, trace, ttl) if key.isprintable() and key == key.strip() else None
+    return Call("POST", target, headers, content, False, True, ("run", "occurrence_id"), False, 0.0, None, shares)
 
 
 @functools.lru_cache(256, typed=True)

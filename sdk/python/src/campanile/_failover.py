@@ -3,10 +3,11 @@
 It must never repeat a write that may have taken effect, unless the call is repeatable.
 """
 
+import copy
 import json
 import random
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from email.utils import mktime_tz, parsedate_tz
 from enum import Enum, auto
 from typing import Any
@@ -54,6 +55,10 @@ class Failure(Exception):
     error: CampanileError
     retry_after: float = 0.0
 
+    def copy(self) -> "Failure":
+        """Each call puts its own key in its error."""
+        return replace(self, error=copy.copy(self.error))
+
 
 class Failover:
     """The requests of one call."""
@@ -62,6 +67,7 @@ class Failover:
         self._settings = settings
         self.call = call
         self._index = settings.preferred
+        self._started_at = started_at
         self._deadline = started_at + (call.timeout or settings.timeout) + call.wait
         self._failures = 0
         self._back_offs = 0
@@ -70,6 +76,13 @@ class Failover:
         self._error: CampanileError | None = None
         self._has_refreshed_token = False
         self.must_read_token = settings.token.source is not None and not settings.token.value
+
+    def branch(self, call: Call, started_at: float) -> "Failover":
+        """Returns the failover of a call that was a part of this one's only request."""
+        branch = Failover(self._settings, call, started_at)
+        branch._index = self._index
+        branch._deadline += self._deadline - self._started_at - self._settings.timeout
+        return branch
 
     def request(self, queued: float) -> Request:
         """Returns the next request. The caller has read the token if `must_read_token` was set.
@@ -155,6 +168,10 @@ class Failover:
         if self._back_offs > BACK_OFFS or time.monotonic() + delay >= self._deadline:
             raise self._final(self._error) from None
         return delay
+
+    def interrupt(self) -> None:
+        """Records that a request was abandoned, which is no fault of its node."""
+        self._may_have_applied = True
 
     def _final(self, error: CampanileError) -> CampanileError:
         if self._may_have_applied:

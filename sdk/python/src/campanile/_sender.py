@@ -10,9 +10,11 @@ from typing import Any, Generic, TypeAlias, TypeVar
 
 from ._call import Call
 from ._connections import AsyncConnection, C, Connection, IdleConnections
+from ._errors import CampanileError
 from ._failover import Failover, Failure
 from ._http import TransportError
 from ._settings import Settings
+from ._sharing import PATIENCE, Group, Groups, Member
 
 T = TypeVar("T")
 Slots = TypeVar("Slots", "_Semaphore", asyncio.Semaphore)
@@ -23,6 +25,8 @@ Calls: TypeAlias = Generator[Call | float, Any, T]
 REQUESTS = 32
 LONG_POLLS = 100
 """They are counted apart, so that they never hold up other requests."""
+ABANDON_AFTER = 1.0
+"""How long a thread stays in a group whose request has not started."""
 
 
 class _Semaphore:
@@ -61,6 +65,7 @@ class _Pool(Generic[Slots, C]):
         self._requests: Slots = slots(REQUESTS)
         self._long_polls: Slots = slots(LONG_POLLS)
         self.idle: IdleConnections[C] = IdleConnections()
+        self.groups = Groups()
         self.answered_at = 0.0
 
     def slots(self, call: Call) -> Slots:
@@ -79,7 +84,50 @@ class Sender:
 
     def send(self, call: Call) -> Any:
         pool = self._pools.get(os.getpid()) or self._pools.setdefault(os.getpid(), _Pool(_Semaphore))
-        return self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
+        if not pool.groups.admits(call):
+            return self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
+        if not pool.groups.start_alone(call.shares):
+            return self._send_in_group(pool, call)
+        try:
+            return self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
+        finally:
+            pool.groups.end_request(call.shares)
+
+    def _send_in_group(self, pool: _BlockingPool, call: Call) -> Any:
+        woken = threading.Lock()
+        woken.acquire()
+        member = Member(call, woken.release)
+        group = pool.groups.join(member)
+        if group.first is member:
+            try:
+                if group.must_wait:
+                    woken.acquire(timeout=PATIENCE)
+                if not pool.groups.close(group):
+                    return self._send_alone(pool, Failover(self.settings, call, member.joined_at))
+                self._send_shared(pool, group)
+            finally:
+                pool.groups.end(group)
+        else:
+            try:
+                # A signal's handler may have interrupted the first caller, or may be this one.
+                if not woken.acquire(timeout=ABANDON_AFTER):
+                    if pool.groups.abandon(group, member):
+                        return self._send_alone(pool, Failover(self.settings, call, member.joined_at))
+                    woken.acquire()
+            finally:
+                member.has_left = True
+        if member.answer is not None:
+            return member.answer
+        return self._send_alone(pool, *group.continuation(member, self.settings))
+
+    def _send_shared(self, pool: _BlockingPool, group: Group) -> None:
+        try:
+            group.settle(self._request(pool, group.share(self.settings)))
+        except Failure as failure:
+            pool.groups.refuse(group, failure)
+        except CampanileError:
+            # Nothing was sent, and each call gets the error for itself.
+            group.has_outcome = True
 
     def _send_alone(self, pool: _BlockingPool, failover: Failover, delay: float = 0.0) -> Any:
         while True:
@@ -139,7 +187,42 @@ class AsyncSender:
 
     async def send(self, call: Call) -> Any:
         pool = self._pool()
-        return await self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
+        if not pool.groups.admits(call):
+            return await self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
+        if not pool.groups.start_alone(call.shares):
+            return await self._send_in_group(pool, call)
+        try:
+            return await self._send_alone(pool, Failover(self.settings, call, time.monotonic()))
+        finally:
+            pool.groups.end_request(call.shares)
+
+    async def _send_in_group(self, pool: _AsyncPool, call: Call) -> Any:
+        woken = asyncio.get_running_loop().create_future()
+        member = Member(call, lambda: None if woken.done() else woken.set_result(None), woken.cancelled)
+        group = pool.groups.join(member)
+        if group.first is member:
+            try:
+                # The calls of the loop's current round join in any case.
+                await (asyncio.wait([woken], timeout=PATIENCE) if group.must_wait else asyncio.sleep(0))
+                if not pool.groups.close(group):
+                    return await self._send_alone(pool, Failover(self.settings, call, member.joined_at))
+                await self._send_shared(pool, group)
+            finally:
+                pool.groups.end(group)
+        else:
+            await woken
+        if member.answer is not None:
+            return member.answer
+        return await self._send_alone(pool, *group.continuation(member, self.settings))
+
+    async def _send_shared(self, pool: _AsyncPool, group: Group) -> None:
+        try:
+            group.settle(await self._request(pool, group.share(self.settings)))
+        except Failure as failure:
+            pool.groups.refuse(group, failure)
+        except CampanileError:
+            # Nothing was sent, and each call gets the error for itself.
+            group.has_outcome = True
 
     async def _send_alone(self, pool: _AsyncPool, failover: Failover, delay: float = 0.0) -> Any:
         while True:
