@@ -216,6 +216,14 @@ class Leases(Case):
         self.assertEqual([len(self.ended(run)["output"]) for run in runs[::2]], [3000, 3000])
         self.assertIn("the output was rejected", self.ended(runs[1], "failed")["attempts"][0]["error"])
 
+    def test_heartbeats_use_the_only_route_that_an_older_node_has(self):
+        url, requests = self.proxy(
+            lambda path, body, forward: problem(404, "not_found", False) if path.endswith("heartbeats") else forward()
+        )
+        self.serve(lambda job: job.save_checkpoint(1), url)
+        self.ended(self.submit())
+        self.assertEqual(count(requests, "heartbeats"), 1)
+
     def test_the_worker_waits_for_its_queues(self):
         url, requests = self.proxy()
         with self.assertLogs("campanile") as logs:

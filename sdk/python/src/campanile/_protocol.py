@@ -84,6 +84,7 @@ class Protocol:
         self._is_confirming = False
         self._refused: set[str] | None = None
         self._completion_batch = COMPLETION_BATCH
+        self._heartbeat_route = "heartbeats"
         self._last_errors: dict[str, str] = {}
         self._last_unhandled: deque[str] = deque(maxlen=100)
         self._is_old_until = -math.inf
@@ -179,6 +180,16 @@ class Protocol:
         results: list[Any] = (await self._post(operation, path, body, timeout=timeout))["runs"]
         return results
 
+    async def _post_heartbeats(self, items: list[bytes], timeout: float) -> list[Any]:
+        try:
+            return await self._post_items("beat", self._heartbeat_route, items, timeout)
+        except CampanileError as error:
+            if error.code != "not_found":
+                raise
+        # The oldest nodes know only this name, and all nodes accept it.
+        self._heartbeat_route = "beats"
+        return await self._post_items("beat", self._heartbeat_route, items, timeout)
+
     async def _claim_runs(self) -> None:
         while len(self._attempts) >= self._concurrency or self._hung.stall or self._control.drain_until is not None:
             self._slot_freed.clear()
@@ -251,7 +262,7 @@ class Protocol:
             sent_at = time.monotonic()
             try:
                 # Leave time for three unresponsive nodes before the cluster takes the runs back.
-                results = await self._post_items("beat", "heartbeats", items, beat_within / 3)
+                results = await self._post_heartbeats(items, beat_within / 3)
                 break
             except CampanileError as error:
                 if sent_at >= give_up_at:
@@ -300,7 +311,7 @@ class Protocol:
         for attempt in attempts:
             attempt.heartbeat_at = sent_at + timeout
         try:
-            results = await self._post_items("beat", "heartbeats", items, timeout)
+            results = await self._post_heartbeats(items, timeout)
         except CampanileError as error:
             if error.status in REJECTED_BODY:
                 # Losing a checkpoint is better than losing the lease.
