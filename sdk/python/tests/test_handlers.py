@@ -347,6 +347,9 @@ class Handlers(Case):
         self.assertRaisesRegex(ValueError, "twice", worker.task("a"), print)
 
     def test_the_benchmark_completes_its_jobs(self):
-        self.assertRegex(
-            self.output(self.spawn(SDK / "bench.py", self.endpoint, "--jobs", "300")), r"^\d+ empty jobs/s"
-        )
+        for name in ("lone", "job"):
+            self.client.put_task(name, queue=name)
+        for kind in ("threads", "asyncio"):
+            row = json.dumps([kind, self.endpoint, []])
+            printed = self.output(self.spawn(SDK / "bench.py", "--seconds", "0.05", "--round", row))
+            self.assertGreater(json.loads(printed)[0], 0)
