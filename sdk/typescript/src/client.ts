@@ -100,7 +100,8 @@ export class Client extends Operations {
     const { delay, at, priority, labels, ...call } = options ?? {};
     // An older node would ignore the key's life and forget the key early. It does refuse `wait`.
     if (call.idempotencyTtl !== undefined) call.wait ??= 0;
-    return this.triggerTask(name, { payload, delay, at, priority, labels }, { ...call, idempotencyKey: keyOf(call) });
+    call.idempotencyKey = keyOf(call);
+    return this.triggerTask(name, { payload, delay, at, priority, labels }, call);
   }
 
   /**

@@ -80,7 +80,8 @@ export class Task<Input = unknown, Result = unknown> {
   /** Checks what the handler will get, which is not always what the caller gave. */
   async #checked(input: Input): Promise<unknown> {
     const payload = throughJson(input);
-    await parse(this.values.schema, throughJson(payload ?? this.values.payload), `the payload for task "${this.name}"`);
+    const { schema } = this.values;
+    if (schema) await parse(schema, throughJson(payload ?? this.values.payload), `the payload for task "${this.name}"`);
     return payload ?? undefined;
   }
 }

@@ -85,6 +85,9 @@ const MAX_WAIT_MS = 60_000;
 /** Operations that get no random key. `Client.trigger` adds one, and a replay takes one only for a list of runs. */
 const NO_DEFAULT_KEY = new Set(['trigger_task', 'replay_dead']);
 
+const PLAIN_NAME = /^[A-Za-z\d-]+$/;
+const PLAIN_VALUE = /^[!-~]([ -~]*[!-~])?$/;
+
 export function buildCall(
   { namespace, reason }: Settings,
   operation: Operation,
@@ -96,34 +99,38 @@ export function buildCall(
   const parameters = formatTimes('options', given, operation.times) as Record<string, unknown>;
   const body = formatTimes('the body', input, operation.times?.body);
   if (timeout !== undefined) checkRange('timeout', timeout, 0.001, MAX_TIMEOUT);
-  const headers = new Headers();
-  setHeaders(headers, { 'campanile-reason': reason, ...extraHeaders });
-  if (!headers.has('traceparent')) setHeaders(headers, { ...traces.storage?.getStore() });
+  const headers: Call['headers'] = {};
+  if (reason !== undefined || extraHeaders) setHeaders(headers, { 'campanile-reason': reason, ...extraHeaders });
+  const trace = traces.storage?.getStore();
+  if (trace && !('traceparent' in headers)) setHeaders(headers, { ...trace });
   const query: string[] = [];
   for (const [name, value] of Object.entries(parameters)) {
     const header = operation.headers?.[name];
     if (!header && !operation.query?.includes(name)) throw new TypeError(`unknown option "${name}"`);
     if (value === undefined || value === null) continue;
-    if (header) setHeaders(headers, { [header]: String(value) });
+    if (header) setHeader(headers, header, String(value));
     else query.push(...[value].flat().map((item) => `${name}=${encodeURIComponent(String(item))}`));
   }
   const takesKey = operation.headers?.idempotencyKey !== undefined;
-  if (takesKey && !headers.has('idempotency-key') && !NO_DEFAULT_KEY.has(operation.id)) {
-    headers.set('idempotency-key', crypto.randomUUID());
+  if (takesKey && !('idempotency-key' in headers) && !NO_DEFAULT_KEY.has(operation.id)) {
+    headers['idempotency-key'] = crypto.randomUUID();
   }
   const sends = operation.sends ?? JSON_TYPE;
-  if (body !== undefined) headers.set('content-type', sends);
-  const segments: typeof names = { ns: namespace, ...names };
-  const path = operation.path.replace(/{(\w+)}/g, (_, name: string) => encodeSegment(name, segments[name]));
+  if (body !== undefined) headers['content-type'] = sends;
+  const path = operation.path.replace(/{(\w+)}/g, (_, name: string) =>
+    encodeSegment(name, name === 'ns' && !('ns' in names) ? namespace : names[name]),
+  );
   const wait = parameters.wait ?? (operation.id === 'claim' && (body as ClaimFields)?.wait);
+  const effect = effectOf(operation, headers, body);
+  const json = sends === NDJSON_TYPE ? encodeLines(body) : body === undefined ? undefined : toJson(body);
   return {
     operation,
     target: query.length > 0 ? `${path}?${query.join('&')}` : path,
-    headers: Object.fromEntries(headers),
-    body: sends === NDJSON_TYPE ? encodeLines(body) : body === undefined ? undefined : toJson(body),
+    headers,
+    body: json,
     lines: sends === NDJSON_TYPE ? (body as unknown[]).length : undefined,
-    idempotencyKey: (takesKey && headers.get('idempotency-key')) || undefined,
-    effect: effectOf(operation, headers, body),
+    idempotencyKey: (takesKey && headers['idempotency-key']) || undefined,
+    effect,
     extraMs: SLOW.has(operation.id) ? SLOW_MS : wait ? waitMs(String(wait)) : 0,
     timeout,
     signal,
@@ -135,11 +142,18 @@ function encodeLines(items: unknown): string {
   return items.map((item) => `${toJson(item)}\n`).join('');
 }
 
-/** Sets the defined values. A header has one character for each byte, and nodes read the bytes as UTF-8. */
-function setHeaders(headers: Headers, values: Record<string, string | undefined>): void {
-  for (const [name, value] of Object.entries(values)) {
-    if (value === undefined) continue;
-    headers.set(name, Array.from(new TextEncoder().encode(value), (byte) => String.fromCharCode(byte)).join(''));
+function setHeaders(headers: Call['headers'], values: Record<string, string | undefined>): void {
+  for (const [name, value] of Object.entries(values)) if (value !== undefined) setHeader(headers, name, value);
+}
+
+/** A header has one character for each byte, and nodes read the bytes as UTF-8. */
+function setHeader(headers: Call['headers'], name: string, value: string): void {
+  if (typeof value === 'string' && PLAIN_NAME.test(name) && PLAIN_VALUE.test(value)) {
+    headers[name.toLowerCase()] = value;
+  } else {
+    // `Headers` is slow, but knows what to trim and what to refuse.
+    const bytes = Array.from(new TextEncoder().encode(value), (byte) => String.fromCharCode(byte)).join('');
+    Object.assign(headers, Object.fromEntries(new Headers([[name, bytes]])));
   }
 }
 
@@ -158,11 +172,15 @@ function encodeSegment(name: string, value: unknown): string {
   return encodeURIComponent(String(value));
 }
 
-function effectOf({ id, method, headers: accepted }: Operation, headers: Headers, body: unknown): Call['effect'] {
+function effectOf(
+  { id, method, headers: accepted }: Operation,
+  headers: Call['headers'],
+  body: unknown,
+): Call['effect'] {
   if (method === 'GET' || READS.has(id)) return 'read';
   // The repeat of a conditional write would fail because the first one succeeded.
-  if (headers.has('if-match') || headers.has('if-none-match')) return 'once';
+  if ('if-match' in headers || 'if-none-match' in headers) return 'once';
   const hasKey =
-    id === 'claim' ? (body as ClaimFields)?.claim_id : accepted?.idempotencyKey && headers.get('idempotency-key');
+    id === 'claim' ? (body as ClaimFields)?.claim_id : accepted?.idempotencyKey && headers['idempotency-key'];
   return method === 'PUT' || IDEMPOTENT.has(id) || hasKey ? 'idempotent' : 'once';
 }

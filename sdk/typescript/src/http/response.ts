@@ -12,6 +12,7 @@ type FailureKind = 'permanent' | 'node' | 'busy' | 'unknown';
 type Failure = { kind: FailureKind; error: CampanileError; retryAfterMs?: number };
 export type Outcome = Failure | { kind: 'success'; value: unknown };
 
+const decoder = new TextDecoder();
 const NODE_CODES = 'no_leader not_ready clock_skew shutting_down events_gone rate_limited disk_full'.split(' ');
 
 export function failureKind(code: string): FailureKind {
@@ -26,7 +27,7 @@ export function classify(response: HttpResponse, call: Call, endpoint: string): 
   const success = isSuccess && readSuccess(response, call);
   if (success) return { kind: 'success', ...success };
   const retryAfterMs = readRetryAfter(response.retryAfter);
-  const problem = parse(new TextDecoder().decode(response.body)) as Problem | null | undefined;
+  const problem = parse(decoder.decode(response.body)) as Problem | null | undefined;
   if (!isSuccess && typeof problem?.code === 'string' && typeof problem.detail === 'string' && 'retryable' in problem) {
     const error = new CampanileError(problem.code, problem.detail, { status, problem });
     return { kind: failureKind(problem.code), error, retryAfterMs };
@@ -49,7 +50,7 @@ function readSuccess({ status, contentType, body }: HttpResponse, call: Call): {
     // A read is also accepted from an older node that lacks some of today's fields.
     return found === fields.length || (found > 0 && call.effect === 'read');
   };
-  const text = new TextDecoder().decode(body);
+  const text = decoder.decode(body);
   if (returns !== NDJSON_TYPE) {
     const value = parse(text);
     return isValid(value) ? { value } : undefined;

@@ -8,7 +8,7 @@ import { formatDuration, formatInstant, isInstant } from '../time.js';
  */
 export type TimeShape = string | { [field: string]: TimeShape };
 
-/** Returns a copy of `value` with its times as text. `name` is for errors. */
+/** Returns `value` with its times as text, and does not change it. `name` is for errors. */
 export function formatTimes(name: string, value: unknown, shape: TimeShape | undefined): unknown {
   if (value === undefined || value === null || shape === undefined) return value;
   if (shape === 'instant' || (shape === 'time' && isInstant(value))) return formatInstant(name, value);
@@ -16,9 +16,12 @@ export function formatTimes(name: string, value: unknown, shape: TimeShape | und
   if (typeof shape === 'string') return formatTimes(name, value, TIME_FIELDS[shape]);
   if (Array.isArray(value)) return value.map((item) => formatTimes(name, item, shape));
   // `toJson` deals with anything but a record.
-  if (typeof value !== 'object' || 'toJSON' in value || Object.keys(value).length === 0) return value;
-  const shapeOf = (field: string): TimeShape | undefined => shape[Object.hasOwn(shape, field) ? field : '*'];
-  return Object.fromEntries(
-    Object.entries(value).map(([field, item]) => [field, formatTimes(field, item, shapeOf(field))]),
-  );
+  if (typeof value !== 'object' || 'toJSON' in value) return value;
+  let copy: Record<string, unknown> | undefined;
+  for (const field of Object.keys(value)) {
+    const item = (value as Record<string, unknown>)[field];
+    const formatted = formatTimes(field, item, shape[Object.hasOwn(shape, field) ? field : '*']);
+    if (formatted !== item) (copy ??= { ...value })[field] = formatted;
+  }
+  return copy ?? value;
 }
