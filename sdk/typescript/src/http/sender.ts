@@ -3,10 +3,11 @@
 import { CampanileError, describe } from '../errors.js';
 import { pause } from '../time.js';
 import type { Call } from './call.js';
+import { defaultNodeTransport, privateCaTransport } from './node-transport.js';
 import { classify, type Outcome } from './response.js';
 import type { Settings } from './settings.js';
 import { TokenCache } from './token.js';
-import { failedToConnect, fetchTransport, privateCaTransport, type HttpResponse, type Transport } from './transport.js';
+import { Cancellation, failedToConnect, fetchTransport, NotSentError, type Transport } from './transport.js';
 import { Turns } from './turns.js';
 
 /** One node gets a third of a call's timeout, and at least this time. */
@@ -90,50 +91,40 @@ export class Sender {
 
   /** Sends the call to one endpoint, and once more if the node rejects the token and there is a new one. */
   async #attempt(endpoint: string, call: Call, limitMs: number): Promise<Outcome> {
+    const { ca } = this.#settings;
+    const privateCa =
+      ca !== undefined && endpoint.startsWith('https:') ? await this.#privateCaTransport(ca) : undefined;
     call.signal?.throwIfAborted();
-    const transport = await this.#transport(endpoint);
-    const stop = new AbortController();
-    const abort = (): void => stop.abort(new Error(`no response within ${limitMs} ms`));
-    const timer = setTimeout(abort, Math.max(limitMs, 0));
-    call.signal?.addEventListener('abort', abort);
-    if (call.signal?.aborted) abort();
-    const exchange = (token: string): Promise<HttpResponse> => {
-      const headers = token ? { authorization: `Bearer ${token}`, ...call.headers } : call.headers;
-      return transport(endpoint + call.target, {
-        method: call.operation.method,
-        headers,
-        body: call.body,
-        signal: stop.signal,
-      });
-    };
+    const cancellation = new Cancellation();
+    const cancel = (): void => cancellation.cancel(new Error(`no response within ${limitMs} ms`));
+    const timer = setTimeout(cancel, Math.max(limitMs, 0));
+    call.signal?.addEventListener('abort', cancel);
+    const sendWith = (token: string): Promise<Outcome> => exchangeWith(endpoint, token, privateCa)(call, cancellation);
     try {
       const cached = this.#tokens.get();
-      const token = await this.#awaitToken(cached, stop.signal);
-      let response = await exchange(token);
-      if (response.status === 401) {
-        this.#tokens.forget(cached);
-        const renewed = await this.#awaitToken(this.#tokens.get(), stop.signal);
-        if (renewed !== token) response = await exchange(renewed);
-      }
-      return classify(response, call, endpoint);
+      const token = await this.#awaitToken(cached, cancellation);
+      const outcome = await sendWith(token);
+      if (outcome.kind === 'success' || outcome.error.status !== 401) return outcome;
+      this.#tokens.forget(cached);
+      const renewed = await this.#awaitToken(this.#tokens.get(), cancellation);
+      return renewed === token ? outcome : await sendWith(renewed);
     } catch (cause) {
       if (cause instanceof CampanileError) return { kind: 'permanent', error: cause };
-      const detail = `${endpoint}: ${describe(stop.signal.aborted ? stop.signal.reason : cause)}`;
-      const error = new CampanileError('unreachable', detail, { cause });
+      const error = new CampanileError('unreachable', `${endpoint}: ${describe(cause)}`, { cause });
       return { kind: failedToConnect(cause) ? 'node' : 'unknown', error };
     } finally {
       clearTimeout(timer);
-      call.signal?.removeEventListener('abort', abort);
+      call.signal?.removeEventListener('abort', cancel);
     }
   }
 
-  /** Waits for a token until `signal` aborts. After a failure, the next call asks the token's source again. */
-  async #awaitToken(token: Promise<string>, signal: AbortSignal): Promise<string> {
+  /** Waits for a token until the attempt ends. After a failure, the next call asks the token's source again. */
+  async #awaitToken(token: Promise<string>, cancellation: Cancellation): Promise<string> {
     try {
       return await new Promise((resolve, reject) => {
         const giveUp = (): void => reject(new CampanileError('token_unavailable', 'cannot get the token in time'));
-        signal.addEventListener('abort', giveUp);
-        if (signal.aborted) giveUp();
+        cancellation.onCancel = giveUp;
+        if (cancellation.reason) giveUp();
         token.then(resolve, reject);
       });
     } catch (error) {
@@ -142,9 +133,7 @@ export class Sender {
     }
   }
 
-  async #transport(endpoint: string): Promise<Transport> {
-    const { ca } = this.#settings;
-    if (ca === undefined || !endpoint.startsWith('https:')) return fetchTransport;
+  async #privateCaTransport(ca: string): Promise<Transport> {
     try {
       return await (this.#privateCa ??= privateCaTransport(ca));
     } catch (cause) {
@@ -152,6 +141,19 @@ export class Sender {
       throw new Error(`cannot use the CA file: ${describe(cause)}`, { cause });
     }
   }
+}
+
+type Exchange = (call: Call, cancellation: Cancellation) => Promise<Outcome>;
+
+function exchangeWith(endpoint: string, token: string, privateCa: Transport | undefined): Exchange {
+  return async (call, cancellation) => {
+    if (cancellation.reason) throw new NotSentError('the call was not sent', { cause: cancellation.reason });
+    const { operation, target, body } = call;
+    const headers = token ? { authorization: `Bearer ${token}`, ...call.headers } : call.headers;
+    const transport = privateCa ?? defaultNodeTransport(endpoint) ?? fetchTransport;
+    const response = await transport({ endpoint, target, method: operation.method, headers, body }, cancellation);
+    return classify(response, call, endpoint);
+  };
 }
 
 function outcomeUnknown({ idempotencyKey }: Call, cause: CampanileError): CampanileError {

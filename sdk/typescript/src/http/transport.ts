@@ -2,10 +2,12 @@
 import { errorsIn, isError } from '../values.js';
 
 export interface HttpRequest {
+  endpoint: string;
+  /** The encoded path and query. */
+  target: string;
   method: string;
   headers: Record<string, string>;
   body: string | undefined;
-  signal: AbortSignal;
 }
 
 export interface HttpResponse {
@@ -15,13 +17,34 @@ export interface HttpResponse {
   body: Uint8Array;
 }
 
-export type Transport = (url: string, request: HttpRequest) => Promise<HttpResponse>;
+/** Ends an attempt early. An `AbortController` would cost more than the rest of a call that shares its request. */
+export class Cancellation {
+  reason: Error | undefined;
+  /** Set by the step that the attempt is waiting for. */
+  onCancel: ((reason: Error) => void) | undefined;
+
+  cancel(reason: Error): void {
+    if (this.reason) return;
+    this.reason = reason;
+    this.onCancel?.(reason);
+  }
+}
+
+/** No byte of the request has left this process. */
+export class NotSentError extends Error {}
+
+export type Transport = (request: HttpRequest, cancellation: Cancellation) => Promise<HttpResponse>;
 
 /** A full page of tasks with the largest payloads fits. */
 const MAX_RESPONSE_BYTES = 512 << 20;
 
-export async function fetchTransport(url: string, request: HttpRequest): Promise<HttpResponse> {
-  const response = await fetch(url, { ...request, redirect: 'manual' });
+export async function fetchTransport(
+  { endpoint, target, ...request }: HttpRequest,
+  cancellation: Cancellation,
+): Promise<HttpResponse> {
+  const controller = new AbortController();
+  cancellation.onCancel = (reason) => controller.abort(reason);
+  const response = await fetch(endpoint + target, { ...request, signal: controller.signal, redirect: 'manual' });
   const reader = response.body?.getReader();
   const body = new BodyBuffer();
   try {
@@ -36,29 +59,7 @@ export async function fetchTransport(url: string, request: HttpRequest): Promise
   return { status: response.status, contentType, retryAfter, body: body.bytes() };
 }
 
-/** Returns a transport that trusts only the CAs in a file. Node's `fetch` has no option for that. */
-export async function privateCaTransport(caFile: string): Promise<Transport> {
-  const [https, { readFile }] = await Promise.all([import('node:https'), import('node:fs/promises')]);
-  const ca = await readFile(caFile, 'utf8');
-  if (!ca.includes('-----BEGIN CERTIFICATE-----')) throw new TypeError(`${caFile} has no PEM certificate`);
-  const agent = new https.Agent({ ca, keepAlive: true, timeout: 4000 });
-  return async (url, { body: content, ...options }) => {
-    // With a string as the body, Node would encode the headers' bytes as UTF-8 again.
-    const sent = content && Buffer.from(content);
-    const response = await new Promise<import('node:http').IncomingMessage>((resolve, reject) => {
-      https
-        .request(url, { ...options, agent }, resolve)
-        .on('error', reject)
-        .end(sent);
-    });
-    const body = new BodyBuffer();
-    for await (const chunk of response) body.add(chunk as Uint8Array);
-    const { 'content-type': contentType, 'retry-after': retryAfter } = response.headers;
-    return { status: response.statusCode ?? 0, contentType, retryAfter, body: body.bytes() };
-  };
-}
-
-class BodyBuffer {
+export class BodyBuffer {
   readonly #chunks: Uint8Array[] = [];
   #length = 0;
 
@@ -83,6 +84,7 @@ const HANDSHAKE_CODES = /CERT|^UNABLE_TO_|^UND_ERR_CONNECT_TIMEOUT$|^ERR_SSL_WRO
 
 /** Returns whether a transport's error proves that the request was not sent. */
 export function failedToConnect(error: unknown): boolean {
+  if (error instanceof NotSentError) return true;
   if (errorsIn(error).length > 0) return errorsIn(error).every(failedToConnect);
   if (!isError(error)) return false;
   const { syscall, code } = error as { syscall?: string; code?: unknown };

@@ -3,6 +3,7 @@
 import { parentPort, workerData, type MessagePort } from 'node:worker_threads';
 
 import { Client } from '../client.js';
+import { defaultNodeTransport } from '../http/node-transport.js';
 import { LeaseKeeper } from './keeper.js';
 import type { FromThread, ThreadData, ToThread } from './messages.js';
 
@@ -24,6 +25,6 @@ const { endpoints, ...options } = settings;
 const client = new Client(endpoints, hasTokenFunction ? { ...options, token: askForToken } : options);
 const keeper = new LeaseKeeper(client, keeperSettings, post);
 port.on('message', (message: ToThread) => (message.type === 'token' ? onToken?.(message) : keeper.receive(message)));
-// Node loads `fetch` on first use, which must not delay the first heartbeat.
-new Headers();
+// Node loads its HTTP client on first use, which must not delay the first heartbeat.
+if (!defaultNodeTransport(endpoints[0] as string)) new Headers();
 post({ type: 'ready' });
