@@ -308,7 +308,7 @@ test('calls beyond the limit wait for their turn, or leave the line unsent', asy
   });
   await client.putTask('crowd', { queue: 'q' });
   const crowded = new Client(proxy.endpoint, { timeout: 300 });
-  const calls = Array.from({ length: 300 }, () => crowded.trigger('crowd'));
+  const calls = Array.from({ length: 300 }, () => crowded.triggerTask('crowd'));
   await full;
   await assert.rejects(crowded.trigger('crowd', 1, { timeout: 0.05 }), { code: 'unreachable', detail: /not sent/ });
   await assert.rejects(crowded.trigger('crowd', 1, { signal: AbortSignal.timeout(1) }), { name: 'TimeoutError' });

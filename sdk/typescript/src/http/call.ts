@@ -55,6 +55,8 @@ export interface Call {
   idempotencyKey: string | undefined;
   /** What a second execution does: nothing, because the call reads or is idempotent, or something. */
   effect: 'read' | 'idempotent' | 'once';
+  /** Whether this is a trigger that means the same as a line of a batch. */
+  mayShare: boolean;
   /** How long a healthy node may take beyond the usual time, in milliseconds. */
   extraMs: number;
   timeout: number | undefined;
@@ -123,6 +125,7 @@ export function buildCall(
   const wait = parameters.wait ?? (operation.id === 'claim' && (body as ClaimFields)?.wait);
   const effect = effectOf(operation, headers, body);
   const json = sends === NDJSON_TYPE ? encodeLines(body) : body === undefined ? undefined : toJson(body);
+  const isKeyedTrigger = operation.id === 'trigger_task' && effect === 'idempotent' && query.length === 0;
   return {
     operation,
     target: query.length > 0 ? `${path}?${query.join('&')}` : path,
@@ -131,6 +134,7 @@ export function buildCall(
     lines: sends === NDJSON_TYPE ? (body as unknown[]).length : undefined,
     idempotencyKey: (takesKey && headers['idempotency-key']) || undefined,
     effect,
+    mayShare: isKeyedTrigger && json?.[0] === '{' && (body as { key?: string }).key === undefined,
     extraMs: SLOW.has(operation.id) ? SLOW_MS : wait ? waitMs(String(wait)) : 0,
     timeout,
     signal,

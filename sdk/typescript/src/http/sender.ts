@@ -6,6 +6,7 @@ import type { Call } from './call.js';
 import { defaultNodeTransport, privateCaTransport } from './node-transport.js';
 import { classify, type Outcome } from './response.js';
 import type { Settings } from './settings.js';
+import { TriggerSharing, type Exchange } from './sharing.js';
 import { TokenCache } from './token.js';
 import { Cancellation, failedToConnect, fetchTransport, NotSentError, type Transport } from './transport.js';
 import { Turns } from './turns.js';
@@ -25,6 +26,7 @@ export class Sender {
   #preferred = 0;
   readonly #calls = new Turns(MAX_CALLS);
   readonly #longPolls = new Turns(MAX_LONG_POLLS);
+  readonly #sharing = new TriggerSharing();
   /** When a node last gave a final answer. */
   #answeredAt = 0;
 
@@ -58,7 +60,7 @@ export class Sender {
     let lastError: CampanileError | undefined;
     for (;;) {
       const limitMs = Math.ceil(Math.min(deadline - performance.now(), attemptMs));
-      const outcome = await this.#attempt(endpoints[index] as string, call, limitMs);
+      const outcome = await this.#attempt(endpoints[index] as string, call, limitMs, !lastError);
       if (outcome.kind === 'success' || (outcome.kind === 'permanent' && outcome.error.problem))
         this.#answeredAt = performance.now();
       if (outcome.kind === 'success') {
@@ -90,7 +92,7 @@ export class Sender {
   }
 
   /** Sends the call to one endpoint, and once more if the node rejects the token and there is a new one. */
-  async #attempt(endpoint: string, call: Call, limitMs: number): Promise<Outcome> {
+  async #attempt(endpoint: string, call: Call, limitMs: number, isFirst: boolean): Promise<Outcome> {
     const { ca } = this.#settings;
     const privateCa =
       ca !== undefined && endpoint.startsWith('https:') ? await this.#privateCaTransport(ca) : undefined;
@@ -99,7 +101,11 @@ export class Sender {
     const cancel = (): void => cancellation.cancel(new Error(`no response within ${limitMs} ms`));
     const timer = setTimeout(cancel, Math.max(limitMs, 0));
     call.signal?.addEventListener('abort', cancel);
-    const sendWith = (token: string): Promise<Outcome> => exchangeWith(endpoint, token, privateCa)(call, cancellation);
+    const sendWith = (token: string): Promise<Outcome> => {
+      const exchange = exchangeWith(endpoint, token, privateCa);
+      if (!isFirst || !call.mayShare || cancellation.reason) return exchange(call, cancellation);
+      return this.#sharing.send(endpoint, token, call, cancellation, exchange);
+    };
     try {
       const cached = this.#tokens.get();
       const token = await this.#awaitToken(cached, cancellation);
@@ -142,8 +148,6 @@ export class Sender {
     }
   }
 }
-
-type Exchange = (call: Call, cancellation: Cancellation) => Promise<Outcome>;
 
 function exchangeWith(endpoint: string, token: string, privateCa: Transport | undefined): Exchange {
   return async (call, cancellation) => {

@@ -1,0 +1,148 @@
+// Concurrent triggers that share a request.
+import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { after, test } from 'node:test';
+
+import { Client } from 'campanile';
+
+import { createQueue, gate } from './support/jobs.mjs';
+import { startNode, waitFor } from './support/node.mjs';
+import { problem, startProxy } from './support/proxy.mjs';
+
+const node = await startNode();
+after(node.stop);
+
+const isBatch = ({ url }) => url.endsWith(':batch');
+const jobsIn = ({ body }) => body.trim().split('\n').length;
+const passOn = (_, forward) => forward();
+
+/** Returns a queue, with triggers that go through a proxy. */
+async function proxiedQueue(t, decide, options) {
+  const { client, name } = await createQueue(t, node.endpoint);
+  const { endpoint, requests } = await startProxy(node.endpoint, decide);
+  const proxied = new Client(endpoint, options);
+  const trigger = (payload, options) => proxied.trigger(name, payload, options);
+  return {
+    requests,
+    trigger,
+    triggerAll: (payloads) => Promise.all(payloads.map((payload) => trigger(payload))),
+    payloadsOf: (jobs) => Promise.all(jobs.map(async ({ run }) => (await client.getRun(run)).payload)),
+    countWaiting: async () => (await client.getQueue(name)).waiting,
+  };
+}
+
+test('concurrent triggers share a request, and each has its own key and answer', async (t) => {
+  const { requests, trigger, payloadsOf, countWaiting } = await proxiedQueue(t, passOn);
+  const lone = await trigger('a', { idempotencyKey: 'own "a"' });
+  const changing = { text: 'ü\n' };
+  const calls = [trigger('a', { idempotencyKey: 'own "a"' }), trigger(changing), trigger(), trigger(4, { delay: 60 })];
+  calls.push(...[1, 2].map(() => trigger('b', { idempotencyKey: 'own b' })));
+  changing.text = 'later';
+  const jobs = await Promise.all(calls);
+  assert.deepEqual(requests.map(jobsIn), [1, 6]);
+  assert.deepEqual(requests.map(isBatch), [false, true]);
+  assert.deepEqual(await payloadsOf(jobs), ['a', { text: 'ü\n' }, undefined, 4, 'b', 'b']);
+  assert.deepEqual([jobs[0], jobs[4].run, 'due_at' in jobs[3]], [lone, jobs[5].run, true]);
+  assert.equal(await countWaiting(), 4);
+});
+
+test('a shared request has at most 128 jobs and 1 MiB', async (t) => {
+  const { requests, triggerAll, countWaiting } = await proxiedQueue(t, passOn);
+  await triggerAll(Array(200).fill(1));
+  assert.deepEqual(new Set(requests.map(jobsIn)), new Set([128, 72]));
+  await triggerAll(Array(100).fill('€'.repeat(16_000)));
+  assert.ok(requests.every((request) => isBatch(request) && Buffer.byteLength(request.body) <= 1 << 20));
+  assert.equal(await countWaiting(), 300);
+});
+
+test('a bad or huge job fails alone, with the error of a single trigger', async (t) => {
+  const { trigger, countWaiting } = await proxiedQueue(t, passOn);
+  await trigger(1, { idempotencyKey: 'taken' });
+  const bad = [
+    () => trigger(2, { priority: 101 }),
+    () => trigger(2, { idempotencyKey: 'taken' }),
+    () => trigger('x'.repeat(300_000)),
+    () => trigger('\ud800'),
+  ];
+  const together = await Promise.allSettled([trigger(3), ...bad.map((call) => call()), trigger(4)]);
+  for (const [index, call] of bad.entries()) {
+    await assert.rejects(call(), { message: together[index + 1].reason.message });
+  }
+  assert.equal(await countWaiting(), 3);
+});
+
+test('triggers with other headers, a wait or an active span do not share a request', async (t) => {
+  const { requests, trigger } = await proxiedQueue(t, passOn);
+  const spans = new AsyncLocalStorage();
+  const api = Symbol.for('opentelemetry.js.api.1');
+  globalThis[api] = { context: { active: () => ({ getValue: () => spans.getStore() }) } };
+  t.after(() => Reflect.deleteProperty(globalThis, api));
+  const traced = (digit) => ({ headers: { traceparent: `00-${digit.repeat(32)}-${digit.repeat(16)}-01` } });
+  const calls = [traced('1'), traced('1'), traced('2'), {}, { headers: { authorization: 'Bearer other' } }];
+  calls.push({ wait: 0 }, { wait: 0 }, { idempotencyTtl: '1h' }, { idempotencyTtl: '2h' });
+  await Promise.all([...calls.map((options) => trigger(1, options)), spans.run({}, trigger), spans.run({}, trigger)]);
+  const batches = requests.filter(isBatch).map((batch) => [jobsIn(batch), batch.headers.traceparent]);
+  assert.deepEqual([batches, requests.length], [[[2, traced('1').headers.traceparent]], 10]);
+});
+
+test('a shared request whose response is lost stores each job once', async (t) => {
+  const lose = async (request, forward) => {
+    const response = await forward();
+    return isBatch(request) ? undefined : response;
+  };
+  const { requests, triggerAll, payloadsOf, countWaiting } = await proxiedQueue(t, lose);
+  assert.deepEqual(await payloadsOf(await triggerAll([1, 2, 3])), [1, 2, 3]);
+  assert.deepEqual([requests.map(jobsIn), await countWaiting()], [[3, 1, 1, 1], 3]);
+});
+
+test('after a shared request with an unknown outcome, a refusal does not hide that', async (t) => {
+  const { trigger } = await proxiedQueue(t, (request) => (isBatch(request) ? undefined : problem(403, 'forbidden')));
+  const check = (idempotencyKey) =>
+    assert.rejects(trigger(1, { idempotencyKey }), { code: 'outcome_unknown', idempotencyKey });
+  await Promise.all(['a', 'b'].map(check));
+});
+
+test('a refused batch is sent as single calls, and a missing route is remembered', async (t) => {
+  for (const [refusal, batches] of [
+    [problem(404, 'not_found'), 1],
+    [problem(503, 'overloaded'), 2],
+    [{ status: 413, body: '<html>' }, 2],
+  ]) {
+    const queue = await proxiedQueue(t, (request, forward) => (isBatch(request) ? refusal : forward()));
+    for (let round = 0; round < 2; round++) await queue.triggerAll([1, 2]);
+    assert.deepEqual([queue.requests.filter(isBatch).length, await queue.countWaiting()], [batches, 4]);
+  }
+});
+
+test('a shared request is repeated with a new token', async (t) => {
+  const tokens = ['old', 'new'];
+  const decide = ({ headers }, forward) =>
+    headers.authorization === 'Bearer old' ? problem(401, 'unauthenticated') : forward();
+  const { triggerAll, countWaiting } = await proxiedQueue(t, decide, { token: () => tokens.shift() });
+  await triggerAll([1, 2, 3]);
+  assert.equal(await countWaiting(), 3);
+});
+
+test('a signal or a timeout ends only its own call, and a call that has not left is never sent', async (t) => {
+  const answer = gate();
+  const { requests, trigger, payloadsOf, countWaiting } = await proxiedQueue(t, (_, forward) => answer.then(forward));
+  const [sent, unsent] = [new AbortController(), new AbortController()];
+  const aborted = trigger('aborted', { signal: sent.signal });
+  const late = assert.rejects(trigger('late', { timeout: 1 }), { code: 'outcome_unknown' });
+  const kept = [trigger(0)];
+  for (let inFlight = 1; inFlight <= 4; inFlight++) {
+    await waitFor('a request of its own', () => requests.length === inFlight);
+    kept.push(trigger(inFlight));
+  }
+  const waiting = trigger('unsent', { signal: unsent.signal });
+  await assert.rejects(trigger('unsent', { timeout: 0.05 }), { code: 'unreachable' });
+  kept.push(trigger(5));
+  sent.abort(new Error('sent'));
+  await assert.rejects(aborted, { message: 'sent' });
+  unsent.abort(new Error('unsent'));
+  await assert.rejects(waiting, { message: 'unsent' });
+  await late;
+  answer.open();
+  assert.deepEqual(await payloadsOf(await Promise.all(kept)), [0, 1, 2, 3, 4, 5]);
+  assert.deepEqual([requests.map(jobsIn), await countWaiting()], [[3, 1, 1, 1, 2], 8]);
+});
