@@ -604,9 +604,13 @@ class ClaimRequest(TypedDict):
     """How many runs the worker can execute at once."""
     claim_id: NotRequired[str | None]
     """Makes the claim idempotent: repeating it returns the same runs. Use a new id for each claim."""
+    completions: NotRequired[list[CompleteRun]]
+    """Results to report, as in `POST …/completions`. A claim that has completions or heartbeats never waits."""
     handlers: NotRequired[str | None]
     """Identifies the worker's set of handlers, in at most 16 letters and digits. A run that it declines as
     `unhandled` then waits for a worker with another set."""
+    heartbeats: NotRequired[list[BeatRun]]
+    """Leases to confirm or renew, as in `POST …/heartbeats`."""
     labels: NotRequired[BTreeMap]
     """The worker's labels, which tasks can require."""
     lease: NotRequired[Millis | float | timedelta]
@@ -631,6 +635,10 @@ class Claimed(TypedDict):
     it the runs return to their queues."""
     cancelled: NotRequired[list[Held]]
     """This worker's runs that were cancelled while the claim waited."""
+    completions: NotRequired[list[CompletedRun]]
+    """One item for each of the request's completions."""
+    heartbeats: NotRequired[list[BeatenRun]]
+    """One item for each of the request's heartbeats."""
     order: NotRequired[WorkerOrder]
     """`pause` or `drain`, if an operator has set that mode. The worker then gets no runs."""
     refused: NotRequired[list[RefusedQueue]]
@@ -3213,6 +3221,11 @@ SaslMechanism: TypeAlias = Literal["plain", "scram-sha-256", "scram-sha-512"] | 
 
 CatchUpPolicy: TypeAlias = Literal["fire_once", "fire_all", "skip"] | str
 
+WorkResult: TypeAlias = Literal["succeed", "fail", "release", "decline"] | str
+
+RetryAsked: TypeAlias = str
+"""`auto`, `never`, or the delay before the next attempt"""
+
 WorkerOrder: TypeAlias = Literal["work", "pause", "drain"] | str
 """The mode that an operator has set for a worker."""
 
@@ -3226,11 +3239,6 @@ Level: TypeAlias = int
 """A feature level."""
 
 Role: TypeAlias = Literal["leader", "follower", "learner"] | str
-
-WorkResult: TypeAlias = Literal["succeed", "fail", "release", "decline"] | str
-
-RetryAsked: TypeAlias = str
-"""`auto`, `never`, or the delay before the next attempt"""
 
 DedupMode: TypeAlias = Literal["reject", "replace", "extend"] | str
 """What happens to an occurrence whose key is reserved."""
