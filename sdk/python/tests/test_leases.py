@@ -2,8 +2,9 @@
 
 import asyncio
 import threading
+from unittest import mock
 
-from harness import wait_for
+from harness import DEADLINE_SECONDS, wait_for
 from sdk_support import DROP, Case, problem, wait
 
 LEASE = 3
@@ -11,6 +12,11 @@ LEASE = 3
 
 def count(requests, call):
     return sum(path.endswith(call) for path, _ in requests)
+
+
+def carried(requests):
+    """Returns how many completions each claim had, for those that had any."""
+    return [len(body["completions"]) for _, body in requests if "completions" in body]
 
 
 class Leases(Case):
@@ -149,7 +155,7 @@ class Leases(Case):
 
         self.serve(handle, url)
         self.assertEqual(self.ended(self.submit())["output"], 2)
-        self.assertEqual(count(requests, "completions"), 1)
+        self.assertEqual(count(requests, "completions") + len(carried(requests)), 1)
 
     def test_lost_responses_neither_repeat_nor_lose_a_run(self):
         to_lose, events = {"claims", "heartbeats", "completions"}, []
@@ -215,6 +221,50 @@ class Leases(Case):
         self.serve(lambda job: "x" * job.payload, url, concurrency=3, lease=30)
         self.assertEqual([len(self.ended(run)["output"]) for run in runs[::2]], [3000, 3000])
         self.assertIn("the output was rejected", self.ended(runs[1], "failed")["attempts"][0]["error"])
+
+    def work_off_a_backlog(self, on_carrying_claim, jobs=6, concurrency=1):
+        """Checks that each job runs once, and returns the worker's requests."""
+        self.client.put_task("job", queue="q")
+        runs, handled = self.client.trigger_many("job", [{"payload": n} for n in range(jobs)]), []
+        url, requests = self.proxy(
+            lambda _, body, forward: on_carrying_claim(forward) if "completions" in body else forward()
+        )
+        self.serve(lambda job: handled.append(job.payload) or job.payload, url, lease=60, concurrency=concurrency)
+        ended = [self.ended(run["run"]) for run in runs]
+        self.assertEqual([(run["output"], run["attempt"]) for run in ended], [(n, 1) for n in range(jobs)])
+        self.assertCountEqual(handled, range(jobs))
+        return requests
+
+    def test_claims_carry_the_completions_of_a_backlog(self):
+        requests = self.work_off_a_backlog(lambda forward: forward())
+        self.assertEqual((count(requests, "completions"), count(requests, "heartbeats")), (1, 6))
+        self.assertEqual([body["max"] for _, body in requests if "completions" in body], [1] * 5)
+        self.ended(self.client.trigger("job")["run"])
+
+    @mock.patch("campanile._protocol.GATHER_DELAY", DEADLINE_SECONDS)
+    def test_the_slots_of_short_jobs_share_their_claims(self):
+        requests = self.work_off_a_backlog(lambda forward: forward(), jobs=30, concurrency=3)
+        self.assertIn(3, carried(requests))
+
+    def test_a_long_job_does_not_hold_back_the_rest_of_a_backlog(self):
+        self.client.put_task("job", queue="q")
+        long, *short = self.client.trigger_many("job", [{"payload": n} for n in range(8)])
+        proceed = threading.Event()
+        self.serve(lambda job: job.payload or proceed.wait(), concurrency=2)
+        self.addCleanup(proceed.set)
+        self.assertEqual([self.ended(run["run"])["output"] for run in short], list(range(1, 8)))
+        self.assertEqual(self.client.get_run(long["run"])["state"], "running")
+
+    def test_a_claim_that_fails_does_not_hold_back_its_completions(self):
+        requests = self.work_off_a_backlog(lambda forward: problem(403, "forbidden", retryable=False))
+        self.assertEqual(count(requests, "completions"), 6)
+
+    def test_a_claim_with_completions_may_lose_its_response(self):
+        self.work_off_a_backlog(lambda forward: (502, forward(), {"retry-after": "3600"}))
+
+    def test_an_older_node_gets_completions_in_a_claim_only_once(self):
+        requests = self.work_off_a_backlog(lambda forward: problem(400, "unknown_field", retryable=False))
+        self.assertEqual(carried(requests), [1])
 
     def test_heartbeats_use_the_only_route_that_an_older_node_has(self):
         url, requests = self.proxy(

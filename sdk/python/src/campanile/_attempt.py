@@ -24,6 +24,11 @@ INTERRUPT_DELAY = 2.0
 """How long a cancelled async handler has to end by itself."""
 
 
+def run_item(run: ClaimedRun, fields: bytes = b"") -> bytes:
+    """Returns the run's item in a request. `fields` is empty, or JSON members after a comma."""
+    return b'{"run":"%b","token":%d%b}' % (run["run"].encode(), run["token"], fields)
+
+
 class Attempt:
     """Occupies one of the worker's slots until its completion has been sent, or its handler is hung."""
 
@@ -34,6 +39,8 @@ class Attempt:
         self.progress: float | None = None
         self.completion: Completion | None = None
         """What to report, once the handler has ended."""
+        self.is_reporting = False
+        """A request with its completion is in flight."""
         self.task: asyncio.Task[Completion] | None = None
         self.thread: int | None = None
         """The thread that runs the handler."""
@@ -72,10 +79,6 @@ class Attempt:
         self.heartbeat_at = sent_at + max(lease / 3, MIN_HEARTBEAT_INTERVAL)
         # Timers fire late, and a handler needs time to stop.
         self.expires_at = sent_at + lease * 0.9
-
-    def item(self, fields: bytes) -> bytes:
-        """Returns the run's item in a request. `fields` is empty, or JSON members after a comma."""
-        return b'{"run":"%b","token":%d%b}' % (self.run["run"].encode(), self.run["token"], fields)
 
     def is_cancelled(self) -> bool:
         """Reads the clock itself, because a handler may be the first thread to run after a suspension."""
@@ -120,4 +123,5 @@ class Attempt:
     def refuse_checkpoints(self) -> None:
         with self._checkpoint_lock:
             self._takes_checkpoints = False
-        self.settle_checkpoints(len(self.checkpoints), False)
+        if self.checkpoints:
+            self.settle_checkpoints(len(self.checkpoints), False)

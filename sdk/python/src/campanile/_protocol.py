@@ -7,15 +7,14 @@ report a run whose handler still runs, run two attempts of one run at once, or s
 import asyncio
 import math
 import time
-import uuid
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._attempt import Attempt
-from ._call import build_call
+from ._attempt import Attempt, run_item
+from ._call import build_call, random_key
 from ._completion import DECLINE, RELEASE, UNHANDLED, Completion, failure_completion, release
 from ._encode import encode_json
 from ._errors import CampanileError
@@ -42,6 +41,12 @@ REJECTED_BODY = (400, 413, 422)
 OLD_CLUSTER = ("unknown_field", "level_too_low")
 OLD_CLUSTER_SECONDS = 300.0
 """How long the worker leaves out the fields that an older cluster has rejected."""
+BACKLOG_CLAIMS = 2
+"""After this many claims in a row that filled every slot, the next claim carries the completions that free slots."""
+GATHER_DELAY = 0.002
+"""How long that claim waits for the handlers that still run."""
+CARRY_TIMEOUT = 2.0
+"""How long a claim that fails may hold back the completions that it carries."""
 
 
 @dataclass
@@ -80,8 +85,13 @@ class Protocol:
         self._slot_freed = asyncio.Event()
         self._heartbeat_due = asyncio.Event()
         self._completion_ready = asyncio.Event()
-        self._claim_id = uuid.uuid4().hex
+        self._gathered = asyncio.Event()
+        self._claim_id = random_key()
         self._is_confirming = False
+        self._full_claims = 0
+        self._will_carry = False
+        """The next claim waits for completions to carry."""
+        self._carries_from = -math.inf
         self._refused: set[str] | None = None
         self._completion_batch = COMPLETION_BATCH
         self._heartbeat_route = "heartbeats"
@@ -146,7 +156,7 @@ class Protocol:
             if attempt.is_cancelled():
                 if attempt.is_expired:
                     attempt.refuse_checkpoints()
-                    self._completion_ready.set()
+                    self._announce_completions()
                 if now >= attempt.interrupt_at:
                     attempt.interrupt_at = math.inf
                     self._executor.interrupt(attempt)
@@ -169,10 +179,11 @@ class Protocol:
                 log.error("the worker stops: %s", self._hung.stall)
                 raise RuntimeError(f"the worker cannot continue: {self._hung.stall}")
 
-    async def _post(self, operation: str, path: str, body: object, wait: float = 0, timeout: float = 0) -> Any:
+    async def _post(self, operation: str, path: str, body: bytes, wait: float = 0, timeout: float = 0) -> Any:
         namespace = self._sender.settings.namespace
         call = build_call(operation, "POST", "/v1/namespaces/{}/" + path, namespace, body=body, expects=("runs",))
-        call.wait, call.timeout = wait, timeout
+        # A claim has an id.
+        call.is_repeatable, call.wait, call.timeout = True, wait, timeout
         return await self._sender.send(call)
 
     async def _post_items(self, operation: str, path: str, items: Iterable[bytes], timeout: float = 0) -> list[Any]:
@@ -190,32 +201,59 @@ class Protocol:
         self._heartbeat_route = "beats"
         return await self._post_items("beat", self._heartbeat_route, items, timeout)
 
+    async def _wait_for_slots(self) -> list[Attempt]:
+        """Returns when the worker may claim, with the attempts whose completions the claim is to carry."""
+        has_backlog = self._full_claims >= BACKLOG_CLAIMS and time.monotonic() >= self._carries_from
+        if has_backlog and self._executing:
+            # Otherwise the slots split into groups that take turns, each with requests of its own.
+            timer = self._loop.call_later(GATHER_DELAY, self._gathered.set)
+            await self._wait(self._gathered, will_carry=True)
+            timer.cancel()
+        while True:
+            may_claim = not self._hung.stall and self._control.drain_until is None
+            carries = may_claim and has_backlog
+            carried = self._next_completions() if carries else []
+            if may_claim and len(self._attempts) - len(carried) < self._concurrency:
+                return carried
+            await self._wait(self._slot_freed, will_carry=carries and not carried)
+
+    async def _wait(self, event: asyncio.Event, will_carry: bool) -> None:
+        self._will_carry = will_carry
+        if not will_carry:
+            self._completion_ready.set()
+        event.clear()
+        try:
+            await event.wait()
+        except asyncio.CancelledError:
+            self._completion_ready.set()
+            raise
+        finally:
+            self._will_carry = False
+
     async def _claim_runs(self) -> None:
-        while len(self._attempts) >= self._concurrency or self._hung.stall or self._control.drain_until is not None:
-            self._slot_freed.clear()
-            await self._slot_freed.wait()
+        carried = await self._wait_for_slots()
         started_at = time.monotonic()
-        wait = CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
-        free = self._concurrency - len(self._attempts)
+        wait = 0 if carried else CLAIM_WAIT if self._refused == set() else SHORT_CLAIM_WAIT
+        free = self._concurrency - len(self._attempts) + len(carried)
         request = {**self._claim, "claim_id": self._claim_id, "max": free, "wait": duration(wait)}
         if started_at >= self._is_old_until and (fingerprint := self._handlers.fingerprint()):
             request["handlers"] = fingerprint
+        full_claims, self._full_claims = self._full_claims, 0
+        # A drain does not abandon a claim that carries completions.
+        self._is_confirming = bool(carried)
         try:
-            claimed: Claimed = await self._post("claim", "claims", request, wait)
-        except CampanileError as error:
-            if error.code in OLD_CLUSTER and "handlers" in request:
-                self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
+            claimed = await (self._claim_with(carried, request) if carried else self._claim_alone(request, wait))
+            if not claimed:
                 return
-            self._refused = self._refused or None
-            raise
-        self._is_confirming = True
-        try:
+            self._is_confirming = True
             if claimed["runs"]:
                 await self._accept(claimed)
         finally:
             self._is_confirming = False
+        if len(claimed["runs"]) >= free:
+            self._full_claims = full_claims + 1
         # After an error the id stays, so that the repeated claim gets the same runs.
-        self._claim_id = uuid.uuid4().hex
+        self._claim_id = random_key()
 
         for refused in claimed.get("refused", ()):
             if refused["queue"] not in (self._refused or ()):
@@ -226,8 +264,39 @@ class Protocol:
         if claimed.get("cancelled"):
             # The heartbeat's response says whether the runs have a grace period.
             self._heartbeat_due.set()
-        elif not claimed["runs"]:
+        elif not claimed["runs"] and not carried:
             await asyncio.sleep(started_at + RETRY_DELAY - time.monotonic())
+
+    async def _claim_alone(self, request: dict[str, object], wait: float) -> Claimed | None:
+        try:
+            claimed: Claimed = await self._post("claim", "claims", encode_json(request), wait)
+            return claimed
+        except CampanileError as error:
+            if error.code in OLD_CLUSTER and "handlers" in request:
+                self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
+                return None
+            self._refused = self._refused or None
+            raise
+
+    async def _claim_with(self, carried: list[Attempt], request: dict[str, object]) -> Claimed | None:
+        """Claims without waiting, and reports completions. After a failure, separate calls repeat both parts."""
+        timeout = min(self._sender.settings.timeout, CARRY_TIMEOUT)
+        body = b'%b,"completions":[%b]}' % (encode_json(request)[:-1], b",".join(_completion_items(carried)))
+        try:
+            with _reporting(carried):
+                # Completions that did not fit need not wait.
+                self._completion_ready.set()
+                claimed: Claimed = await self._post("claim", "claims", body, timeout=timeout)
+            for attempt, result in zip(carried, claimed.get("completions", ()), strict=False):
+                if result["status"] != 403:
+                    self._on_completion(attempt, result["status"], result.get("code"), result.get("detail"))
+            return claimed
+        except CampanileError as error:
+            if error.code in OLD_CLUSTER:
+                self._carries_from = time.monotonic() + OLD_CLUSTER_SECONDS
+            return None
+        finally:
+            self._completion_ready.set()
 
     async def _accept(self, claimed: Claimed) -> None:
         """Starts the runs that the worker can do now, and returns the others."""
@@ -252,11 +321,11 @@ class Protocol:
         attempt = Attempt(run, time.monotonic(), seconds(claimed["beat_within"]), self._request_heartbeat)
         attempt.is_confirmed, attempt.completion = False, completion
         self._attempts[run["run"], run["token"]] = attempt
-        self._completion_ready.set()
+        self._announce_completions()
 
     async def _confirm(self, work: list[tuple[ClaimedRun, Handler]], beat_within: float) -> None:
         """Sends the first heartbeat, and starts the runs that it confirms."""
-        items = [encode_json({"run": run["run"], "token": run["token"]}) for run, _ in work]
+        items = [run_item(run) for run, _ in work]
         give_up_at = time.monotonic() + seconds(self._claim["lease"])
         while True:
             sent_at = time.monotonic()
@@ -302,7 +371,7 @@ class Protocol:
                 budget -= len(checkpoint)
             else:
                 count = 0
-            items.append(attempt.item(fields))
+            items.append(run_item(attempt.run, fields))
             checkpoint_counts.append(count)
         # Leave time for three unresponsive nodes in the remaining two thirds of the lease.
         timeout = max(min(attempt.lease for attempt in attempts) / 6, MIN_HEARTBEAT_TIMEOUT)
@@ -321,7 +390,7 @@ class Protocol:
             raise
         for attempt, count, result in zip(attempts, checkpoint_counts, results, strict=True):
             self._on_heartbeat(attempt, count, result, sent_at)
-        self._completion_ready.set()
+        self._announce_completions()
         if refusals := [result for result in results if result["state"] == "refused"]:
             self._heartbeat_due.set()
             raise CampanileError(f"the lease of run {refusals[0]['run']} was not renewed: {refusals[0].get('reason')}")
@@ -370,34 +439,44 @@ class Protocol:
                 attempt.completion = RELEASE
             else:
                 attempt.completion = completion
-        self._completion_ready.set()
+        if not self._executing:
+            self._gathered.set()
+        self._announce_completions()
+
+    def _announce_completions(self) -> None:
+        (self._slot_freed if self._will_carry else self._completion_ready).set()
 
     def _remove(self, attempt: Attempt) -> None:
         attempt.refuse_checkpoints()
         del self._attempts[attempt.run["run"], attempt.run["token"]]
         self._slot_freed.set()
 
-    async def _send_completions(self) -> None:
-        batch, items, budget = [], [], ATTACHED_BYTES
+    def _next_completions(self) -> list[Attempt]:
+        """Returns as many of the attempts that can be reported as one request takes."""
+        batch, budget = [], ATTACHED_BYTES
         for attempt in self._attempts.values():
             # The cluster rejects a checkpoint that arrives after the completion.
-            if attempt.completion is None or attempt.checkpoints:
+            if attempt.completion is None or attempt.checkpoints or attempt.is_reporting:
                 continue
             if time.monotonic() < self._is_old_until:
                 attempt.completion = attempt.completion.fallback or attempt.completion
             if len(attempt.completion.fields) <= budget:
                 budget -= len(attempt.completion.fields)
                 batch.append(attempt)
-                items.append(attempt.item(attempt.completion.encode()))
                 if len(batch) == self._completion_batch:
                     break
-        if not batch:
+        return batch
+
+    async def _send_completions(self) -> None:
+        if not (batch := self._next_completions()):
             self._completion_ready.clear()
             await self._completion_ready.wait()
             return
         try:
             # A draining worker soon gives up on an unreachable cluster.
-            results = await self._post_items("complete", "completions", items, min(self._sender.settings.timeout, 10))
+            timeout = min(self._sender.settings.timeout, 10)
+            with _reporting(batch):
+                results = await self._post_items("complete", "completions", _completion_items(batch), timeout)
         except CampanileError as error:
             if error.code in OLD_CLUSTER and time.monotonic() >= self._is_old_until:
                 self._is_old_until = time.monotonic() + OLD_CLUSTER_SECONDS
@@ -441,6 +520,21 @@ class Protocol:
     def _drop_expired_completions(self) -> None:
         now = time.monotonic()
         for attempt in list(self._attempts.values()):
-            if attempt.completion is not None and now >= attempt.expires_at:
+            if attempt.completion is not None and not attempt.is_reporting and now >= attempt.expires_at:
                 log.warning("the result of run %s is dropped: no node accepted it in time", attempt.run["run"])
                 self._remove(attempt)
+
+
+def _completion_items(attempts: list[Attempt]) -> list[bytes]:
+    return [run_item(attempt.run, attempt.completion.encode()) for attempt in attempts if attempt.completion]
+
+
+@contextmanager
+def _reporting(attempts: list[Attempt]) -> Iterator[None]:
+    for attempt in attempts:
+        attempt.is_reporting = True
+    try:
+        yield
+    finally:
+        for attempt in attempts:
+            attempt.is_reporting = False
