@@ -65,7 +65,9 @@ export type CatchUp = { grace?: Millis; policy?: T.CatchUpPolicy; window?: Milli
 export type ClaimRequest = {
   capacity?: number | null;
   claim_id?: string | null;
+  completions?: CompleteRun[];
   handlers?: string | null;
+  heartbeats?: T.BeatRun[];
   labels?: T.BTreeMap;
   lease?: Millis;
   max?: number;
@@ -339,7 +341,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   BackupTarget: { keep_for: 'duration' },
   CalendarSpecSentBack: { windows: 'TimeWindow' },
   CatchUp: { grace: 'duration', window: 'duration' },
-  ClaimRequest: { lease: 'duration', wait: 'duration' },
+  ClaimRequest: { completions: 'CompleteRun', lease: 'duration', wait: 'duration' },
   CompleteRequest: { runs: 'CompleteRun' },
   CompleteRun: { retry: 'duration', delay: 'duration' },
   CreateToken: { expires_in: 'duration' },

@@ -186,7 +186,9 @@ export type Change = 'created' | 'updated' | 'unchanged' | 'paused' | 'resumed' 
 export type ClaimRequest = {
   capacity?: number | null;
   claim_id?: string | null;
+  completions?: CompleteRun[];
   handlers?: string | null;
+  heartbeats?: BeatRun[];
   labels?: BTreeMap;
   lease?: Millis;
   max?: number;
@@ -199,6 +201,8 @@ export type ClaimRequest = {
 export type Claimed = {
   beat_within: Millis;
   cancelled?: Held[];
+  completions?: CompletedRun[];
+  heartbeats?: BeatenRun[];
   order?: WorkerOrder;
   refused?: RefusedQueue[];
   runs: ClaimedRun[];
