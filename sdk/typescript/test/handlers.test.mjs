@@ -153,7 +153,8 @@ test('an older node gets the calls that it knows, and loses no result', async (t
       ['declined'],
     );
   }
-  const count = (field) => proxy.requests.filter(({ body }) => body.includes(`"${field}":`)).length;
+  const separate = proxy.requests.filter(({ body }) => !body.includes('"completions":'));
+  const count = (field) => separate.filter(({ body }) => body.includes(`"${field}":`)).length;
   assert.deepEqual(['handlers', 'stack', 'unhandled'].map(count), [1, 1, 0]);
   assert.equal(queue.errors.length, 1);
   queue.work((job) => job.attempt);

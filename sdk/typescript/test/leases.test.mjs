@@ -9,13 +9,14 @@ import { fileURLToPath } from 'node:url';
 
 import { aborted, createQueue, gate } from './support/jobs.mjs';
 import { startNode, stopProcess, waitFor } from './support/node.mjs';
-import { problem, startProxy } from './support/proxy.mjs';
+import { problem, startOlderNode, startProxy } from './support/proxy.mjs';
 
 const node = await startNode();
 after(node.stop);
 
 const isHeartbeat = ({ url }) => url.endsWith('beats');
 const isCompletion = ({ url }) => url.endsWith('completions');
+const isRefill = ({ body }) => body.includes('"completions":');
 const passOn = (_, forward) => forward();
 
 /** Runs the conformance worker in a process of its own, with a lease of 6 s. */
@@ -170,6 +171,68 @@ test('claims and results are batched within the concurrency and the body limit',
   for (const id of ids) await queue.reach(id, 'succeeded');
   assert.deepEqual([peak, queue.errors], [40, []]);
   assert.ok(proxy.requests.filter(isCompletion).length < 30);
+});
+
+/** Does twelve waiting jobs, two at a time, and checks that each ran once. */
+async function workBacklog(t, proxy) {
+  const queue = await createQueue(t, node.endpoint);
+  const ids = await Promise.all(Array.from({ length: 12 }, (_, index) => queue.trigger(index)));
+  let [calls, running, peak] = [0, 0, 0];
+  const handler = async ({ payload, saveCheckpoint }) => {
+    calls++;
+    peak = Math.max(peak, ++running);
+    await saveCheckpoint(1);
+    running--;
+    return payload;
+  };
+  queue.work(handler, { endpoints: proxy.endpoint, concurrency: 2 });
+  for (const [index, id] of ids.entries()) assert.equal((await queue.reach(id, 'succeeded')).output, index);
+  assert.deepEqual([calls, peak <= 2, queue.errors], [12, true, []]);
+}
+
+test('while runs are waiting, results go with the claim for their slots', async (t) => {
+  let refilled = 0;
+  const proxy = await startProxy(node.endpoint, async (request, forward) => {
+    const response = await forward();
+    if (isRefill(request)) refilled += JSON.parse(response.body).runs.length;
+    return response;
+  });
+  await workBacklog(t, proxy);
+  const refills = proxy.requests.filter(isRefill).map(({ body }) => JSON.parse(body));
+  assert.ok(refilled > 0 && refills.every(({ max, completions }) => max === completions.length));
+});
+
+test('a claim with results may be refused, or lose its response', async (t) => {
+  let hasLost = false;
+  const lossy = await startProxy(node.endpoint, async (request, forward) => {
+    const response = await forward();
+    if (!isRefill(request) || hasLost) return response;
+    hasLost = true;
+  });
+  const refusing = await startProxy(node.endpoint, (request, forward) =>
+    isRefill(request) ? problem(404, 'queue_not_found') : forward(),
+  );
+  const older = await startOlderNode(node.endpoint);
+  for (const proxy of [lossy, refusing, older]) await workBacklog(t, proxy);
+  assert.ok(hasLost && refusing.requests.some(isRefill));
+  assert.equal(older.requests.filter(isRefill).length, 1);
+});
+
+test('a result that is sent again claims no second run for its slot', async (t) => {
+  const queue = await createQueue(t, node.endpoint);
+  const ids = await Promise.all(Array.from({ length: 6 }, (_, index) => queue.trigger(index)));
+  const proxy = await startProxy(node.endpoint, async (request, forward) => {
+    if (!isRefill(request)) return forward();
+    const { completions, ...claim } = JSON.parse(request.body);
+    const response = await forward({ body: JSON.stringify({ ...claim, wait: '0s' }) });
+    const refused = completions.map(({ run }) => ({ run, status: 403, code: 'forbidden', detail: 'not yet' }));
+    return { ...response, body: JSON.stringify({ ...JSON.parse(response.body), completions: refused }) };
+  });
+  queue.work(() => undefined, { endpoints: proxy.endpoint, concurrency: 1 });
+  for (const id of ids) await queue.reach(id, 'succeeded');
+  const reported = proxy.requests.filter(isRefill).flatMap(({ body }) => JSON.parse(body).completions);
+  assert.ok(reported.length > 0);
+  assert.equal(new Set(reported.map(({ run }) => run)).size, reported.length);
 });
 
 test('an output that a proxy finds too large fails only its own run', async (t) => {

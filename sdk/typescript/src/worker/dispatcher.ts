@@ -1,13 +1,15 @@
 // The worker's main thread: it claims runs, hands them to the lease thread, and starts their handlers.
 //
-// Claims are sent from here so that a blocked event loop claims nothing. A handler must never start before the first
-// heartbeat has confirmed its run, or while an earlier attempt of that run still executes here.
+// A blocked event loop must claim nothing: the lease thread claims only for the results that it gets from here, and
+// confirms only the runs that have passed through here. A handler must never start before the first heartbeat has
+// confirmed its run, or while an earlier attempt of that run still executes here.
 import { randomUUID } from 'node:crypto';
 import { setImmediate } from 'node:timers/promises';
 import { Worker as Thread } from 'node:worker_threads';
 
 import { Client } from '../client.js';
 import { describe, type CampanileError } from '../errors.js';
+import type { ClaimRequest } from '../generated/inputs.js';
 import type { Claimed, ClaimedRun } from '../generated/types.js';
 import { formatSeconds, parseDuration, pause } from '../time.js';
 import { Attempt } from './attempt.js';
@@ -23,6 +25,8 @@ const CLAIM_WAIT = '20s';
 const SHORT_CLAIM_WAIT = '1s';
 /** The delay after a failed claim, and the minimum interval between empty claims. */
 const RETRY_DELAY_MS = 1000;
+/** So many claims in a row that get all they ask for suggest that more runs are waiting. */
+const BACKLOG_CLAIMS = 2;
 /** The same error is reported again only after this time. */
 const REPEAT_ERROR_MS = 60_000;
 const MAX_RECENT_ERRORS = 1000;
@@ -39,11 +43,13 @@ export class Dispatcher {
   readonly #executing = new Map<string, Attempt>();
   /** The keys of confirmed attempts whose handlers have not started. */
   readonly #confirmed: number[] = [];
+  readonly #isStarting = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   readonly #draining = new AbortController();
   #thread: Thread | undefined;
   #isReady = false;
   #crash: Error | undefined;
   #nextKey = 0;
+  #fullClaims = 0;
   /** When each message was last reported, the oldest first. */
   readonly #recentErrors = new Map<string, number>();
   /** Wakes `run` after a change of state. */
@@ -92,6 +98,7 @@ export class Dispatcher {
       worker: name,
       leaseMs: lease * 1000,
       hungAfterMs: hungAfter * 1000,
+      isStarting: this.#isStarting,
     };
     // The process's own flags, such as --import or --input-type, are meant for the application.
     const thread = new Thread(THREAD_SOURCE, { eval: true, workerData, execArgv: [] });
@@ -124,11 +131,11 @@ export class Dispatcher {
       if (signal.aborted) return;
       const sentAt = now();
       const handlers = handlersField.isLikely ? this.#handlers.id : undefined;
+      const request = { ...fixed, max: concurrency - this.#attempts.size, handlers };
       let claimed: Claimed;
       try {
         // If a drain abandons the claim, the cluster takes its runs back because no heartbeat confirms them.
-        const max = concurrency - this.#attempts.size;
-        claimed = await client.claim({ ...fixed, claim_id: claimId, max, wait, handlers }, { signal });
+        claimed = await client.claim({ ...request, claim_id: claimId, wait }, { signal });
       } catch (error) {
         if (handlers && handlersField.isRejectedBy((error as CampanileError).code)) continue;
         if (!signal.aborted) this.#report(error as Error);
@@ -137,23 +144,24 @@ export class Dispatcher {
       }
       claimId = randomUUID();
       wait = claimed.refused?.length ? SHORT_CLAIM_WAIT : CLAIM_WAIT;
-      this.#onClaimed(claimed, handlers);
+      this.#onClaimed(request, claimed);
       if (claimed.runs.length === 0) await pause(sentAt + RETRY_DELAY_MS - now(), signal);
     }
   }
 
-  #onClaimed(
-    { runs, beat_within, cancelled = [], refused = [], order }: Claimed,
-    handlersId: string | undefined,
-  ): void {
+  #onClaimed(request: ClaimRequest, { runs, beat_within, cancelled = [], refused = [], order }: Claimed): void {
+    this.#fullClaims = runs.length === request.max ? this.#fullClaims + 1 : 0;
     if (runs.length > 0) {
       const stopAt = new BigInt64Array(new SharedArrayBuffer(runs.length * BigInt64Array.BYTES_PER_ELEMENT));
       const held = runs.map((claimed, index) => {
         const key = this.#nextKey++;
         this.#attempts.set(key, new Attempt(key, claimed, () => Atomics.load(stopAt, index), this.#post));
-        return { key, run: claimed.run, token: claimed.token, result: this.#refusal(claimed, handlersId) };
+        return { key, run: claimed.run, token: claimed.token, result: this.#refusal(claimed, request.handlers) };
       });
-      this.#post({ type: 'hold', runs: held, stopAt, beatWithinMs: parseDuration(beat_within) });
+      // A handler may have been added since the claim.
+      const isCurrent = !request.handlers || request.handlers === this.#handlers.id;
+      const refill = this.#fullClaims >= BACKLOG_CLAIMS && isCurrent ? request : undefined;
+      this.#post({ type: 'hold', runs: held, stopAt, beatWithinMs: parseDuration(beat_within), refill });
     }
     // The heartbeat's response says whether the cancelled runs have a grace period.
     if (cancelled.length > 0) this.#post({ type: 'beat' });
@@ -164,7 +172,7 @@ export class Dispatcher {
   }
 
   /** Returns the result for a run that must not start here. `handlersId` is the one that its claim had. */
-  #refusal(claimed: ClaimedRun, handlersId: string | undefined): Result | undefined {
+  #refusal(claimed: ClaimedRun, handlersId: ClaimRequest['handlers']): Result | undefined {
     const earlier = this.#executing.get(claimed.run);
     if (earlier) {
       this.#report(
@@ -191,6 +199,9 @@ export class Dispatcher {
         return;
       case 'free':
         return message.keys.forEach((key) => this.#free(key));
+      case 'refilled':
+        message.keys.forEach((key) => this.#free(key));
+        return this.#onClaimed(message.request, message.claimed);
       case 'abandon':
         return this.#abandon(message.key);
       case 'stop':
@@ -229,6 +240,7 @@ export class Dispatcher {
 
   /** Starts one handler in each turn of the event loop, so that results and signals pass between blocking handlers. */
   async #startHandlers(): Promise<void> {
+    Atomics.store(this.#isStarting, 0, 1);
     while (this.#confirmed.length > 0) {
       await setImmediate();
       const key = this.#confirmed.shift() as number;
@@ -236,6 +248,11 @@ export class Dispatcher {
       const attempt = this.#attempts.get(key);
       if (attempt) void this.#runHandler(attempt).then((result) => this.#post({ type: 'finish', key, result }));
     }
+    // The last handler's result comes first, if it is ready at once.
+    await setImmediate();
+    if (this.#confirmed.length > 0) return;
+    Atomics.store(this.#isStarting, 0, 0);
+    Atomics.notify(this.#isStarting, 0);
   }
 
   async #runHandler(attempt: Attempt): Promise<Result> {

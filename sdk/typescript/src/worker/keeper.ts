@@ -1,10 +1,14 @@
 // The lease thread's work: it confirms claimed runs, renews their leases and reports their results, in batches.
+// While runs are waiting, the call that reports results also claims runs for their slots.
 //
 // A heartbeat must never wait for a completion. Heartbeats continue until a run's result is reported or the cluster
 // says that the lease is lost, even for a handler that was told to stop. A handler is abandoned only after its lease.
+import { randomUUID } from 'node:crypto';
+
 import type { Client } from '../client.js';
 import { CampanileError, describe } from '../errors.js';
-import type { BeatenRun, BeatRun, CompleteRun } from '../generated/types.js';
+import type { ClaimRequest } from '../generated/inputs.js';
+import type { BeatenRun, BeatRun, CompletedRun, CompleteRun } from '../generated/types.js';
 import { parseDuration, pause } from '../time.js';
 import { Lease } from './lease.js';
 import {
@@ -12,6 +16,7 @@ import {
   RELEASE_UNHANDLED,
   type FromThread,
   type Hold,
+  type Refilled,
   type Result,
   type ThreadData,
   type ToThread,
@@ -21,6 +26,8 @@ import { Watchdog } from './watchdog.js';
 
 const RETRY_DELAY_MS = 250;
 const MIN_BEAT_TIMEOUT_MS = 500;
+/** How long a result waits for those of the handlers that are about to start. */
+const GATHER_MS = 5;
 const MAX_COMPLETIONS = 1000;
 /** The most bytes of checkpoints, outputs and errors in one call. The rest of the body limit is for other fields. */
 const MAX_ATTACHED_BYTES = 512 << 10;
@@ -29,6 +36,8 @@ const LATE_RESULT_MS = 60_000;
 
 /** The statuses of a request or an item that failed because of its contents. Repeating it unchanged cannot help. */
 const INVALID = [400, 413, 422];
+/** A result with this status is sent again: a permission may take effect in a moment. */
+const FORBIDDEN = 403;
 
 function isRejectedBody(error: unknown): boolean {
   return error instanceof CampanileError && INVALID.includes(error.status ?? 0);
@@ -39,9 +48,12 @@ export class LeaseKeeper {
   readonly #worker: string;
   readonly #leaseMs: number;
   readonly #hungAfterMs: number;
+  readonly #isStarting: Int32Array;
   readonly #post: (message: FromThread) => void;
   readonly #watchdog: Watchdog;
   readonly #newFields = new FieldSupport();
+  readonly #completionsField = new FieldSupport();
+  #refill: ClaimRequest | undefined;
   /** The attempts that are confirmed or being returned, by key. */
   readonly #leases = new Map<number, Lease>();
   #isDraining = false;
@@ -55,18 +67,21 @@ export class LeaseKeeper {
 
   constructor(
     client: Client,
-    { worker, leaseMs, hungAfterMs }: Omit<ThreadData, 'settings' | 'hasTokenFunction'>,
+    { worker, leaseMs, hungAfterMs, isStarting }: Omit<ThreadData, 'settings' | 'hasTokenFunction'>,
     post: (message: FromThread) => void,
   ) {
     this.#client = client;
     this.#worker = worker;
     this.#leaseMs = leaseMs;
     this.#hungAfterMs = hungAfterMs;
+    this.#isStarting = isStarting;
     this.#post = post;
     this.#watchdog = new Watchdog(hungAfterMs, () => this.#leases.size > 0);
   }
 
   receive(message: Exclude<ToThread, { type: 'token' }>): void {
+    // The results of short handlers then share one call, and do not wake this thread one by one.
+    if (message.type === 'finish' && !this.#isScheduled) Atomics.wait(this.#isStarting, 0, 1, GATHER_MS);
     const lease = 'key' in message ? this.#leases.get(message.key) : undefined;
     if (message.type === 'hold') this.#hold(message);
     else if (message.type === 'abandoned') this.#watchdog.stop();
@@ -104,7 +119,8 @@ export class LeaseKeeper {
       wakeAt = Math.min(wakeAt, abandonAt);
       if (lease.isLost) {
         this.#settleCheckpoint(lease, lease.checkpoint, 'the worker no longer holds the run');
-        if (lease.result) ended.push(lease);
+        // A call in flight may be claiming a run for this slot.
+        if (lease.result && !this.#isCompleting) ended.push(lease);
         continue;
       }
       if (time < lease.expiresAt) wakeAt = Math.min(wakeAt, lease.expiresAt);
@@ -132,8 +148,13 @@ export class LeaseKeeper {
   }
 
   #free(leases: Lease[]): void {
-    const keys = leases.map(({ key }) => key).filter((key) => this.#leases.delete(key));
+    const keys = this.#forget(leases);
     if (keys.length > 0) this.#post({ type: 'free', keys });
+  }
+
+  /** Returns the keys of those that were still held. */
+  #forget(leases: Lease[]): number[] {
+    return leases.map(({ key }) => key).filter((key) => this.#leases.delete(key));
   }
 
   #stop(lease: Lease, reason: string): void {
@@ -147,6 +168,7 @@ export class LeaseKeeper {
   }
 
   #hold(hold: Hold): void {
+    this.#refill = hold.refill;
     const leases = hold.runs.map((_, index) => new Lease(hold, index));
     for (const lease of leases.filter(({ isReturned }) => isReturned)) {
       lease.renew(now(), hold.beatWithinMs);
@@ -261,11 +283,8 @@ export class LeaseKeeper {
       if (!result || (lease.checkpoint && result.result !== 'succeed')) continue;
       if (leases.length === this.#completionBatch || (budget -= attachedBytes(result)) < 0) break;
       leases.push(lease);
-      runs.push({
-        ...lease.held,
-        ...result,
-        output: 'output' in result && result.output ? JSON.parse(result.output) : undefined,
-      });
+      const output = 'output' in result && result.output ? JSON.parse(result.output) : undefined;
+      runs.push({ run: lease.held.run, token: lease.held.token, ...result, output });
     }
     if (leases.length === 0) return;
     this.#isCompleting = true;
@@ -284,21 +303,15 @@ export class LeaseKeeper {
   async #sendCompletions(leases: Lease[], runs: CompleteRun[]): Promise<Lease[]> {
     const timeout = Math.max(this.#leaseMs / 3000, 5);
     try {
-      const response = await this.#client.complete({ worker: this.#worker, runs }, { timeout });
+      const refilled = await this.#completeAndClaim(leases, runs, timeout);
+      const items =
+        refilled?.claimed.completions ??
+        (await this.#client.complete({ worker: this.#worker, runs }, { timeout })).runs;
       this.#completionBatch = MAX_COMPLETIONS;
-      const unreported: Lease[] = [];
-      const ended = leases.filter((lease, index) => {
-        const { status = 0, code, detail } = response.runs[index] ?? {};
-        if (hasNewFields(lease) && this.#newFields.isRejectedBy(code)) return false;
-        // A rejected release is no error: the worker no longer holds the run either way.
-        const isRelease = ['release', 'decline'].includes(lease.result?.result ?? '');
-        if (detail && !isRelease) this.#report(`the result of run ${lease.held.run} was rejected: ${detail}`);
-        // A permission may take effect in a moment.
-        if (status === 403) unreported.push(lease);
-        return status !== 403 && !(INVALID.includes(status) && replaceRejected(lease, detail ?? `status ${status}`));
-      });
-      this.#free(ended);
-      return unreported;
+      const ended = leases.filter((lease, index) => this.#onCompleted(lease, items[index]));
+      if (refilled) this.#post({ type: 'refilled', keys: this.#forget(ended), ...refilled });
+      else this.#free(ended);
+      return leases.filter((_, index) => items[index]?.status === FORBIDDEN);
     } catch (error) {
       if (leases.some(hasNewFields) && this.#newFields.isRejectedBy((error as CampanileError).code)) return [];
       this.#report(`a completion failed: ${describe(error)}`);
@@ -306,6 +319,34 @@ export class LeaseKeeper {
       this.#isolateRejected(leases, describe(error));
       return [];
     }
+  }
+
+  /** Returns nothing if the results must go in a call of their own. A claim's error must not hold them back. */
+  async #completeAndClaim(leases: Lease[], completions: CompleteRun[], timeout: number): Promise<Refilled | undefined> {
+    if (!this.#refill || this.#isDraining || !this.#completionsField.isLikely) return undefined;
+    if (leases.some(({ isRefilled }) => isRefilled)) return undefined;
+    for (const lease of leases) lease.isRefilled = true;
+    const request = { ...this.#refill, max: leases.length };
+    try {
+      const claimed = await this.#client.claim({ ...request, claim_id: randomUUID(), completions }, { timeout });
+      if (claimed.runs.length === 0) this.#refill = undefined;
+      return { request, claimed };
+    } catch (error) {
+      // The cluster takes back any runs of this claim, because no heartbeat confirms them.
+      this.#refill = undefined;
+      this.#completionsField.isRejectedBy((error as CampanileError).code);
+      return undefined;
+    }
+  }
+
+  /** Returns whether the attempt has ended. Otherwise its result is sent again. */
+  #onCompleted(lease: Lease, item: CompletedRun | undefined): boolean {
+    const { status = 0, code, detail } = item ?? {};
+    if (hasNewFields(lease) && this.#newFields.isRejectedBy(code)) return false;
+    // A rejected release is no error: the worker no longer holds the run either way.
+    const isRelease = ['release', 'decline'].includes(lease.result?.result ?? '');
+    if (detail && !isRelease) this.#report(`the result of run ${lease.held.run} was rejected: ${detail}`);
+    return status !== FORBIDDEN && !(INVALID.includes(status) && replaceRejected(lease, detail ?? `status ${status}`));
   }
 
   /** Halves a rejected batch until the cause is alone, and then replaces that result or forgets it. */

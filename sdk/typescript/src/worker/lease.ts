@@ -25,11 +25,13 @@ export class Lease {
   checkpoint: { number: number; json: string } | undefined;
   /** Set once the handler has ended. */
   result: Result | undefined;
+  /** Whether a claim has asked for a run in its place. A result that is sent again frees no second slot. */
+  isRefilled = false;
 
   constructor(hold: Hold, index: number) {
-    const { key, result, ...held } = hold.runs[index] as Hold['runs'][number];
+    const { key, run, token, result } = hold.runs[index] as Hold['runs'][number];
     this.key = key;
-    this.held = held;
+    this.held = { run, token };
     this.result = result;
     this.isReturned = result !== undefined;
     this.#stopAt = hold.stopAt;

@@ -1,4 +1,6 @@
 // What the worker's main thread and its lease thread share. An attempt is identified by its key.
+import type { ClaimRequest } from '../generated/inputs.js';
+import type { Claimed } from '../generated/types.js';
 import type { Settings } from '../http/settings.js';
 
 export interface ThreadData {
@@ -8,6 +10,8 @@ export interface ThreadData {
   worker: string;
   leaseMs: number;
   hungAfterMs: number;
+  /** Its one cell is 1 while the main thread has more handlers to start. */
+  isStarting: Int32Array;
 }
 
 /** How an attempt ended. `output` is JSON text. */
@@ -27,6 +31,14 @@ export interface Hold {
   runs: { key: number; run: string; token: number; result?: Result }[];
   stopAt: BigInt64Array;
   beatWithinMs: number;
+  /** Set while the queues seem to have more runs. Results then go with this claim, which fills their slots again. */
+  refill: ClaimRequest | undefined;
+}
+
+/** A claim that went with results, and its response. */
+export interface Refilled {
+  request: ClaimRequest;
+  claimed: Claimed;
 }
 
 export type ToThread =
@@ -42,6 +54,8 @@ export type FromThread =
   | { type: 'ready' | 'needToken' }
   /** `start`: the first heartbeat has confirmed the runs. `free`: the worker no longer holds them. */
   | { type: 'start' | 'free'; keys: number[] }
+  /** Like `free`, with the claim that took over the slots. */
+  | ({ type: 'refilled'; keys: number[] } & Refilled)
   | { type: 'stop'; key: number; reason: string }
   /** The worker no longer holds the run, and its handler has had its time to stop. */
   | { type: 'abandon'; key: number }

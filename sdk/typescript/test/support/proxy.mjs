@@ -47,7 +47,7 @@ export function startOlderNode(upstream) {
   return startProxy(upstream, ({ url, body }, forward) =>
     forward({
       url: url.replace('?wait=', '?new_wait='),
-      body: body.replace(/"(handlers|unhandled|stack)":/g, '"new_$1":'),
+      body: body.replace(/"(handlers|unhandled|stack|completions)":/g, '"new_$1":'),
     }),
   );
 }
