@@ -11,7 +11,7 @@ import { promisify } from 'node:util';
 
 import { Client } from 'campanile';
 
-import { freePort, startNode, stopProcess, waitFor } from './support/node.mjs';
+import { BINARY, freePort, startNode, stopProcess, waitFor } from './support/node.mjs';
 
 const SDK = fileURLToPath(new URL('..', import.meta.url));
 const pages = ['typescript.md', 'typescript-worker.md', 'typescript-client.md'];
@@ -116,9 +116,9 @@ test("the guide's Express example accepts a node's webhook, and rejects stale an
   assert.equal((await fetch(url, { method: 'POST', headers, body: '{}' })).status, 409);
 });
 
-test('the benchmark finishes its jobs and prints a rate', async () => {
-  assert.match(
-    await run(process.execPath, join(SDK, 'bench.mjs'), node.endpoint, '200'),
-    /^\d+ empty jobs\/s \(200 jobs/,
-  );
+test('the benchmark finishes its jobs and prints a row for each cluster', async () => {
+  const flags = ['--without-peer', '--jobs=200', '--rounds=1'];
+  const options = { env: { ...env, CAMPANILE_BINARY: BINARY } };
+  const { stdout } = await promisify(execFile)(process.execPath, [join(SDK, 'bench.mjs'), ...flags], options);
+  assert.match(stdout, /^Campanile, one node +\d+ .*\nCampanile, three nodes +\d+ /m);
 });

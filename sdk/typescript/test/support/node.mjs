@@ -44,18 +44,19 @@ async function reserve(port) {
   }
 }
 
-/** Returns a free port that has another free port 100 above it. Both are below the ephemeral range. */
-export async function freePort() {
+/** Returns the first of `count` free ports, each with another free port 100 above it, below the ephemeral range. */
+export async function freePort(count = 1) {
   for (;;) {
     const port = randomInt(20_000, 31_000);
-    if ((await reserve(port)) && (await reserve(port + 100))) return port;
+    const ports = Array.from({ length: count }, (_, index) => [port + index, port + index + 100]).flat();
+    if ((await Promise.all(ports.map(reserve))).every(Boolean)) return port;
   }
 }
 
-/** Starts one node. With `secure`, it has TLS and authentication, and `keys` is the directory of their files. */
-export async function startNode({ binary = BINARY, secure = false } = {}) {
+/** Starts a cluster. With `secure`, it has TLS and authentication, and `keys` is the directory of their files. */
+export async function startNode({ binary = BINARY, secure = false, nodes = 1 } = {}) {
   const directory = mkdtempSync(join(tmpdir(), 'campanile-typescript-'));
-  const flags = ['--nodes=1', `--base-port=${await freePort()}`, `--data=${join(directory, 'data')}`];
+  const flags = [`--nodes=${nodes}`, `--base-port=${await freePort(nodes)}`, `--data=${join(directory, 'data')}`];
   const child = spawn(binary, ['--json', 'dev', ...flags, ...(secure ? ['--secure'] : [])]);
   process.once('exit', () => child.kill());
   const stop = async () => {
@@ -68,5 +69,5 @@ export async function startNode({ binary = BINARY, secure = false } = {}) {
     child.stderr.on('data', (chunk) => (errors += chunk));
     child.on('error', reject).on('close', () => reject(new Error(`the node did not start: ${errors}`)));
   });
-  return { endpoint: endpoints[0], keys, directory, stop };
+  return { endpoint: endpoints.join(), keys, directory, pid: child.pid, stop };
 }
