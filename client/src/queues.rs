@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use campanile_model::api::{
-    BeatRequest, Beaten, ClaimRequest, Claimed, CompleteRequest, Completed, DeadAnswer, DeadRequest, Page, QueueView,
-    RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
+    BeatRequest, Beaten, ClaimRequest, ClaimResponse, Claimed, CompleteRequest, Completed, DeadAnswer, DeadRequest,
+    Page, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{QueueSettings, RunId, WorkerOrder};
 use http::Method;
 
-use crate::call::{Call, Idempotency};
+use crate::call::{Call, Idempotency, Reply};
 use crate::client::Client;
 use crate::error::Result;
 
@@ -23,10 +23,19 @@ impl Client {
     /// Most programs should use a [`Worker`](crate::Worker), which claims, sends heartbeats and completes runs for
     /// them.
     pub async fn claim(&self, request: &ClaimRequest) -> Result<Claimed> {
+        self.send_claim(request).await?.json()
+    }
+
+    /// Like [`claim`](Self::claim), with the results of the request's `completions` and `heartbeats`.
+    pub async fn claim_and_report(&self, request: &ClaimRequest) -> Result<ClaimResponse> {
+        self.send_claim(request).await?.json()
+    }
+
+    async fn send_claim(&self, request: &ClaimRequest) -> Result<Reply> {
         let idempotency = if request.claim_id.is_some() { Idempotency::Idempotent } else { Idempotency::NonIdempotent };
         let call =
             Call::new(Method::POST, self.namespace_path().literal("/claims").finish(), idempotency).json(request)?;
-        self.send(call.min_timeout(request.wait.to_std() + CLAIM_RESPONSE_MARGIN)).await?.json()
+        self.send(call.min_timeout(request.wait.to_std() + CLAIM_RESPONSE_MARGIN)).await
     }
 
     /// Sends a heartbeat, which renews the worker's leases on the listed runs.

@@ -1928,7 +1928,9 @@ ClaimRequest: {
 /** Format: int64 */
 capacity?: number | null;
 claim_id?: string | null;
+completions?: components["schemas"]["CompleteRun"][];
 handlers?: string | null;
+heartbeats?: components["schemas"]["BeatRun"][];
 labels?: components["schemas"]["BTreeMap"];
 lease?: components["schemas"]["Millis"];
 /** Format: int32 */
@@ -1942,6 +1944,8 @@ zone?: string | null;
 Claimed: {
 beat_within: components["schemas"]["Millis"];
 cancelled?: components["schemas"]["Held"][];
+completions?: components["schemas"]["CompletedRun"][];
+heartbeats?: components["schemas"]["BeatenRun"][];
 order?: components["schemas"]["WorkerOrder"];
 refused?: components["schemas"]["RefusedQueue"][];
 runs: components["schemas"]["ClaimedRun"][];

@@ -43,6 +43,12 @@ pub struct ClaimRequest {
     /// then waits for a worker with another set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handlers: Option<String>,
+    /// Results to report, as in `POST …/completions`. A claim that has completions or heartbeats never waits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub completions: Vec<RunReport>,
+    /// Leases to confirm or renew, as in `POST …/heartbeats`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub heartbeats: Vec<BeatRun>,
 }
 
 fn default_max() -> u32 {
@@ -68,19 +74,46 @@ impl ClaimRequest {
             zone: None,
             version: None,
             handlers: None,
+            completions: Vec::new(),
+            heartbeats: Vec::new(),
         }
     }
 
     pub fn worker_info(&self) -> AboutWorker {
-        let Self { capacity, labels, zone, version, queues, .. } = self.clone();
-        AboutWorker { capacity, labels, zone, version, queues }
+        AboutWorker {
+            capacity: self.capacity,
+            labels: self.labels.clone(),
+            zone: self.zone.clone(),
+            version: self.version.clone(),
+            queues: self.queues.clone(),
+        }
+    }
+}
+
+/// The fields that a [`ClaimResponse`] has had from the start. Released programs write them all out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claimed {
+    pub runs: Vec<ClaimedRun>,
+    pub beat_within: Millis,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cancelled: Vec<Held>,
+    #[serde(default, skip_serializing_if = "is_default_order")]
+    pub order: WorkerOrder,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<RefusedQueue>,
+}
+
+impl From<Claimed> for ClaimResponse {
+    fn from(Claimed { runs, beat_within, cancelled, order, refused }: Claimed) -> Self {
+        Self { runs, beat_within, cancelled, order, refused, completions: Vec::new(), heartbeats: Vec::new() }
     }
 }
 
 /// The response to a claim. `runs` is empty if none became available in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Claimed {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Claimed))]
+#[non_exhaustive]
+pub struct ClaimResponse {
     pub runs: Vec<ClaimedRun>,
     /// The first heartbeat must arrive within this time. It confirms that the worker received this response; without it
     /// the runs return to their queues.
@@ -94,6 +127,12 @@ pub struct Claimed {
     /// Requested queues that were skipped because they do not exist or the caller may not claim from them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedQueue>,
+    /// One item for each of the request's completions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub completions: Vec<CompletedRun>,
+    /// One item for each of the request's heartbeats.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub heartbeats: Vec<BeatenRun>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

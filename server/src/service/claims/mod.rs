@@ -4,9 +4,10 @@ pub(crate) mod probation;
 pub(crate) mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::time::{Duration, Instant};
 
-use campanile_model::api::{ClaimRequest, Claimed, ClaimedRun, Held, RefusedQueue};
+use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, Claimed, ClaimedRun, Held, RefusedQueue};
 use campanile_model::codec::encoded_len;
 use campanile_model::{
     AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey, HANDLERS_LABEL,
@@ -15,6 +16,7 @@ use campanile_model::{
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
+use futures::future::{OptionFuture, join3};
 
 use super::workers::{check_bytes, check_count, check_worker};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, op};
@@ -42,18 +44,59 @@ const READ_BATCH: usize = 32;
 /// The name and payload of each task version.
 type Definitions = BTreeMap<DefinitionKey, (String, Option<Json>)>;
 
+/// How hard a claim looks for runs before it returns without any.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effort {
+    Thorough,
+    /// It takes only what this node knows of and no other claim has asked for. The worker's next claim finds the rest.
+    Quick,
+}
+
 impl Service {
     /// Claims runs for a worker, waiting up to `request.wait` for some to become available.
-    pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> ServiceResult<Claimed> {
+    ///
+    /// A claim that carries completions or heartbeats does not wait. Its three parts are proposed at the same time, so
+    /// that they can share a log entry, and each is carried out even if another fails.
+    pub async fn claim(
+        &self,
+        by: &Principal,
+        namespace: String,
+        mut request: ClaimRequest,
+    ) -> ServiceResult<ClaimResponse> {
         self.authorize(&op::CLAIM, by, Some(&namespace)).await?;
         check_claim(&request)?;
+        let (completions, heartbeats) = (take(&mut request.completions), take(&mut request.heartbeats));
+        if completions.is_empty() && heartbeats.is_empty() {
+            return Ok(self.claim_runs(by, namespace, request, Effort::Thorough).await?.into());
+        }
+        let worker = request.worker.clone();
+        let completing = (!completions.is_empty())
+            .then(|| self.complete(by, namespace.clone(), worker.clone(), completions.into_iter().map(Ok).collect()));
+        let renewing = (!heartbeats.is_empty())
+            .then(|| self.heartbeat(by, namespace.clone(), BeatRequest { worker, runs: heartbeats }));
+        let claiming = self.claim_runs(by, namespace, ClaimRequest { wait: Millis(0), ..request }, Effort::Quick);
+        // Boxed, so that the many claims that only wait stay small.
+        let (renewed, completed, claimed) =
+            Box::pin(join3(OptionFuture::from(renewing), OptionFuture::from(completing), claiming)).await;
+        let mut response = ClaimResponse::from(claimed?);
+        response.completions = completed.transpose()?.map_or_else(Vec::new, |completed| completed.runs);
+        response.heartbeats = renewed.transpose()?.map_or_else(Vec::new, |renewed| renewed.runs);
+        Ok(response)
+    }
+
+    async fn claim_runs(
+        &self,
+        by: &Principal,
+        namespace: String,
+        mut request: ClaimRequest,
+        effort: Effort,
+    ) -> ServiceResult<Claimed> {
         if let Some(handlers) = request.handlers.take().filter(|_| self.replica.levels().current() >= Level::V17) {
             request.labels.insert(HANDLERS_LABEL.to_owned(), handlers);
         }
         let started = self.clock.instant();
-        let deadline = started + wait_timeout(request.wait, self.clock.now());
         let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
-        let claimed = self.wait_for_runs(by, namespace, request, started, deadline).await?;
+        let claimed = self.wait_for_runs(by, namespace, request, started, effort).await?;
         Ok(Claimed { refused, ..claimed })
     }
 
@@ -63,8 +106,9 @@ impl Service {
         namespace: String,
         request: ClaimRequest,
         started: Instant,
-        deadline: Instant,
+        effort: Effort,
     ) -> ServiceResult<Claimed> {
+        let deadline = started + wait_timeout(request.wait, self.clock.now());
         if !self.waiters.has_capacity(&namespace) {
             return Err(ServiceError::new(
                 Code::Overloaded,
@@ -82,12 +126,13 @@ impl Service {
         // Two kinds of claim need a read barrier before they can return empty. One with an id may have been granted
         // before, on any node, and its response lost. One with a short wait must not miss runs only because this node
         // lags.
-        let needs_barrier = request.claim_id.is_some() || request.wait <= BARRIER_INTERVAL;
+        let is_thorough = effort == Effort::Thorough;
+        let needs_barrier = is_thorough && (request.claim_id.is_some() || request.wait <= BARRIER_INTERVAL);
         let pause = self.until_next_barrier().min(request.wait.to_std());
         let mut barrier_at = needs_barrier.then(|| self.clock.instant() + pause);
         loop {
             // A claim that does not wait competes for every claimable run.
-            let is_woken = handle.begin_check() || request.wait == Millis(0);
+            let is_woken = handle.begin_check() || (is_thorough && request.wait == Millis(0));
             let (mut mode, mut queues, mut has_claimable) =
                 self.check_queues(&worker, &request, initial_mode.take(), is_woken)?;
             if !has_claimable && let Some(at) = barrier_at {
@@ -457,6 +502,8 @@ fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
         check_bytes("claim_id", id, limits::WORKER_BYTES)?;
     }
     check_count("queues", request.queues.len(), limits::CLAIM_QUEUES)?;
+    check_count("completions", request.completions.len(), limits::CLAIM_RUNS as usize)?;
+    check_count("heartbeats", request.heartbeats.len(), limits::BEAT_RUNS)?;
     for (index, queue) in request.queues.iter().enumerate() {
         check_queue_name(&format!("queues[{index}]"), queue)?;
     }

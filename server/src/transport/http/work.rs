@@ -5,8 +5,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::{Extension, Json};
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, ClaimRequest, Claimed, CompleteRequest, Completed, DeadAnswer, DeadRequest, Page,
-    Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
+    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, CompleteRequest, Completed, DeadAnswer, DeadRequest,
+    Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{Code, QueueSettings, WorkerName, WorkerOrder, limits};
 use campanile_store::WorkerQuery;
@@ -38,16 +38,19 @@ fn is_forbidden(code: &str) -> bool {
 /// Claims waiting runs from a worker's queues. If there are none, waits up to `wait` for some.
 #[utoipa::path(post, path = op::CLAIM.route, operation_id = op::CLAIM.name, tag = "work", request_body = ClaimRequest,
     params(("ns" = String, Path, description = "Namespace")),
-    responses((status = 200, body = Claimed), (status = 404, description = "None of the queues exists", body = Problem)))]
+    responses((status = 200, body = ClaimResponse), (status = 404, description = "None of the queues exists", body = Problem)))]
 pub async fn claim(
     State(api): State<Api>,
     caller: Principal,
     Segments(ns): Segments<String>,
     Params(Empty {}): Params<Empty>,
     request: Body,
-) -> ServiceResult<PartialResponse<Claimed>> {
+) -> ServiceResult<PartialResponse<ClaimResponse>> {
     let claimed = api.service.claim(&caller, ns, json(request, &[]).await?).await?;
-    let is_forbidden = claimed.refused.iter().any(|queue| is_forbidden(&queue.code));
+    let completions = claimed.completions.iter().filter_map(|run| run.code.as_deref());
+    let heartbeats = claimed.heartbeats.iter().filter_map(|run| run.code.as_deref());
+    let queues = claimed.refused.iter().map(|queue| queue.code.as_str());
+    let is_forbidden = queues.chain(completions).chain(heartbeats).any(is_forbidden);
     Ok(partial_response(claimed, is_forbidden))
 }
 

@@ -1,4 +1,5 @@
-//! A worker of the job workload. It does what each job's payload says, and at times loses a run.
+//! A worker of the job workload. It does what each job's payload says, and at times loses a run. Half of its
+//! reports travel in a claim.
 
 use campanile_model::Millis;
 use campanile_model::api::{ClaimRequest, ClaimedRun, CompleteRun, RunReport, WorkResult};
@@ -25,18 +26,32 @@ impl Worker {
         let name = self.name;
         let (wait, lease, handlers) = (Millis::from_secs(2), Millis::from_secs(3), Some(name.to_owned()));
         let claim = &ClaimRequest { max: 8, wait, lease, handlers, ..ClaimRequest::new(name, vec![QUEUE.to_owned()]) };
+        let mut runs = Vec::new();
         loop {
-            let Ok(claimed) = nodes.call_once(|client| async move { client.claim(claim).await }).await else {
-                sleep(RETRY_DELAY).await;
-                continue;
-            };
-            let (jobs, reports): (Vec<u64>, Vec<_>) = claimed.runs.iter().filter_map(|run| self.work(run)).unzip();
-            let reports = &reports;
+            if runs.is_empty() {
+                let Ok(claimed) = nodes.call_once(|client| async move { client.claim(claim).await }).await else {
+                    sleep(RETRY_DELAY).await;
+                    continue;
+                };
+                runs = claimed.runs;
+            }
+            let (jobs, reports): (Vec<u64>, Vec<_>) = runs.drain(..).filter_map(|run| self.work(&run)).unzip();
             if reports.is_empty() {
                 continue;
             }
-            let answer = nodes.call_with_retry(|client| async move { client.report(name, reports).await }).await;
-            let results = answer.into_iter().flat_map(|answer| answer.runs);
+            let combined = &ClaimRequest { completions: reports, ..claim.clone() };
+            let reports = &combined.completions;
+            let mut answer = None;
+            if self.rng.random_bool(0.5) {
+                answer = nodes.call_once(|client| async move { client.claim_and_report(combined).await }).await.ok();
+            }
+            let results = if let Some(answer) = answer {
+                runs = answer.runs;
+                answer.completions
+            } else {
+                let answer = nodes.call_with_retry(|client| async move { client.report(name, reports).await }).await;
+                answer.map(|answer| answer.runs).unwrap_or_default()
+            };
             for ((job, report), result) in jobs.into_iter().zip(reports).zip(results) {
                 if report.result == WorkResult::Succeed && result.code.is_none() {
                     self.recorder.record(Event::Job(JobEvent::Succeeded { job, run: report.run }));
