@@ -83,6 +83,16 @@ impl BatchLimiter {
         Some(BatchPermit { _batch: batch, _units: units, reservation: (self, namespace, needed) })
     }
 
+    /// Like [`Self::compute`], for work on about `bytes` of a batch. If they are few, it runs at once: it takes less
+    /// than the change of threads, and must not wait for a large batch.
+    pub async fn compute_on<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        if bytes as u64 <= SMALL_BODY_BYTES { Ok(work()) } else { self.compute(work).await }
+    }
+
     /// Runs CPU-heavy work for a batch on a blocking thread, one job at a time.
     pub async fn compute<T: Send + 'static>(
         &self,

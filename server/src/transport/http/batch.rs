@@ -52,7 +52,8 @@ pub async fn post(
     api.service.check_namespace(&ns).await?;
     let now = api.service.clock.now();
     let namespace = ns.clone();
-    let (numbers, items) = api.batches.compute(move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
+    let (numbers, items) =
+        api.batches.compute_on(bytes.len(), move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
     let results = api.service.create_tasks(&caller, &ns, items, mode, trace(&api, &headers)).await?;
     respond(&api, numbers.into_iter().zip(results).collect(), result_line).await
 }
@@ -70,7 +71,9 @@ pub(super) async fn respond<T: Send + 'static, L: serde::Serialize + 'static>(
     let forbidden = results.iter().filter_map(|(_, result)| Some(result.as_ref().err()?.code)).find(is_forbidden);
     let text = api
         .batches
-        .compute(move || encode_lines(results.into_iter().map(|(line, result)| result_line(line, result))))
+        .compute_on(results.len() * RESULT_LINE_BYTES, move || {
+            encode_lines(results.into_iter().map(|(line, result)| result_line(line, result)))
+        })
         .await?;
     let mut response = text.map_err(encoding_error)?.into_response();
     // Lets the auth layer audit the denial, as it does when a whole request is denied.

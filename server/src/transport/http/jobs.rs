@@ -1,11 +1,13 @@
 //! Handlers for jobs: triggers, batches of them, rescheduling, and changes of the runs that match a filter.
 
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use campanile_model::api::{JobLine, JobRequest, RescheduleRequest, RunSelection, RunView, SelectedRuns, Triggered};
 use campanile_model::{Code, Millis, Rejection, TaskName, limits};
+use futures::future::Either;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
@@ -14,7 +16,7 @@ use super::runs::RunPath;
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Job, JobContext, Principal, RunAction, ServiceError};
-use crate::transport::common::admission;
+use crate::transport::common::admission::{self, BatchPermit, BodyPermit};
 use crate::transport::common::extract::{
     Empty, Params, ResourcePath, Segments, body, check_idempotency_key, fingerprint, idempotency_key, json, read_json,
     reject_conditions,
@@ -71,17 +73,37 @@ pub async fn trigger_batch(
 ) -> ServiceResult<Response> {
     let (context, key) = (context_of(&api, path.task(), &headers)?, idempotency_key(&headers)?);
     let namespace = context.task.namespace.clone();
-    let Some(_permit) = api.batches.admit(&namespace, &request) else { return Err(admission::reject(request).await) };
-    let bytes = body(request, limits::BATCH_BODY_BYTES).await?;
+    let (bytes, _permit) = read_batch(&api, &caller, &namespace, request).await?;
     api.service.check_namespace(&namespace).await?;
     let parse = move |number, text: &[u8]| {
         let mut job = read_job(text).map_err(|error| error.0)?;
         job.key = job.key.or_else(|| key.as_deref().map(|key| line_key(key, number)));
         Ok(job)
     };
-    let (numbers, jobs) = api.batches.compute(move || parse_lines(&bytes, "job", parse)).await??;
+    let (numbers, jobs) = api.batches.compute_on(bytes.len(), move || parse_lines(&bytes, "job", parse)).await??;
     let results = api.service.trigger_batch(&caller, context, jobs).await?;
     respond(&api, numbers.into_iter().zip(results).collect(), result_line).await
+}
+
+/// Admits a batch of jobs and reads it. A short one counts as an ordinary request, and takes no slot for batches: the
+/// SDKs send concurrent triggers that way, from any number of processes.
+async fn read_batch<'a>(
+    api: &'a Api,
+    caller: &Principal,
+    namespace: &'a str,
+    mut request: Body,
+) -> ServiceResult<(Bytes, Either<Option<BodyPermit>, BatchPermit<'a>>)> {
+    if request.size_hint().upper().is_some_and(|bytes| bytes <= limits::BODY_BYTES as u64)
+        && let Ok(permit) = api.bodies.admit(&api.service.caller_key(caller), &request)
+    {
+        let bytes = body(request, limits::BODY_BYTES).await?;
+        if bytes.trim_ascii_end().split(|byte| *byte == b'\n').nth(limits::SHORT_BATCH_JOBS).is_none() {
+            return Ok((bytes, Either::Left(permit)));
+        }
+        request = bytes.into();
+    }
+    let Some(permit) = api.batches.admit(namespace, &request) else { return Err(admission::reject(request).await) };
+    Ok((body(request, limits::BATCH_BODY_BYTES).await?, Either::Right(permit)))
 }
 
 fn context_of(api: &Api, task: TaskName, headers: &HeaderMap) -> ServiceResult<JobContext> {
