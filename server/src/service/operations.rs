@@ -62,6 +62,12 @@ impl Operation {
 /// for methods.
 pub const UNKNOWN: Operation = new("unknown", "", "", Authenticated);
 
+/// Returns the operation with this method and route.
+pub fn find(method: &str, route: &str) -> Option<&'static Operation> {
+    // Few routes have the same length, so comparing them first reads the least text.
+    ALL.iter().find(|operation| operation.routes().any(|own| own == route) && operation.method == method)
+}
+
 macro_rules! operations {
     ($($name:ident = $operation:expr;)*) => {
         $(pub const $name: Operation = $operation;)*

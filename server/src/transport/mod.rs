@@ -12,8 +12,11 @@ pub(crate) mod listener;
 pub(crate) fn router(state: common::ApiState) -> axum::Router {
     let api = common::Api::new(state);
     let router = http::router(&api);
-    // `merge` keeps the fallback of its argument.
     #[cfg(feature = "grpc")]
-    let router = grpc::router(&api).merge(router).layer(axum::middleware::from_fn(grpc::reject_unknown_method));
+    let router = {
+        // Only a request that matches no route can be a call of an unknown method.
+        let unknown = tower::Layer::layer(&axum::middleware::from_fn(grpc::reject_unknown_method), router.clone());
+        grpc::router(&api).merge(router).fallback_service(unknown)
+    };
     router
 }

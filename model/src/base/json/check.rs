@@ -1,5 +1,6 @@
 //! Validates that a JSON text means the same to every parser.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -90,6 +91,10 @@ impl<'de> Deserialize<'de> for Depth {
     }
 }
 
+/// Borrowed from the text, unless it has escapes.
+#[derive(Deserialize)]
+struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
+
 struct DepthVisitor;
 
 impl<'de> Visitor<'de> for DepthVisitor {
@@ -135,7 +140,7 @@ impl<'de> Visitor<'de> for DepthVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Depth, A::Error> {
         let (mut deepest, mut seen) = (0, BTreeSet::new());
-        while let Some(field) = fields.next_key::<String>()? {
+        while let Some(field) = fields.next_key::<FieldName<'de>>()?.map(|FieldName(name)| name) {
             // The reserved name is reported like a duplicate, on its first occurrence.
             if seen.contains(&field) || field == RAW {
                 return Err(serde::de::Error::custom(format_args!("{DUPLICATE_PREFIX}{field}\u{0}")));

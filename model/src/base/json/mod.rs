@@ -110,14 +110,19 @@ impl Json {
 
 /// Removes whitespace outside strings.
 fn compact(text: &str) -> String {
+    if !text.bytes().any(|byte| byte.is_ascii_whitespace()) {
+        return text.to_owned();
+    }
     let (mut in_string, mut is_escaped) = (false, false);
-    let keep = |c: &char| {
-        let escapes = in_string && !is_escaped && *c == '\\';
-        in_string ^= *c == '"' && !is_escaped;
+    let keep = |c: char| {
+        let escapes = in_string && !is_escaped && c == '\\';
+        in_string ^= c == '"' && !is_escaped;
         is_escaped = escapes;
         in_string || !c.is_ascii_whitespace()
     };
-    text.chars().filter(keep).collect()
+    let mut compact = text.to_owned();
+    compact.retain(keep);
+    compact
 }
 
 impl FromStr for Json {

@@ -55,6 +55,12 @@ impl<'a> Text<'a> {
         T::deserialize(self)
     }
 
+    /// Returns the content of a string that has no escapes.
+    fn plain_string(self) -> Option<&'a str> {
+        let content = self.0.strip_prefix('"')?.strip_suffix('"')?;
+        content.bytes().all(|byte| byte >= b' ' && byte != b'\\' && byte != b'"').then_some(content)
+    }
+
     /// Parses a scalar. Rejects a number that cannot be represented exactly.
     fn scalar(self) -> serde_json::Result<Value> {
         if self.0.starts_with(|c: char| c == '-' || c.is_ascii_digit()) && !is_exact(self.0) {
@@ -99,6 +105,9 @@ impl<'de> Deserializer<'de> for Text<'de> {
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if let Some(fields) = self.fields() {
             return object(fields).deserialize_any(visitor);
+        }
+        if let Some(text) = self.plain_string() {
+            return visitor.visit_borrowed_str(text);
         }
         match self.items() {
             Some(items) => SeqDeserializer::<_, Error>::new(items.into_iter()).deserialize_any(visitor),

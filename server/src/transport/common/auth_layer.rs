@@ -4,12 +4,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{FromRequestParts, MatchedPath, RawPathParams, Request, State};
+use axum::extract::{FromRequestParts, MatchedPath, RawPathParams, Request};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use campanile_model::{Actor, Code, Rejection, limits};
 use campanile_seam::tls::PeerCertificate;
 use futures::StreamExt;
+use http::Method;
 use http::header::{CONTENT_TYPE, EXPECT, HeaderMap};
 use http::request::Parts;
 use http_body_util::BodyExt;
@@ -33,15 +34,12 @@ pub const DISCARD_BYTES: usize = 64 << 10;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Passes a request to its handler with the caller's `Principal` attached, or rejects it.
-pub async fn authorize_request(State(api): State<Api>, request: Request, next: Next) -> Response {
+pub async fn authorize_request(api: &Api, request: Request, next: Next) -> Response {
     let (mut parts, mut body) = request.into_parts();
-    let route = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
+    let route = parts.extensions.get::<MatchedPath>().cloned();
     // `HEAD` has the same requirement as `GET`.
-    let method = if parts.method == http::Method::HEAD { "GET" } else { parts.method.as_str() }.to_owned();
-    let matches = |operation: &&Operation| {
-        operation.method == method && operation.routes().any(|own| Some(own) == route.as_deref())
-    };
-    let listed = op::ALL.iter().find(matches);
+    let method = if parts.method == Method::HEAD { Method::GET } else { parts.method.clone() };
+    let listed = route.as_ref().and_then(|route| op::find(method.as_str(), route.as_str()));
     if listed.is_none() {
         discard_body(&parts, &mut body, DISCARD_BYTES).await;
     }
@@ -49,18 +47,14 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         return ServiceError::new(Code::NotFound, format!("there is no route for {}", parts.uri.path()))
             .into_response();
     };
-    let path_params: Vec<(bool, String)> = match RawPathParams::from_request_parts(&mut parts, &()).await {
-        Ok(params) => params.iter().map(|(name, value)| (name == "ns", hide_tokens(value))).collect(),
-        Err(_) => Vec::new(),
-    };
-    let find = |namespace_wanted: bool| {
-        path_params.iter().find(|(is_namespace, _)| *is_namespace == namespace_wanted).map(|(_, value)| value.clone())
-    };
-    let (namespace, resource) = (find(true), find(false).unwrap_or_default());
-    let operation = listed.unwrap_or(&op::UNKNOWN);
-    let info =
-        RequestInfo { namespace, resource, ..RequestInfo::new(&api, &parts, format!("{method} {route}"), operation) };
-    let admitting = async { info.admit(&api, &parts, info.authenticate(&api, &parts).await?).await };
+    let (mut namespace, mut resource) = (None, None);
+    for (name, value) in RawPathParams::from_request_parts(&mut parts, &()).await.iter().flatten() {
+        (if name == "ns" { &mut namespace } else { &mut resource }).get_or_insert_with(|| hide_tokens(value));
+    }
+    let (operation, action) = (listed.unwrap_or(&op::UNKNOWN), [method.as_str(), " ", route.as_str()].concat());
+    let resource = resource.unwrap_or_default();
+    let info = RequestInfo { namespace, resource, ..RequestInfo::new(api, &parts, action, operation) };
+    let admitting = async { info.admit(api, &parts, info.authenticate(api, &parts).await?).await };
     let caller = match admitting.await {
         Ok(caller) => caller,
         Err(error) => {
@@ -101,19 +95,19 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
     let error_code = response.extensions().get::<Code>().copied();
     if let Some(code @ (Code::Unauthenticated | Code::Forbidden)) = error_code {
         // The service or the leader denied the request.
-        info.record_denial(&api, &caller.to_string(), code);
+        info.record_denial(api, &caller.to_string(), code);
     }
     // The caller may have lost the permission during a long wait.
-    if method == "GET"
+    if method == Method::GET
         && api.service.clock.instant().saturating_duration_since(started) >= RECHECK_INTERVAL
-        && let Err(rejection) = info.recheck(&api, &caller)
+        && let Err(rejection) = info.recheck(api, &caller)
     {
-        info.record_denial(&api, &caller.to_string(), rejection.code);
+        info.record_denial(api, &caller.to_string(), rejection.code);
         return ServiceError(rejection).into_response();
     }
     if response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream") {
         return response
-            .map(|body| Body::from_stream(body.into_data_stream().take_until(info.until_denied(api, caller))));
+            .map(|body| Body::from_stream(body.into_data_stream().take_until(info.until_denied(api.clone(), caller))));
     }
     response
 }

@@ -1,7 +1,6 @@
 //! The middleware that counts, times and traces requests, and says how stale a stale read is.
 
-use axum::extract::{MatchedPath, Request, State};
-use axum::middleware::Next;
+use axum::extract::{MatchedPath, Request};
 use axum::response::Response;
 use campanile_model::Level;
 use http::HeaderValue;
@@ -15,12 +14,26 @@ const STALENESS: &str = "campanile-staleness-ms";
 
 /// A gRPC call has two extensions: its request has its `Operation`, and its response has the HTTP status that stands for
 /// its result.
-pub async fn measure(State(api): State<Api>, mut request: Request, next: Next) -> Response {
+#[cfg(any(feature = "grpc", feature = "console"))]
+pub async fn measure(
+    axum::extract::State(api): axum::extract::State<Api>,
+    request: Request,
+    next: axum::middleware::Next,
+) -> Response {
+    around(&api, request, |request| next.run(request)).await
+}
+
+/// Measures a request that `respond` serves.
+pub async fn around<F: Future<Output = Response>>(
+    api: &Api,
+    mut request: Request,
+    respond: impl FnOnce(Request) -> F,
+) -> Response {
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned()).unwrap_or_default();
-    let (started, span) = (api.service.clock.instant(), begin_span(&api, &route, &mut request));
+    let (started, span) = (api.service.clock.instant(), begin_span(api, &route, &mut request));
     let is_stale = request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "consistency=stale"));
     let staleness = if is_stale { Some(api.service.staleness().await) } else { None };
-    let mut response = next.run(request).await;
+    let mut response = respond(request).await;
     let status = response.extensions().get().copied().unwrap_or(response.status());
     if let Some(staleness) = staleness.filter(|_| status.is_success() || status == http::StatusCode::NOT_FOUND) {
         response.headers_mut().insert(STALENESS, HeaderValue::from(campanile_model::Millis::from(staleness).0));

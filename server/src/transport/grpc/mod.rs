@@ -17,7 +17,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state, map_request_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post_service;
@@ -139,7 +139,7 @@ fn is_grpc(request: &Request) -> bool {
 
 /// Answers a call of a method that the node does not have. Passes other requests on.
 pub async fn reject_unknown_method(request: Request, next: Next) -> Response {
-    if !is_grpc(&request) || request.extensions().get::<MatchedPath>().is_some() {
+    if !is_grpc(&request) {
         return next.run(request).await;
     }
     let (parts, mut body) = request.into_parts();

@@ -35,7 +35,9 @@ mod work;
 mod workflows;
 
 use axum::Router;
-use axum::middleware::from_fn_with_state;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
 
 use super::common::{Api, auth_layer, measure};
 use crate::service::{ServiceResult, operations as op};
@@ -44,9 +46,14 @@ use crate::service::{ServiceResult, operations as op};
 pub fn router(api: &Api) -> Router {
     let router = routes::bind(routes::router(), &op::GET_OPENAPI, openapi::document);
     let router = routes::bind(router, &op::GET_ERROR_PAGE, openapi::error_page)
-        .layer(from_fn_with_state(api.clone(), auth_layer::authorize_request));
+        .layer(from_fn_with_state(api.clone(), measure_and_authorize));
     // `merge` keeps the fallback of its argument, and the API's answers unknown paths with a problem.
     #[cfg(feature = "console")]
-    let router = super::console::router().merge(router);
-    router.layer(from_fn_with_state(api.clone(), measure::measure)).with_state(api.clone())
+    let router = super::console::router().layer(from_fn_with_state(api.clone(), measure::measure)).merge(router);
+    router.with_state(api.clone())
+}
+
+/// The API's only middleware, because each layer copies the request and allocates its future.
+async fn measure_and_authorize(State(api): State<Api>, request: Request, next: Next) -> Response {
+    measure::around(&api, request, |request| auth_layer::authorize_request(&api, request, next)).await
 }
