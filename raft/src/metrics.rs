@@ -89,6 +89,8 @@ metrics! {
     proposals_conflicted,
     /// Log entries proposed.
     entries_proposed,
+    /// Commands in the log entries proposed.
+    commands_proposed,
     /// Linearizable reads served.
     reads,
     /// Quorum checks made for linearizable reads.

@@ -3,7 +3,7 @@
 //! It appends only while the node leads and has applied its term's first entry, and only under that term. Each
 //! timestamp is at least the previous one and the last applied one, so time never goes back along the log.
 //!
-//! An entry wakes about sixty threads on three nodes, however small it is. So under many small proposals, those that
+//! An entry wakes dozens of threads on three nodes, however small it is. So under many small proposals, those that
 //! arrive while an entry is in flight linger briefly and share the next entry, whatever their lanes.
 
 use std::ops::Range;
@@ -38,6 +38,10 @@ const LARGE_PROPOSAL_BYTES: usize = 4 << 10;
 /// A small queue lingers for twice the latency of an entry, but at most this long, counted from the start of the last
 /// entry.
 const MAX_LINGER: Duration = Duration::from_millis(4);
+/// After an entry with [`CROWDED_JOBS`] it also waits for the entries in flight, but at most this long. So entries grow
+/// as the nodes get busier, a light load is not delayed, and a slow network still has several entries in flight.
+const MAX_HOLD: Duration = Duration::from_millis(10);
+const CROWDED_JOBS: usize = 12;
 /// After this many retries, a proposal's conflict is returned to the caller.
 const MAX_CONFLICTS: u32 = 5;
 /// Once in this many entries, the lanes are served from the lowest priority up, so that none starves.
@@ -95,9 +99,9 @@ struct Batcher {
     applying: FuturesUnordered<BoxFuture<'static, ()>>,
     last_timestamp: Timestamp,
     entries: u64,
-    /// When the last entry was started, and whether it combined several proposals.
+    /// When the last entry was started, and how many proposals it combined.
     began: Instant,
-    is_shared: bool,
+    last_jobs: usize,
     /// The latency of the last finished entry.
     last_latency: Duration,
 }
@@ -114,7 +118,7 @@ pub async fn run(lanes: Arc<Lanes>, deps: Deps) {
         last_timestamp: Timestamp::MIN,
         entries: 0,
         began: deps.clock.instant(),
-        is_shared: false,
+        last_jobs: 0,
         last_latency: Duration::ZERO,
         deps,
     };
@@ -173,8 +177,9 @@ impl Batcher {
     /// Returns how much longer a queue of `waiting` bytes lingers for more proposals. A single sequential caller never
     /// lingers.
     fn linger_time(&self, waiting: usize) -> Option<Duration> {
-        let is_busy = self.is_shared || !self.in_flight.is_empty();
-        let until = self.began + MAX_LINGER.min(self.last_latency * 2);
+        let is_busy = self.last_jobs > 1 || !self.in_flight.is_empty();
+        let is_crowded = self.last_jobs >= CROWDED_JOBS && !self.in_flight.is_empty();
+        let until = self.began + if is_crowded { MAX_HOLD } else { MAX_LINGER.min(self.last_latency * 2) };
         let pause = until.saturating_duration_since(self.deps.clock.instant());
         (is_busy && (1..SMALL_QUEUE_BYTES).contains(&waiting) && !pause.is_zero()).then_some(pause)
     }
@@ -241,7 +246,7 @@ impl Batcher {
         }
         let lanes = draft.lanes();
         let is_large = lanes == [Lane::Api] && draft.commands.len() >= LARGE_ENTRY_WRITES;
-        let jobs = draft.jobs;
+        let (jobs, commands) = (draft.jobs, draft.commands.len());
         let content = Content::new(&Entry { time, commands: draft.commands }, self.deps.levels.current());
         let (responder, result) = OneshotResponder::new_pair();
         let write = self.deps.raft.write(content).with_leader(CommittedLeaderId::new(term)).responder(responder);
@@ -252,9 +257,10 @@ impl Batcher {
         }
         self.entries += 1;
         self.deps.metrics.entries_proposed.add(1);
+        self.deps.metrics.commands_proposed.add(commands as u64);
         lanes.iter().for_each(|lane| self.lanes.entry_started(*lane));
         let began = self.deps.clock.instant();
-        (self.began, self.is_shared) = (began, jobs.len() > 1);
+        (self.began, self.last_jobs) = (began, jobs.len());
         if is_large {
             self.window.acquire();
         } else if lanes.contains(&Lane::Fire) {
