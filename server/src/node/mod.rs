@@ -68,7 +68,7 @@ pub struct Node {
     executor_ended: oneshot::Receiver<()>,
     server_ended: Option<oneshot::Receiver<()>>,
     /// Declared last, so that it is dropped after the rest of the node.
-    _threads: [ThreadPool; 3],
+    _threads: [ThreadPool; 4],
 }
 
 impl Node {

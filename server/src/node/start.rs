@@ -39,9 +39,12 @@ use crate::transport::common::subscribers::Subscribers;
 use crate::transport::listener;
 use crate::transport::listener::LocalRouter;
 
-/// Consensus (with the scheduler) and deliveries have separate thread pools, so that neither delays the other, and
-/// requests delay neither.
-const CONSENSUS_THREADS: usize = 4;
+/// Consensus, the leader's own work and deliveries have separate threads, so that none delays another, and requests
+/// delay none. Consensus has only one: its tasks hand each entry to each other, and waking a thread for that costs more
+/// than the task.
+const CONSENSUS_THREADS: usize = 1;
+
+const LEADER_THREADS: usize = 4;
 
 const DELIVERY_THREADS: usize = 16;
 
@@ -80,6 +83,7 @@ impl Node {
         let access = Auth::new(config.access.clone(), config.issuers.clone());
         let preparer = Arc::new(Preparer::new(plans.clone(), access.clone(), config.vault.clone(), seam::rng()));
         let consensus = ThreadPool::start("consensus", CONSENSUS_THREADS).map_err(NodeError::Threads)?;
+        let leading = ThreadPool::start("leader", LEADER_THREADS).map_err(NodeError::Threads)?;
         let deliveries = ThreadPool::start("deliveries", DELIVERY_THREADS).map_err(NodeError::Threads)?;
         let scans = ThreadPool::start_low_priority("reading", SCAN_THREADS).map_err(NodeError::Threads)?;
         let replica = {
@@ -151,16 +155,16 @@ impl Node {
             plans.clone(),
             metrics.clone(),
         );
-        start(&consensus, supervisor, "scheduler", scheduler);
+        start(&leading, supervisor, "scheduler", scheduler);
         start(
-            &consensus,
+            &leading,
             supervisor,
             "background",
             crate::leader::background::run(replica.clone(), clock.clone(), plans.clone()),
         );
-        start(&consensus, supervisor, "delayed-jobs", crate::leader::delayed::run(replica.clone(), clock.clone()));
-        start(&consensus, supervisor, "evaluator", crate::leader::workflows::run(replica.clone(), clock.clone()));
-        start(&consensus, supervisor, "inboxes", crate::events::inbox::run(replica.clone(), clock.clone()));
+        start(&leading, supervisor, "delayed-jobs", crate::leader::delayed::run(replica.clone(), clock.clone()));
+        start(&leading, supervisor, "evaluator", crate::leader::workflows::run(replica.clone(), clock.clone()));
+        start(&leading, supervisor, "inboxes", crate::events::inbox::run(replica.clone(), clock.clone()));
         start(&scans, supervisor, "alerts", crate::leader::alerts::evaluate(replica.clone(), metrics.clone()));
         start(&deliveries, supervisor, "observer", observer::run(replica.clone(), metrics.clone(), tracer.clone()));
         let info = NodeInfo {
@@ -172,7 +176,7 @@ impl Node {
             })),
         };
         start(
-            &consensus,
+            &leading,
             supervisor,
             "zones",
             crate::leader::zones::run(replica.clone(), info, config.replica.timing.beat),
@@ -188,13 +192,13 @@ impl Node {
         );
         let certificates = Certificates::new(config.tls.clone(), config.replica.tls.clone());
         let (watched, watch_clock) = (certificates.clone(), clock.clone());
-        start(&consensus, supervisor, "certificates", async move { watched.watch(watch_clock).await });
+        start(&leading, supervisor, "certificates", async move { watched.watch(watch_clock).await });
         metrics.insecure.set(i64::from(config.insecure));
         metrics.set_security(config.ports().describe(&config.networks), !config.networks.lead_to_credentials());
-        start(&consensus, supervisor, "gauges", gauges);
+        start(&leading, supervisor, "gauges", gauges);
         if config.insecure {
             let clock = clock.clone();
-            start(&consensus, supervisor, "insecure-warning", async move {
+            start(&leading, supervisor, "insecure-warning", async move {
                 loop {
                     tracing::warn!(
                         "running with --insecure: anyone who can reach this node can read or change everything"
@@ -244,20 +248,20 @@ impl Node {
         );
         let executor_ended = start(&deliveries, supervisor, "executor", executor.run(executor_drain));
         start(&deliveries, supervisor, "sources", brokers::read_sources(service.clone(), config.connector.clone()));
-        start(&consensus, supervisor, "namespace-deletion", service.clone().finish_deletions());
+        start(&leading, supervisor, "namespace-deletion", service.clone().finish_deletions());
         start(
-            &consensus,
+            &leading,
             supervisor,
             "issuer-keys",
             access.clone().run_key_fetcher(clock.clone(), config.egress.clone()),
         );
         let audit =
             access.clone().run_audit_flusher(replica.clone(), clock.clone(), config.audit_kept, metrics.clone());
-        start(&consensus, supervisor, "audit", audit);
-        start(&consensus, supervisor, "key-rotation", service.clone().run_key_rotation());
-        start(&consensus, supervisor, "missing-key-scan", service.clone().run_missing_key_scan());
-        start(&consensus, supervisor, "worker-registry", service.clone().run_worker_registry());
-        start(&consensus, supervisor, "scrub", scrub::run(replica.clone(), clock.clone()));
+        start(&leading, supervisor, "audit", audit);
+        start(&leading, supervisor, "key-rotation", service.clone().run_key_rotation());
+        start(&leading, supervisor, "missing-key-scan", service.clone().run_missing_key_scan());
+        start(&leading, supervisor, "worker-registry", service.clone().run_worker_registry());
+        start(&leading, supervisor, "scrub", scrub::run(replica.clone(), clock.clone()));
         let (waiters, events, logs) = (service.waiters.clone(), service.events.clone(), service.logs.clone());
         let running = events.clone().run(changes);
         start(&Threads::current(), supervisor, "run-events", async move {
@@ -311,7 +315,7 @@ impl Node {
             dispatcher_ended,
             executor_ended,
             server_ended,
-            _threads: [scans, deliveries, consensus],
+            _threads: [scans, deliveries, leading, consensus],
         })
     }
 
