@@ -131,6 +131,10 @@ pub struct Settings {
     #[arg(long, env = "CAMPANILE_MIN_FREE_DISK", value_name = "SIZE")]
     pub min_free_disk: Option<ByteSize>,
 
+    /// Memory for recently read blocks of the database, at least 1MiB
+    #[arg(long, env = "CAMPANILE_BLOCK_CACHE", value_name = "SIZE")]
+    pub block_cache: Option<ByteSize>,
+
     /// Standard Webhooks secret (whsec_ and base64) for tasks without their own. Prefer the variable or the file: other
     /// users of the machine can see flags
     #[arg(long, env = "CAMPANILE_WEBHOOK_SECRET", value_name = "SECRET", hide_env_values = true)]
@@ -257,6 +261,7 @@ impl Settings {
             exec_concurrency: Some(32),
             drain_timeout: Some(Millis::from_secs(30)),
             min_free_disk: Some(ByteSize(256 << 20)),
+            block_cache: Some(ByteSize(campanile_store::engine::rocks::BLOCK_CACHE_BYTES as u64)),
             insecure: Some(false),
             webhook_deny: Some(List(DENIED_NETWORKS.map(str::to_owned).into())),
             webhook_allow: Some(List::default()),
@@ -355,6 +360,7 @@ impl Settings {
             exec_concurrency,
             drain_timeout,
             min_free_disk,
+            block_cache,
             webhook_secret,
             tokens,
             issuers,
@@ -513,6 +519,7 @@ mod tests {
             (Settings { heartbeat: Some(Millis(150)), ..base() }, "election_min"),
             (Settings { max_clock_skew: Some(Millis(1001)), ..base() }, "max_clock_skew must be at most 1s"),
             (Settings { catch_up_rate: Some(0), ..base() }, "catch_up_rate"),
+            (Settings { block_cache: Some(ByteSize(64)), ..base() }, "block_cache must be at least 1MiB"),
             (Settings { exec_allow: Some(List(vec!["rsync".into()])), ..base() }, "exec_allow"),
             (Settings { exec_allow: Some(List(vec!["/opt/jobs/[a".into()])), ..base() }, "exec_allow"),
             (Settings { exec_concurrency: Some(0), ..base() }, "exec_concurrency"),

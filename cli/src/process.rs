@@ -64,7 +64,7 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
         });
     }
     let spans = Otlp::from_env(config.node).map_err(ServeError::Traces)?.map(Arc::new);
-    let disk = FsDisk::open(&config.data)
+    let disk = FsDisk::with_block_cache(&config.data, config.block_cache_bytes)
         .map_err(|source| ServeError::Data { path: config.data.display().to_string(), source })?;
     restrict_data_dir(&config.data);
     let (node_id, drain_timeout) = (config.node, config.drain_timeout.to_std());

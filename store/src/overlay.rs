@@ -79,7 +79,8 @@ impl Overlay {
     /// Builds the batch, ordered by family and key. Range deletions come first, so that they do not remove rows put
     /// after them.
     pub fn into_batch(self) -> Batch {
-        let mut batch = Batch::default();
+        let ops = self.families.values().map(|changes| changes.removed.len() + changes.rows.len()).sum();
+        let mut batch = Batch { ops: Vec::with_capacity(ops) };
         for (family, changes) in self.families {
             for (start, end) in changes.removed {
                 batch.delete_range(family, start, end);

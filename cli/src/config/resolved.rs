@@ -55,6 +55,7 @@ pub struct ServeConfig {
     pub drain_timeout: Millis,
     /// Writes are rejected when `data` has fewer free bytes than this.
     pub min_free_disk: u64,
+    pub block_cache_bytes: usize,
     /// The signing secret for webhooks whose task has none.
     pub webhook_secret: Option<String>,
     /// The file of tokens that are not stored in the Raft log. Setting it turns on authentication.
@@ -118,6 +119,10 @@ impl Settings {
         {
             return Err(ConfigError::invalid("zone", format!("is {zone:?}, but the label zone is {label:?}")));
         }
+        let block_cache_bytes = usize::try_from(required("block_cache", merged.block_cache)?.0).unwrap_or(usize::MAX);
+        if block_cache_bytes < 1 << 20 {
+            return Err(ConfigError::invalid("block_cache", "must be at least 1MiB"));
+        }
         let mut config = ServeConfig {
             node: NodeId(required("node", node)?),
             data: required("data", data)?,
@@ -145,6 +150,7 @@ impl Settings {
             exec_concurrency: required("exec_concurrency", merged.exec_concurrency)?,
             drain_timeout: required("drain_timeout", merged.drain_timeout)?,
             min_free_disk: required("min_free_disk", merged.min_free_disk)?.0,
+            block_cache_bytes,
             webhook_secret,
             tokens,
             issuers,

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::fsync::sync;
 use super::fsync::sync_ancestors;
-use super::rocks::{RocksEngine, SharedMemory};
+use super::rocks::{BLOCK_CACHE_BYTES, RocksEngine, SharedMemory};
 use super::{Disk, Engine, Family, Purpose, Space, path};
 
 /// Suffix of a file that is being written and will then be renamed.
@@ -28,9 +28,14 @@ pub struct FsDisk {
 impl FsDisk {
     /// Opens the directory `root`, creating it if needed.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<FsDisk> {
+        Self::with_block_cache(root, BLOCK_CACHE_BYTES)
+    }
+
+    /// Like [`Self::open`], with a block cache of this size.
+    pub fn with_block_cache(root: impl Into<PathBuf>, bytes: usize) -> io::Result<FsDisk> {
         let root = root.into();
         fs::create_dir_all(&root).map_err(|error| with_path(&root, error))?;
-        Ok(FsDisk { root, memory: SharedMemory::default() })
+        Ok(FsDisk { root, memory: SharedMemory::new(bytes) })
     }
 
     fn path(&self, name: &str) -> io::Result<PathBuf> {

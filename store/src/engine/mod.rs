@@ -88,6 +88,23 @@ pub enum Op {
     },
 }
 
+impl Op {
+    pub fn family(&self) -> Family {
+        match self {
+            Self::Put { family, .. } | Self::Delete { family, .. } | Self::DeleteRange { family, .. } => *family,
+        }
+    }
+
+    /// Returns the size of its keys and its value.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Put { key, value, .. } => key.len() + value.len(),
+            Self::Delete { key, .. } => key.len(),
+            Self::DeleteRange { start, end, .. } => start.len() + end.len(),
+        }
+    }
+}
+
 impl Batch {
     pub fn put(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
         self.ops.push(Op::Put { family, key, value });

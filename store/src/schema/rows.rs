@@ -23,8 +23,12 @@ pub(super) fn get_many<T: Versioned, K: AsRef<[u8]>>(
     keys: &[K],
 ) -> StoreResult<Vec<Option<T>>> {
     let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
-    let rows = read.get_many(family, &keys)?;
-    rows.into_iter().map(|row| row.map(|bytes| decode(&bytes)).transpose()).collect()
+    // Collecting results would grow the vector step by step, and rows are large.
+    let mut rows = Vec::with_capacity(keys.len());
+    for row in read.get_many(family, &keys)? {
+        rows.push(row.map(|bytes| decode(&bytes)).transpose()?);
+    }
+    Ok(rows)
 }
 
 /// Returns a row with the pending batch's change applied. `stored` is the engine's row, which the caller has

@@ -14,6 +14,7 @@ use crate::{A, B, Fixture, get, on_both, open, put, rows, text};
 on_both!(
     a_row_is_read_back_and_deleted,
     many_rows_are_read_in_any_order,
+    neighbouring_rows_are_read_like_any_others,
     scans_respect_their_bounds,
     a_scan_sees_no_later_write,
     a_batch_is_applied_in_order_and_across_families,
@@ -77,6 +78,31 @@ fn many_rows_are_read_in_any_order(fixture: Fixture) {
             order.iter().map(|number| (*number < ROWS).then(|| number.to_string().into_bytes())).collect();
         assert!(engine.get_many(A, &keys).unwrap() == expected);
         assert!(engine.snapshot().get_many(A, &keys).unwrap() == expected);
+    }
+}
+
+/// RocksDB reads keys whose ids are close together with an iterator.
+fn neighbouring_rows_are_read_like_any_others(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
+    let key = |id: u64, version: u8| [&id.to_be_bytes()[..], &[version]].concat();
+    let (mut rows, mut deletions) = (Batch::default(), Batch::default());
+    for id in (0..600).filter(|id| id % 7 != 0) {
+        (0..3).for_each(|version| rows.put(A, key(id, version), vec![id as u8, version]));
+        if id % 5 == 0 {
+            deletions.delete(A, key(id, 1));
+        }
+    }
+    deletions.delete_range(A, key(200, 0), key(230, 0));
+    engine.write(rows).unwrap();
+    engine.flush().unwrap();
+    let before = engine.snapshot();
+    engine.write(deletions).unwrap();
+    let ids = (0..100).chain((180..400).step_by(3)).chain([3, 3, 900]).chain(550..650);
+    let keys: Vec<Vec<u8>> = ids.map(|id| key(id, 1)).collect();
+    let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+    for read in [&*before, &*engine.snapshot()] {
+        let singly: Vec<_> = keys.iter().map(|key| read.get(A, key).unwrap()).collect();
+        assert_eq!(read.get_many(A, &keys).unwrap(), singly);
     }
 }
 

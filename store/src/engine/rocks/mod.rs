@@ -16,16 +16,23 @@ use futures::future::BoxFuture;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::{self, PropName};
 use rocksdb::{
-    BoundColumnFamily, ColumnFamilyDescriptor, DB, DBPinnableSlice, DBRawIterator, ErrorKind, FlushOptions, Options,
-    ReadOptions, Snapshot, WriteBatch, WriteOptions,
+    BoundColumnFamily, ColumnFamilyDescriptor, DB, DBRawIterator, ErrorKind, FlushOptions, Options, ReadOptions,
+    Snapshot, WriteBatch, WriteOptions,
 };
 use self_cell::self_cell;
 
-pub use self::tuning::SharedMemory;
+pub use self::tuning::{BLOCK_CACHE_BYTES, SharedMemory};
 use super::{Batch, Engine, Family, KeyValue, Op, Purpose, Read, Rows, Statistic, fsync, path};
 
 /// The column family that RocksDB requires. Nothing is stored in it.
 const DEFAULT_FAMILY: &str = "default";
+
+/// What a write batch adds to a small operation: its kind, its family and two lengths.
+const OP_OVERHEAD: usize = 8;
+/// The fewest neighbouring keys that are worth an iterator, whose seek costs as much as several lookups.
+const MIN_SEQUENCE: usize = 16;
+/// How far the ids of neighbouring keys may be apart. A node delivers only its share of a sequence of tasks.
+const MAX_GAP: u64 = 16;
 
 /// A statistic's name, its help text, and the RocksDB property that it comes from.
 type Property = (&'static str, &'static str, &'static PropName);
@@ -101,11 +108,43 @@ impl Database {
         self.db.get_cf_opt(&handle, key, options).map_err(|error| self.error(error))
     }
 
-    fn get_many(&self, family: Family, keys: &[&[u8]], options: &ReadOptions) -> io::Result<Vec<Option<Vec<u8>>>> {
-        let Some(handle) = self.family(family)? else { return Ok(vec![None; keys.len()]) };
-        let rows = self.db.batched_multi_get_cf_opt(&handle, keys.iter().copied(), keys.is_sorted(), options);
-        let copy = |row: Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>| Ok(row?.map(|row| row.to_vec()));
-        rows.into_iter().map(|row| copy(row).map_err(|error| self.error(error))).collect()
+    /// Reads long sequences of neighbouring keys with an iterator, and looks up the others.
+    fn get_many(
+        &self,
+        family: Family,
+        keys: &[&[u8]],
+        options: impl Fn() -> ReadOptions,
+    ) -> io::Result<Vec<Option<Vec<u8>>>> {
+        let mut rows = vec![None; keys.len()];
+        let Some(handle) = self.family(family)? else { return Ok(rows) };
+        let (mut start, mut scattered) = (0, Vec::new());
+        for sequence in keys.chunk_by(|key, next| are_neighbours(key, next)) {
+            let positions = start..start + sequence.len();
+            start = positions.end;
+            if sequence.len() < MIN_SEQUENCE {
+                scattered.extend(positions);
+                continue;
+            }
+            let mut options = options();
+            options.set_iterate_upper_bound([sequence[sequence.len() - 1], &[0]].concat());
+            let mut cursor = self.db.raw_iterator_cf_opt(&handle, options);
+            cursor.seek(sequence[0]);
+            for (key, row) in sequence.iter().zip(&mut rows[positions]) {
+                while cursor.key().is_some_and(|found| found < *key) {
+                    cursor.next();
+                }
+                *row = cursor.item().filter(|(found, _)| found == key).map(|(_, value)| value.to_vec());
+            }
+            cursor.status().map_err(|error| self.error(error))?;
+        }
+        if !scattered.is_empty() {
+            let keys = scattered.iter().map(|position| keys[*position]);
+            let found = self.db.batched_multi_get_cf_opt(&handle, keys.clone(), keys.is_sorted(), &options());
+            for (position, row) in scattered.iter().zip(found) {
+                rows[*position] = row.map_err(|error| self.error(error))?.map(|row| row.to_vec());
+            }
+        }
+        Ok(rows)
     }
 
     fn scan<'a>(
@@ -151,6 +190,12 @@ impl Database {
         }
         Box::new(Cursor { database: self, rows: Some(rows), reverse })
     }
+}
+
+/// Returns whether two keys begin with ids, of which the second is a little higher. Few rows lie between such keys.
+fn are_neighbours(key: &[u8], next: &[u8]) -> bool {
+    let id = |key: &[u8]| key.first_chunk().copied().map(u64::from_be_bytes);
+    id(key).zip(id(next)).is_some_and(|(id, next)| id < next && next - id <= MAX_GAP)
 }
 
 fn to_io_error(name: &str, error: rocksdb::Error) -> io::Error {
@@ -263,15 +308,16 @@ impl RocksEngine {
     }
 
     fn write_with(&self, batch: Batch, options: &WriteOptions) -> io::Result<()> {
-        let mut rows = WriteBatch::default();
-        for op in batch.ops {
-            match op {
-                Op::Put { family, key, value } => rows.put_cf(&self.writable(family)?, key, value),
-                Op::Delete { family, key } => rows.delete_cf(&self.writable(family)?, key),
-                // RocksDB treats an inverted range as an error, so skip it like an empty one.
-                Op::DeleteRange { start, end, .. } if start >= end => {}
-                Op::DeleteRange { family, start, end } => {
-                    rows.delete_range_cf(&self.writable(family)?, start, end);
+        let mut rows = WriteBatch::with_capacity_bytes(batch.ops.iter().map(|op| op.bytes() + OP_OVERHEAD).sum());
+        for ops in batch.ops.chunk_by(|op, next| op.family() == next.family()) {
+            let family = self.writable(ops[0].family())?;
+            for op in ops {
+                match op {
+                    Op::Put { key, value, .. } => rows.put_cf(&family, key, value),
+                    Op::Delete { key, .. } => rows.delete_cf(&family, key),
+                    // RocksDB treats an inverted range as an error, so skip it like an empty one.
+                    Op::DeleteRange { start, end, .. } if start >= end => {}
+                    Op::DeleteRange { start, end, .. } => rows.delete_range_cf(&family, start, end),
                 }
             }
         }
@@ -285,7 +331,7 @@ impl Read for RocksEngine {
     }
 
     fn get_many(&self, family: Family, keys: &[&[u8]]) -> io::Result<Vec<Option<Vec<u8>>>> {
-        self.database.get_many(family, keys, &read_options())
+        self.database.get_many(family, keys, read_options)
     }
 
     fn scan<'a>(&'a self, family: Family, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Rows<'a> {
@@ -397,7 +443,7 @@ impl Read for RocksSnapshot {
     }
 
     fn get_many(&self, family: Family, keys: &[&[u8]]) -> io::Result<Vec<Option<Vec<u8>>>> {
-        self.0.borrow_owner().get_many(family, keys, &self.options())
+        self.0.borrow_owner().get_many(family, keys, || self.options())
     }
 
     fn scan<'a>(&'a self, family: Family, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Rows<'a> {

@@ -16,10 +16,10 @@ use crate::engine::Purpose;
 const MIB: usize = 1 << 20;
 const GIB: usize = 1 << 30;
 
-/// Data, index and filter blocks of all databases on a disk. The OS page cache holds the files, so 500,000
-/// fixed-interval tasks fire as fast with 8 MiB as with 16 or 64, and a node with ten million tasks stays near 110 MiB.
-/// Cron tasks read their definitions when they fire, and would gain from a larger cache.
-const BLOCK_CACHE_BYTES: usize = 8 * MIB;
+/// The default for the data, index and filter blocks of a disk's databases. The OS page cache holds the files, so
+/// 500,000 fixed-interval tasks fire as fast with 8 MiB as with 16 or 64, and a node with ten million tasks stays near
+/// 110 MiB. Cron tasks read their definitions when they fire, and would gain from a larger cache.
+pub const BLOCK_CACHE_BYTES: usize = 8 * MIB;
 
 /// All memtables of the state databases on a disk. RocksDB flushes at seven eighths of it. The log has its own budget:
 /// with a shared one, it was flushed in 0.5 MB files whenever the state came near the limit.
@@ -63,9 +63,12 @@ const METADATA_BLOCK_BYTES: usize = 4 << 10;
 /// Load factor of the hash index inside each data block of [`POINT_READ_FAMILIES`].
 const BLOCK_HASH_RATIO: f64 = 0.75;
 
-/// Size of the `tasks` memtable's Bloom filter, as a fraction of the memtable. Most tasks that fire were last written
-/// long ago, and searching a memtable of 300,000 rows for absent keys took a seventh of the time to apply their fires.
-const TASKS_FILTER_RATIO: f64 = 0.1;
+/// The families whose memtables have a Bloom filter, because most lookups do not find their key there: most tasks that
+/// fire were last written long ago, and most idempotency keys are new. Searching a memtable of 300,000 rows for absent
+/// tasks took a seventh of the time to apply their fires.
+const MOSTLY_ABSENT_FAMILIES: [&str; 2] = [TASKS, "idem"];
+/// Size of that filter, as a fraction of the memtable.
+const MEMTABLE_FILTER_RATIO: f64 = 0.02;
 
 /// Level 0 is compacted at this many files. In a burst of a million fires, 4 was about a fifth slower (more rewriting)
 /// and 12 was slower too (reads check more files): 38,691 fires a second, against 54,618 with 8.
@@ -89,10 +92,10 @@ pub struct SharedMemory {
     memtables: WriteBufferManager,
 }
 
-impl Default for SharedMemory {
-    fn default() -> SharedMemory {
+impl SharedMemory {
+    pub fn new(block_cache_bytes: usize) -> SharedMemory {
         SharedMemory {
-            blocks: Cache::new_lru_cache(BLOCK_CACHE_BYTES),
+            blocks: Cache::new_lru_cache(block_cache_bytes),
             // Do not stall at the limit: a flush starts below it, and a stalled commit would cost more than the excess
             // memory.
             memtables: WriteBufferManager::new_write_buffer_manager(STATE_MEMTABLES_BYTES, false),
@@ -188,8 +191,8 @@ pub fn family_options(name: &str, purpose: Purpose, memory: &SharedMemory) -> Re
             } else {
                 blocks.set_block_size(BLOCK_BYTES);
             }
-            if name == TASKS {
-                options.set_memtable_prefix_bloom_ratio(TASKS_FILTER_RATIO);
+            if MOSTLY_ABSENT_FAMILIES.contains(&name) {
+                options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_RATIO);
                 options.set_memtable_whole_key_filtering(true);
             }
             blocks.set_bloom_filter(10.0, false);
@@ -210,7 +213,7 @@ mod tests {
     fn index_and_filter_blocks_are_not_pinned_in_the_cache() {
         const ROWS: u32 = 100_000;
         let directory = tempfile::tempdir().unwrap();
-        let memory = SharedMemory::default();
+        let memory = SharedMemory::new(BLOCK_CACHE_BYTES);
         let name = TASKS;
         let family = ColumnFamilyDescriptor::new(name, family_options(name, Purpose::State, &memory).unwrap());
         let options = database_options(Purpose::State, &memory);
