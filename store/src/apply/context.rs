@@ -9,7 +9,6 @@ use campanile_seam::{planted, probe_row, sometimes};
 
 use super::StateCache;
 use crate::attempt_error::AttemptError;
-use crate::database::Database;
 use crate::effect::{Effect, RunChange};
 use crate::engine::Read;
 use crate::error::StoreError;
@@ -67,14 +66,13 @@ pub(super) struct Apply<'a> {
 
 impl<'a> Apply<'a> {
     pub fn new(
-        database: &'a Database,
+        (base, partition): (&'a dyn Read, Partition),
         overlay: &'a mut Overlay,
         cached: &'a mut StateCache,
         effects: &'a mut Vec<Effect>,
         index: u64,
         time: Timestamp,
     ) -> Self {
-        let (base, partition) = (database.engine(), database.partition);
         Self {
             base,
             overlay,

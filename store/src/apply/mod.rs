@@ -18,6 +18,7 @@ mod dispatch;
 mod events;
 mod limits;
 mod notice;
+mod recent;
 mod restore;
 mod retention;
 mod runs;
@@ -49,6 +50,7 @@ use crate::shared::Shared;
 use crate::snapshot::ReceivedSnapshot;
 
 use context::Apply;
+use recent::RecentRows;
 use tasks::idempotency::RunKeyCounts;
 use work::queues::CachedQueue;
 
@@ -63,6 +65,7 @@ pub struct Applier {
 /// The write batch under construction, on top of a database.
 struct PendingBatch {
     database: Arc<Database>,
+    recent: RecentRows,
     cached: StateCache,
     overlay: Overlay,
     effects: Vec<Effect>,
@@ -144,7 +147,15 @@ impl PendingBatch {
         };
         let committed = schema::applied_position(read, partition)?.map(|position| position.index);
         let (overlay, effects) = (Overlay::new(globals.level), Vec::new());
-        Ok(Self { database, cached, overlay, effects, applied: committed, committed })
+        Ok(Self {
+            recent: RecentRows::new(database.clone()),
+            database,
+            cached,
+            overlay,
+            effects,
+            applied: committed,
+            committed,
+        })
     }
 }
 
@@ -168,8 +179,8 @@ impl Applier {
         );
         batch.applied = Some(index);
         batch.cached.globals.time = entry.time;
-        let PendingBatch { database, cached, overlay, effects, .. } = batch;
-        let mut apply = Apply::new(database, overlay, cached, effects, index, entry.time);
+        let PendingBatch { database, recent, cached, overlay, effects, .. } = batch;
+        let mut apply = Apply::new((recent, database.partition), overlay, cached, effects, index, entry.time);
         #[cfg(madsim)]
         campanile_seam::sim::begin_entry(index);
         apply.record_outage(before)?;
@@ -238,7 +249,9 @@ impl Applier {
             let rows = batch.cached.audit_counts.get(&bucket).copied().unwrap_or_default();
             schema::put_audit_count(&mut overlay, partition, bucket, rows);
         }
-        shared.write(&batch.database, overlay.into_batch(), index, globals)?;
+        let rows = overlay.into_batch();
+        batch.recent.update(&rows);
+        shared.write(&batch.database, rows, index, globals)?;
         (batch.applied, batch.committed) = (Some(index), Some(index));
         Ok(Effects { index, time: globals.time, list: std::mem::take(&mut batch.effects) })
     }

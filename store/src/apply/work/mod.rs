@@ -276,8 +276,8 @@ impl Apply<'_> {
         task: Option<TaskState>,
         worker: &WorkerName,
     ) -> ApplyResult<CompleteReply> {
-        let live = schema::overlaid_live_run(self.overlay, run, item.run)?;
-        let Some(mut run) = live.clone().filter(|run| self.holds_lease(run, item.token, worker)) else {
+        let mut live = schema::overlaid_live_run(self.overlay, run, item.run)?;
+        let Some(mut run) = live.take_if(|run| self.holds_lease(run, item.token, worker)) else {
             let stored = match live {
                 Some(run) => Some(run),
                 None => schema::finished_run(&self.read(), item.run)?,

@@ -36,10 +36,11 @@ pub(super) struct RankHead {
 
 impl RankHead {
     pub(super) fn add(&mut self, new: WaitingRun) {
+        let has_all = self.prefetched.len() as u64 == self.count;
         self.count += 1;
         let index = self.prefetched.partition_point(|waiting| waiting.run < new.run);
-        // Do not append after the last prefetched run: other runs may lie between the two on disk.
-        if index < self.prefetched.len() || self.prefetched.is_empty() {
+        // Do not append after the last prefetched run if other runs may lie between the two on disk.
+        if index < self.prefetched.len() || has_all {
             self.prefetched.insert(index, new);
             self.prefetched.truncate(PREFETCH_RUNS);
         }
