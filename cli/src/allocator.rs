@@ -14,9 +14,10 @@ unsafe extern "C" {
 /// The index of mimalloc's option `purge_delay` in `mi_option_e`, as of mimalloc 3.
 const PURGE_DELAY: c_int = 15;
 
-/// How long mimalloc keeps freed memory before it returns it to the OS. A busy node is never idle for the default
-/// second, and kept about 50 MiB that batches, compactions and snapshots had used.
-const PURGE_DELAY_MS: c_long = 10;
+/// How long mimalloc keeps freed memory before it returns it to the OS. With the default second, a busy node keeps
+/// about 50 MiB that batches, compactions and snapshots have used. With a few milliseconds, page faults are a fifth of
+/// a burst's processor time.
+const PURGE_DELAY_MS: c_long = 500;
 
 /// Makes mimalloc return freed memory to the OS promptly. Must be called before any thread is started.
 pub fn shorten_purge_delay() {
