@@ -23,10 +23,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A decision older than this is redone instead of proposed or retried. Must not exceed the shortest grace.
 const MAX_DECISION_AGE: Duration = campanile_model::limits::GRACE_MIN.to_std();
 /// Maximum items in one command.
-const ITEMS_PER_COMMAND: usize = 250;
+const ITEMS_PER_COMMAND: usize = 1000;
+/// No more items are proposed while this many are in flight: a timer that overtakes a burst waits for all of them.
+const MAX_ITEMS_IN_FLIGHT: usize = 2 * ITEMS_PER_COMMAND;
 /// Maximum items that wait to be proposed. Beyond that, timers stay undecided. It equals the number in flight, because
 /// items that waited longer would have to be redone.
-const MAX_QUEUED_ITEMS: usize = MAX_IN_FLIGHT * ITEMS_PER_COMMAND;
+const MAX_QUEUED_ITEMS: usize = MAX_ITEMS_IN_FLIGHT;
 /// Maximum queued task expiries. Beyond that they stay on disk, and no fire waits for them.
 const MAX_QUEUED_EXPIRIES: usize = 100_000;
 /// Tasks removed by one entry.
@@ -43,6 +45,7 @@ pub(crate) struct Proposals {
     in_flight: FuturesUnordered<BoxFuture<'static, ProposalResult>>,
     /// Earliest timer of each proposal in flight.
     in_flight_due: Vec<Timestamp>,
+    items_in_flight: usize,
     /// Decisions that must be redone: their proposal failed or went stale.
     to_redo: VecDeque<Redo>,
 }
@@ -283,6 +286,7 @@ impl Proposals {
     /// Submits a proposal to the log.
     pub fn submit(&mut self, proposal: Proposal, replica: &Replica, clock: &Clock) {
         self.in_flight_due.extend(proposal.first_due);
+        self.items_in_flight += proposal.due_times.len();
         let (replica, clock) = (replica.clone(), clock.clone());
         self.in_flight.push(Box::pin(async move {
             let result = if planted!(DecisionOutlivesTerm) {
@@ -307,6 +311,9 @@ impl Proposals {
         }
         if let Some(placement) = self.queue.pop_front_if(|proposal| proposal.source == Source::Placement) {
             return Some(Step::Propose(placement));
+        }
+        if self.items_in_flight >= MAX_ITEMS_IN_FLIGHT {
+            return None;
         }
         if may_decide && let Some(step) = self.next_items(now) {
             return Some(step);
@@ -340,7 +347,10 @@ impl Proposals {
     /// Waits for the next proposal to end. Stays pending while none is in flight.
     pub async fn next_result(&mut self) -> Option<ProposalResult> {
         match self.in_flight.next().await {
-            Some(finished) => Some(finished),
+            Some(finished) => {
+                self.items_in_flight -= finished.proposal.due_times.len();
+                Some(finished)
+            }
             None => std::future::pending().await,
         }
     }
