@@ -5,8 +5,8 @@
 
 use bincode::{Decode, Encode};
 use campanile_model::{
-    Labels, LogPosition, Millis, Next, NodeId, Run, RunId, RunState, TaskId, TaskState, TaskStatus, Timestamp, Token,
-    WorkerName,
+    Labels, LogPosition, Millis, Next, NodeId, Run, RunId, RunState, TaskId, TaskName, TaskState, TaskStatus,
+    Timestamp, Token, WorkerName,
 };
 
 /// The effects of the entries up to `index`, in log order. Every committed batch produces one, even if it is empty.
@@ -29,8 +29,8 @@ pub enum Effect {
     RunTimerArmed { run: RunId, token: Token, wake_at: Timestamp },
     /// A finished or deleted task is due for removal at `wake_at`.
     ExpiryArmed { task: TaskId, wake_at: Timestamp },
-    /// `run.owner` has an attempt to deliver.
-    AttemptReady { run: Box<Run> },
+    /// `run.owner` has an attempt to deliver. A first attempt usually comes with its task's name, which saves a read.
+    AttemptReady { run: Box<Run>, task: Option<TaskName> },
     /// The run has finished or was cancelled. The node that is delivering it must stop.
     RunEnded { run: RunId, token: Token, owner: NodeId },
     /// The task has more ledger entries than its retention allows.
@@ -110,7 +110,7 @@ impl Effect {
             Self::RunTimerArmed { run, token, wake_at } => Hint::RunTimerArmed(*run, *token, *wake_at),
             Self::ExpiryArmed { task, wake_at } => Hint::ExpiryArmed(*task, *wake_at),
             Self::LeasesArmed { wake_at, .. } => Hint::LeasesArmed(*wake_at),
-            Self::AttemptReady { run } => Hint::AttemptReady(run.id, run.token),
+            Self::AttemptReady { run, .. } => Hint::AttemptReady(run.id, run.token),
             Self::RunChanged(change) => Hint::RunChanged(change.run, change.state, change.attempt),
             Self::RunEnded { run, .. } => Hint::RunEnded(*run),
             Self::QueueReady { namespace, queue, selectors: wanted } => {

@@ -46,7 +46,7 @@ use outcomes::Reporter;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use reload::Reload;
-use specs::DefinitionCache;
+use specs::{DefinitionCache, TaskNames};
 pub use targets::Targets;
 
 /// Batches of effects that may be queued. On overflow the dispatcher reloads from the tables.
@@ -166,9 +166,13 @@ struct InFlight {
 
 /// Returns whether the dispatcher subscribes to this effect.
 fn is_relevant(effect: &Effect) -> bool {
-    let is_about_attempts =
-        matches!(effect, Effect::AttemptReady { .. } | Effect::RunEnded { .. } | Effect::RunTimerArmed { .. });
-    is_about_attempts || matches!(effect, Effect::NodeFenced { .. } | Effect::ShardsMoved)
+    match effect {
+        // A worker's run has no owner.
+        Effect::RunEnded { owner, .. } => *owner != NodeId::default(),
+        Effect::AttemptReady { .. } | Effect::RunTimerArmed { .. } => true,
+        Effect::NodeFenced { .. } | Effect::ShardsMoved => true,
+        _ => false,
+    }
 }
 
 impl Dispatcher {
@@ -322,18 +326,19 @@ impl Dispatcher {
             }
         };
         // Collected first, so that their definitions are read in one batch.
-        let mut ready = Vec::new();
+        let (mut ready, mut names) = (Vec::new(), TaskNames::new());
         for effect in &effects.list {
             match effect {
-                Effect::AttemptReady { run }
+                Effect::AttemptReady { run, task }
                     if run.owner == self.config.node && self.fence.is_some_and(|fence| run.token >= fence) =>
                 {
                     ready.push(Run::clone(run));
+                    names.extend(task.as_ref().map(|task| (run.task, task)));
                 }
                 Effect::RunEnded { run, token, owner } => {
                     self.reported.remove(run);
                     if *owner == self.config.node {
-                        self.queue(std::mem::take(&mut ready))?;
+                        self.push(std::mem::take(&mut ready), &names, None)?;
                         self.abandon(*run, *token);
                     }
                 }
@@ -355,7 +360,7 @@ impl Dispatcher {
             }
         }
         self.seen_index = self.seen_index.max(effects.index);
-        self.queue(ready)
+        self.push(ready, &names, None)
     }
 
     /// Reads from the tables whether this incarnation is up, abandons fenced attempts, and starts a full reload.
@@ -433,7 +438,7 @@ impl Dispatcher {
             return Ok(None);
         }
         let Some(run) = self.replica.store().view().run(run)? else { return Ok(None) };
-        let cached = self.specs.get(&self.replica, &self.targets, &[run])?.pop().flatten();
+        let cached = self.specs.get(&self.replica, &self.targets, &[run], &TaskNames::new())?.pop().flatten();
         Ok(cached.and_then(|(_, destination, _)| self.queues.blocking_limit(&destination)))
     }
 

@@ -13,6 +13,7 @@ use campanile_seam::{probe_fill, sometimes};
 use campanile_store::StoreError;
 
 use super::host_queues::{Destination, QueuedAttempt};
+use super::specs::TaskNames;
 use super::{Attempt, Dispatcher};
 
 /// Rows read in one step.
@@ -67,7 +68,7 @@ impl Dispatcher {
     /// Reloads one page of a destination's attempts, starting at the run `from`.
     fn refill(&mut self, destination: &Destination, from: RunId, fence: Token) -> Result<(), StoreError> {
         let (page, last) = self.page(Some(RunId(from.0.saturating_sub(1))))?;
-        self.push(self.owned_runs(page, fence), Some(destination))?;
+        self.push(self.owned_runs(page, fence), &TaskNames::new(), Some(destination))?;
         if let Some(last) = last {
             self.queues.spill(destination, RunId(last.0 + 1));
         }
@@ -90,14 +91,19 @@ impl Dispatcher {
 
     /// Queues the attempts of these runs. Those that do not fit stay in the tables.
     pub(super) fn queue(&mut self, runs: Vec<Run>) -> Result<(), StoreError> {
-        self.push(runs, None)
+        self.push(runs, &TaskNames::new(), None)
     }
 
     /// Like [`Self::queue`], but only for the destination `only`, if one is given.
-    fn push(&mut self, mut runs: Vec<Run>, only: Option<&Destination>) -> Result<(), StoreError> {
+    pub(super) fn push(
+        &mut self,
+        mut runs: Vec<Run>,
+        names: &TaskNames,
+        only: Option<&Destination>,
+    ) -> Result<(), StoreError> {
         while !runs.is_empty() {
             let later = runs.split_off(runs.len().min(SPEC_BATCH));
-            for (destination, attempt) in self.attempts(std::mem::replace(&mut runs, later))? {
+            for (destination, attempt) in self.attempts(std::mem::replace(&mut runs, later), names)? {
                 if only.is_none_or(|only| destination == *only) {
                     self.queues.push(destination, attempt);
                 }
@@ -116,14 +122,14 @@ impl Dispatcher {
         sometimes!(DefinitionDeferred);
         let is_current = |run: &Run| run.token == waiting.token && run.state == RunState::Running;
         let run = self.replica.store().view().run(waiting.run)?.filter(is_current);
-        Ok(self.attempts(run.into_iter().collect())?.pop().map(|(_, attempt)| attempt))
+        Ok(self.attempts(run.into_iter().collect(), &TaskNames::new())?.pop().map(|(_, attempt)| attempt))
     }
 
     /// Builds the attempts of these runs with their destinations, skipping those that are already tracked.
-    fn attempts(&mut self, mut runs: Vec<Run>) -> Result<Vec<(Destination, Attempt)>, StoreError> {
+    fn attempts(&mut self, mut runs: Vec<Run>, names: &TaskNames) -> Result<Vec<(Destination, Attempt)>, StoreError> {
         runs.retain(|run| !self.is_tracked(run.id, run.token));
         self.specs.set_key_generation(self.config.vault.generation());
-        let cached = self.specs.get(&self.replica, &self.targets, &runs)?;
+        let cached = self.specs.get(&self.replica, &self.targets, &runs, names)?;
         let mut attempts = Vec::with_capacity(runs.len());
         // Deadlines use log time, as the fire did: this node's wall clock may be wrong.
         let (time, now) = (self.replica.store().view().time(), self.clock.instant());

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use campanile_model::{DefinitionKey, Run, TaskId, TaskSpec, TaskState};
+use campanile_model::{DefinitionKey, Run, TaskId, TaskName, TaskSpec};
 use campanile_raft::Replica;
 use campanile_seam::{knob, probe_fill};
 use campanile_store::StoreError;
@@ -23,6 +23,9 @@ pub(super) struct DefinitionCache {
 /// A definition, its destination, and the task's name.
 pub(super) type CachedSpec = (Arc<TaskSpec>, Destination, Arc<str>);
 
+/// The names of tasks whose rows need not be read. That of an unnamed task is empty.
+pub(super) type TaskNames<'a> = BTreeMap<TaskId, &'a TaskName>;
+
 impl DefinitionCache {
     /// Maximum cached definitions. The least recently used one is evicted.
     const MAX: usize = 4096;
@@ -40,6 +43,7 @@ impl DefinitionCache {
         replica: &Replica,
         targets: &Targets,
         runs: &[Run],
+        names: &TaskNames,
     ) -> Result<Vec<Option<CachedSpec>>, StoreError> {
         let key = Run::definition_key;
         let cached: Vec<Option<CachedSpec>> = runs.iter().map(|run| self.entries.get(key(run))).collect();
@@ -49,11 +53,15 @@ impl DefinitionCache {
         let mut read = BTreeMap::new();
         if !missing.is_empty() {
             let view = replica.store().view();
-            let tasks: Vec<TaskId> = missing.iter().map(|key| key.task).collect();
-            let rows = view.run_specs(&missing)?.into_iter().zip(view.tasks(&tasks)?);
-            for (version, (spec, state)) in missing.iter().zip(rows) {
+            let unknown: Vec<TaskId> =
+                missing.iter().map(|key| key.task).filter(|task| !names.contains_key(task)).collect();
+            let mut states = view.tasks(&unknown)?.into_iter();
+            for (key, spec) in missing.iter().zip(view.run_specs(&missing)?) {
+                let state = if names.contains_key(&key.task) { None } else { states.next().flatten() };
+                let stored = state.as_ref().map(|state| (state.namespace.as_str(), state.name.as_str()));
+                let known = names.get(&key.task).map(|task| (task.namespace.as_str(), task.name.as_str()));
                 if let Some(spec) = spec {
-                    read.insert(*version, self.insert(*version, spec, state, targets));
+                    read.insert(*key, self.insert(*key, spec, known.or(stored).unwrap_or_default(), targets));
                 }
             }
         }
@@ -65,13 +73,12 @@ impl DefinitionCache {
         &mut self,
         key: DefinitionKey,
         spec: TaskSpec,
-        state: Option<TaskState>,
+        (namespace, name): (&str, &str),
         targets: &Targets,
     ) -> CachedSpec {
-        let namespace = state.as_ref().map(|state| state.namespace.clone()).unwrap_or_default();
-        let name = state.map_or_else(|| key.task.to_string(), |state| state.display_name());
+        let name: Arc<str> = if name.is_empty() { key.task.to_string().into() } else { name.into() };
         let destination = Destination { namespace: namespace.into(), host: targets.host(&spec.target).into() };
-        let entry: CachedSpec = (Arc::new(spec), destination, name.into());
+        let entry: CachedSpec = (Arc::new(spec), destination, name);
         // A one-shot task is sent once, so caching it would only evict others.
         if !entry.0.is_one_shot() {
             self.entries.put(key, entry.clone(), &entry.0, knob!(DispatcherSpecs, Self::MAX));
@@ -100,7 +107,7 @@ mod tests {
         let key = |task| DefinitionKey { task: TaskId(task), version: 1, step: None };
         for task in 0..=DefinitionCache::MAX as u64 {
             let spec = webhook(vec![Schedule::Every(Millis::from_secs(60))]);
-            specs.insert(key(task), spec, None, &targets);
+            specs.insert(key(task), spec, ("", ""), &targets);
         }
         let cached = (0..=DefinitionCache::MAX as u64).filter(|task| specs.entries.get(key(*task)).is_some());
         assert!(cached.eq(1..=DefinitionCache::MAX as u64), "the oldest is evicted");

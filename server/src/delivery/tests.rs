@@ -102,7 +102,7 @@ async fn ended_or_fenced_attempts_are_dropped_with_their_reports() {
     let node = OneNode::start().await;
     node.put("a", webhook(Vec::new())).await;
     let run = node.run(node.trigger("a").await);
-    let ready = || Effect::AttemptReady { run: Box::new(run.clone()) };
+    let ready = || Effect::AttemptReady { run: Box::new(run.clone()), task: None };
     let ended = |owner| Effect::RunEnded { run: run.id, token: run.token, owner: NodeId(owner) };
     let fenced = |node| Effect::NodeFenced { node: NodeId(node), fence: Token(0) };
     let serving = || {
@@ -266,7 +266,7 @@ async fn effects_queue_only_this_incarnations_attempts() {
     for (fence, owner, queued) in [(before, 1, 1), (after, 1, 0), (before, 2, 0), (None, 1, 0)] {
         let mut dispatcher = dispatcher(&node);
         dispatcher.fence = fence;
-        let ready = Effect::AttemptReady { run: Box::new(Run { owner: NodeId(owner), ..run.clone() }) };
+        let ready = Effect::AttemptReady { run: Box::new(Run { owner: NodeId(owner), ..run.clone() }), task: None };
         let effects = Effects { index: 1000, time: run.fired_at, list: vec![ready] };
         dispatcher.on_effects(EffectEvent::Effects(Arc::new(effects))).unwrap();
         assert_eq!((dispatcher.queues.queued(), dispatcher.seen_index), (queued, 1000), "{fence:?}, node {owner}");

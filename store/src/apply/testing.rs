@@ -290,7 +290,7 @@ impl Machine {
     /// Returns the runs for which the last entry started an attempt that a node is to deliver.
     pub fn ready_attempts(&self) -> Vec<RunId> {
         let ready = self.effects.iter().filter_map(|effect| match effect {
-            Effect::AttemptReady { run } => Some(run.id),
+            Effect::AttemptReady { run, .. } => Some(run.id),
             _ => None,
         });
         ready.collect()

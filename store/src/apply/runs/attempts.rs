@@ -310,7 +310,11 @@ mod tests {
         assert_eq!(retry_now(&mut m, run), Reply::Run(RunReply { run, occurrence }));
         let retried = m.get_run(run);
         assert_eq!((retried.state, retried.attempt, retried.retry_at), (RunState::Running, 2, None));
-        assert!(m.effects.contains(&Effect::AttemptReady { run: Box::new(retried.clone()) }), "{:?}", m.effects);
+        assert!(
+            m.effects.contains(&Effect::AttemptReady { run: Box::new(retried.clone()), task: None }),
+            "{:?}",
+            m.effects
+        );
         assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "the retry has already started");
         // The back-off timer still expires.
         m.now = at(7200);

@@ -23,8 +23,8 @@ use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
     AttemptRecord, AttemptResult, Author, BACKUP_QUEUE, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, Millis,
     NodeId, OnEndState, OnFinish, Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Run, RunContext,
-    RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskState, TaskStatus,
-    Timestamp, Token, WorkerName, limits,
+    RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskName, TaskState,
+    TaskStatus, Timestamp, Token, WorkerName, limits,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -250,7 +250,7 @@ impl Apply<'_> {
             schema::put_live_run(self.overlay, &run);
         } else {
             let token = Token::at(run.turn().place());
-            self.start_attempt(run, token)?;
+            self.start_attempt_of(Some(task), run, token)?;
         }
         Ok(started)
     }
@@ -309,7 +309,11 @@ impl Apply<'_> {
     /// Starts the run's next attempt, unless a limit blocks it. The owner of the task's shard delivers the attempt
     /// under `token`. A run for workers is enqueued instead, and gets its token when it is claimed. A parent run starts
     /// its fan-out, and a workflow run its steps.
-    pub fn start_attempt(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
+    pub fn start_attempt(&mut self, run: Run, token: Token) -> StoreResult<()> {
+        self.start_attempt_of(None, run, token)
+    }
+
+    fn start_attempt_of(&mut self, task: Option<&TaskState>, mut run: Run, token: Token) -> StoreResult<()> {
         if run.shards().is_some() {
             return self.start_fan_out(run, token);
         }
@@ -336,7 +340,8 @@ impl Apply<'_> {
         if run.is_workflow() {
             self.notify(run.id, Notice::Started(token));
         } else {
-            self.emit(Effect::AttemptReady { run: Box::new(run) });
+            let task = task.map(|task| TaskName { namespace: task.namespace.clone(), name: task.name.clone() });
+            self.emit(Effect::AttemptReady { run: Box::new(run), task });
         }
         Ok(())
     }

@@ -70,7 +70,7 @@ fn check_run(before: Option<&Run>, run: &Run, effects: &[Effect]) {
     let needs_delivery = run.state == RunState::Running && run.work.is_none() && run.shards().is_none();
     if needs_delivery && before.is_none_or(|before| before.token != run.token) {
         assert!(
-            effects.contains(&Effect::AttemptReady { run: Box::new(run.clone()) }),
+            effects.iter().any(|effect| matches!(effect, Effect::AttemptReady { run: ready, .. } if **ready == *run)),
             "no AttemptReady effect for {run:?}"
         );
     }

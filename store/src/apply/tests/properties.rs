@@ -144,7 +144,7 @@ impl HistoryChecker {
     fn observe(&mut self, effects: &[Effect], view: &View) {
         for effect in effects {
             match effect {
-                Effect::AttemptReady { run } => {
+                Effect::AttemptReady { run, .. } => {
                     let before = self.fired.insert(run.occurrence(), run.id);
                     assert!(before.is_none_or(|before| before == run.id), "{} fired twice", run.occurrence());
                     let (number, token) = self.attempts.insert(run.id, (run.attempt, run.token)).unwrap_or_default();
