@@ -127,9 +127,22 @@ impl Connection {
 
     /// Posts a JSON body to a path other than the connection's endpoint.
     pub async fn post_to(&mut self, path: &'static str, body: Bytes) -> Result<(StatusCode, Bytes)> {
+        self.post_with_key(path, body, None).await
+    }
+
+    /// Like [`Self::post_to`], with an idempotency key.
+    pub async fn post_with_key(
+        &mut self,
+        path: &'static str,
+        body: Bytes,
+        key: Option<String>,
+    ) -> Result<(StatusCode, Bytes)> {
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(path);
+        if let Some(key) = key {
+            request.headers_mut().insert("idempotency-key", key.try_into()?);
+        }
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         self.send(request).await
     }

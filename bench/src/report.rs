@@ -7,6 +7,7 @@ use std::process::Command;
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use serde::Serialize;
 
+use crate::cost::Cost;
 use crate::latency::Latencies;
 
 /// One measured value.
@@ -33,6 +34,12 @@ pub struct Row {
     pub baseline: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ratio: Option<f64>,
+    /// For a rate: what one operation costs the nodes. The median of the runs.
+    #[serde(flatten)]
+    pub cost: Option<Cost>,
+    /// The same row of the build that this one is compared with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub against: Option<Box<Row>>,
     /// Notes on the measurement.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub detail: String,
@@ -68,6 +75,8 @@ impl Row {
             spread: 0.0,
             baseline: None,
             ratio: None,
+            cost: None,
+            against: None,
             detail: String::new(),
         }
     }
@@ -78,6 +87,10 @@ impl Row {
         }
         let (p50_ms, p99_ms, max_ms) = (latencies.p50_ms(), latencies.p99_ms(), latencies.max_ms());
         Self { p50_ms: Some(p50_ms), p99_ms: Some(p99_ms), max_ms: Some(max_ms), ..self }
+    }
+
+    pub fn cost(self, cost: Cost) -> Self {
+        Self { cost: Some(cost), ..self }
     }
 
     pub fn floor(self, floor: Floor) -> Self {
@@ -104,7 +117,9 @@ pub fn merge(repetitions: Vec<Vec<Row>>) -> Vec<Row> {
         rows.sort_by(|a, b| a.value.total_cmp(&b.value));
         let range = rows[rows.len() - 1].value - rows[0].value;
         let (count, middle) = (rows.len(), rows.len() / 2);
-        let median = rows.swap_remove(middle);
+        let mut costs: Vec<Cost> = rows.iter().filter_map(|row| row.cost).collect();
+        costs.sort_by(|a, b| a.cpu_us.total_cmp(&b.cpu_us));
+        let median = Row { cost: costs.get(costs.len() / 2).copied(), ..rows.swap_remove(middle) };
         let spread = if median.value == 0.0 { 0.0 } else { range / median.value };
         merged.push(Row { runs: u32::try_from(count).unwrap_or(u32::MAX), spread, ..median });
     }
@@ -131,10 +146,21 @@ impl Report {
     }
 
     pub fn table(&self) -> String {
-        let mut table = Table::new();
-        table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+        let mut table = new_table();
         table.set_header([
-            "NAME", "VALUE", "UNIT", "P50 MS", "P99 MS", "MAX MS", "FLOOR", "RUNS", "SPREAD", "RATIO", "",
+            "NAME",
+            "VALUE",
+            "UNIT",
+            "P50 MS",
+            "P99 MS",
+            "MAX MS",
+            "FLOOR",
+            "RUNS",
+            "SPREAD",
+            "RATIO",
+            "CPU US",
+            "PER ENTRY",
+            "",
         ]);
         for row in &self.results {
             let millis = |value: Option<f64>| value.map_or(String::new(), |value| format!("{value:.2}"));
@@ -156,17 +182,45 @@ impl Report {
                 row.runs.to_string(),
                 format!("{:.0} %", row.spread * 100.0),
                 row.ratio.map_or(String::new(), |ratio| format!("{ratio:.2}")),
+                row.cost.map_or(String::new(), |cost| format_number(cost.cpu_us)),
+                row.cost.and_then(|cost| cost.commands_per_entry).map_or(String::new(), format_number),
                 row.detail.clone(),
             ]);
         }
-        for column in [1, 3, 4, 5, 7, 8, 9] {
-            if let Some(column) = table.column_mut(column) {
-                column.set_cell_alignment(CellAlignment::Right);
-            }
-        }
-        let lines: String = table.lines().map(|line| format!("{}\n", line.trim_end())).collect();
-        format!("machine: {}\ncommit:  {}\nload:    {}\n\n{lines}", self.machine, self.commit, self.load)
+        let lines = render(table, &[1, 3, 4, 5, 7, 8, 9, 10, 11]);
+        let comparison = self.comparison().map(|comparison| format!("\n{comparison}")).unwrap_or_default();
+        format!("machine: {}\ncommit:  {}\nload:    {}\n\n{lines}{comparison}", self.machine, self.commit, self.load)
     }
+
+    /// Returns a table of this build's figures beside those of the other build, if there was one.
+    fn comparison(&self) -> Option<String> {
+        let mut table = new_table();
+        table.set_header(["NAME", "UNIT", "THIS", "OTHER", "TIMES", "CPU US", "OTHER", "TIMES"]);
+        let beside =
+            |this: f64, other: f64| [format_number(this), format_number(other), format!("{:.2}", this / other)];
+        for (row, other) in self.results.iter().filter_map(|row| Some((row, row.against.as_deref()?))) {
+            let costs = row.cost.zip(other.cost).map(|(this, other)| beside(this.cpu_us, other.cpu_us));
+            let names = [row.name.clone(), row.unit.to_owned()].into_iter();
+            table.add_row(names.chain(beside(row.value, other.value)).chain(costs.unwrap_or_default()));
+        }
+        (!table.is_empty()).then(|| render(table, &[2, 3, 4, 5, 6, 7]))
+    }
+}
+
+fn new_table() -> Table {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table
+}
+
+/// Renders a table, with the columns of numbers aligned to the right.
+fn render(mut table: Table, numbers: &[usize]) -> String {
+    for column in numbers {
+        if let Some(column) = table.column_mut(*column) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
+    table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
 /// Formats `12345.6` as `12,346`, and numbers below 100 with two decimals.
@@ -234,6 +288,17 @@ mod tests {
         let table = Report::new(String::new(), rows).table();
         assert!(table.contains("12,346") && table.contains(">= 10,000 met"), "{table}");
         assert!(table.contains("<= 1.50 MISSED"), "{table}");
+    }
+
+    #[test]
+    fn another_build_is_compared_by_the_median_cost() {
+        let row = |value, cpu_us| Row::new("a", value, "1/s").cost(Cost { cpu_us, commands_per_entry: None });
+        let mut this = merge(vec![vec![row(300.0, 150.0)], vec![row(200.0, 400.0)], vec![row(100.0, 120.0)]]);
+        assert!(Report::new(String::new(), this.clone()).comparison().is_none());
+        this[0].against = Some(Box::new(row(100.0, 300.0)));
+        let comparison = Report::new(String::new(), this).comparison().unwrap();
+        let cells: Vec<&str> = comparison.lines().last().unwrap().split_whitespace().collect();
+        assert_eq!(cells, ["a", "1/s", "200", "100", "2.00", "150", "300", "0.50"]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ mod disk;
 mod echo;
 pub mod etcd;
 pub(crate) mod external;
-mod redis;
+pub mod redis;
 mod rocksdb;
 
 use std::path::Path;

@@ -278,6 +278,11 @@ impl ProcessCluster {
         Ok(self.client_builder(self.urls())?.build()?)
     }
 
+    /// Returns a client for one node that waits and retries like any other, unlike the node's own.
+    pub fn patient_client(&self, id: NodeId) -> Result<Client> {
+        Ok(self.client_builder([self.url(self.node(id))])?.build()?)
+    }
+
     /// Returns the `campanile` command as a client of all members, without credentials.
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.options.binary);

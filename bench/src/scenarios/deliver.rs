@@ -16,6 +16,7 @@ use crate::check::{check_history, redelivered_runs};
 use crate::clock;
 use crate::cluster::ProcessCluster;
 use crate::committed::{self, RunDetail};
+use crate::cost::{Cost, Meter};
 use crate::latency::Latencies;
 use crate::receiver::{Delivery, Receiver};
 use crate::report::{Floor, Row};
@@ -43,6 +44,7 @@ async fn burst_of(options: &BenchOptions, name: &str, count: u64) -> Result<Vec<
     let outcome = fire(options, count, |n| Millis(n * 1000 / count)).await?;
     let seconds = outcome.last_us as f64 / 1e6;
     let row = Row::new(name, count as f64 / seconds, "deliveries/s").latencies(&outcome.lateness);
+    let row = row.cost(outcome.cost);
     let row = options.floor(row, Floor::AtLeast(8000.0));
     Ok(vec![row.detail(format!(
         "{count} due within one second; the last was delivered {seconds:.2} s after the first was due"
@@ -104,15 +106,15 @@ pub async fn paced(options: &BenchOptions) -> Result<Vec<Row>> {
     let outcome = fire(options, PER_SECOND * seconds, |n| Millis(n * 1000 / PER_SECOND)).await?;
     let p99_ms = outcome.lateness.p99_ms();
     let row = Row::new(PACED, p99_ms, "ms (p99)").latencies(&outcome.lateness).floor(Floor::AtMost(20.0));
-    Ok(vec![row.detail(format!("{PER_SECOND}/s for {seconds} s, received minus due"))])
+    Ok(vec![row.cost(outcome.cost).detail(format!("{PER_SECOND}/s for {seconds} s, received minus due"))])
 }
 
 pub struct Outcome {
     pub lateness: Latencies,
     /// The time from the first due time to the arrival of the last delivery.
     last_us: i64,
-    /// The CPU time of all nodes, from the first due time until every run had ended.
-    pub cpu: Duration,
+    /// From the first due time until every run had ended.
+    pub cost: Cost,
 }
 
 async fn fire(options: &BenchOptions, count: u64, offset: impl Fn(u64) -> Millis) -> Result<Outcome> {
@@ -131,11 +133,11 @@ pub async fn fire_on(cluster: &ProcessCluster, count: u64, offset: impl Fn(u64) 
     ensure!(clock::now() < start, "submitting {count} tasks took longer than {} s", setup_time.as_secs());
 
     sleep(start.since(clock::now()).to_std()).await;
-    let cpu_before = cluster.cpu()?;
+    let meter = Meter::read(cluster).await?;
     let due_in = last.since(clock::now()).to_std();
     receiver.wait_occurrences(placed.tasks.len(), due_in + SETTLE).await;
     settle::runs_ended(cluster, SETTLE).await?;
-    let cpu = cluster.cpu()?.saturating_sub(cpu_before);
+    let cost = meter.cost(cluster, count).await?;
     verify(cluster, &receiver, &placed).await?;
     let mut lateness = Latencies::default();
     let deliveries = receiver.received().deliveries;
@@ -143,7 +145,7 @@ pub async fn fire_on(cluster: &ProcessCluster, count: u64, offset: impl Fn(u64) 
         lateness.record_us(delivery.lateness_us());
     }
     let last_us = deliveries.iter().map(|delivery: &Delivery| delivery.received_at.after(start)).max();
-    Ok(Outcome { lateness, last_us: last_us.unwrap_or_default(), cpu })
+    Ok(Outcome { lateness, last_us: last_us.unwrap_or_default(), cost })
 }
 
 /// Checks that every occurrence fired exactly once, and that nothing was redelivered, since no fault was injected.

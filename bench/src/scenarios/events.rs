@@ -17,10 +17,11 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::BenchOptions;
-use super::queues::{BenchWorker, QUEUE};
 use super::tasks::PAYLOAD;
+use super::worker::{BenchWorker, QUEUE};
 use crate::baselines::external::{self, free_address};
 use crate::cluster::ProcessCluster;
+use crate::cost::Meter;
 use crate::latency::Latencies;
 use crate::load::{Endpoint, Flood, Load};
 use crate::report::{Floor, Row};
@@ -75,26 +76,28 @@ async fn wait_for_fires(client: &Client, count: u64) -> Result<()> {
     }
 }
 
-/// Returns the events per second, from the first request until every event has fired.
-async fn intake_rate(options: &BenchOptions, filter: Option<&str>, others: u64) -> Result<f64> {
+/// Measures the events per second, from the first request until every event has fired.
+async fn intake_rate(options: &BenchOptions, name: &str, filter: Option<&str>, others: u64) -> Result<Row> {
     // With a filter, more could exceed the limit of the backlog.
     let (count, cluster) = (options.size(100_000, 10_000), cluster(options, filter, others).await?);
+    let meter = Meter::read(&cluster).await?;
     let (load, started) = (Load::closed(Endpoint::Events, 4, count / BATCH, TIMEOUT), Instant::now());
     load.run(&cluster.endpoints(), |n| batch(n * BATCH..(n + 1) * BATCH, 0)).await?;
     wait_for_fires(&cluster.client()?, count).await?;
-    Ok(count as f64 / started.elapsed().as_secs_f64())
+    let row = Row::new(name, count as f64 / started.elapsed().as_secs_f64(), "events/s");
+    Ok(row.cost(meter.cost(&cluster, count).await?))
 }
 
 pub async fn intake(options: &BenchOptions) -> Result<Vec<Row>> {
     let (few, many) = (10, options.size(100_000, 5000));
-    let plain = intake_rate(options, None, few).await?;
-    let crowded = intake_rate(options, None, many).await?;
-    let filtered = intake_rate(options, Some("event.data.sent >= 0"), few).await?;
+    let plain = intake_rate(options, INTAKE, None, few).await?;
+    let crowded = intake_rate(options, INTAKE, None, many).await?;
+    let filtered = intake_rate(options, FILTERED, Some("event.data.sent >= 0"), few).await?;
     let detail = format!("batches of {BATCH} on 4 connections, until each event has fired one task");
-    let ratio = Row::new(OTHER_TRIGGERS, crowded / plain, "times");
+    let ratio = Row::new(OTHER_TRIGGERS, crowded.value / plain.value, "times");
     Ok(vec![
-        options.floor(Row::new(INTAKE, plain, "events/s").detail(detail), Floor::AtLeast(20_000.0)),
-        Row::new(FILTERED, filtered, "events/s").detail("the same with an `if` in the trigger"),
+        options.floor(plain.detail(detail), Floor::AtLeast(20_000.0)),
+        filtered.detail("the same with an `if` in the trigger"),
         options.floor(
             ratio.detail(format!("rate with {many} triggers of other types and with {few}")),
             Floor::AtLeast(0.9),
@@ -148,10 +151,11 @@ pub async fn nats(options: &BenchOptions) -> Result<Vec<Row>> {
     let (client, mut source) = (cluster.client()?, SourceSpec::new("bus", "orders"));
     (source.start, source.kind) = (SourceStart::Earliest, Some("shop.order".into()));
     client.put_broker("bus", &BrokerSpec::new(BrokerKind::Nats, format!("nats://{address}"))).await?;
-    let started = Instant::now();
+    let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
     client.put_source("orders", &source).await?;
     wait_for_fires(&client, count).await?;
     let row = Row::new(NATS, count as f64 / started.elapsed().as_secs_f64(), "messages/s");
+    let row = row.cost(meter.cost(&cluster, count).await?);
     Ok(vec![
         options.floor(row.detail(format!("{count} stored messages, each firing one task")), Floor::AtLeast(10_000.0)),
     ])

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use campanile_client::Client;
-use campanile_model::{Millis, NodeId, Timestamp};
+use campanile_model::{Millis, Timestamp};
 use tokio::time::sleep;
 
 use super::BenchOptions;
 use super::tasks::{BATCH, batch_json, repeating_json};
 use crate::clock;
 use crate::cluster::{ClusterOptions, ProcessCluster};
+use crate::cost::{Cost, Meter};
 use crate::exposition::Exposition;
 use crate::load::{Endpoint, Load as Submit};
 use crate::receiver::{Behaviour, Receiver};
@@ -28,7 +29,6 @@ const SETUP_PER_SECOND: u64 = 20_000;
 const SETTLE: Duration = Duration::from_secs(60);
 /// The benchmark fails if a fire is later than this.
 const MAX_LATENESS: Duration = Duration::from_secs(600);
-const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 /// A response delay that outlasts the measurement.
 const NEVER: Duration = Duration::from_secs(3600);
 const POLL: Duration = Duration::from_millis(50);
@@ -85,6 +85,7 @@ struct FireResult {
     p50_ms: f64,
     p99_ms: f64,
     max_ms: f64,
+    cost: Cost,
 }
 
 impl FireResult {
@@ -93,7 +94,7 @@ impl FireResult {
         let took = self.took.as_secs_f64();
         let row = Row { p50_ms, p99_ms, max_ms, ..Row::new(name, load.count as f64 / took, "fires/s") };
         let within = load.within.to_std().as_secs();
-        row.detail(format!(
+        row.cost(self.cost).detail(format!(
             "{} {what}, due over {within} s, applied on all nodes after {took:.2} s; latencies are commit \
              lateness, from a histogram",
             load.count
@@ -120,12 +121,12 @@ where
     ensure!(submitted_in_time, "submitting {} tasks took longer than {} s", load.count, setup_time.as_secs());
 
     let leader = cluster.leader(SETTLE).await?;
-    let client_for =
-        |id: NodeId| Client::builder([cluster.node(id).api.as_str()]).attempt_timeout(METRICS_TIMEOUT).build();
-    let nodes = cluster.ids().into_iter().map(client_for).collect::<Result<Vec<Client>, _>>()?;
-    sleep(load.within.to_std() + start.since(clock::now()).to_std()).await;
+    let nodes = cluster.ids().into_iter().map(|id| cluster.patient_client(id)).collect::<Result<Vec<Client>>>()?;
+    sleep(start.since(clock::now()).to_std()).await;
+    let meter = Meter::read(&cluster).await?;
+    sleep(start.saturating_add(load.within).since(clock::now()).to_std()).await;
     let deadline = Instant::now() + MAX_LATENESS;
-    let leader = client_for(leader)?;
+    let leader = cluster.patient_client(leader)?;
     while decisions(&exposition(&leader).await?)? < load.count {
         ensure!(Instant::now() < deadline, "some fires are more than {} s late", MAX_LATENESS.as_secs());
         sleep(POLL).await;
@@ -137,14 +138,14 @@ where
         }
     }
     let took = clock::now().since(start).to_std();
-    read_result(&leader, load.count, took).await
+    read_result(&leader, load.count, took, meter.cost(&cluster, load.count).await?).await
 }
 
 fn decisions(metrics: &Exposition) -> Result<u64> {
     Ok(metrics.value("campanile_decisions_total")? as u64)
 }
 
-async fn read_result(leader: &Client, count: u64, took: Duration) -> Result<FireResult> {
+async fn read_result(leader: &Client, count: u64, took: Duration, cost: Cost) -> Result<FireResult> {
     let metrics = exposition(leader).await?;
     let decisions = decisions(&metrics)?;
     ensure!(
@@ -157,7 +158,7 @@ async fn read_result(leader: &Client, count: u64, took: Duration) -> Result<Fire
         let seconds = lateness.quantile(quantile).context("the lateness histogram is empty")?;
         anyhow::Ok(seconds.min(took.as_secs_f64()) * 1000.0)
     };
-    Ok(FireResult { took, p50_ms: at(0.5)?, p99_ms: at(0.99)?, max_ms: at(1.0)? })
+    Ok(FireResult { took, p50_ms: at(0.5)?, p99_ms: at(0.99)?, max_ms: at(1.0)?, cost })
 }
 
 async fn exposition(node: &Client) -> Result<Exposition> {

@@ -140,7 +140,7 @@ async fn submit(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost
 async fn fire(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> {
     let count = options.size(10_000, 1000);
     let outcome = deliver::fire_on(cluster, count, |n| Millis(n * 1000 / PER_SECOND)).await?;
-    Ok(Cost { value: cpu_us(outcome.cpu, count), latencies: outcome.lateness })
+    Ok(Cost { value: outcome.cost.cpu_us, latencies: outcome.lateness })
 }
 
 fn cpu_us(cpu: Duration, count: u64) -> f64 {

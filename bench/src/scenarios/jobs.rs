@@ -16,15 +16,17 @@ use tokio::time::sleep;
 
 use super::BenchOptions;
 use super::pending::{largest_rss_mib, settle};
-use super::queues::{BenchWorker, QUEUE};
 use super::tasks::{BATCH, PAYLOAD};
+use super::worker::{BenchWorker, QUEUE};
 use crate::cluster::ProcessCluster;
+use crate::cost::Meter;
 use crate::latency::Latencies;
 use crate::load::{Connection, Endpoint};
 use crate::report::{Floor, Row};
 
 pub const WHOLE: &str = "job_throughput";
 pub const GROWTH: &str = "job_cost_growth";
+pub const SINGLE: &str = "job_single";
 pub const BATCHES: &str = "trigger_batch";
 pub const DELAYED_RSS: &str = "delayed_rss";
 pub const WAIT: &str = "trigger_wait";
@@ -62,23 +64,25 @@ async fn start_workers(cluster: &ProcessCluster, count: usize, done: &Arc<Atomic
 }
 
 /// Sends the requests with these numbers over several connections, and fails unless every job is accepted.
+/// `request` returns a body and its idempotency key.
 async fn send_all(
     cluster: &ProcessCluster,
     (path, connections): (&'static str, usize),
     numbers: std::ops::Range<u64>,
-    body: impl Fn(u64) -> Bytes + Clone + Send + 'static,
+    request: impl Fn(u64) -> (Bytes, Option<String>) + Clone + Send + 'static,
 ) -> Result<()> {
     let (next, nodes, mut clients) = (Arc::new(AtomicU64::new(numbers.start)), cluster.endpoints(), JoinSet::new());
     for node in nodes.iter().cycle().take(connections) {
-        let (mut connection, next, body) =
-            (Connection::open(node, Endpoint::Single).await?, next.clone(), body.clone());
+        let (mut connection, next, request) =
+            (Connection::open(node, Endpoint::Single).await?, next.clone(), request.clone());
         clients.spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= numbers.end {
                     return Ok(());
                 }
-                let (status, answer) = connection.post_to(path, body(number)).await?;
+                let (body, key) = request(number);
+                let (status, answer) = connection.post_with_key(path, body, key).await?;
                 let answer = String::from_utf8_lossy(&answer);
                 ensure!(status.is_success() && !answer.contains("\"error\""), "a job was refused: {answer:.300}");
             }
@@ -93,24 +97,52 @@ pub async fn whole(options: &BenchOptions) -> Result<Vec<Row>> {
     let (warm_up, sample, total) = options.size((5000, 20_000, 500_000), (5000, 10_000, 50_000));
     let (cluster, done) = (cluster_with_task(options).await?, Arc::default());
     let mut workers = start_workers(&cluster, 4, &done).await?;
-    let job = |number| format!(r#"{{"key":"{:016x}","payload":"{PAYLOAD}"}}"#, scatter(number)).into();
-    let (started, mut first, mut costs) = (Instant::now(), 0, Vec::new());
+    let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
+    let (mut first, mut costs) = (0, Vec::new());
     for end in [warm_up, warm_up + sample, total - sample, total] {
-        let cpu = cluster.cpu()?;
-        send_all(&cluster, (TRIGGER, 64), first..end, job).await?;
-        let deadline = Instant::now() + STALL;
-        while done.load(Ordering::Relaxed) < end {
-            workers.try_join_next().transpose()?.transpose()?;
-            ensure!(Instant::now() < deadline, "the workers have not completed all jobs");
-            sleep(POLL).await;
-        }
-        costs.push((cluster.cpu()? - cpu).as_secs_f64() * 1e6 / (end - first) as f64);
+        let meter = Meter::read(&cluster).await?;
+        submit_and_wait(&cluster, first..end, &mut workers, &done).await?;
+        costs.push(meter.cost(&cluster, end - first).await?.cpu_us);
         first = end;
     }
     let rate = Row::new(WHOLE, total as f64 / started.elapsed().as_secs_f64(), "jobs/s");
+    let rate = rate.cost(meter.cost(&cluster, total).await?);
     let rate = rate.detail(format!("{total} jobs on one task, from 64 clients' triggers to 4 workers' completions"));
     let detail = format!("{:.0} µs on all nodes after {warm_up} jobs, {:.0} µs at the end", costs[1], costs[3]);
     Ok(vec![rate, options.floor(Row::new(GROWTH, costs[3] / costs[1], "times").detail(detail), Floor::AtMost(1.1))])
+}
+
+/// Like [`whole`], with 64 workers that each do one job at a time.
+pub async fn single(options: &BenchOptions) -> Result<Vec<Row>> {
+    let (cluster, jobs) = (cluster_with_task(options).await?, options.size(20_000, 5000));
+    let (mut workers, done) = (JoinSet::new(), Arc::default());
+    for number in 0..64 {
+        workers.spawn(BenchWorker::connect(&cluster.endpoints(), number).await?.work_singly(Arc::clone(&done)));
+    }
+    let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
+    submit_and_wait(&cluster, 0..jobs, &mut workers, &done).await?;
+    let row = Row::new(SINGLE, jobs as f64 / started.elapsed().as_secs_f64(), "jobs/s");
+    let detail = format!("{jobs} jobs with keys, 64 clients, 64 workers; trigger, claim, heartbeat and completion");
+    Ok(vec![row.cost(meter.cost(&cluster, jobs).await?).detail(detail)])
+}
+
+/// Has 64 clients submit the jobs with these numbers singly, each with a key, and waits until all are done.
+async fn submit_and_wait(
+    cluster: &ProcessCluster,
+    numbers: std::ops::Range<u64>,
+    workers: &mut JoinSet<Result<()>>,
+    done: &AtomicU64,
+) -> Result<()> {
+    let job = Bytes::from(format!(r#"{{"payload":"{PAYLOAD}"}}"#));
+    let request = move |number| (job.clone(), Some(format!("{:016x}", scatter(number))));
+    send_all(cluster, (TRIGGER, 64), numbers.clone(), request).await?;
+    let deadline = Instant::now() + STALL;
+    while done.load(Ordering::Relaxed) < numbers.end {
+        workers.try_join_next().transpose()?.transpose()?;
+        ensure!(Instant::now() < deadline, "the workers have not completed all jobs");
+        sleep(POLL).await;
+    }
+    Ok(())
 }
 
 /// Makes keys come in no order, as random ones do.
@@ -121,15 +153,15 @@ fn scatter(number: u64) -> u64 {
 /// Submits jobs in batches. Each has these further fields.
 async fn submit_batches(cluster: &ProcessCluster, jobs: u64, fields: &str) -> Result<()> {
     let body = Bytes::from(format!("{{{fields}\"payload\":\"{PAYLOAD}\"}}\n").repeat(BATCH));
-    send_all(cluster, (TRIGGER_BATCH, 6), 0..jobs / BATCH as u64, move |_| body.clone()).await
+    send_all(cluster, (TRIGGER_BATCH, 6), 0..jobs / BATCH as u64, move |_| (body.clone(), None)).await
 }
 
 pub async fn batches(options: &BenchOptions) -> Result<Vec<Row>> {
     let (cluster, jobs) = (cluster_with_task(options).await?, options.size(200_000, 50_000));
-    let started = Instant::now();
+    let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
     submit_batches(&cluster, jobs, "").await?;
     let row = Row::new(BATCHES, jobs as f64 / started.elapsed().as_secs_f64(), "jobs/s");
-    Ok(vec![row.detail(format!("{jobs} jobs, {BATCH} per request"))])
+    Ok(vec![row.cost(meter.cost(&cluster, jobs).await?).detail(format!("{jobs} jobs, {BATCH} per request"))])
 }
 
 /// Measures the memory that delayed jobs add. The first of them fill the caches, which have fixed sizes.

@@ -20,6 +20,7 @@ mod queues;
 mod soak;
 mod submit;
 mod tasks;
+mod worker;
 mod workflows;
 
 use std::path::PathBuf;
@@ -40,6 +41,8 @@ use crate::workflow::Graph;
 pub struct BenchOptions {
     /// The path of the `campanile` binary.
     pub binary: PathBuf,
+    /// Another binary, which is measured in turns with the first.
+    pub against: Option<PathBuf>,
     /// The rows to measure (see [`row_name`]); all if empty.
     pub only: Vec<String>,
     /// Use smaller sizes.
@@ -78,6 +81,11 @@ impl BenchOptions {
         self.cluster_with(&[]).await
     }
 
+    async fn one_node(&self) -> Result<ProcessCluster> {
+        let scratch = self.scratch.clone();
+        ProcessCluster::start(ClusterOptions { scratch, nodes: 1, ..ClusterOptions::new(&self.binary) }).await
+    }
+
     /// Starts a three-node cluster with extra arguments for every node.
     async fn cluster_with(&self, serve_args: &[&str]) -> Result<ProcessCluster> {
         let scratch = self.scratch.clone();
@@ -96,6 +104,7 @@ fn raise_file_limit() -> Result<()> {
 enum Scenario {
     SubmitSingle { connections: usize },
     SubmitBatch { connections: usize },
+    OneNodeSubmit,
     FireBurst,
     FireScattered,
     FireOneNode,
@@ -111,11 +120,13 @@ enum Scenario {
     DeadReceiver,
     Reads,
     WholeJobs,
+    SingleJobs,
     TriggerBatch,
     DelayedJobs,
     TriggerWait,
     QueueBatches,
     QueueSingle,
+    OneNodeQueue,
     FireToWorker,
     IdleWorkers,
     RateLimited,
@@ -145,12 +156,13 @@ enum Scenario {
 }
 
 /// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
-const SCENARIOS: [Scenario; 51] = [
+const SCENARIOS: [Scenario; 54] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
     Scenario::SubmitSingle { connections: 256 },
     Scenario::SubmitBatch { connections: 1 },
     Scenario::SubmitBatch { connections: 64 },
+    Scenario::OneNodeSubmit,
     Scenario::FireBurst,
     Scenario::FireScattered,
     Scenario::FireOneNode,
@@ -166,11 +178,13 @@ const SCENARIOS: [Scenario; 51] = [
     Scenario::DeadReceiver,
     Scenario::Reads,
     Scenario::WholeJobs,
+    Scenario::SingleJobs,
     Scenario::TriggerBatch,
     Scenario::DelayedJobs,
     Scenario::TriggerWait,
     Scenario::QueueBatches,
     Scenario::QueueSingle,
+    Scenario::OneNodeQueue,
     Scenario::FireToWorker,
     Scenario::IdleWorkers,
     Scenario::RateLimited,
@@ -205,6 +219,7 @@ impl Scenario {
         match self {
             Self::SubmitSingle { connections } => vec![submit::single_name(connections)],
             Self::SubmitBatch { connections } => vec![submit::batch_name(connections)],
+            Self::OneNodeSubmit => vec![submit::ONE_NODE.into()],
             Self::FireBurst => vec![fire::BURST.into()],
             Self::FireScattered => vec![fire::SCATTERED.into()],
             Self::FireOneNode => vec![fire::ONE_NODE.into(), fire::ONE_NODE_LATENESS.into()],
@@ -230,11 +245,13 @@ impl Scenario {
                 vec![neighbours::READS.into(), neighbours::READS_LATENESS.into(), neighbours::READS_HEARTBEATS.into()]
             }
             Self::WholeJobs => vec![jobs::WHOLE.into(), jobs::GROWTH.into()],
+            Self::SingleJobs => vec![jobs::SINGLE.into()],
             Self::TriggerBatch => vec![jobs::BATCHES.into()],
             Self::DelayedJobs => vec![jobs::DELAYED_RSS.into()],
             Self::TriggerWait => vec![jobs::WAIT.into()],
             Self::QueueBatches => vec![queues::BATCHES.into()],
             Self::QueueSingle => vec![queues::SINGLE.into(), beanstalkd::NAME.into()],
+            Self::OneNodeQueue => vec![queues::ONE_NODE.into()],
             Self::FireToWorker => vec![queues::WAITING.into()],
             Self::IdleWorkers => vec![queues::IDLE.into(), queues::IDLE_RSS.into()],
             Self::RateLimited => vec![queues::RATE.into(), queues::RATE_CPU.into()],
@@ -282,31 +299,18 @@ impl Scenario {
         let is_short_workflow = matches!(self, Self::WorkflowChain | Self::WorkflowDiamonds | Self::WorkflowFanOut);
         let is_comparison =
             matches!(self, Self::GrpcSubmit | Self::EtcdSubmit | Self::SecuredSubmit | Self::TracedSubmit);
+        let is_short = is_short || matches!(self, Self::OneNodeSubmit | Self::SingleJobs);
         !is_short && !is_short_workflow && !is_comparison
     }
 
     /// Returns the baseline that the scenario's rates are compared with.
     fn baseline(self) -> &'static str {
         match self {
-            Self::SubmitSingle { .. } => baselines::APPENDS,
             Self::SubmitBatch { .. } | Self::FireBurst | Self::FireScattered | Self::QueueBatches => baselines::PUTS,
             Self::FireOneNode | Self::TriggerBatch | Self::EventIntake | Self::EventSource => baselines::PUTS,
-            Self::QueueSingle | Self::EventToWorker => baselines::APPENDS,
-            Self::WholeJobs | Self::DelayedJobs | Self::TriggerWait => baselines::APPENDS,
             Self::DeliverBurst | Self::DeliverLargeBurst => baselines::ECHO,
-            // The remaining scenarios have no closer baseline, and most report no rates.
-            Self::PacedLateness | Self::Overload | Self::Failover | Self::DeadReceiver | Self::Reads => {
-                baselines::APPENDS
-            }
-            Self::FireToWorker | Self::IdleWorkers | Self::RateLimited | Self::Fairness => baselines::APPENDS,
-            Self::GrpcSubmit | Self::EtcdSubmit | Self::SecuredSubmit | Self::SecuredLateness => baselines::APPENDS,
-            Self::Commands | Self::ShardMove => baselines::APPENDS,
-            Self::Rebalance | Self::RebalanceNodes => baselines::APPENDS,
-            Self::WorkflowChain | Self::WorkflowDiamonds | Self::WorkflowFanOut => baselines::APPENDS,
-            Self::WorkflowLarge | Self::WorkflowFile | Self::WorkflowWaiting => baselines::APPENDS,
-            Self::Definitions | Self::FailedRuns => baselines::APPENDS,
-            Self::TracedSubmit | Self::AlertRules | Self::Backup => baselines::APPENDS,
-            Self::Pending | Self::Overdue | Self::Growth | Self::Soak => baselines::APPENDS,
+            // Single writes wait for the disk. Most other scenarios report no rates.
+            _ => baselines::APPENDS,
         }
     }
 
@@ -314,6 +318,7 @@ impl Scenario {
         match self {
             Self::SubmitSingle { connections } => submit::single(options, connections).await,
             Self::SubmitBatch { connections } => submit::batch(options, connections).await,
+            Self::OneNodeSubmit => submit::one_node(options).await,
             Self::FireBurst => fire::burst(options).await,
             Self::FireScattered => fire::scattered(options).await,
             Self::FireOneNode => fire::one_node(options).await,
@@ -330,11 +335,13 @@ impl Scenario {
             Self::DeadReceiver => neighbours::dead_receiver(options).await,
             Self::Reads => neighbours::reads(options).await,
             Self::WholeJobs => jobs::whole(options).await,
+            Self::SingleJobs => jobs::single(options).await,
             Self::TriggerBatch => jobs::batches(options).await,
             Self::DelayedJobs => jobs::delayed(options).await,
             Self::TriggerWait => jobs::wait(options).await,
             Self::QueueBatches => queues::batches(options).await,
             Self::QueueSingle => queues::single(options).await,
+            Self::OneNodeQueue => queues::one_node(options).await,
             Self::FireToWorker => queues::waiting(options).await,
             Self::IdleWorkers => queues::idle(options).await,
             Self::RateLimited => queues::rate(options).await,
@@ -400,17 +407,32 @@ async fn run_selected(options: &BenchOptions, report_progress: &mut dyn FnMut(&s
             report_progress(&format!("skipping {}, which needs --graph", workflows::FILE));
             continue;
         }
-        let names = scenario.names().join(", ");
-        let count = if scenario.is_long() { 1 } else { options.runs };
-        let mut repetitions = Vec::new();
-        for n in 1..=count {
-            report_progress(&format!("measuring {names} ({n} of {count})"));
-            repetitions.push(scenario.measure(options).await.with_context(|| format!("measuring {names}"))?);
-        }
         let baseline = baselines.iter().find(|row| row.name == scenario.baseline());
-        results.extend(merge(repetitions).into_iter().map(|row| with_ratio(row, baseline)));
+        let rows = repeat(scenario, options, report_progress).await?;
+        results.extend(rows.into_iter().map(|row| with_ratio(row, baseline)));
     }
     Ok(Report::new(load, results))
+}
+
+/// Measures a scenario as often as it is repeated, in turns with the other build if there is one.
+async fn repeat(scenario: Scenario, options: &BenchOptions, report_progress: &mut dyn FnMut(&str)) -> Result<Vec<Row>> {
+    let names = scenario.names().join(", ");
+    let count = if scenario.is_long() && options.against.is_none() { 1 } else { options.runs };
+    let other = options.against.clone().map(|binary| BenchOptions { binary, ..options.clone() });
+    let (mut own, mut others) = (Vec::new(), Vec::new());
+    for n in 1..=count {
+        report_progress(&format!("measuring {names} ({n} of {count})"));
+        own.push(scenario.measure(options).await.with_context(|| format!("measuring {names}"))?);
+        let Some(other) = &other else { continue };
+        match scenario.measure(other).await {
+            Ok(rows) => others.push(rows),
+            // An older build may lack what the scenario uses.
+            Err(error) => report_progress(&format!("{} has no result: {error:#}", other.binary.display())),
+        }
+    }
+    let others = merge(others);
+    let against = |row: &Row| others.iter().find(|other| other.name == row.name).cloned().map(Box::new);
+    Ok(merge(own).into_iter().map(|row| Row { against: against(&row), ..row }).collect())
 }
 
 /// Adds to a rate its ratio to a baseline measured in the same run.

@@ -14,6 +14,7 @@ use crate::check::{check_history, redelivered_runs};
 use crate::clock;
 use crate::cluster::{ClusterOptions, ProcessCluster};
 use crate::committed::{self, RunDetail};
+use crate::cost::Meter;
 use crate::latency::Latencies;
 use crate::load::{Endpoint, Load};
 use crate::receiver::{Behaviour, Receiver};
@@ -40,7 +41,9 @@ pub async fn commands(options: &BenchOptions) -> Result<Vec<Row>> {
     // Warm up: the first commands create resources that later ones share.
     run_commands(&cluster, BATCH as u64).await?;
     let before = Leftovers::of(&cluster)?;
+    let meter = Meter::read(&cluster).await?;
     let took = run_commands(&cluster, count).await?;
+    let cost = meter.cost(&cluster, count).await?;
     let after = Leftovers::of(&cluster)?;
     ensure!(after.zombies == 0, "{} commands were left as zombie processes", after.zombies);
     ensure!(after.files <= before.files + 8, "open files grew from {} to {}", before.files, after.files);
@@ -48,7 +51,7 @@ pub async fn commands(options: &BenchOptions) -> Result<Vec<Row>> {
         tokio::join!(run_commands(&cluster, count), steady(&cluster, Duration::from_secs(1), seconds));
     flood?;
     let loaded = loaded?;
-    let rate = Row::new(COMMANDS, count as f64 / took.as_secs_f64(), "commands/s");
+    let rate = Row::new(COMMANDS, count as f64 / took.as_secs_f64(), "commands/s").cost(cost);
     let rate =
         rate.detail(format!("{count} runs of /bin/true on one node, from the first request until the last run ended"));
     let late = Row::new(COMMANDS_BESIDE, loaded.p99_ms() / idle.p99_ms(), "times alone (p99)").latencies(&loaded);

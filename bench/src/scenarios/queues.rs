@@ -7,28 +7,27 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
 use campanile_client::Client;
-use campanile_model::api::{
-    ClaimRequest, Claimed, ClaimedRun, CompleteRequest, CompleteRun, Completed, RetryAsked, WorkResult,
-};
+use campanile_model::api::ClaimedRun;
 use campanile_model::{Millis, QueueSettings};
-use http::StatusCode;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::pending::largest_rss_mib;
 use super::tasks::{BATCH, PAYLOAD};
+use super::worker::{BenchWorker, QUEUE};
 use super::{BenchOptions, raise_file_limit};
 use crate::baselines::beanstalkd;
 use crate::clock;
 use crate::cluster::ProcessCluster;
+use crate::cost::Meter;
 use crate::latency::Latencies;
-use crate::load::{Connection, Endpoint, Load};
+use crate::load::{Endpoint, Load};
 use crate::report::{Floor, Row};
 
 pub const BATCHES: &str = "queue_throughput";
 pub const SINGLE: &str = "queue_throughput_single";
+pub const ONE_NODE: &str = "one_node_queue";
 pub const WAITING: &str = "fire_to_worker";
 pub const IDLE: &str = "idle_workers";
 pub const IDLE_RSS: &str = "idle_workers_rss";
@@ -36,60 +35,8 @@ pub const RATE: &str = "rate_limited";
 pub const RATE_CPU: &str = "rate_limited_cpu";
 pub const FAIRNESS: &str = "fairness";
 
-pub(super) const QUEUE: &str = "work";
 const SETTLE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(50);
-
-/// A minimal worker that completes its runs without doing any work, so one connection is enough.
-pub(super) struct BenchWorker {
-    connection: Connection,
-    name: String,
-    /// Fails the first of every so many runs of a claim, permanently.
-    fails_one_in: Option<usize>,
-}
-
-impl BenchWorker {
-    pub async fn connect(nodes: &[String], number: usize) -> Result<Self> {
-        let connection = Connection::open(&nodes[number % nodes.len()], Endpoint::Single).await?;
-        Ok(Self { connection, name: format!("hand-{number}"), fails_one_in: None })
-    }
-
-    async fn post<T: serde::de::DeserializeOwned>(
-        &mut self,
-        path: &'static str,
-        body: &impl serde::Serialize,
-    ) -> Result<T> {
-        let (status, response) = self.connection.post_to(path, Bytes::from(serde_json::to_vec(body)?)).await?;
-        ensure!(status == StatusCode::OK, "{path} returned {status}: {}", String::from_utf8_lossy(&response));
-        serde_json::from_slice(&response).context("parsing the response to a worker request")
-    }
-
-    pub async fn claim(&mut self, max: u32, wait: Millis) -> Result<Vec<ClaimedRun>> {
-        let request = ClaimRequest { max, wait, ..ClaimRequest::new(self.name.clone(), vec![QUEUE.into()]) };
-        let claimed: Claimed = self.post("/v1/namespaces/default/claims", &request).await?;
-        Ok(claimed.runs)
-    }
-
-    pub async fn complete(&mut self, runs: &[ClaimedRun]) -> Result<()> {
-        let fails_one_in = self.fails_one_in;
-        let done = |(index, run): (usize, &ClaimedRun)| {
-            let fails = fails_one_in.is_some_and(|one_in| index.is_multiple_of(one_in));
-            CompleteRun {
-                run: run.run,
-                token: run.token,
-                result: if fails { WorkResult::Fail } else { WorkResult::Succeed },
-                output: None,
-                error: None,
-                retry: fails.then_some(RetryAsked::Never),
-            }
-        };
-        let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().enumerate().map(done).collect() };
-        let completed: Completed = self.post("/v1/namespaces/default/completions", &request).await?;
-        let refused = completed.runs.iter().find(|run| run.status != 200);
-        ensure!(refused.is_none(), "a completion was rejected: {refused:?}");
-        Ok(())
-    }
-}
 
 /// Pauses the queue and adds `count` runs, each from its own immediately due task. Waits until all are queued.
 async fn fill(
@@ -135,7 +82,9 @@ async fn drain_queue(
     let (done, nodes) = (Arc::new(AtomicU64::new(0)), cluster.endpoints());
     let mut connected = Vec::new();
     for number in 0..workers {
-        connected.push(BenchWorker { fails_one_in, ..BenchWorker::connect(&nodes, number).await? });
+        let mut worker = BenchWorker::connect(&nodes, number).await?;
+        worker.fails_one_in = fails_one_in;
+        connected.push(worker);
     }
     put_queue(cluster, QueueSettings::default()).await?;
     let started = Instant::now();
@@ -167,32 +116,42 @@ pub async fn finish_runs(cluster: &ProcessCluster, count: u64, fails_one_in: usi
     Ok(())
 }
 
-async fn throughput(options: &BenchOptions, name: &str, count: u64, workers: usize, max: u32) -> Result<Row> {
-    let cluster = options.cluster().await?;
+async fn throughput(cluster: ProcessCluster, name: &str, count: u64, workers: usize, max: u32) -> Result<Row> {
     fill(&cluster, count, |_| String::new()).await?;
+    let meter = Meter::read(&cluster).await?;
     let (took, done) = drain_queue(&cluster, workers, max, None).await?;
     ensure!(done == count, "only {done} of {count} runs were completed");
     let detail = format!("{count} queued runs, {workers} workers, {max} at a time, from claim to completion");
-    Ok(Row::new(name, done as f64 / took.as_secs_f64(), "runs/s").detail(detail))
+    let row = Row::new(name, done as f64 / took.as_secs_f64(), "runs/s");
+    Ok(row.cost(meter.cost(&cluster, count).await?).detail(detail))
 }
 
 pub async fn batches(options: &BenchOptions) -> Result<Vec<Row>> {
-    let row = throughput(options, BATCHES, options.size(100_000, 20_000), 8, 256).await?;
+    let row = throughput(options.cluster().await?, BATCHES, options.size(100_000, 20_000), 8, 256).await?;
     Ok(vec![options.floor(row, Floor::AtLeast(10_000.0))])
 }
 
-/// Measures throughput with one run in each claim, and compares it with beanstalkd if that is installed.
 pub async fn single(options: &BenchOptions) -> Result<Vec<Row>> {
+    let (row, peer) = beside_beanstalkd(options, options.cluster().await?, SINGLE).await?;
+    Ok([options.floor(row, Floor::AtLeast(2000.0))].into_iter().chain(peer).collect())
+}
+
+/// Like [`single`], on one node, which like beanstalkd has no replica.
+pub async fn one_node(options: &BenchOptions) -> Result<Vec<Row>> {
+    Ok(vec![beside_beanstalkd(options, options.one_node().await?, ONE_NODE).await?.0])
+}
+
+/// Measures throughput with one run in each claim, and that of beanstalkd if it is installed.
+async fn beside_beanstalkd(options: &BenchOptions, cluster: ProcessCluster, name: &str) -> Result<(Row, Option<Row>)> {
     const WORKERS: usize = 64;
-    let row = throughput(options, SINGLE, options.size(30_000, 5000), WORKERS, 1).await?;
+    let row = throughput(cluster, name, options.size(30_000, 5000), WORKERS, 1).await?;
     let peer = beanstalkd::measure(&options.scratch, options.size(10_000, 1000), WORKERS, PAYLOAD).await?;
     let comparison = match &peer {
         Some(peer) => format!("{:.2} times the rate of beanstalkd", row.value / peer.value),
         None => "beanstalkd is not installed".into(),
     };
     let detail = format!("{}; {comparison}", row.detail);
-    let row = options.floor(row.detail(detail), Floor::AtLeast(2000.0));
-    Ok([row].into_iter().chain(peer).collect())
+    Ok((row.detail(detail), peer))
 }
 
 /// Measures the latency from a run's due time until a waiting worker has it.

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use super::BenchOptions;
 use super::tasks::{BATCH, batch_json, far_future, task_json};
 use crate::baselines::etcd::Etcd;
+use crate::baselines::redis;
 use crate::cluster::ProcessCluster;
+use crate::cost::Meter;
 use crate::latency::Latencies;
 use crate::load::{Endpoint, Load, Submitted};
 use crate::report::{Floor, Row};
@@ -38,15 +40,37 @@ pub fn batch_name(connections: usize) -> String {
 
 /// The row for the cost of authentication and TLS.
 pub const SECURED: &str = "secured_submit";
+pub const ONE_NODE: &str = "one_node_submit";
 pub const GRPC: &str = "grpc_submit";
 pub const ETCD: &str = "etcd_submit";
 /// How often each side of a comparison is measured.
 const TURNS: u32 = 4;
 
 pub async fn single(options: &BenchOptions, connections: usize) -> Result<Vec<Row>> {
-    let submitted = submit(&options.cluster().await?, connections, options.size(FULL_TIME, QUICK_TIME)).await?;
-    let row = Row::new(single_name(connections), submitted.per_second(), "tasks/s").latencies(&submitted.latencies);
+    let row = measure_single(options, &options.cluster().await?, single_name(connections), connections).await?;
     Ok(vec![if connections == 64 { row.floor(Floor::AtLeast(10_000.0)) } else { row }])
+}
+
+/// Measures single submits on one node, which like Redis has no replica.
+pub async fn one_node(options: &BenchOptions) -> Result<Vec<Row>> {
+    let row = measure_single(options, &options.one_node().await?, ONE_NODE.into(), 64).await?;
+    let comparison = match redis::measure(&options.scratch, QUICK_TIME).await? {
+        Some(peer) => format!("{:.2} times the rate of Redis", row.value / peer.value),
+        None => "Redis is not installed".into(),
+    };
+    Ok(vec![row.detail(format!("64 connections; {comparison}"))])
+}
+
+async fn measure_single(
+    options: &BenchOptions,
+    cluster: &ProcessCluster,
+    name: String,
+    connections: usize,
+) -> Result<Row> {
+    let meter = Meter::read(cluster).await?;
+    let submitted = submit(cluster, connections, options.size(FULL_TIME, QUICK_TIME)).await?;
+    let row = Row::new(name, submitted.per_second(), "tasks/s").latencies(&submitted.latencies);
+    Ok(row.cost(meter.cost(cluster, submitted.tasks).await?))
 }
 
 pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
@@ -123,9 +147,10 @@ pub async fn batch(options: &BenchOptions, connections: usize) -> Result<Vec<Row
     let within = options.size(FULL_TIME, QUICK_TIME);
     let load = Load::closed(Endpoint::Batch, connections, requests, within);
     let cluster = options.cluster().await?;
+    let meter = Meter::read(&cluster).await?;
     let submitted = load.run(&cluster.endpoints(), move |n| bodies[(n % BATCH_BODIES) as usize].clone()).await?;
     let detail = format!("{BATCH} tasks per request over {connections} connections; latencies are per request");
     let row = Row::new(batch_name(connections), submitted.per_second(), "tasks/s");
-    let row = row.latencies(&submitted.latencies).detail(detail);
+    let row = row.latencies(&submitted.latencies).cost(meter.cost(&cluster, submitted.tasks).await?).detail(detail);
     Ok(vec![if connections == 64 { row.floor(Floor::AtLeast(60_000.0)) } else { row }])
 }

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use super::BenchOptions;
 use super::pending::settle;
 use crate::cluster::ProcessCluster;
+use crate::cost::{Cost, Meter};
 use crate::report::{Floor, Row};
 use crate::workflow::{Graph, Workers, explain, succeeded};
 
@@ -49,22 +50,22 @@ struct Bench {
 }
 
 /// What the steps of a graph cost.
-struct Cost {
+struct Round {
     /// The steps of all runs that were triggered together.
     steps: usize,
     /// The median time from the first trigger until all runs had ended.
     took: Duration,
-    /// The mean CPU time of all nodes together.
-    cpu: Duration,
+    /// Of one step, in the median round.
+    step_cost: Cost,
 }
 
-impl Cost {
+impl Round {
     fn step_ms(&self) -> f64 {
         self.took.as_secs_f64() * 1000.0 / self.steps as f64
     }
 
     fn describe(&self) -> String {
-        let cpu_ms = self.cpu.as_secs_f64() * 1000.0 / self.steps as f64;
+        let cpu_ms = self.step_cost.cpu_us / 1000.0;
         format!("{} steps at {:.3} ms each (nodes' CPU {cpu_ms:.2} ms)", self.steps, self.step_ms())
     }
 }
@@ -79,32 +80,30 @@ impl Bench {
 
     /// Creates a workflow, and measures `rounds` rounds of `runs` simultaneous runs. One run comes before them, so that
     /// the workers are connected.
-    async fn measure(&self, task: &str, graph: &Graph, runs: usize, rounds: u32) -> Result<Cost> {
+    async fn measure(&self, task: &str, graph: &Graph, runs: usize, rounds: u32) -> Result<Round> {
         let mut spec = graph.task();
         // The runs are read back after they have ended.
         spec.retention.runs = LEDGER_LINES;
         let written = self.leader.put_task(task, &spec, Condition::None).await;
         written.with_context(|| format!("creating the workflow {task} of {} steps", graph.size()))?;
         self.round(task, graph, 1).await?;
-        let (mut times, mut cpu) = (Vec::new(), Duration::ZERO);
+        let mut measured = Vec::new();
         for _ in 0..rounds {
-            let cost = self.round(task, graph, runs).await?;
-            times.push(cost.took);
-            cpu += cost.cpu;
+            measured.push(self.round(task, graph, runs).await?);
         }
-        times.sort();
-        Ok(Cost { steps: graph.size() * runs, took: times[times.len() / 2], cpu: cpu / rounds })
+        measured.sort_by_key(|round| round.took);
+        Ok(measured.swap_remove(measured.len() / 2))
     }
 
     /// Triggers the runs, waits until all have ended, and then checks them.
-    async fn round(&self, task: &str, graph: &Graph, runs: usize) -> Result<Cost> {
-        let (steps, cpu, started) = (graph.size() * runs, self.cluster.cpu()?, Instant::now());
+    async fn round(&self, task: &str, graph: &Graph, runs: usize) -> Result<Round> {
+        let (steps, meter, started) = (graph.size() * runs, Meter::read(&self.cluster).await?, Instant::now());
         let runs = try_join_all((0..runs).map(|_| trigger(&self.leader, task))).await?;
         let ended = self.wait_until_ended(steps).await;
-        let (took, cpu) = (started.elapsed(), self.cluster.cpu()? - cpu);
+        let (took, step_cost) = (started.elapsed(), meter.cost(&self.cluster, steps as u64).await?);
         explain(ended, try_join_all(runs.iter().map(|run| succeeded(&self.leader, *run))).await)?;
         graph.check(&runs, &self.workers.take())?;
-        Ok(Cost { steps, took, cpu })
+        Ok(Round { steps, took, step_cost })
     }
 
     /// Waits until the leader reports no live runs. Run events are not used, because a node holds them back to send
@@ -132,7 +131,7 @@ pub async fn chain(options: &BenchOptions) -> Result<Vec<Row>> {
 pub async fn diamonds(options: &BenchOptions) -> Result<Vec<Row>> {
     const RUNS: usize = 200;
     let cost = Bench::start(options).await?.measure("diamond", &Graph::layered(&[1, 2, 1], 2), RUNS, 1).await?;
-    let row = Row::new(DIAMONDS, 1000.0 / cost.step_ms(), "steps/s");
+    let row = Row::new(DIAMONDS, 1000.0 / cost.step_ms(), "steps/s").cost(cost.step_cost);
     let row =
         row.detail(format!("{RUNS} diamonds at once, from the first trigger to the last end; {}", cost.describe()));
     Ok(vec![options.floor(row, Floor::AtLeast(3000.0))])

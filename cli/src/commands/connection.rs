@@ -71,7 +71,7 @@ impl Connection {
         self.build_client(vec![format!("{scheme}://{address}")], NODE_TIMEOUT)
     }
 
-    fn client(&self) -> Result<Client, Failure> {
+    pub fn client(&self) -> Result<Client, Failure> {
         self.build_client(endpoints(&self.endpoint)?, CLUSTER_TIMEOUT)
     }
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use campanile_bench::cluster::{ClusterOptions, ProcessCluster};
 use clap::Args;
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::failure::Failure;
 use super::output::{Output, key_values};
+use super::signals::stop_signal;
 
 /// How long to wait for the nodes to stop. Longer than a node takes to drain.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(40);
@@ -85,19 +85,6 @@ impl Dev {
             cluster.shutdown(SHUTDOWN_TIMEOUT).await.map_err(to_failure)
         })
     }
-}
-
-/// Installs handlers for SIGINT (Ctrl-C) and SIGTERM, and returns a future that waits for either.
-fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
-    let listen =
-        |kind| signal(kind).map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}")));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
 }
 
 fn describe(running: &DevCluster) -> String {

@@ -37,6 +37,7 @@ mod restore;
 mod run;
 mod secret;
 mod serve;
+mod signals;
 mod source;
 mod steps;
 mod task;
@@ -85,7 +86,7 @@ enum Command {
     Dev(dev::Dev),
     /// Run a local cluster under load, kill its leader, and check that every occurrence fired once
     Demo(demo::Demo),
-    /// Benchmark a cluster on this machine
+    /// Benchmark a cluster on this machine, or with --ramp your own
     Bench(bench::Bench),
     /// Create, show, update and trigger tasks
     #[command(subcommand)]
@@ -221,7 +222,7 @@ impl Command {
             Self::Init(init) => init.run(output),
             Self::Dev(dev) => dev.run(output),
             Self::Demo(demo) => demo.run(),
-            Self::Bench(bench) => bench.run(output),
+            Self::Bench(bench) => bench.run(connection, output),
             Self::Next(next) => next.run(output),
             Self::Runner => runner(),
             Self::Manual { directory } => clap_mangen::generate_to(Cli::command(), &directory)

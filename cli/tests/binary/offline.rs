@@ -193,6 +193,9 @@ fn a_wrong_command_line_exits_with_2() {
         &["serve", "--cluster", "1=a"],
         &["bench", "--only", "submit,nothing"],
         &["bench", "--soak", "1s"],
+        &["bench", "--against", "/bin/true"],
+        &["bench", "--ramp", "0s"],
+        &["bench", "--ramp", "--full"],
     ] {
         fails(args, 2, &["error: "]);
     }

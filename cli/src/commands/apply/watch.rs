@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use campanile_client::Client;
 use campanile_model::Code;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use super::super::failure::Failure;
 use super::super::output::Output;
+use super::super::signals::stop_signal;
 use super::execute;
 use super::plan::{Action, Plan, Purpose, SetOptions};
 use super::sources::Sources;
@@ -27,12 +27,10 @@ const RETRY_AFTER_FAULT: Duration = Duration::from_secs(10);
 
 /// Runs until SIGINT or SIGTERM.
 pub async fn run(client: &Client, sources: &Sources, options: &SetOptions, output: &mut Output) -> Result<(), Failure> {
-    let listen = |kind| signal(kind).map_err(|error| Failure::failed(format!("cannot handle signals: {error}")));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let stopped = stop_signal()?;
     output.note("watching for changes; press Ctrl-C to stop");
     tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
+        () = stopped => {}
         () = watch(client, sources, options, output) => {}
     }
     Ok(())

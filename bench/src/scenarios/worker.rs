@@ -1,0 +1,115 @@
+//! The benchmarks' worker. It sends prepared requests over one connection, to leave the processors to the nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use campanile_model::api::{
+    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, Claimed, ClaimedRun, CompleteRequest, CompleteRun,
+    Completed, CompletedRun, Held, RetryAsked, WorkResult,
+};
+use campanile_model::{Millis, RunId, Token};
+use http::StatusCode;
+
+use crate::load::{Connection, Endpoint};
+
+pub(super) const QUEUE: &str = "work";
+const CLAIMS: &str = "/v1/namespaces/default/claims";
+const HEARTBEATS: &str = "/v1/namespaces/default/beats";
+const COMPLETIONS: &str = "/v1/namespaces/default/completions";
+
+/// A minimal worker that completes its runs without doing any work, so one connection is enough.
+pub(super) struct BenchWorker {
+    connection: Connection,
+    name: String,
+    /// Fails the first of every so many runs of a claim, permanently.
+    pub fails_one_in: Option<usize>,
+}
+
+impl BenchWorker {
+    pub async fn connect(nodes: &[String], number: usize) -> Result<Self> {
+        let connection = Connection::open(&nodes[number % nodes.len()], Endpoint::Single).await?;
+        Ok(Self { connection, name: format!("hand-{number}"), fails_one_in: None })
+    }
+
+    async fn post<T: serde::de::DeserializeOwned>(
+        &mut self,
+        path: &'static str,
+        body: &impl serde::Serialize,
+    ) -> Result<T> {
+        let (status, response) = self.connection.post_to(path, Bytes::from(serde_json::to_vec(body)?)).await?;
+        ensure!(status == StatusCode::OK, "{path} returned {status}: {}", String::from_utf8_lossy(&response));
+        serde_json::from_slice(&response).context("parsing the response to a worker request")
+    }
+
+    pub async fn claim(&mut self, max: u32, wait: Millis) -> Result<Vec<ClaimedRun>> {
+        let request = ClaimRequest { max, wait, ..ClaimRequest::new(self.name.clone(), vec![QUEUE.into()]) };
+        let claimed: Claimed = self.post(CLAIMS, &request).await?;
+        Ok(claimed.runs)
+    }
+
+    /// Does runs one at a time, and counts them in `done`. It names its claims and confirms each run, as the SDKs do.
+    /// While there are runs, one call completes a run, confirms the next and claims a third, if the node can do that.
+    pub async fn work_singly(mut self, done: Arc<AtomicU64>) -> Result<()> {
+        let (mut finished, mut claimed): (Vec<Held>, Vec<Held>) = Default::default();
+        let can_combine = self.post::<Claimed>(CLAIMS, &self.probe()).await.is_ok();
+        for number in 0_u64.. {
+            let mut request = ClaimRequest::new(self.name.clone(), vec![QUEUE.into()]);
+            (request.claim_id, request.wait) = (Some(number.to_string()), Millis::from_secs(10));
+            let (worker, heartbeats) = (self.name.clone(), claimed.iter().map(heartbeat).collect::<Vec<_>>());
+            if can_combine {
+                request.completions = finished.iter().map(|held| success(held).into()).collect();
+                request.heartbeats = heartbeats;
+            } else if !claimed.is_empty() {
+                self.post::<Beaten>(HEARTBEATS, &BeatRequest { worker: worker.clone(), runs: heartbeats }).await?;
+                let runs = std::mem::take(&mut claimed).iter().map(success).collect();
+                check_completions(&self.post::<Completed>(COMPLETIONS, &CompleteRequest { worker, runs }).await?.runs)?;
+                done.fetch_add(1, Ordering::Relaxed);
+            }
+            let response: ClaimResponse = self.post(CLAIMS, &request).await?;
+            check_completions(&response.completions)?;
+            done.fetch_add(response.completions.len() as u64, Ordering::Relaxed);
+            finished = claimed;
+            claimed = response.runs.iter().map(|run| Held { run: run.run, token: run.token }).collect();
+        }
+        Ok(())
+    }
+
+    /// Returns a claim for no queue with a heartbeat for no run, which a node refuses if it cannot combine the two.
+    fn probe(&self) -> ClaimRequest {
+        let heartbeats = vec![heartbeat(&Held { run: RunId(0), token: Token(0) })];
+        ClaimRequest { heartbeats, ..ClaimRequest::new(self.name.clone(), Vec::new()) }
+    }
+
+    pub async fn complete(&mut self, runs: &[ClaimedRun]) -> Result<()> {
+        let fails_one_in = self.fails_one_in;
+        let done = |(index, run): (usize, &ClaimedRun)| {
+            let fails = fails_one_in.is_some_and(|one_in| index.is_multiple_of(one_in));
+            CompleteRun {
+                run: run.run,
+                token: run.token,
+                result: if fails { WorkResult::Fail } else { WorkResult::Succeed },
+                output: None,
+                error: None,
+                retry: fails.then_some(RetryAsked::Never),
+            }
+        };
+        let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().enumerate().map(done).collect() };
+        check_completions(&self.post::<Completed>(COMPLETIONS, &request).await?.runs)
+    }
+}
+
+fn heartbeat(&Held { run, token }: &Held) -> BeatRun {
+    BeatRun { run, token, progress: None, checkpoint: None }
+}
+
+fn success(&Held { run, token }: &Held) -> CompleteRun {
+    CompleteRun { run, token, result: WorkResult::Succeed, output: None, error: None, retry: None }
+}
+
+fn check_completions(runs: &[CompletedRun]) -> Result<()> {
+    let refused = runs.iter().find(|run| run.status != 200);
+    ensure!(refused.is_none(), "a completion was rejected: {refused:?}");
+    Ok(())
+}
