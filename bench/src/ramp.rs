@@ -88,7 +88,9 @@ impl Ramp {
             report_progress(&format!("offering {rate} jobs a second"));
             let lateness = match self.step(batch, origin).await {
                 Ok(lateness) => lateness,
-                Err(error) if rows.is_empty() => return Err(error),
+                Err(error) if rows.is_empty() => {
+                    return Err(error.context("the first jobs failed (the nodes must be of release 0.4 or later)"));
+                }
                 Err(error) => {
                     reason = format!("at {rate} jobs a second, {error:#}");
                     break;

@@ -38,9 +38,13 @@ class Ramp(Case):
         self.assert_nothing_else_changed()
 
     def test_an_interrupted_ramp_leaves_nothing_behind(self):
+        for number in (signal.SIGINT, signal.SIGHUP):
+            self.interrupt(number)
+
+    def interrupt(self, number):
         process = self.ramp("1m")
         (scratch,) = wait_for("the namespace", lambda: set(self.namespaces()) - {"default"})
         wait_for("a job", lambda: self.node.items(f"/v1/namespaces/{scratch}/runs"))
-        process.send_signal(signal.SIGINT)
+        process.send_signal(number)
         self.assertEqual(process.wait(DEADLINE_SECONDS), 1)
         self.assert_nothing_else_changed()

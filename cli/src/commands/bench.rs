@@ -14,7 +14,7 @@ use super::connection::Connection;
 use super::dev::{block_on, current_exe, to_failure};
 use super::failure::Failure;
 use super::output::Output;
-use super::signals::stop_signal;
+use super::signals::stop_or_hangup_signal;
 use campanile_definitions::documents::read_text;
 
 #[derive(Debug, Args)]
@@ -89,7 +89,7 @@ impl Bench {
     fn ramp(&self, bound: Millis, connection: &Connection, output: &mut Output) -> Result<Report, Failure> {
         let options = RampOptions { bound: bound.to_std(), step: Duration::from_secs(if self.quick { 1 } else { 5 }) };
         block_on(async {
-            let (client, interrupted) = (connection.client()?, Box::pin(stop_signal()?));
+            let (client, interrupted) = (connection.client()?, Box::pin(stop_or_hangup_signal()?));
             ramp::run(&client, options, interrupted, &mut |note| output.note(note)).await.map_err(to_failure)
         })
     }
