@@ -10,12 +10,16 @@ use campanile_store::{RunFilter, TaskQuery, View};
 use super::admission::check_page_size;
 use super::definitions::undecided_after;
 use super::runs::summary;
+use super::shared_scans::SharedScans;
 use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_count, check_namespace, op};
 use crate::definition::plan_cache::PlanCache;
 
 /// Tasks that a forecast reads at a time.
 const FORECAST_PAGE: usize = 256;
+
+/// The forecasts in progress, by namespace, labels, span and size. Each reads every task of its namespace.
+pub(super) type Forecasts = SharedScans<(String, Vec<(String, String)>, Millis, usize), Forecast>;
 
 impl Service {
     /// Lists a namespace's runs, newest first.
@@ -72,9 +76,13 @@ impl Service {
             return Err(ServiceError::field(Code::LimitExceeded, "within", message));
         }
         self.barrier(consistency).await?;
-        let (plans, now) = (self.plans.clone(), self.clock.now());
-        let builder = ForecastBuilder { now, until: now.saturating_add(within), max, ..ForecastBuilder::default() };
-        self.read(&namespace.clone(), move |view| builder.build(&plans, view, namespace, labels)).await
+        let query = (namespace.clone(), labels.clone(), within, max);
+        let scan = async {
+            let (plans, now) = (self.plans.clone(), self.clock.now());
+            let builder = ForecastBuilder { now, until: now.saturating_add(within), max, ..ForecastBuilder::default() };
+            self.read(&namespace.clone(), move |view| builder.build(&plans, view, namespace, labels)).await
+        };
+        self.forecasts.run(query, scan).await
     }
 
     /// Lists the cluster's latest outages, newest first.

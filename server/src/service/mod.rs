@@ -47,6 +47,7 @@ mod scan_limiter;
 mod secrets;
 mod selections;
 mod selectors;
+mod shared_scans;
 mod staleness;
 mod steps;
 mod tasks;
@@ -122,6 +123,7 @@ pub struct Inner {
     pub disk_full: Arc<AtomicBool>,
     rate_limiter: RateLimiter,
     scan_limiter: ScanLimiter,
+    forecasts: activity::Forecasts,
     /// The low-priority threads that run scans and plug-ins.
     pub scan_threads: Threads,
     /// Held while computing a digest, which reads the whole state.
@@ -225,6 +227,7 @@ impl Service {
             plans,
             disk_full,
             scan_limiter: ScanLimiter::default(),
+            forecasts: activity::Forecasts::default(),
             scan_threads,
             digest_lock: tokio::sync::Mutex::default(),
             waiters,
