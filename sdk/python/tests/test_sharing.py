@@ -165,6 +165,61 @@ class Sharing(Case):
         self.with_client(url, main)
         self.assertEqual((batches(requests), self.stored()), ([[1, 2]], list(range(6))))
 
+    def test_only_a_missing_or_forbidden_route_stops_the_sharing(self):
+        async def main(client):
+            for options in ({"idempotency_ttl": "9999d"}, {}):
+                await asyncio.gather(*(client.trigger("job", n, **options) for n in range(3)), return_exceptions=True)
+
+        for rule, expected in (
+            (lambda forward: forward(), 2),
+            (lambda _: (403, b"no"), 1),
+            (lambda _: (405, b"no"), 1),
+        ):
+            url, requests = self.proxy(for_batches(rule))
+            self.with_client(url, main)
+            self.assertEqual(batches(requests), [[1, 2]] * expected)
+        self.assertEqual(self.stored(), sorted([0, 1, 2] * 3))
+
+    @mock.patch("campanile._sender.REQUESTS", 1)
+    def cancel_while_waiting_for_a_slot(self, name, cancelled):
+        """Job 0 holds the only slot, and jobs 1 to 3 are a group. Returns the others' outcomes, and the batches."""
+        arrived, resume = self.gate(), self.gate()
+
+        def rule(path, body, forward):
+            arrived.set()
+            wait(resume)
+            return forward()
+
+        async def main(client):
+            calls = [asyncio.create_task(client.trigger(name, n)) for n in range(4)]
+            await asyncio.to_thread(wait, arrived)
+            calls.pop(cancelled).cancel()
+            resume.set()
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+        url, requests = self.proxy(rule)
+        return self.with_client(url, main), batches(requests)
+
+    def test_a_call_that_is_cancelled_while_its_group_waits_for_a_slot_is_not_sent(self):
+        answers, sent = self.cancel_while_waiting_for_a_slot("job", 2)
+        self.assertEqual((self.payloads(answers), sent, self.stored()), ([0, 1, 3], [[1, 3]], [0, 1, 3]))
+
+    def test_a_shared_request_that_was_never_sent_leaves_refusals_definite(self):
+        errors, sent = self.cancel_while_waiting_for_a_slot("missing", 1)
+        self.assertEqual(([(type(one), one.code) for one in errors], sent), ([(ApiError, "task_not_found")] * 3, []))
+
+    def test_a_shared_request_that_was_abandoned_leaves_the_outcome_unknown(self):
+        arrived, resume = self.gate(), self.gate()
+        url, _ = self.proxy(for_batches(lambda _: arrived.set() or (resume.wait() and DROP)))
+
+        async def main(client):
+            calls = [asyncio.create_task(client.trigger("missing", n)) for n in range(3)]
+            await asyncio.to_thread(wait, arrived)
+            calls.pop(1).cancel()
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+        self.assertEqual(list(map(type, self.with_client(url, main))), [ApiError, OutcomeUnknownError])
+
     def test_a_call_that_is_cancelled_before_the_request_is_not_sent(self):
         async def main(client):
             for start, cancelled in ((0, 1), (4, 2)):

@@ -122,12 +122,12 @@ class Sender:
 
     def _send_shared(self, pool: _BlockingPool, group: Group) -> None:
         try:
-            group.settle(self._request(pool, group.share(self.settings)))
+            group.settle(self._request(pool, group.share(self.settings), group))
         except Failure as failure:
             pool.groups.refuse(group, failure)
         except CampanileError:
             # Nothing was sent, and each call gets the error for itself.
-            group.has_outcome = True
+            pass
 
     def _send_alone(self, pool: _BlockingPool, failover: Failover, delay: float = 0.0) -> Any:
         while True:
@@ -138,7 +138,7 @@ class Sender:
             except Failure as failure:
                 delay = failover.delay_after(failure)
 
-    def _request(self, pool: _BlockingPool, failover: Failover) -> Any:
+    def _request(self, pool: _BlockingPool, failover: Failover, group: Group | None = None) -> Any:
         if failover.must_read_token:
             self.settings.token.read()
         queued_at = time.monotonic()
@@ -147,7 +147,7 @@ class Sender:
                 request, response = failover.request(pool.answered_at - queued_at), None
                 connection = pool.idle.take(request.endpoint) or Connection(request, self.settings.tls)
                 try:
-                    response = connection.exchange(request)
+                    response = connection.exchange(group.request(failover) if group else request)
                 finally:
                     pool.idle.give_back(request.endpoint, connection, response)
                 pool.answered_at = time.monotonic()
@@ -196,6 +196,15 @@ class AsyncSender:
         finally:
             pool.groups.end_request(call.shares)
 
+    async def send_once(self, call: Call) -> Any:
+        """Makes one request. After a failure the client still turns to the next node, for its later calls."""
+        failover = Failover(self.settings, call, time.monotonic())
+        try:
+            return await self._request(self._pool(), failover)
+        except Failure as failure:
+            failover.delay_after(failure)
+            raise failure.error from None
+
     async def _send_in_group(self, pool: _AsyncPool, call: Call) -> Any:
         woken = asyncio.get_running_loop().create_future()
         member = Member(call, lambda: None if woken.done() else woken.set_result(None), woken.cancelled)
@@ -217,12 +226,12 @@ class AsyncSender:
 
     async def _send_shared(self, pool: _AsyncPool, group: Group) -> None:
         try:
-            group.settle(await self._request(pool, group.share(self.settings)))
+            group.settle(await self._request(pool, group.share(self.settings), group))
         except Failure as failure:
             pool.groups.refuse(group, failure)
         except CampanileError:
             # Nothing was sent, and each call gets the error for itself.
-            group.has_outcome = True
+            pass
 
     async def _send_alone(self, pool: _AsyncPool, failover: Failover, delay: float = 0.0) -> Any:
         while True:
@@ -233,7 +242,7 @@ class AsyncSender:
             except Failure as failure:
                 delay = failover.delay_after(failure)
 
-    async def _request(self, pool: _AsyncPool, failover: Failover) -> Any:
+    async def _request(self, pool: _AsyncPool, failover: Failover, group: Group | None = None) -> Any:
         if failover.must_read_token:
             await asyncio.to_thread(self.settings.token.read)
         queued_at = time.monotonic()
@@ -242,7 +251,7 @@ class AsyncSender:
                 request, response = failover.request(pool.answered_at - queued_at), None
                 connection = pool.idle.take(request.endpoint) or await AsyncConnection.open(request, self.settings.tls)
                 try:
-                    response = await connection.exchange(request)
+                    response = await connection.exchange(group.request(failover) if group else request)
                 finally:
                     pool.idle.give_back(request.endpoint, connection, response)
                 pool.answered_at = time.monotonic()

@@ -15,6 +15,7 @@ from ._call import NDJSON, Call
 from ._encode import encode_json
 from ._errors import api_error
 from ._failover import KINDS, Failover, Failure, Kind
+from ._http import Request
 from ._settings import Settings
 
 IN_FLIGHT = 2
@@ -26,7 +27,7 @@ GROUP_JOBS = 128
 GROUP_BYTES = 512 * 1024
 """Many proxies take at most 1 MiB."""
 REFUSED_SECONDS = 300.0
-"""How long triggers go alone after an older node or a proxy has refused a batch."""
+"""How long triggers go alone after an older node or a proxy has refused the batch route."""
 
 
 @dataclass(slots=True)
@@ -55,17 +56,28 @@ class Group:
         self.is_in_flight = False
         self.failover: Failover | None = None
         """Of the shared request, if there is one."""
-        self.has_outcome = False
-        """False if the first caller was cancelled during the shared request."""
+        self.awaits_outcome = False
+        """Stays true if the first caller is cancelled after sending the shared request."""
 
     def share(self, settings: Settings) -> Failover:
+        """The call gets its body from `request`."""
         first = self.first
         headers = {name: value for name, value in first.call.headers.items() if name != "idempotency-key"}
         headers["content-type"] = NDJSON
-        content = b"".join([_line(member.call) for member in self.members])
-        call = Call("POST", f"{first.call.target}:batch", headers, content, False, True, NDJSON, False)
+        call = Call("POST", f"{first.call.target}:batch", headers, None, False, True, NDJSON, False)
         self.failover = Failover(settings, call, first.joined_at)
         return self.failover
+
+    def request(self, failover: Failover) -> Request:
+        """Returns the shared request. It must be sent at once, because members leave during any wait."""
+        self.drop_cancelled()
+        failover.call.content = b"".join([_line(member.call) for member in self.members])
+        request = failover.request(0)
+        self.awaits_outcome = True
+        return request
+
+    def drop_cancelled(self) -> None:
+        self.members = [one for one in self.members if not (one.has_left or one.is_cancelled())]
 
     def settle(self, lines: list[Any]) -> None:
         for member, line in zip(self.members, lines, strict=True):
@@ -75,14 +87,14 @@ class Group:
                 # A single trigger says best why a job is refused, and knows the keys that older nodes have stored.
                 kind = KINDS.get(line["error"]["code"])
                 member.failure = kind and Failure(kind, api_error(line["error"], line["status"]))
-        self.has_outcome = True
+        self.awaits_outcome = False
 
     def continuation(self, member: Member, settings: Settings) -> tuple[Failover, float]:
         """Returns how a call continues alone, and after how many seconds. Raises if it has failed for good."""
         if not self.failover:
             return Failover(settings, member.call, member.joined_at), 0.0
         failover = self.failover.branch(member.call, member.joined_at)
-        if not self.has_outcome:
+        if self.awaits_outcome:
             failover.interrupt()
         return failover, failover.delay_after(member.failure.copy()) if member.failure else 0.0
 
@@ -136,7 +148,7 @@ class Groups:
             self._stop_gathering(group)
             self._in_flight[group.key] = self._in_flight.get(group.key, 0) + 1
             group.is_in_flight = True
-            group.members = [one for one in group.members if not (one.has_left or one.is_cancelled())]
+            group.drop_cancelled()
         return len(group.members) > 1
 
     def abandon(self, group: Group, member: Member) -> bool:
@@ -148,13 +160,14 @@ class Groups:
 
     def refuse(self, group: Group, failure: Failure) -> None:
         """Records that the shared request has failed as a whole."""
-        if failure.kind is Kind.PERMANENT and failure.error.code not in ("task_not_found", "namespace_not_found"):
+        error = failure.error
+        if error.status in (403, 404, 405) and error.code not in ("task_not_found", "namespace_not_found"):
             self._refused_until = time.monotonic() + REFUSED_SECONDS
         # A single trigger may succeed where the batch was refused for good, and reads the token again if it must.
         if failure.kind not in (Kind.PERMANENT, Kind.UNAUTHENTICATED):
             for member in group.members:
                 member.failure = failure
-        group.has_outcome = True
+        group.awaits_outcome = False
 
     def end(self, group: Group) -> None:
         with self._lock:
