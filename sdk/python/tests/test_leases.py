@@ -259,6 +259,11 @@ class Leases(Case):
         requests = self.work_off_a_backlog(lambda forward: problem(403, "forbidden", retryable=False))
         self.assertEqual(count(requests, "completions"), 6)
 
+    def test_a_claim_with_completions_is_tried_once(self):
+        requests = self.work_off_a_backlog(lambda forward: problem(429, "rate_limited"))
+        runs = [body["completions"][0]["run"] for _, body in requests if "completions" in body]
+        self.assertEqual((len(runs), len(set(runs)), count(requests, "completions")), (3, 3, 6))
+
     def test_a_claim_with_completions_may_lose_its_response(self):
         self.work_off_a_backlog(lambda forward: (502, forward(), {"retry-after": "3600"}))
 

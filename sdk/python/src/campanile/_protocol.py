@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ._attempt import Attempt, run_item
-from ._call import build_call, random_key
+from ._call import Call, build_call, random_key
 from ._completion import DECLINE, RELEASE, UNHANDLED, Completion, failure_completion, release
 from ._encode import encode_json
 from ._errors import CampanileError
@@ -46,7 +46,7 @@ BACKLOG_CLAIMS = 2
 GATHER_DELAY = 0.002
 """How long that claim waits for the handlers that still run."""
 CARRY_TIMEOUT = 2.0
-"""How long a claim that fails may hold back the completions that it carries."""
+"""How long a claim without a response may hold back the completions that it carries."""
 
 
 @dataclass
@@ -179,16 +179,16 @@ class Protocol:
                 log.error("the worker stops: %s", self._hung.stall)
                 raise RuntimeError(f"the worker cannot continue: {self._hung.stall}")
 
-    async def _post(self, operation: str, path: str, body: bytes, wait: float = 0, timeout: float = 0) -> Any:
+    def _call(self, operation: str, path: str, body: bytes, wait: float = 0, timeout: float = 0) -> Call:
         namespace = self._sender.settings.namespace
         call = build_call(operation, "POST", "/v1/namespaces/{}/" + path, namespace, body=body, expects=("runs",))
         # A claim has an id.
         call.is_repeatable, call.wait, call.timeout = True, wait, timeout
-        return await self._sender.send(call)
+        return call
 
     async def _post_items(self, operation: str, path: str, items: Iterable[bytes], timeout: float = 0) -> list[Any]:
         body = b'{"worker":%b,"runs":[%b]}' % (encode_json(self._claim["worker"]), b",".join(items))
-        results: list[Any] = (await self._post(operation, path, body, timeout=timeout))["runs"]
+        results: list[Any] = (await self._sender.send(self._call(operation, path, body, timeout=timeout)))["runs"]
         return results
 
     async def _post_heartbeats(self, items: list[bytes], timeout: float) -> list[Any]:
@@ -269,7 +269,7 @@ class Protocol:
 
     async def _claim_alone(self, request: dict[str, object], wait: float) -> Claimed | None:
         try:
-            claimed: Claimed = await self._post("claim", "claims", encode_json(request), wait)
+            claimed: Claimed = await self._sender.send(self._call("claim", "claims", encode_json(request), wait))
             return claimed
         except CampanileError as error:
             if error.code in OLD_CLUSTER and "handlers" in request:
@@ -286,7 +286,7 @@ class Protocol:
             with _reporting(carried):
                 # Completions that did not fit need not wait.
                 self._completion_ready.set()
-                claimed: Claimed = await self._post("claim", "claims", body, timeout=timeout)
+                claimed: Claimed = await self._sender.send_once(self._call("claim", "claims", body, timeout=timeout))
             for attempt, result in zip(carried, claimed.get("completions", ()), strict=False):
                 if result["status"] != 403:
                     self._on_completion(attempt, result["status"], result.get("code"), result.get("detail"))
