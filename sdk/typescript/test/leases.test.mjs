@@ -218,6 +218,20 @@ test('a claim with results may be refused, or lose its response', async (t) => {
   assert.equal(older.requests.filter(isRefill).length, 1);
 });
 
+test('a claim with results is tried once, and then they go in a call of their own', async (t) => {
+  const runsOf = (items) => items.map(({ run }) => run);
+  for (const failure of [problem(429, 'rate_limited'), problem(503, 'overloaded'), undefined]) {
+    const proxy = await startProxy(node.endpoint, (request, forward) => (isRefill(request) ? failure : forward()));
+    await workBacklog(t, proxy);
+    const reports = proxy.requests.filter((request) => isRefill(request) || request.url.endsWith('/completions'));
+    const bodies = reports.map(({ body }) => JSON.parse(body));
+    assert.ok(reports.some(isRefill));
+    for (const [index, { completions }] of bodies.entries()) {
+      if (completions) assert.deepEqual(runsOf(bodies[index + 1].runs ?? []), runsOf(completions));
+    }
+  }
+});
+
 test('a result that is sent again claims no second run for its slot', async (t) => {
   const queue = await createQueue(t, node.endpoint);
   const ids = await Promise.all(Array.from({ length: 6 }, (_, index) => queue.trigger(index)));

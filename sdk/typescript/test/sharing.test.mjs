@@ -85,6 +85,39 @@ test('triggers with other headers, a wait or an active span do not share a reque
   assert.deepEqual([batches, requests.length], [[[2, traced('1').headers.traceparent]], 10]);
 });
 
+test("a program's own fetch gets each trigger by itself, in its caller's context", async (t) => {
+  const { trigger } = await proxiedQueue(t, passOn);
+  const callers = new AsyncLocalStorage();
+  const seen = [];
+  t.mock.method(globalThis, 'fetch', async (url, { body }) => {
+    seen.push([callers.getStore(), isBatch({ url }), body]);
+    return Response.json({ run: `r${callers.getStore()}`, occurrence_id: 'o' }, { status: 202 });
+  });
+  const jobs = await Promise.all([1, 2].map((caller) => callers.run(caller, trigger, caller)));
+  assert.deepEqual(seen, [
+    [1, false, '{"payload":1}'],
+    [2, false, '{"payload":2}'],
+  ]);
+  assert.deepEqual([jobs[0].run, jobs[1].run], ['r1', 'r2']);
+});
+
+test('unanswered requests do not hold back later triggers', async (t) => {
+  const answer = gate();
+  const decide = ({ body }, forward) => (body.includes('stuck') ? answer.then(forward) : forward());
+  const { requests, trigger, triggerAll, payloadsOf, countWaiting } = await proxiedQueue(t, decide, { timeout: 600 });
+  const stuck = [];
+  while (stuck.length < 4) {
+    stuck.push(trigger('stuck'));
+    await waitFor('a request of its own', () => requests.length === stuck.length);
+  }
+  const later = triggerAll([1, 2, 3]);
+  await waitFor('the later request', () => requests.length > 4);
+  assert.deepEqual(await payloadsOf(await later), [1, 2, 3]);
+  assert.deepEqual([requests.map(jobsIn), await countWaiting()], [[1, 1, 1, 1, 3], 3]);
+  answer.open();
+  await Promise.all(stuck);
+});
+
 test('a shared request whose response is lost stores each job once', async (t) => {
   const lose = async (request, forward) => {
     const response = await forward();
@@ -124,6 +157,9 @@ test('a shared request is repeated with a new token', async (t) => {
 });
 
 test('a signal or a timeout ends only its own call, and a call that has not left is never sent', async (t) => {
+  // Calls wait for the requests in flight for 50 ms, which this test stretches.
+  const { setTimeout } = globalThis;
+  t.mock.method(globalThis, 'setTimeout', (run, ms, ...rest) => setTimeout(run, ms === 50 ? 60_000 : ms, ...rest));
   const answer = gate();
   const { requests, trigger, payloadsOf, countWaiting } = await proxiedQueue(t, (_, forward) => answer.then(forward));
   const [sent, unsent] = [new AbortController(), new AbortController()];
@@ -135,7 +171,7 @@ test('a signal or a timeout ends only its own call, and a call that has not left
     kept.push(trigger(inFlight));
   }
   const waiting = trigger('unsent', { signal: unsent.signal });
-  await assert.rejects(trigger('unsent', { timeout: 0.05 }), { code: 'unreachable' });
+  await assert.rejects(trigger('unsent', { timeout: 0.04 }), { code: 'unreachable' });
   kept.push(trigger(5));
   sent.abort(new Error('sent'));
   await assert.rejects(aborted, { message: 'sent' });

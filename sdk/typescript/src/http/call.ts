@@ -57,6 +57,8 @@ export interface Call {
   effect: 'read' | 'idempotent' | 'once';
   /** Whether this is a trigger that means the same as a line of a batch. */
   mayShare: boolean;
+  /** False if the caller has something better to do after a failure than to wait for another attempt. */
+  mayRetry: boolean;
   /** How long a healthy node may take beyond the usual time, in milliseconds. */
   extraMs: number;
   timeout: number | undefined;
@@ -135,6 +137,7 @@ export function buildCall(
     idempotencyKey: (takesKey && headers['idempotency-key']) || undefined,
     effect,
     mayShare: isKeyedTrigger && json?.[0] === '{' && (body as { key?: string }).key === undefined,
+    mayRetry: true,
     extraMs: SLOW.has(operation.id) ? SLOW_MS : wait ? waitMs(String(wait)) : 0,
     timeout,
     signal,

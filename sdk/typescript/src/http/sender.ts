@@ -77,6 +77,7 @@ export class Sender {
       // This call may have no time left for another endpoint, so keep the next call from starting at the same one.
       if (this.#preferred === index) this.#preferred = next;
       index = next;
+      if (!call.mayRetry) break;
       if (maybeApplied && call.effect === 'once') throw outcomeUnknown(call, error);
       retryAfterMs = Math.max(retryAfterMs, outcome.retryAfterMs ?? 0);
       let delay = 0;
@@ -102,8 +103,10 @@ export class Sender {
     const timer = setTimeout(cancel, Math.max(limitMs, 0));
     call.signal?.addEventListener('abort', cancel);
     const sendWith = (token: string): Promise<Outcome> => {
-      const exchange = exchangeWith(endpoint, token, privateCa);
-      if (!isFirst || !call.mayShare || cancellation.reason) return exchange(call, cancellation);
+      const transport = privateCa ?? defaultNodeTransport(endpoint);
+      const exchange = exchangeWith(endpoint, token, transport ?? fetchTransport);
+      // `fetch` may be the program's own, which must see each call, and in its caller's async context.
+      if (!transport || !isFirst || !call.mayShare || cancellation.reason) return exchange(call, cancellation);
       return this.#sharing.send(endpoint, token, call, cancellation, exchange);
     };
     try {
@@ -149,12 +152,11 @@ export class Sender {
   }
 }
 
-function exchangeWith(endpoint: string, token: string, privateCa: Transport | undefined): Exchange {
+function exchangeWith(endpoint: string, token: string, transport: Transport): Exchange {
   return async (call, cancellation) => {
     if (cancellation.reason) throw new NotSentError('the call was not sent', { cause: cancellation.reason });
     const { operation, target, body } = call;
     const headers = token ? { authorization: `Bearer ${token}`, ...call.headers } : call.headers;
-    const transport = privateCa ?? defaultNodeTransport(endpoint) ?? fetchTransport;
     const response = await transport({ endpoint, target, method: operation.method, headers, body }, cancellation);
     return classify(response, call, endpoint);
   };

@@ -13,6 +13,8 @@ export type Exchange = (call: Call, cancellation: Cancellation) => Promise<Outco
 
 /** The requests in flight for calls that are alike. Further calls wait, and share the next request. */
 const MAX_REQUESTS = 4;
+/** A request counts towards that limit only for this long, because it may never be answered. */
+const MAX_WAIT_MS = 50;
 /** Larger jobs go alone. */
 const MAX_JOB_LENGTH = 16 << 10;
 /** A node admits a batch of up to 128 jobs and 1 MiB like a single request. A character has up to three bytes. */
@@ -89,15 +91,24 @@ export class TriggerSharing {
       group.isGathering = false;
       const members = takeBatch(group.waiting);
       void this.#serve(group);
-      const [first] = members;
-      try {
-        if (members.length > 1) await this.#sendBatch(group, members);
-        else if (first) first.resolve(await group.exchange(first.call, first.cancellation));
-      } catch (error) {
-        for (const { reject } of members) reject(error);
-      }
+      let timer: NodeJS.Timeout | undefined;
+      await new Promise((resolve) => {
+        timer = setTimeout(resolve, MAX_WAIT_MS);
+        void this.#sendMembers(group, members).then(resolve);
+      });
+      clearTimeout(timer);
     } while (group.waiting.size > 0 && !group.isGathering);
     if (--group.requests === 0) this.#groups.delete(group.key);
+  }
+
+  async #sendMembers(group: Group, members: Member[]): Promise<void> {
+    const [first] = members;
+    try {
+      if (members.length > 1) await this.#sendBatch(group, members);
+      else if (first) first.resolve(await group.exchange(first.call, first.cancellation));
+    } catch (error) {
+      for (const { reject } of members) reject(error);
+    }
   }
 
   async #sendBatch({ endpoint, exchange }: Group, members: Member[]): Promise<void> {

@@ -5,9 +5,9 @@
 // says that the lease is lost, even for a handler that was told to stop. A handler is abandoned only after its lease.
 import { randomUUID } from 'node:crypto';
 
-import type { Client } from '../client.js';
 import { CampanileError, describe } from '../errors.js';
 import type { ClaimRequest } from '../generated/inputs.js';
+import type { Operations } from '../generated/operations.js';
 import type { BeatenRun, BeatRun, CompletedRun, CompleteRun } from '../generated/types.js';
 import { parseDuration, pause } from '../time.js';
 import { Lease } from './lease.js';
@@ -44,7 +44,7 @@ function isRejectedBody(error: unknown): boolean {
 }
 
 export class LeaseKeeper {
-  readonly #client: Client;
+  readonly #client: Operations;
   readonly #worker: string;
   readonly #leaseMs: number;
   readonly #hungAfterMs: number;
@@ -66,7 +66,7 @@ export class LeaseKeeper {
   #isScheduled = false;
 
   constructor(
-    client: Client,
+    client: Operations,
     { worker, leaseMs, hungAfterMs, isStarting }: Omit<ThreadData, 'settings' | 'hasTokenFunction'>,
     post: (message: FromThread) => void,
   ) {

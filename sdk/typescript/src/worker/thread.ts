@@ -2,8 +2,10 @@
 // the process.
 import { parentPort, workerData, type MessagePort } from 'node:worker_threads';
 
-import { Client } from '../client.js';
+import { Operations } from '../generated/operations.js';
+import { buildCall } from '../http/call.js';
 import { defaultNodeTransport } from '../http/node-transport.js';
+import { Sender } from '../http/sender.js';
 import { LeaseKeeper } from './keeper.js';
 import type { FromThread, ThreadData, ToThread } from './messages.js';
 
@@ -21,10 +23,14 @@ function askForToken(): Promise<string> {
   });
 }
 
-const { endpoints, ...options } = settings;
-const client = new Client(endpoints, hasTokenFunction ? { ...options, token: askForToken } : options);
+const sender = new Sender(hasTokenFunction ? { ...settings, token: askForToken } : settings);
+const client = new Operations(async (operation, names, body, options) => {
+  const call = buildCall(settings, operation, names, body, options);
+  // This thread's claims carry results, which must not wait for a claim's retries.
+  return sender.send({ ...call, mayRetry: operation.id !== 'claim' }) as Promise<never>;
+});
 const keeper = new LeaseKeeper(client, keeperSettings, post);
 port.on('message', (message: ToThread) => (message.type === 'token' ? onToken?.(message) : keeper.receive(message)));
 // Node loads its HTTP client on first use, which must not delay the first heartbeat.
-if (!defaultNodeTransport(endpoints[0] as string)) new Headers();
+if (!defaultNodeTransport(settings.endpoints[0] as string)) new Headers();
 post({ type: 'ready' });
