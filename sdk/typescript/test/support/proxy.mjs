@@ -35,6 +35,8 @@ export async function startProxy(upstream, decide) {
       if (!abandoned.signal.aborted) throw error;
     }
   });
+  // On a busy machine, closing an idle connection can cross the client's next request.
+  server.keepAliveTimeout = 0;
   await once(server.listen(0, '127.0.0.1'), 'listening');
   const close = () => server.close().closeAllConnections();
   // The server outlives its test, because a worker needs it to drain. It must not keep the process alive.
