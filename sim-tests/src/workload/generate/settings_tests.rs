@@ -28,9 +28,10 @@ const FAULTS: [(&str, &str); 4] =
     [("peer", "wrong_address"), ("join", "add_node"), ("max-level", "rolling_upgrade"), ("min-free-disk", "disk_full")];
 
 /// All other settings, each with its treatment in simulation.
-const FIXED: [(&str, &str); 34] = [
+const FIXED: [(&str, &str); 35] = [
     ("node", "each machine has its own"),
     ("data", "each machine has its own"),
+    ("block-cache", "the simulated disk has no RocksDB"),
     ("listen", "each machine has its own"),
     ("cluster", "one to seven nodes, by seed"),
     ("labels", "each node is in one of two zones; see the worker workload"),
