@@ -1,4 +1,7 @@
-"""Calls handlers without a cluster. Payloads, outputs and checkpoints pass through JSON, as they do in a worker."""
+"""Calls handlers without a cluster, or starts a real node.
+
+Without a cluster, payloads, outputs and checkpoints still pass through JSON, as they do in a worker.
+"""
 
 import asyncio
 import inspect
@@ -14,11 +17,12 @@ from ._attempt import Attempt
 from ._completion import output_completion
 from ._encode import encode_json
 from ._job import Job
+from ._local_node import LocalNode
 from ._task import Task
 from ._times import Time, convert_times
 from .types import ClaimedRun, StepContext
 
-__all__ = ["FakeJob", "call", "call_async"]
+__all__ = ["FakeJob", "LocalNode", "call", "call_async"]
 
 P = TypeVar("P")
 R = TypeVar("R")
