@@ -1,0 +1,266 @@
+package campanile
+
+// A handler must never start before the first heartbeat has confirmed its run, or while an earlier attempt of that run
+// still executes here.
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/http"
+	"runtime/debug"
+	"time"
+)
+
+const (
+	claimWait = 20 * time.Second
+	// claimInterval separates empty or failed claims. It is also the wait while a queue is missing, because only a new
+	// claim notices that it exists.
+	claimInterval = time.Second
+)
+
+type claimRequest struct {
+	Worker      string            `json:"worker"`
+	ID          string            `json:"claim_id"`
+	Queues      []string          `json:"queues"`
+	Max         int               `json:"max"`
+	Capacity    int               `json:"capacity"`
+	Lease       duration          `json:"lease"`
+	Wait        duration          `json:"wait,omitzero"`
+	Labels      map[string]string `json:"labels,omitempty"`
+	Handlers    string            `json:"handlers,omitempty"`
+	Completions []completion      `json:"completions,omitempty"`
+}
+
+type claimResponse struct {
+	Runs       []*Job     `json:"runs"`
+	BeatWithin duration   `json:"beat_within"`
+	Cancelled  []struct{} `json:"cancelled"`
+	Order      string     `json:"order"`
+	Refused    []struct {
+		Queue string `json:"queue"`
+		Error
+	} `json:"refused"`
+	Completions []Error `json:"completions"`
+}
+
+func (r *claimResponse) isComplete() bool { return r.Runs != nil }
+
+func (s *session) newClaim(slots int) claimRequest {
+	request := claimRequest{Worker: s.Name, ID: rand.Text(), Queues: s.Queues, Max: slots}
+	request.Capacity, request.Lease, request.Labels = s.Concurrency, duration(s.Lease), s.Labels
+	if s.handlersField.isLikely() {
+		request.Handlers = s.handlersID
+	}
+	return request
+}
+
+func (s *session) claimUntilDrain() {
+	wait := claimInterval
+	for s.draining.Err() == nil {
+		s.mu.Lock()
+		slots := s.freeSlots
+		s.freeSlots = 0
+		s.mu.Unlock()
+		if slots == 0 {
+			s.slotFreed.wait(s.draining, nil)
+			continue
+		}
+		sentAt, request := time.Now(), s.newClaim(slots)
+		request.Wait = duration(wait)
+		claimed := s.claim(&request)
+		if claimed == nil {
+			return
+		}
+		s.accept(request, claimed)
+		wait = claimWait
+		if len(claimed.Refused) > 0 {
+			wait = claimInterval
+		}
+		if len(claimed.Runs) == 0 {
+			sleep(s.draining, claimInterval-time.Since(sentAt))
+		}
+	}
+}
+
+// claim repeats a claim under one id, which gets the same runs, until it has a response. At a drain it returns nil: the
+// cluster takes back any runs, because no heartbeat confirms them.
+func (s *session) claim(request *claimRequest) *claimResponse {
+	for {
+		wait := time.Duration(request.Wait)
+		post := Request{Method: http.MethodPost, Path: "claims", Body: request, Idempotent: true, Wait: wait}
+		claimed, err := call[claimResponse](s.draining, s.Client, post)
+		switch {
+		case err == nil || s.draining.Err() != nil:
+			return claimed
+		case request.Handlers != "" && asError(err).isUnsupported():
+			s.handlersField.setMissing()
+			request.Handlers = ""
+		default:
+			s.report("a claim failed: %w", err)
+			sleep(s.draining, claimInterval)
+		}
+	}
+}
+
+// accept takes over the runs of a claim, and frees the slots that it did not fill.
+func (s *session) accept(request claimRequest, claimed *claimResponse) {
+	for _, refused := range claimed.Refused {
+		s.report("cannot claim from queue %q: %w", refused.Queue, &refused.Error)
+	}
+	if claimed.Order == "drain" {
+		s.drain()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.fullClaims++
+	if len(claimed.Runs) < request.Max {
+		s.fullClaims = 0
+		s.freeSlots += request.Max - len(claimed.Runs)
+		s.slotFreed.notify()
+	}
+	if len(claimed.Cancelled) > 0 {
+		// The heartbeat's response says whether they have a grace period.
+		s.beatNow = true
+		s.leasesChanged.notify()
+	}
+	s.held.Add(len(claimed.Runs))
+	var starting []*lease
+	beatWithin := time.Duration(claimed.BeatWithin)
+	for _, job := range claimed.Runs {
+		l := newLease(s, job, time.Now().Add(beatWithin))
+		handler, runs := s.find(job)
+		switch {
+		case s.draining.Err() != nil:
+			s.addResult(l, completion{Result: "decline"})
+		case s.executing[job.RunID] != nil:
+			s.report("run %s returns to its queue: an earlier attempt still executes here", job.RunID)
+			s.addResult(l, releaseBriefly)
+		case handler == nil:
+			s.report("worker %q has no handler for %s, and leaves its runs to other workers", s.Name, runs)
+			result := completion{Result: "decline", Unhandled: true}
+			if request.Handlers == "" {
+				result = releaseBriefly
+			}
+			s.addResult(l, result)
+		default:
+			l.handler = handler
+			starting = append(starting, l)
+		}
+	}
+	if len(starting) > 0 {
+		go s.confirm(starting, beatWithin)
+	}
+}
+
+// confirm sends the first heartbeat of claimed runs, and starts those that it confirms.
+func (s *session) confirm(leases []*lease, beatWithin time.Duration) {
+	// A heartbeat may have confirmed the runs although its response was lost, so keep trying after beatWithin.
+	giveUpAt := time.Now().Add(max(s.Lease, beatWithin))
+	var beats []beatResult
+	var sentAt time.Time
+	for sentAt = time.Now(); sentAt.Before(giveUpAt); sentAt = time.Now() {
+		var err error
+		// This leaves time for three unresponsive nodes before the cluster takes the runs back.
+		if beats, err = s.beat(s.base, leases, nil, beatWithin/3); err == nil {
+			break
+		}
+		s.report("a heartbeat failed: %w", err)
+		time.Sleep(retryDelay)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for index, l := range leases {
+		if beats == nil || beats[index].State != "ok" {
+			s.forget(l)
+			continue
+		}
+		l.renew(sentAt, beats[index].ExpiresIn)
+		if s.draining.Err() != nil || s.executing[l.Run] != nil || l.hasExpired() {
+			s.addResult(l, completion{Result: "decline"})
+			continue
+		}
+		ctx := WithTrace(context.WithValue(s.base, jobKey{}, l.job), l.job.Traceparent, l.job.Tracestate)
+		ctx, l.cancel = context.WithCancelCause(ctx)
+		l.expiry = time.AfterFunc(time.Until(l.expiresAt), func() { l.cancel(errExpired) })
+		s.renewing[l], s.executing[l.Run] = struct{}{}, l
+		go s.execute(ctx, l)
+	}
+	s.leasesChanged.notify()
+}
+
+// execute runs a handler, and hands its result to the goroutine that reports results.
+func (s *session) execute(ctx context.Context, l *lease) {
+	var result completion
+	hasReturned := false
+	defer func() {
+		if !hasReturned {
+			reason := "the handler called runtime.Goexit"
+			if value := recover(); value != nil {
+				reason = fmt.Sprint("panic: ", value)
+			}
+			result = failure(reason, "auto")
+			result.Stack = shorten(string(debug.Stack()), maxStackBytes)
+			s.report("run %s failed: %s\n%s", l.Run, result.Error, result.Stack)
+		}
+		l.cancel(nil)
+		s.logs.flush(&l.log)
+		if result.Result == "fail" {
+			result.OutputTail = s.logs.tail(&l.log)
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		l.expiry.Stop()
+		delete(s.executing, l.Run)
+		if l.isLost || result.Result == "" {
+			s.forget(l)
+		} else {
+			s.addResult(l, result)
+		}
+		if len(s.executing) == 0 {
+			s.resultAdded.notify()
+		}
+	}()
+	output, err := l.handler(ctx, l.job)
+	result = s.resultOf(l.Run, output, err, context.Cause(ctx))
+	hasReturned = true
+}
+
+// resultOf turns what a handler returned into a completion. That has no Result if the worker must report nothing.
+func (s *session) resultOf(run string, output any, err, stopped error) completion {
+	var requested *outcome
+	switch {
+	case err == nil:
+		encoded, err := marshalStored(output)
+		if err == nil {
+			return completion{Result: "succeed", Output: encoded}
+		}
+		s.report("run %s failed: invalid output: %w", run, err)
+		// The work is done, and a retry would repeat it.
+		return failure("invalid output: "+err.Error(), "never")
+	case errors.As(err, &requested) && requested.result == "release":
+		return completion{Result: "release", Retry: requested.retry}
+	case requested != nil:
+		s.report("run %s failed: %w", run, err)
+		return failure(err.Error(), requested.retry)
+	case errors.Is(stopped, ErrShutdown):
+		return completion{Result: "release"}
+	case errors.Is(stopped, ErrLeaseLost):
+		// A lease also ends at the attempt's timeout, and only the cluster knows which it was.
+		s.report("run %s was stopped: %w", run, stopped)
+		return completion{}
+	case stopped == nil:
+		s.report("run %s failed: %w", run, err)
+	}
+	return failure(err.Error(), "auto")
+}
+
+// stopHandlers ends the time that a drain gives the handlers.
+func (s *session) stopHandlers() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.executing {
+		l.cancel(ErrShutdown)
+	}
+}

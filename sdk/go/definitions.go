@@ -1,0 +1,154 @@
+package campanile
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/http"
+	"net/url"
+	"time"
+)
+
+// A Definition describes a task. Each short form that is set replaces the field of Fields that it stands for.
+type Definition struct {
+	// Queue makes this queue the "target".
+	Queue string
+	// Cron is one of the "schedules", in TimeZone or else in UTC.
+	Cron, TimeZone string
+	// Every is one of the "schedules".
+	Every time.Duration
+	// Timeout is the "timeout" of one attempt.
+	Timeout time.Duration
+	// MaxAttempts is a "retry" policy with the default delays.
+	MaxAttempts int
+	// Fields has any fields of docs/reference/tasks.md, under their names in JSON.
+	Fields map[string]any
+}
+
+// MarshalJSON returns the definition as the API takes it.
+func (d Definition) MarshalJSON() ([]byte, error) {
+	type object = map[string]any
+	fields := object{}
+	maps.Copy(fields, d.Fields)
+	var schedules []object
+	if d.Cron != "" {
+		schedules = append(schedules, object{"cron": d.Cron})
+	}
+	if d.TimeZone != "" {
+		if d.Cron == "" {
+			return nil, errors.New("TimeZone needs Cron")
+		}
+		schedules[0]["time_zone"] = d.TimeZone
+	}
+	if d.Every != 0 {
+		schedules = append(schedules, object{"every": duration(d.Every)})
+	}
+	if schedules != nil {
+		fields["schedules"] = schedules
+	}
+	if d.Queue != "" {
+		fields["target"] = object{"queue": object{"name": d.Queue}}
+	}
+	if d.Timeout != 0 {
+		fields["timeout"] = duration(d.Timeout)
+	}
+	if d.MaxAttempts != 0 {
+		fields["retry"] = object{"max_attempts": d.MaxAttempts}
+	}
+	return marshal(fields)
+}
+
+// TaskInfo is a task as the cluster has it.
+type TaskInfo struct {
+	ID      string `json:"id"`
+	Name    string `json:"name"`
+	Version int    `json:"version"`
+	// State is "active", "paused" or "finished".
+	State string `json:"state"`
+	// Change is what a write did: "created", "updated" or "unchanged".
+	Change string `json:"change"`
+	// Warnings say why a write may not do what was meant. It has still been made.
+	Warnings []Warning `json:"warnings"`
+	// Fields is set by [Client.GetTask]. It has the whole response, and can be written back as [Definition.Fields].
+	Fields map[string]any `json:"-"`
+}
+
+func (t *TaskInfo) isComplete() bool { return t.ID != "" }
+
+// A Warning is about a write that succeeded.
+type Warning struct {
+	Code    string `json:"code"`
+	Message string `json:"message"`
+}
+
+func taskPath(name string) string { return "tasks/" + url.PathEscape(name) }
+
+// PutTask creates a task, or replaces its whole definition.
+func (c *Client) PutTask(ctx context.Context, name string, definition Definition) (*TaskInfo, error) {
+	return call[TaskInfo](ctx, c, Request{Method: http.MethodPut, Path: taskPath(name), Body: definition})
+}
+
+// GetTask reads a task by its name or id.
+func (c *Client) GetTask(ctx context.Context, name string) (*TaskInfo, error) {
+	var task TaskInfo
+	err := c.Do(ctx, Request{Path: taskPath(name)}, func(content []byte) error {
+		decoder := json.NewDecoder(bytes.NewReader(content))
+		decoder.UseNumber() // A float64 would change a large integer of the payload.
+		return cmp.Or(decode(http.StatusOK, content, &task), decoder.Decode(&task.Fields))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &task, nil
+}
+
+// DeleteTask deletes a task. Its live runs continue.
+func (c *Client) DeleteTask(ctx context.Context, name string) error {
+	return c.Do(ctx, Request{Method: http.MethodDelete, Path: taskPath(name)}, &TaskInfo{})
+}
+
+// An Event is a CloudEvent. It needs a Type and a Source.
+type Event struct {
+	// ID defaults to a random one. The cluster drops an event that repeats the Source and ID of a recent one.
+	ID      string    `json:"id"`
+	Source  string    `json:"source"`
+	Type    string    `json:"type"`
+	Subject string    `json:"subject,omitempty"`
+	Time    time.Time `json:"time,omitzero"`
+	Data    any       `json:"data,omitempty"`
+}
+
+// An EventResult describes an accepted event.
+type EventResult struct {
+	ID string `json:"id"`
+	// Duplicate means that the event was accepted before, and now fires nothing.
+	Duplicate bool `json:"duplicate"`
+	// Matched counts the tasks that have a trigger for the event's type.
+	Matched int `json:"matched"`
+}
+
+type eventResults struct {
+	Results []EventResult `json:"results"`
+}
+
+func (r *eventResults) isComplete() bool { return len(r.Results) == 1 }
+
+// SendEvent returns once the cluster has stored the event.
+func (c *Client) SendEvent(ctx context.Context, event Event) (*EventResult, error) {
+	event.ID = cmp.Or(event.ID, rand.Text())
+	body := struct {
+		Event
+		SpecVersion string `json:"specversion"`
+	}{event, "1.0"}
+	header := http.Header{"Content-Type": {"application/cloudevents+json"}}
+	request := Request{Method: http.MethodPost, Path: "cloudevents", Header: header, Body: body, Idempotent: true}
+	sent, err := call[eventResults](ctx, c, request)
+	if err != nil {
+		return nil, err
+	}
+	return &sent.Results[0], nil
+}

@@ -1,0 +1,89 @@
+package campanile_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"log/slog"
+	"net/http"
+	"os"
+	"time"
+
+	"campanile"
+)
+
+// The guide quotes these examples. They have no output, so they are only compiled.
+
+var (
+	ctx    = context.Background()
+	client *campanile.Client
+	worker *campanile.Worker
+)
+
+type Order struct {
+	ID    int    `json:"id"`
+	Email string `json:"email"`
+}
+
+var SendReceipt = campanile.Task[Order, string]{Name: "send-receipt"}
+
+func ExampleTask_Enqueue() {
+	job, err := SendReceipt.Enqueue(ctx, client, Order{8812, "ann@example.org"},
+		campanile.WithDelay(15*time.Minute), campanile.WithKey("receipt-8812"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	messageID, err := SendReceipt.Result(ctx, client, job.RunID)
+	fmt.Println(messageID, err)
+}
+
+func ExampleTask_EnqueueMany() {
+	orders := []Order{{8812, "ann@example.org"}, {8813, "bob@example.org"}}
+	jobs, err := SendReceipt.EnqueueMany(ctx, client, orders, campanile.WithEach(func(i int) []campanile.Option {
+		return []campanile.Option{campanile.WithLabel("order", fmt.Sprint(orders[i].ID))}
+	}))
+	fmt.Println(jobs, err)
+}
+
+func ExampleJob_SaveCheckpoint() {
+	worker.Handle("export", campanile.Typed(func(ctx context.Context, job *campanile.Job, pages int) (int, error) {
+		done := 0
+		if err := job.LoadCheckpoint(&done); err != nil {
+			return 0, campanile.Permanent(err)
+		}
+		for ; done < pages && ctx.Err() == nil; done++ {
+			job.Log("exporting page", done)
+			job.SetProgress(float64(done) / float64(pages))
+			if err := job.SaveCheckpoint(done + 1); err != nil {
+				return 0, err
+			}
+		}
+		return done, ctx.Err()
+	}))
+}
+
+func ExampleNewLogHandler() {
+	slog.SetDefault(slog.New(campanile.NewLogHandler(slog.NewJSONHandler(os.Stderr, nil), nil)))
+	slog.InfoContext(ctx, "charging", "order", 8812) // With a handler's ctx, this also goes to its run's log.
+}
+
+func ExampleClient_Do() {
+	var queue struct{ Waiting int }
+	err := client.Do(ctx, campanile.Request{Path: "queues/mail"}, &queue)
+	fmt.Println(queue.Waiting, campanile.ErrorCode(err))
+}
+
+func ExampleVerifyWebhook() {
+	http.HandleFunc("POST /nightly", func(w http.ResponseWriter, r *http.Request) {
+		hook, err := campanile.VerifyWebhook(r, os.Getenv("SIGNING_SECRET"))
+		switch {
+		case errors.Is(err, campanile.ErrSignature):
+			w.WriteHeader(http.StatusUnauthorized)
+		case err != nil:
+			w.WriteHeader(http.StatusInternalServerError)
+		default:
+			log.Printf("%s: %s", hook.ID, hook.Body)
+		}
+	})
+}

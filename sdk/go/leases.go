@@ -1,0 +1,244 @@
+package campanile
+
+// The cluster counts a lease from the arrival of a heartbeat, and the worker from its sending. The lease therefore ends
+// on the worker first. Heartbeats continue until the result is reported or the run is lost, even for a handler that was
+// told to stop.
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	retryDelay     = 250 * time.Millisecond // Also the least time between two renewals.
+	minBeatTimeout = 500 * time.Millisecond
+)
+
+// hungAfter is the time that a handler has to return once its run is lost. Tests shorten it.
+var hungAfter = 10 * time.Second
+
+var errExpired = fmt.Errorf("%w: the attempt has timed out, or no node has renewed its lease", ErrLeaseLost)
+
+// An attemptID names an attempt in the worker's calls.
+type attemptID struct {
+	Run   string `json:"run"`
+	Token uint64 `json:"token"`
+}
+
+// A lease is the worker's state of one attempt.
+type lease struct {
+	attemptID
+	session  *session
+	job      *Job
+	handler  Handler
+	progress atomic.Pointer[float64]
+	log      attemptLog
+
+	// The session's lock guards the rest. Only an attempt whose handler has started has cancel and expiry.
+	cancel               context.CancelCauseFunc
+	expiry               *time.Timer
+	renewedAt, expiresAt time.Time
+	length               time.Duration
+	hasSlot              bool
+	isLost, isForgotten  bool
+
+	// These belong to the goroutine that reports results, once the attempt is in session.results.
+	result    completion
+	goesAlone bool
+}
+
+func newLease(s *session, job *Job, expiresAt time.Time) *lease {
+	id := attemptID{job.RunID, job.FencingToken}
+	l := &lease{attemptID: id, session: s, job: job, log: attemptLog{attemptID: id}, expiresAt: expiresAt, hasSlot: true}
+	job.Payload, job.Checkpoint, job.lease = withoutNull(job.Payload), withoutNull(job.Checkpoint), l
+	return l
+}
+
+func (l *lease) renew(sentAt time.Time, length duration) {
+	if sentAt.Before(l.renewedAt) {
+		return // A checkpoint's heartbeat has overtaken this one.
+	}
+	l.renewedAt, l.length = sentAt, time.Duration(length)
+	// A little early, because timers fire late and stopping takes time.
+	l.expiresAt = sentAt.Add(l.length / 10 * 9)
+	if l.session.executing[l.Run] == l {
+		l.expiry.Reset(time.Until(l.expiresAt))
+	}
+}
+
+func (l *lease) hasExpired() bool { return !time.Now().Before(l.expiresAt) }
+
+// forget ends the worker's part in an attempt. The caller holds the lock.
+func (s *session) forget(l *lease) {
+	if l.isForgotten {
+		return
+	}
+	l.isForgotten = true
+	delete(s.renewing, l)
+	if l.hasSlot {
+		s.freeSlots++
+		s.slotFreed.notify()
+	}
+	s.held.Done()
+}
+
+// lose stops the handler of a run that the worker no longer holds. The caller holds the lock.
+func (s *session) lose(l *lease, cause error) {
+	l.isLost = true
+	l.cancel(cause)
+	delete(s.renewing, l)
+	if s.executing[l.Run] != l {
+		return
+	}
+	time.AfterFunc(hungAfter, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if !l.isForgotten {
+			s.report("the handler of run %s ignores its context: the worker continues without it", l.Run)
+			s.forget(l)
+		}
+	})
+}
+
+// renewLeases renews all leases in one call, whenever one of them has used a third of its time.
+func (s *session) renewLeases(ctx context.Context) {
+	for ctx.Err() == nil {
+		leases, shortest, dueIn := s.nextRenewal()
+		if len(leases) == 0 {
+			s.leasesChanged.wait(ctx, nil)
+			continue
+		}
+		if dueIn > 0 {
+			s.leasesChanged.wait(ctx, time.After(dueIn))
+			continue
+		}
+		// This leaves time for three unresponsive nodes in the rest of the shortest lease.
+		beats, err := s.renew(ctx, leases, nil, shortest/6)
+		if err != nil && ctx.Err() == nil {
+			s.report("a heartbeat failed: %w", err)
+		}
+		for _, beat := range beats {
+			if beat.State == "refused" {
+				s.report("a heartbeat was refused: %s", beat.Reason)
+			}
+		}
+		sleep(ctx, retryDelay)
+	}
+}
+
+func (s *session) nextRenewal() (leases []*lease, shortest, dueIn time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now, isDraining := time.Now(), s.draining.Err() != nil
+	shortest, dueIn = s.Lease, s.Lease
+	for l := range s.renewing {
+		// A new leader may still renew an expired lease, but a drain does not wait for that.
+		if isDraining && l.hasExpired() {
+			s.lose(l, errExpired)
+			continue
+		}
+		leases = append(leases, l)
+		shortest, dueIn = min(shortest, l.length), min(dueIn, l.length/3-now.Sub(l.renewedAt))
+	}
+	if s.beatNow {
+		s.beatNow, dueIn = false, 0
+	}
+	return leases, shortest, dueIn
+}
+
+// renew sends a heartbeat for attempts that have started, and acts on its results.
+func (s *session) renew(
+	ctx context.Context, leases []*lease, checkpoint json.RawMessage, limit time.Duration,
+) ([]beatResult, error) {
+	sentAt := time.Now()
+	beats, err := s.beat(ctx, leases, checkpoint, limit)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for index, beat := range beats {
+		l, cause := leases[index], ErrLeaseLost
+		if beat.State == "cancel" {
+			cause = fmt.Errorf("%w: %s", ErrCancelled, beat.Reason)
+			l.cancel(cause)
+		}
+		switch {
+		case l.isLost:
+		case beat.State == "lost" || beat.State == "cancel" && beat.ExpiresIn == 0:
+			s.lose(l, cause)
+		case beat.ExpiresIn > 0:
+			l.renew(sentAt, beat.ExpiresIn)
+		}
+	}
+	return beats, err
+}
+
+// saveCheckpoint uses a heartbeat of its own, so that a checkpoint which the cluster rejects harms no other lease.
+func (s *session) saveCheckpoint(l *lease, checkpoint json.RawMessage) error {
+	for {
+		beats, err := s.renew(s.base, []*lease{l}, checkpoint, s.Lease/6)
+		s.mu.Lock()
+		isOver := l.isLost || l.hasExpired()
+		s.mu.Unlock()
+		switch {
+		case err == nil && beats[0].Code != "":
+			return &Error{Code: beats[0].Code, Detail: beats[0].Reason}
+		case err == nil && beats[0].ExpiresIn > 0:
+			return nil
+		case err == nil || isOver:
+			return errors.Join(ErrLeaseLost, err)
+		case asError(err).isInvalid():
+			return err
+		}
+		time.Sleep(retryDelay)
+	}
+}
+
+type beatItem struct {
+	attemptID
+	Progress   *float64        `json:"progress,omitempty"`
+	Checkpoint json.RawMessage `json:"checkpoint,omitempty"`
+}
+
+type beatResult struct {
+	State     string   `json:"state"`
+	ExpiresIn duration `json:"expires_in"`
+	Code      string   `json:"code"`
+	Reason    string   `json:"reason"`
+}
+
+func (s *session) beat(
+	ctx context.Context, leases []*lease, checkpoint json.RawMessage, limit time.Duration,
+) ([]beatResult, error) {
+	items := make([]beatItem, len(leases))
+	for index, l := range leases {
+		items[index] = beatItem{l.attemptID, l.progress.Load(), checkpoint}
+	}
+	// Every release knows this older name of the route "heartbeats".
+	return postRuns[beatResult](ctx, s.Client, "beats", s.Name, items, max(limit, minBeatTimeout))
+}
+
+// postRuns makes one of the worker's calls that have a result for each item. It tries one node.
+func postRuns[Result, Item any](
+	ctx context.Context, c *Client, path, worker string, items []Item, limit time.Duration,
+) ([]Result, error) {
+	body := struct {
+		Worker string `json:"worker"`
+		Runs   []Item `json:"runs"`
+	}{worker, items}
+	response := runResults[Result]{expected: len(items)}
+	if err := c.Do(ctx, Request{Method: http.MethodPost, Path: path, Body: body, once: limit}, &response); err != nil {
+		return nil, err
+	}
+	return response.Runs, nil
+}
+
+type runResults[Result any] struct {
+	Runs     []Result `json:"runs"`
+	expected int
+}
+
+func (r *runResults[Result]) isComplete() bool { return len(r.Runs) == r.expected }

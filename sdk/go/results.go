@@ -1,0 +1,215 @@
+package campanile
+
+// Results are reported in batches, one call at a time. While runs are waiting, that call also claims runs for the slots
+// that it frees.
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"time"
+)
+
+const (
+	gatherTime      = time.Millisecond // How long a result waits for those of other handlers, while runs are waiting.
+	backlogClaims   = 2                // So many full claims in a row suggest that more runs are waiting.
+	lateResultTime  = time.Minute      // How long after its lease a result is resent: a new leader renews leases.
+	maxResults      = 1000
+	maxResultsBytes = 512 << 10 // The rest of the body limit is for the fields of a fixed size.
+	maxErrorBytes   = 4 << 10
+	maxStackBytes   = 16 << 10
+)
+
+type completion struct {
+	attemptID
+	Result string          `json:"result"`
+	Output json.RawMessage `json:"output,omitempty"`
+	Error  string          `json:"error,omitempty"`
+	Retry  string          `json:"retry,omitempty"` // Also the delay of a release.
+
+	// Nodes of release 0.3 refuse these.
+	Stack      string `json:"stack,omitempty"`
+	OutputTail string `json:"output_tail,omitempty"`
+	Unhandled  bool   `json:"unhandled,omitempty"`
+}
+
+// releaseBriefly gives other workers the time to claim a run.
+var releaseBriefly = completion{Result: "release", Retry: "5s"}
+
+func failure(reason, retry string) completion {
+	return completion{Result: "fail", Error: shorten(reason, maxErrorBytes), Retry: retry}
+}
+
+func shorten(text string, limit int) string {
+	const gap = " … "
+	if len(text) <= limit {
+		return text
+	}
+	half := (limit - len(gap)) / 2
+	return firstBytes(text, half) + gap + lastBytes(text, half)
+}
+
+func (c *completion) hasNewFields() bool { return c.Stack != "" || c.OutputTail != "" || c.Unhandled }
+
+func (c *completion) dropNewFields() {
+	if c.Unhandled {
+		*c = releaseBriefly
+	}
+	c.Stack, c.OutputTail = "", ""
+}
+
+// size is at least that of the variable fields in JSON, where an escape takes up to six bytes.
+func (c *completion) size() int {
+	return len(c.Output) + 6*(len(c.Error)+len(c.Stack)+len(c.OutputTail))
+}
+
+// addResult queues a result. The caller holds the lock.
+func (s *session) addResult(l *lease, result completion) {
+	l.result = result
+	if s.results = append(s.results, l); len(s.results) == 1 {
+		s.resultAdded.notify()
+	}
+}
+
+func (s *session) reportResults(ctx context.Context) {
+	for ctx.Err() == nil {
+		s.mu.Lock()
+		isEmpty, expectsMore := len(s.results) == 0, len(s.executing) > 0 && s.fullClaims >= backlogClaims
+		if !isEmpty {
+			select {
+			case <-s.resultAdded: // The next notification then means that the last handler has ended.
+			default:
+			}
+		}
+		s.mu.Unlock()
+		if isEmpty {
+			s.resultAdded.wait(ctx, nil)
+			continue
+		}
+		if expectsMore {
+			s.resultAdded.wait(ctx, time.After(gatherTime))
+		}
+		if mustPause := s.complete(ctx, s.takeResults()); mustPause {
+			sleep(ctx, retryDelay)
+		}
+	}
+}
+
+func (s *session) takeResults() []*lease {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	count, size := 1, s.results[0].result.size()
+	for ; count < min(len(s.results), maxResults) && !s.results[0].goesAlone; count++ {
+		if size += s.results[count].result.size(); size > maxResultsBytes || s.results[count].goesAlone {
+			break
+		}
+	}
+	batch := s.results[:count]
+	s.results = append([]*lease(nil), s.results[count:]...)
+	return batch
+}
+
+// complete reports results, and queues those again that need another call. It returns whether to pause before that.
+func (s *session) complete(ctx context.Context, batch []*lease) (mustPause bool) {
+	items := make([]completion, len(batch))
+	for index, l := range batch {
+		if !s.resultFields.isLikely() {
+			l.result.dropNewFields()
+		}
+		items[index] = l.result
+		items[index].attemptID = l.attemptID
+	}
+	limit := max(s.Lease/3, 5*time.Second)
+	answers := s.completeAndClaim(ctx, batch, items, limit)
+	var err error
+	if answers == nil {
+		answers, err = postRuns[Error](ctx, s.Client, "completions", s.Name, items, limit)
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for index, l := range batch {
+		var answer *Error
+		if err != nil {
+			answer = asError(err)
+		} else {
+			answer = &answers[index]
+		}
+		again := true
+		switch {
+		case err == nil && answer.Code == "":
+			again = false
+		case answer.isUnsupported() && l.result.hasNewFields():
+			s.resultFields.setMissing()
+		case answer.isInvalid() && err != nil && len(batch) > 1:
+			l.goesAlone = true // That finds the result which spoils the request.
+		case answer.isInvalid():
+			s.report("the result of run %s was rejected: %w", l.Run, answer)
+			again = l.result.replaceRejected(answer.Detail)
+		case err != nil || answer.isTransient() || answer.Status == http.StatusForbidden:
+			s.report("a completion failed: %w", answer)
+			mustPause = true
+			again = !l.hasExpired() || s.draining.Err() == nil && time.Since(l.expiresAt) < lateResultTime
+			if !again {
+				s.report("the result of run %s was not reported in time", l.Run)
+			}
+		default:
+			// A rejected release is no error: the worker no longer holds the run either way.
+			if l.result.Result == "succeed" || l.result.Result == "fail" {
+				s.report("the result of run %s was rejected: %w", l.Run, answer)
+			}
+			again = false
+		}
+		if again {
+			s.results = append(s.results, l)
+		} else {
+			s.forget(l)
+		}
+	}
+	return mustPause
+}
+
+// replaceRejected changes a result whose contents the cluster rejected. It returns false if nothing can replace it.
+func (c *completion) replaceRejected(reason string) bool {
+	if c.Result == "succeed" {
+		// The work is done, and a retry would repeat it.
+		*c = failure("the cluster rejected the output: "+reason, "never")
+		return true
+	}
+	hadNewFields := c.hasNewFields()
+	c.dropNewFields()
+	return hadNewFields
+}
+
+// completeAndClaim returns nil if the results must go in a call of their own. A claim's error must not hold them back.
+func (s *session) completeAndClaim(ctx context.Context, batch []*lease, items []completion, limit time.Duration) []Error {
+	s.mu.Lock()
+	isWorthIt := s.fullClaims >= backlogClaims && s.draining.Err() == nil && s.completionsField.isLikely()
+	for _, l := range batch {
+		isWorthIt = isWorthIt && l.hasSlot && !l.goesAlone
+	}
+	s.mu.Unlock()
+	if !isWorthIt {
+		return nil
+	}
+	request := s.newClaim(len(batch))
+	request.Completions = items
+	post := Request{Method: http.MethodPost, Path: "claims", Body: request, once: limit}
+	claimed, err := call[claimResponse](ctx, s.Client, post)
+	s.mu.Lock()
+	if err != nil || len(claimed.Completions) != len(items) {
+		// The cluster takes back any runs of this claim, because no heartbeat confirms them.
+		s.fullClaims = 0
+		s.mu.Unlock()
+		if asError(err).isUnsupported() {
+			s.completionsField.setMissing()
+		}
+		return nil
+	}
+	for _, l := range batch {
+		l.hasSlot = false // The claim has taken it.
+	}
+	s.mu.Unlock()
+	s.accept(request, claimed)
+	return claimed.Completions
+}

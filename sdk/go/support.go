@@ -1,0 +1,108 @@
+package campanile
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"sync/atomic"
+	"time"
+)
+
+// marshal is json.Marshal without the escapes for HTML, which would count towards the cluster's limits.
+func marshal(value any) ([]byte, error) {
+	var buffer bytes.Buffer
+	encoder := json.NewEncoder(&buffer)
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(value)
+	return bytes.TrimSuffix(buffer.Bytes(), []byte("\n")), err
+}
+
+// withoutNull turns JSON's null into no value, as the API does.
+func withoutNull(value json.RawMessage) json.RawMessage {
+	if string(value) == "null" {
+		return nil
+	}
+	return value
+}
+
+// unmarshal leaves out unchanged if there is no value.
+func unmarshal(value json.RawMessage, out any) error {
+	if len(value) == 0 {
+		return nil
+	}
+	return json.Unmarshal(value, out)
+}
+
+// marshalStored encodes an output or a checkpoint.
+func marshalStored(value any) (json.RawMessage, error) {
+	const limit = 64 << 10
+	encoded, err := marshal(value)
+	if len(encoded) > limit {
+		return nil, fmt.Errorf("it has %d bytes as JSON, and the limit is %d", len(encoded), limit)
+	}
+	return withoutNull(encoded), err
+}
+
+// A duration is sent in whole milliseconds, as the API requires. A negative one counts as zero.
+type duration time.Duration
+
+func (d duration) String() string {
+	return strconv.FormatInt(max(time.Duration(d), 0).Round(time.Millisecond).Milliseconds(), 10) + "ms"
+}
+
+func (d duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
+
+func (d *duration) UnmarshalText(text []byte) error {
+	parsed, err := time.ParseDuration(string(text))
+	*d = duration(parsed)
+	return err
+}
+
+func formatInstant(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return t.UTC().Format("2006-01-02T15:04:05.000Z")
+}
+
+// A feature remembers that the cluster lacks something, until the cluster may have been upgraded.
+type feature struct{ missingSince atomic.Pointer[time.Time] }
+
+func (f *feature) isLikely() bool {
+	since := f.missingSince.Load()
+	return since == nil || time.Since(*since) > 5*time.Minute
+}
+
+func (f *feature) setMissing() {
+	now := time.Now()
+	f.missingSince.Store(&now)
+}
+
+// A signal wakes one goroutine. Notifications that it has not yet received count as one.
+type signal chan struct{}
+
+func newSignal() signal { return make(signal, 1) }
+
+func (s signal) notify() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+// wait returns at a notification or from timeout, which may be nil. It reports whether ctx is still live.
+func (s signal) wait(ctx context.Context, timeout <-chan time.Time) bool {
+	select {
+	case <-s:
+	case <-timeout:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// sleep reports whether ctx is still live after d.
+func sleep(ctx context.Context, d time.Duration) bool {
+	return signal(nil).wait(ctx, time.After(d))
+}

@@ -1,0 +1,175 @@
+package campanile
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"strings"
+	"time"
+)
+
+// A Task gives types to a task of the cluster: P is the payload of its jobs, and R their result. Both travel as JSON.
+// Declare it once, for the programs that enqueue jobs and those that do them.
+type Task[P, R any] struct {
+	Name string
+}
+
+// Triggered describes a run that the cluster has stored.
+type Triggered struct {
+	RunID      string `json:"run"`
+	Occurrence string `json:"occurrence_id"`
+	// DueAt is set for a delayed job.
+	DueAt time.Time `json:"due_at"`
+	// Deduplicated means that nothing started: RunID is another run, which holds the task's "dedup" key.
+	Deduplicated bool `json:"deduplicated"`
+}
+
+func (t *Triggered) isComplete() bool { return t.RunID != "" }
+
+// Enqueue submits one job, and returns once the cluster has stored it. The client's retries never store it twice.
+func (t Task[P, R]) Enqueue(ctx context.Context, c *Client, payload P, options ...Option) (*Triggered, error) {
+	var settings jobSettings
+	settings.apply(options)
+	settings.key = cmp.Or(settings.key, rand.Text())
+	job, err := settings.encode(payload)
+	if err != nil {
+		return nil, fmt.Errorf("campanile: invalid job for task %q: %w", t.Name, err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	return c.triggerShared(ctx, destination{t.Name, settings.keyTTL}, job)
+}
+
+// Result waits until a run has ended, and returns its output. Unless the run has succeeded, the error is a [RunError].
+func (t Task[P, R]) Result(ctx context.Context, c *Client, runID string) (R, error) {
+	var result R
+	run, err := c.WaitForRun(ctx, runID)
+	if err != nil {
+		return result, err
+	}
+	if run.State != "succeeded" {
+		return result, &RunError{run}
+	}
+	if err := unmarshal(run.Output, &result); err != nil {
+		return result, fmt.Errorf("campanile: cannot decode the output of run %s: %w", runID, err)
+	}
+	return result, nil
+}
+
+// Handle makes the worker do the task's runs with this function. See [Typed] and [Worker.Handle].
+func (t Task[P, R]) Handle(w *Worker, handler func(ctx context.Context, job *Job, payload P) (R, error)) {
+	w.Handle(t.Name, Typed(handler))
+}
+
+// An Option changes a job that is being enqueued.
+type Option func(*jobSettings)
+
+// WithDelay makes the job due after d.
+func WithDelay(d time.Duration) Option {
+	return func(s *jobSettings) { s.Delay, s.At = duration(d), "" }
+}
+
+// WithDueAt makes the job due at t.
+func WithDueAt(t time.Time) Option {
+	return func(s *jobSettings) { s.Delay, s.At = 0, formatInstant(t) }
+}
+
+// WithPriority replaces the task's priority. It is from -100 to 100, and the highest goes first.
+func WithPriority(priority int) Option {
+	return func(s *jobSettings) { s.Priority = &priority }
+}
+
+// WithLabel gives the run a label to find it by.
+func WithLabel(key, value string) Option {
+	return func(s *jobSettings) {
+		labels := map[string]string{}
+		maps.Copy(labels, s.Labels) // The jobs of a batch share the earlier map.
+		labels[key] = value
+		s.Labels = labels
+	}
+}
+
+// WithKey sets the idempotency key, in up to 128 ASCII characters. The default is random. The same job with the same
+// key returns the first run. [Task.EnqueueMany] makes each job's key from this one and its index.
+func WithKey(key string) Option {
+	return func(s *jobSettings) { s.key = key }
+}
+
+// WithKeyTTL makes the cluster remember the key for up to 30 days instead of 10 minutes.
+func WithKeyTTL(ttl time.Duration) Option {
+	return func(s *jobSettings) { s.keyTTL = duration(ttl) }
+}
+
+// WithEach gives each job of [Task.EnqueueMany] its own options, which win over the common ones. They cannot include
+// [WithKeyTTL].
+func WithEach(options func(index int) []Option) Option {
+	return func(s *jobSettings) { s.each = options }
+}
+
+// jobSettings has the body of a trigger in its exported fields.
+type jobSettings struct {
+	Payload  json.RawMessage   `json:"payload,omitempty"`
+	Delay    duration          `json:"delay,omitzero"`
+	At       string            `json:"at,omitempty"`
+	Priority *int              `json:"priority,omitempty"`
+	Labels   map[string]string `json:"labels,omitempty"`
+
+	key    string
+	keyTTL duration
+	each   func(index int) []Option
+}
+
+func (s *jobSettings) apply(options []Option) {
+	for _, option := range options {
+		option(s)
+	}
+}
+
+func (s *jobSettings) encode(payload any) (*submission, error) {
+	// A key travels in a header or in JSON, and must be the same in both.
+	if strings.ContainsFunc(s.key, func(r rune) bool { return r < ' ' || r > '~' }) || strings.TrimSpace(s.key) != s.key {
+		return nil, fmt.Errorf("the key %q is not printable ASCII without spaces at its ends", s.key)
+	}
+	encoded, err := marshal(payload)
+	if err != nil {
+		return nil, err
+	}
+	s.Payload = withoutNull(encoded)
+	body, err := marshal(s)
+	return &submission{key: s.key, body: body}, err
+}
+
+// A submission is one job on its way to the cluster.
+type submission struct {
+	key  string
+	body []byte // A JSON object.
+
+	// What a batch did with the job.
+	stored       *Triggered
+	failure      *Error
+	maybeApplied bool
+}
+
+// A destination is what the jobs of one request have in common.
+type destination struct {
+	task   string
+	keyTTL duration
+}
+
+func (d destination) request(route string, header http.Header, body []byte) Request {
+	if d.keyTTL != 0 {
+		header.Set("Idempotency-TTL", d.keyTTL.String())
+	}
+	return Request{Method: http.MethodPost, Path: taskPath(d.task) + route, Header: header, Body: body, Idempotent: true}
+}
+
+// trigger sends a job in a request of its own.
+func (c *Client) trigger(ctx context.Context, to destination, job *submission) (*Triggered, error) {
+	request := to.request("/trigger", http.Header{keyHeader: {job.key}}, job.body)
+	request.maybeApplied = job.maybeApplied
+	return call[Triggered](ctx, c, request)
+}

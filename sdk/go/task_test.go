@@ -1,0 +1,175 @@
+package campanile
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func TestATypedJobGivesATypedResult(t *testing.T) {
+	f := setUp(t)
+	type sum struct{ A, B int64 }
+	add := Task[sum, int64]{Name: "job"}
+	worker := &Worker{}
+	add.Handle(worker, func(_ context.Context, _ *Job, s sum) (int64, error) { return s.A + s.B, nil })
+	f.start(worker)
+	job := must(add.Enqueue(f.ctx, f.client, sum{1 << 60, 1}))
+	f.equal(must(add.Result(f.ctx, f.client, job.RunID)), int64(1<<60+1))
+	_, err := Task[sum, string]{"job"}.Result(f.ctx, f.client, job.RunID)
+	f.contains(err, "cannot decode the output")
+
+	invalid := f.enqueue("text")
+	_, err = add.Result(f.ctx, f.client, invalid)
+	f.contains(err, "ended as failed: invalid payload")
+	f.equal(len(f.get(invalid).Attempts), 1)
+}
+
+func TestOptionsReachTheRun(t *testing.T) {
+	f := setUp(t)
+	f.putTask("job", Definition{Queue: "jobs", Fields: object{"priority": 5, "payload": "default"}})
+	due := time.Now().Add(time.Hour)
+	run := f.get(f.enqueue(nil, WithDueAt(due), WithPriority(0), WithLabel("a", "1"), WithLabel("b", "2")))
+	f.equal([]any{run.DueAt.UnixMilli(), run.Priority, string(run.Payload)}, []any{due.UnixMilli(), 0, `"default"`})
+	f.equal(run.Labels, map[string]string{"a": "1", "b": "2"})
+	f.equal(must(anyJob.Enqueue(f.ctx, f.client, 1, WithDelay(2*time.Hour+1))).DueAt.After(due), true)
+
+	key := []Option{WithKey("order 8812"), WithKeyTTL(24 * time.Hour)}
+	f.equal(f.enqueue(1, key...), f.enqueue(1, key...))
+	_, err := anyJob.Enqueue(f.ctx, f.client, 2, key...)
+	f.equal(ErrorCode(err), "idempotency_mismatch")
+	var usage struct {
+		Keys int `json:"long_idempotency_keys"`
+	}
+	f.ok(f.client.Do(f.ctx, Request{Path: "/v1/namespaces/" + f.namespace}, &usage))
+	f.equal(usage.Keys, 1)
+
+	_, err = anyJob.Enqueue(f.ctx, f.client, 1, WithKey("a\nb"))
+	f.contains(err, "is not printable")
+	_, err = anyJob.Enqueue(f.ctx, f.client, math.NaN())
+	f.contains(err, "unsupported value")
+}
+
+func TestAJobWhoseResponseIsLostIsStoredOnce(t *testing.T) {
+	f := setUp(t)
+	must(anyJob.Enqueue(f.ctx, f.connect(f.proxy((*exchange).loseResponse), node.Endpoints[0]), 1))
+	f.equal(f.countRuns(), 1)
+
+	refusing := f.proxy(func(e *exchange) { e.refuse(403, "forbidden") })
+	_, err := anyJob.Enqueue(f.ctx, f.connect(f.proxy((*exchange).loseResponse), refusing), 2)
+	f.equal(ErrorCode(err), CodeOutcomeUnknown)
+	f.enqueue(2, WithKey(asError(err).Key))
+	f.equal(f.countRuns(), 2)
+}
+
+func TestABatchReportsEachJobAndCanBeRepeated(t *testing.T) {
+	f := setUp(t)
+	payloads := make([]any, chunkJobs+2)
+	each := WithEach(func(index int) []Option {
+		if index == 1 {
+			return []Option{WithPriority(1000)}
+		}
+		return []Option{WithLabel("index", fmt.Sprint(index))}
+	})
+	options := []Option{WithLabel("batch", "7"), WithKeyTTL(time.Hour), each}
+	jobs, err := anyJob.EnqueueMany(f.ctx, f.client, payloads, options...)
+	var batch *BatchError
+	f.equal(errors.As(err, &batch), true)
+	f.equal([]any{len(batch.Unwrap()), asError(batch.Errors[1]).Field, jobs[1] == nil}, []any{1, "priority", true})
+	f.equal(f.get(jobs[chunkJobs].RunID).Labels, map[string]string{"batch": "7", "index": fmt.Sprint(chunkJobs)})
+	again, _ := anyJob.EnqueueMany(f.ctx, f.client, payloads, append(options, WithKey(batch.Key))...)
+	f.equal(again, jobs)
+
+	_, err = anyJob.EnqueueMany(f.ctx, f.client, []any{1, func() {}})
+	f.contains(err, "invalid job at index 1")
+	f.equal(f.countRuns(), chunkJobs+1)
+	_, err = Task[any, any]{"missing"}.EnqueueMany(f.ctx, f.client, payloads)
+	f.equal(ErrorCode(err), "task_not_found")
+}
+
+func TestABatchTellsJobsThatWereNotSentFromThoseWithAnUnknownOutcome(t *testing.T) {
+	f := setUp(t)
+	client := f.connect(f.proxy((*exchange).loseResponse), f.proxy(func(e *exchange) { e.refuse(403, "forbidden") }))
+	_, err := anyJob.EnqueueMany(f.ctx, client, make([]any, chunkJobs+1))
+	errs := err.(*BatchError).Errors
+	f.equal([]string{ErrorCode(errs[0]), ErrorCode(errs[chunkJobs])}, []string{CodeOutcomeUnknown, CodeUnreachable})
+}
+
+// busyLane returns a client whose further jobs share requests, because earlier ones get no response.
+func (f *fixture) busyLane(serve func(*exchange)) *Client {
+	held := make(chan struct{})
+	client := f.connect(f.proxy(func(e *exchange) {
+		if !strings.Contains(e.body, "hold") {
+			serve(e)
+			return
+		}
+		select {
+		case held <- struct{}{}:
+		case <-e.request.Context().Done():
+		}
+		<-e.request.Context().Done()
+	}))
+	for range laneRequests {
+		go anyJob.Enqueue(f.Context(), client, "hold")
+		receive(f, held)
+	}
+	return client
+}
+
+func TestConcurrentJobsShareRequestsAndKeepTheirOwnResults(t *testing.T) {
+	for name, serveBatch := range map[string]func(*exchange){
+		"answered":       (*exchange).forward,
+		"lost":           (*exchange).loseResponse,
+		"unknown route":  likeRelease03,
+		"proxy's limits": func(e *exchange) { http.Error(e, "too large", 413) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := setUp(t)
+			var batches atomic.Int32
+			client := f.busyLane(func(e *exchange) {
+				if e.route != "trigger:batch" {
+					e.forward()
+					return
+				}
+				batches.Add(1)
+				serveBatch(e)
+			})
+			const count = 40
+			jobs, errs := make([]*Triggered, count), make([]error, count)
+			var calls sync.WaitGroup
+			calls.Add(count)
+			for index := range count {
+				go func() {
+					defer calls.Done()
+					// The last job's priority is too high.
+					jobs[index], errs[index] = anyJob.Enqueue(f.ctx, client, index, WithPriority(102-count+index))
+				}()
+			}
+			calls.Wait()
+			f.ok(errors.Join(errs[:count-1]...))
+			f.contains(errs[count-1], "priority")
+			for index, job := range jobs[:count-1] {
+				f.equal(string(f.get(job.RunID).Payload), fmt.Sprint(index))
+			}
+			f.equal([]any{f.countRuns(), batches.Load() > 0}, []any{count - 1, true})
+		})
+	}
+}
+
+func TestAJobThatIsAbandonedInASharedRequestHasAnUnknownOutcome(t *testing.T) {
+	f := setUp(t)
+	ctx, cancel := context.WithCancel(f.ctx)
+	defer cancel()
+	client := f.busyLane(func(e *exchange) {
+		cancel()
+		<-f.Context().Done()
+	})
+	_, err := anyJob.Enqueue(ctx, client, 1, WithKey("k"))
+	f.equal([]any{ErrorCode(err), asError(err).Key, errors.Is(err, context.Canceled)}, []any{CodeOutcomeUnknown, "k", true})
+}

@@ -1,0 +1,212 @@
+package campanile
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// A Worker claims the runs of queues, and does each in a goroutine. Set its fields and add its handlers before
+// [Worker.Run].
+type Worker struct {
+	Client *Client
+	// Queues has 1 to 16 queues, in order of preference. The worker waits for one that does not exist yet.
+	Queues []string
+	// Concurrency is the most runs to hold at a time, up to 1,000. The default is 1.
+	Concurrency int
+	// Lease is how long the worker keeps a run without a successful heartbeat, from a second to a minute. The default
+	// is 30 seconds.
+	Lease time.Duration
+	// DrainTimeout is how long after the start of a drain the handlers are told to stop. The default is no limit.
+	DrainTimeout time.Duration
+	// Name must be one that no other process uses. The default has the host's name, the process id and a random part.
+	Name string
+	// Labels give the worker the runs of tasks that require them.
+	Labels map[string]string
+	// Default gets the runs that have no other handler. Without it, they are left to other workers.
+	Default Handler
+	// OnError gets the errors of handlers and of calls to the cluster, one at a time. The worker continues. The default
+	// logs a warning with [slog].
+	OnError func(error)
+
+	handlers map[string]Handler // By the description of the runs that they take.
+}
+
+// Handle sets the handler of a task's runs. It panics if the task has one already.
+func (w *Worker) Handle(task string, handler Handler) { w.add(describeTask(task), handler) }
+
+// HandleStep sets the handler of a workflow's step. It wins over the handler of a task that the step triggers.
+func (w *Worker) HandleStep(workflow, step string, handler Handler) {
+	w.add(describeStep(&Step{Workflow: workflow, Name: step}), handler)
+}
+
+// HandleUndo sets the handler of the undo of a workflow's step.
+func (w *Worker) HandleUndo(workflow, step string, handler Handler) {
+	w.add(describeStep(&Step{Workflow: workflow, Name: step, Undo: true}), handler)
+}
+
+func describeTask(name string) string { return `task "` + name + `"` }
+
+func describeStep(step *Step) string {
+	description := `step "` + step.Name + `" of workflow "` + step.Workflow + `"`
+	if step.Undo {
+		return "the undo of " + description
+	}
+	return description
+}
+
+func (w *Worker) add(runs string, handler Handler) {
+	if handler == nil || w.handlers[runs] != nil {
+		panic("campanile: a nil or second handler for " + runs)
+	}
+	if w.handlers == nil {
+		w.handlers = map[string]Handler{}
+	}
+	w.handlers[runs] = handler
+}
+
+// find returns a run's handler or nil, and describes what it looked for.
+func (w *Worker) find(job *Job) (Handler, string) {
+	runs := describeTask(job.Task)
+	// A step with its own target has the name of its workflow as its task.
+	if job.Step != nil && (job.Task == job.Step.Workflow || w.handlers[describeStep(job.Step)] != nil) {
+		runs = describeStep(job.Step)
+	}
+	if handler := w.handlers[runs]; handler != nil {
+		return handler, runs
+	}
+	return w.Default, runs
+}
+
+// Run works until ctx is done, or the cluster orders a drain. It then drains: it claims no more runs, and returns nil
+// once the handlers have ended and their results are reported. It returns an error only for invalid settings.
+//
+// The handlers' contexts have the values of ctx, but do not end with it.
+func (w *Worker) Run(ctx context.Context) error {
+	s, err := newSession(*w)
+	if err != nil {
+		return err
+	}
+	s.base = context.WithoutCancel(ctx)
+	s.draining, s.drain = context.WithCancel(ctx)
+	defer s.drain()
+	background, stop := context.WithCancel(s.base)
+	var loops sync.WaitGroup
+	for _, loop := range []func(context.Context){s.renewLeases, s.reportResults, s.logs.ship, s.deliverErrors} {
+		loops.Add(1)
+		go func() {
+			defer loops.Done()
+			loop(background)
+		}()
+	}
+
+	s.claimUntilDrain()
+	if s.DrainTimeout > 0 {
+		defer time.AfterFunc(s.DrainTimeout, s.stopHandlers).Stop()
+	}
+	s.held.Wait()
+	s.logs.flushAll()
+	stop()
+	loops.Wait()
+	return nil
+}
+
+// A session is one call of [Worker.Run]. Its claims, heartbeats, completions and logs each have a goroutine, so that a
+// heartbeat never waits for another call.
+type session struct {
+	Worker
+	handlersID string          // The same in all workers that handle the same runs. Empty with a default handler.
+	base       context.Context // It never ends.
+	draining   context.Context
+	drain      context.CancelFunc
+	held       sync.WaitGroup // Counts the runs from their claim until the worker is done with them.
+	logs       *logShipper
+	errors     chan error
+
+	handlersField, completionsField, resultFields feature
+	slotFreed, leasesChanged, resultAdded         signal
+
+	mu         sync.Mutex
+	freeSlots  int
+	fullClaims int                 // How many claims in a row have got all that they asked for.
+	renewing   map[*lease]struct{} // The leases that get heartbeats.
+	beatNow    bool
+	executing  map[string]*lease // The handlers that have not returned, by run.
+	results    []*lease          // They wait for their completion.
+}
+
+func newSession(w Worker) (*session, error) {
+	host, _ := os.Hostname()
+	w.Name = cmp.Or(w.Name, fmt.Sprintf("%.64s-%d-%.8s", host, os.Getpid(), rand.Text()))
+	w.Concurrency = cmp.Or(w.Concurrency, 1)
+	w.Lease = cmp.Or(w.Lease, 30*time.Second)
+	w.handlers = maps.Clone(w.handlers)
+	if w.OnError == nil {
+		w.OnError = func(err error) { slog.Warn("campanile worker", "error", err) }
+	}
+	switch {
+	case w.Client == nil:
+		return nil, errors.New("campanile: the worker has no Client")
+	case len(w.Queues) < 1 || len(w.Queues) > 16:
+		return nil, errors.New("campanile: a worker needs 1 to 16 Queues")
+	case w.Concurrency < 1 || w.Concurrency > 1000:
+		return nil, errors.New("campanile: a worker's Concurrency must be from 1 to 1,000")
+	case w.Lease < time.Second || w.Lease > time.Minute:
+		return nil, errors.New("campanile: a worker's Lease must be from a second to a minute")
+	case len(w.handlers) == 0 && w.Default == nil:
+		return nil, errors.New("campanile: the worker has no handler")
+	}
+	s := &session{
+		Worker:        w,
+		errors:        make(chan error, 1000),
+		slotFreed:     newSignal(),
+		leasesChanged: newSignal(),
+		resultAdded:   newSignal(),
+		freeSlots:     w.Concurrency,
+		renewing:      map[*lease]struct{}{},
+		executing:     map[string]*lease{},
+	}
+	s.logs = newLogShipper(w.Client, w.Name, s.report)
+	if w.Default == nil {
+		hash := sha256.Sum256([]byte(strings.Join(slices.Sorted(maps.Keys(w.handlers)), "\n")))
+		s.handlersID = fmt.Sprintf("%x", hash[:8])
+	}
+	return s, nil
+}
+
+// report never blocks: a slow OnError loses errors, and not leases.
+func (s *session) report(format string, values ...any) {
+	select {
+	case s.errors <- fmt.Errorf(format, values...):
+	default:
+	}
+}
+
+// deliverErrors calls OnError, with the same message at most once a minute.
+func (s *session) deliverErrors(ctx context.Context) {
+	recent := map[string]time.Time{}
+	for ctx.Err() == nil || len(s.errors) > 0 {
+		select {
+		case <-ctx.Done():
+		case err := <-s.errors:
+			if at, ok := recent[err.Error()]; ok && time.Since(at) < time.Minute {
+				continue
+			}
+			if len(recent) == cap(s.errors) {
+				clear(recent)
+			}
+			recent[err.Error()] = time.Now()
+			s.OnError(err)
+		}
+	}
+}

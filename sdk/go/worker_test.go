@@ -1,0 +1,304 @@
+package campanile
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func returning(output any) Handler {
+	return func(context.Context, *Job) (any, error) { return output, nil }
+}
+
+// untilStopped returns a handler that reports its start and then why its context ended.
+func untilStopped() (Handler, chan *Job, chan error) {
+	started, stopped := make(chan *Job, 10), make(chan error, 10)
+	return func(ctx context.Context, job *Job) (any, error) {
+		started <- job
+		<-ctx.Done()
+		stopped <- context.Cause(ctx)
+		return nil, ctx.Err()
+	}, started, stopped
+}
+
+func TestInvalidSettingsAreRefused(t *testing.T) {
+	f := setUp(t)
+	for reason, change := range map[string]func(*Worker){
+		"Client":      func(w *Worker) { w.Client = nil },
+		"Queues":      func(w *Worker) { w.Queues = nil },
+		"Concurrency": func(w *Worker) { w.Concurrency = -1 },
+		"Lease":       func(w *Worker) { w.Lease = 30 },
+		"no handler":  func(w *Worker) { w.Default = nil },
+	} {
+		worker := &Worker{Client: f.client, Queues: []string{"jobs"}, Default: returning(nil)}
+		change(worker)
+		f.contains(worker.Run(f.ctx), reason)
+	}
+}
+
+func TestHowAHandlerEndsDecidesTheResult(t *testing.T) {
+	f := setUp(t)
+	broken := errors.New("broken")
+	cases := map[string]struct {
+		handler  func() (any, error)
+		attempts int
+		reason   string
+	}{
+		"error":      {func() (any, error) { return nil, broken }, 2, "broken"},
+		"long error": {func() (any, error) { return nil, errors.New(strings.Repeat("é", 1<<20) + "end") }, 2, "éend"},
+		"permanent":  {func() (any, error) { return nil, fmt.Errorf("outer: %w", Permanent(broken)) }, 1, "outer: broken"},
+		"panic":      {func() (any, error) { panic("at the disco") }, 2, "panic: at the disco"},
+		"nil error":  {func() (any, error) { return nil, (*RunError)(nil) }, 2, "nil pointer"},
+		"Goexit":     {func() (any, error) { runtime.Goexit(); return nil, nil }, 2, "Goexit"},
+		"no JSON":    {func() (any, error) { return make(chan int), nil }, 1, "invalid output"},
+		"too large":  {func() (any, error) { return strings.Repeat("x", 64<<10), nil }, 1, "the limit is 65536"},
+		"too deep":   {func() (any, error) { return nested(200), nil }, 1, "rejected the output"},
+		"not UTF-8":  {func() (any, error) { return json.RawMessage("\"\xff\""), nil }, 1, "rejected the output"},
+	}
+	runs := map[string]string{}
+	for name := range cases {
+		runs[name] = f.enqueue(name)
+	}
+	good := f.enqueue("good")
+	f.start(&Worker{Concurrency: 20, Default: Typed(func(_ context.Context, _ *Job, name string) (any, error) {
+		if name == "good" {
+			return strings.Repeat("<", 60<<10), Permanent(nil)
+		}
+		return cases[name].handler()
+	})})
+	f.ended(good, "succeeded")
+	for name, c := range cases {
+		run := f.ended(runs[name], "failed")
+		f.contains(&RunError{run}, c.reason)
+		f.equal([]any{name, len(run.Attempts)}, []any{name, c.attempts})
+	}
+	f.contains(f.get(runs["panic"]).Stack, "worker_test.go")
+	f.waitForError("at the disco")
+}
+
+func nested(depth int) json.RawMessage {
+	return json.RawMessage(strings.Repeat("[", depth) + strings.Repeat("]", depth))
+}
+
+func TestAHandlerPostponesItsRun(t *testing.T) {
+	f := setUp(t)
+	later, released := f.enqueue("later"), f.enqueue("release")
+	f.start(&Worker{Default: Typed(func(_ context.Context, _ *Job, action string) (any, error) {
+		if action == "later" {
+			return nil, RetryAfter(errors.New("busy"), 1000*time.Hour)
+		}
+		return nil, Release(2 * time.Hour)
+	})})
+	for id, attempts := range map[string]int{later: 1, released: 0} {
+		f.waitFor("a long delay", func() bool {
+			var why struct{ Until time.Time }
+			f.ok(f.client.Do(f.ctx, Request{Path: runPath(id) + "/why"}, &why))
+			return time.Until(why.Until) > time.Hour
+		})
+		f.equal(len(f.get(id).Attempts), attempts)
+	}
+}
+
+func TestAHandlersCallsContinueItsTrace(t *testing.T) {
+	f := setUp(t)
+	const traceID = "4bf92f3577b34da6a3ce929d0e0e4736"
+	f.start(&Worker{Concurrency: 2, Default: func(ctx context.Context, job *Job) (any, error) {
+		if job.Payload == nil {
+			return job.Traceparent + " " + job.Tracestate, nil
+		}
+		return anyJob.Result(ctx, f.client, must(anyJob.Enqueue(ctx, f.client, nil)).RunID)
+	}})
+	job := must(anyJob.Enqueue(WithTrace(f.ctx, "00-"+traceID+"-00f067aa0ba902b7-01", "a=1"), f.client, "parent"))
+	output := string(f.ended(job.RunID, "succeeded").Output)
+	f.contains(output, traceID)
+	f.contains(output, " a=1")
+}
+
+func TestStepsAndUndosGoToTheirHandlers(t *testing.T) {
+	f := setUp(t)
+	queue := object{"queue": object{"name": "jobs"}}
+	f.putTask("order", Definition{Fields: object{"target": object{"workflow": object{"steps": object{
+		"charge": object{"target": queue, "undo": object{"target": queue}},
+		"ship":   object{"task": "job", "needs": []string{"charge"}},
+	}}}}})
+	var calls list[string]
+	record := func(name string, err error) Handler {
+		return func(_ context.Context, job *Job) (any, error) { calls.add(name + " " + job.Step.Name); return nil, err }
+	}
+	worker := &Worker{}
+	worker.HandleStep("order", "charge", record("step", nil))
+	worker.HandleUndo("order", "charge", record("undo", nil))
+	worker.Handle("job", record("task", Permanent(errors.New("no stock"))))
+	f.start(worker)
+	f.ended(f.enqueueTo("order", nil), "failed")
+	f.equal(calls.all(), []string{"step charge", "task ship", "undo charge"})
+}
+
+func TestARunWithoutAHandlerWaitsForAnotherWorker(t *testing.T) {
+	f := setUp(t)
+	id := f.enqueue(nil)
+	old, next := &Worker{}, &Worker{}
+	old.Handle("other", returning("old"))
+	next.Handle("job", returning("next"))
+	f.start(old)
+	f.waitForError(`no handler for task "job"`)
+	f.start(next)
+	run := f.ended(id, "succeeded")
+	f.equal([]any{string(run.Output), len(run.Attempts)}, []any{`"next"`, 1})
+}
+
+func TestACancellationEndsTheContext(t *testing.T) {
+	f := setUp(t)
+	handler, started, stopped := untilStopped()
+	f.start(&Worker{Concurrency: 2, Lease: 6 * time.Second, Default: handler})
+	for _, query := range []string{"", "?grace=1h"} {
+		id := f.enqueue(nil)
+		receive(f, started)
+		f.ok(f.client.Do(f.ctx, Request{Method: http.MethodPost, Path: runPath(id) + "/cancel" + query}, nil))
+		f.equal(errors.Is(receive(f, stopped), ErrCancelled), true)
+		f.ended(id, "cancelled")
+	}
+}
+
+func TestAnAttemptEndsAtItsTimeout(t *testing.T) {
+	f := setUp(t)
+	f.putTask("job", Definition{Queue: "jobs", Timeout: 4 * time.Second, MaxAttempts: 1})
+	handler, _, stopped := untilStopped()
+	f.start(&Worker{Default: handler})
+	f.ended(f.enqueue(nil), "timed_out")
+	receive(f, stopped)
+}
+
+func TestAHandlerThatIgnoresItsContextLosesItsSlot(t *testing.T) {
+	f := setUp(t)
+	hung, following := f.enqueue("hang"), f.enqueue(nil)
+	started := make(chan struct{})
+	drain := f.start(&Worker{Lease: 6 * time.Second, Default: func(_ context.Context, job *Job) (any, error) {
+		if job.RunID == hung {
+			close(started)
+			<-f.Context().Done()
+		}
+		return nil, nil
+	}})
+	receive(f, started)
+	must(f.client.CancelRun(f.ctx, hung))
+	f.ended(following, "succeeded")
+	drain()
+	f.equal(f.countErrors("ignores its context"), 1)
+}
+
+func TestADrainReleasesARunWithItsCheckpoint(t *testing.T) {
+	f := setUp(t)
+	id := f.enqueue(nil)
+	wait, started, stopped := untilStopped()
+	saved := make(chan error, 1)
+	drain := f.start(&Worker{DrainTimeout: time.Millisecond, Default: func(ctx context.Context, job *Job) (any, error) {
+		defer func() { saved <- job.SaveCheckpoint(7) }()
+		return wait(ctx, job)
+	}})
+	job := receive(f, started)
+	f.contains(job.SaveCheckpoint(nil), "null")
+	f.equal(asError(job.SaveCheckpoint(nested(200))).Code != "", true)
+	drain()
+	f.equal(receive(f, stopped), ErrShutdown)
+	f.ok(receive(f, saved))
+	f.equal(errors.Is(job.SaveCheckpoint(8), ErrLeaseLost), true)
+
+	f.start(&Worker{Default: func(_ context.Context, job *Job) (any, error) {
+		var step int
+		err := job.LoadCheckpoint(&step)
+		return step, err
+	}})
+	run := f.ended(id, "succeeded")
+	f.equal([]any{string(run.Output), len(run.Attempts)}, []any{"7", 1})
+}
+
+func TestTheClusterOrdersADrain(t *testing.T) {
+	f := setUp(t)
+	worker := &Worker{Client: f.client, Name: "w", Queues: []string{"jobs"}, Default: returning(nil)}
+	stopped := make(chan error, 1)
+	go func() { stopped <- worker.Run(f.ctx) }()
+	f.ended(f.enqueue(nil), "succeeded")
+	f.ok(f.client.Do(f.ctx, Request{Method: http.MethodPost, Path: "workers/w/drain"}, nil))
+	f.ok(receive(f, stopped))
+	f.ok(f.ctx.Err())
+}
+
+func TestADrainEndsWithoutTheCluster(t *testing.T) {
+	f := setUp(t)
+	f.enqueue(nil)
+	var isAway atomic.Bool
+	client := f.connect(f.proxy(func(e *exchange) {
+		if isAway.Load() {
+			panic(http.ErrAbortHandler)
+		}
+		e.forward()
+	}))
+	handler, started, stopped := untilStopped()
+	drain := f.start(&Worker{Client: client, Lease: 4 * time.Second, Default: handler})
+	receive(f, started)
+	isAway.Store(true)
+	drain()
+	f.equal(errors.Is(receive(f, stopped), ErrLeaseLost), true)
+}
+
+func TestResultsGoWithClaimsWhileRunsWait(t *testing.T) {
+	for name, serveFirst := range map[string]func(*exchange){
+		"answered": (*exchange).forward,
+		"lost":     (*exchange).loseResponse,
+		"refused":  func(e *exchange) { e.refuse(403, "forbidden") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := setUp(t)
+			const count, concurrency = 60, 4
+			jobs := must(anyJob.EnqueueMany(f.ctx, f.client, make([]any, count)))
+			var combined, started, running atomic.Int32
+			client := f.connect(f.proxy(func(e *exchange) {
+				if strings.Contains(e.body, `"completions":`) && combined.Add(1) == 1 {
+					serveFirst(e)
+				} else {
+					e.forward()
+				}
+			}))
+			f.start(&Worker{Client: client, Concurrency: concurrency, Default: func(context.Context, *Job) (any, error) {
+				started.Add(1)
+				defer running.Add(-1)
+				return running.Add(1) <= concurrency, nil
+			}})
+			for _, job := range jobs {
+				f.equal(string(f.ended(job.RunID, "succeeded").Output), "true")
+			}
+			f.equal([]any{started.Load(), combined.Load() > 1}, []any{int32(count), true})
+		})
+	}
+}
+
+func TestAnOldNodeGetsOnlyWhatItKnows(t *testing.T) {
+	f := setUp(t)
+	f.putTask("unhandled", Definition{Queue: "jobs"})
+	f.client = f.connect(f.proxy(likeRelease03))
+	unhandled := f.enqueueTo("unhandled", nil)
+	jobs := must(anyJob.EnqueueMany(f.ctx, f.client, make([]any, 6)))
+	worker := &Worker{}
+	worker.Handle("job", func(_ context.Context, job *Job) (any, error) {
+		if job.Log("working"); job.Attempt == 1 {
+			panic("first attempt")
+		}
+		return nil, nil
+	})
+	drain := f.start(worker)
+	for _, job := range jobs {
+		f.equal(f.ended(job.RunID, "succeeded").Attempts[0].Error, "panic: first attempt")
+	}
+	drain()
+	f.equal([]int{f.countErrors("too old"), f.countErrors("rejected"), len(f.get(unhandled).Attempts)}, []int{1, 0, 0})
+	f.start(&Worker{Default: returning(nil)})
+	f.ended(unhandled, "succeeded")
+}
