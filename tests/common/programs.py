@@ -19,9 +19,10 @@ from typing import NoReturn
 
 import pytest
 
-from harness import ROOT
+from harness import ROOT, environment
 
 CACHE = Path(os.environ.get("CAMPANILE_CACHE") or Path.home() / ".cache/campanile").resolve()
+GO = "go-nocgo=1.26.3"
 
 
 class InstallError(Exception):
@@ -135,6 +136,8 @@ SOURCES: dict[str, Callable[[], Path]] = {
     "cargo-deny": lambda: conda_forge("cargo-deny=0.19"),
     "chromium": lambda: install("chromium", unpack_chromium),
     "etcd": lambda: conda_forge("etcd"),
+    "go": lambda: conda_forge(GO),
+    "gofmt": lambda: conda_forge(GO),
     "grpcurl": lambda: conda_forge("grpcurl=1.9"),
     "helm": lambda: conda_forge("kubernetes-helm"),
     "jq": lambda: conda_forge("jq"),
@@ -188,6 +191,15 @@ def npm_project(path: str) -> Path:
     except InstallError as error:
         missing(str(error))
     return ROOT / path
+
+
+def go_environment() -> dict[str, str]:
+    """Returns the variables with which `go` is in PATH, downloads nothing and writes only to the cache."""
+    __tracebackhide__ = True
+    require("go")
+    settings = {"GOPROXY": "off", "GOTOOLCHAIN": "local", "GOWORK": "off", "GOFLAGS": "-buildvcs=false"}
+    directories = {"GOCACHE": "go-build", "GOPATH": "go", "XDG_CONFIG_HOME": "go/config"}
+    return environment() | settings | {"CGO_ENABLED": "0"} | {name: str(CACHE / to) for name, to in directories.items()}
 
 
 if __name__ == "__main__":

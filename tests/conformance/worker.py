@@ -1,14 +1,26 @@
 """Starts the conformance worker of each language, and reads its events."""
 
+import functools
 import json
 import subprocess
 import sys
+import zlib
 
 from harness import BINARY, ROOT, environment, expect, unique, wait_for
 from javascript import typescript_sdk
-from programs import missing
+from programs import CACHE, go_environment, missing
 
-LANGUAGES = ("rust", "python", "typescript")
+LANGUAGES = ("rust", "python", "typescript", "go")
+
+
+@functools.cache
+def go_worker():
+    """Builds the program, unless it is up to date. Each checkout has its own in the cache."""
+    variables, program = go_environment(), CACHE / f"go/conformance-{zlib.crc32(bytes(ROOT))}"
+    program.parent.mkdir(parents=True, exist_ok=True)
+    command = ["flock", f"{program}.lock", "go", "build", "-o", program, "./internal/conformance"]
+    subprocess.run(command, cwd=ROOT / "sdk/go", env=variables, check=True)
+    return program
 
 
 def worker_command(language):
@@ -22,6 +34,8 @@ def worker_command(language):
         ]
     if language == "typescript":
         return ["node", typescript_sdk() / "test/conformance-worker.mjs"]
+    if language == "go":
+        return [go_worker()]
     program = BINARY.parent / "examples/conformance"
     if not program.is_file():
         missing(f"{program} is missing: run `cargo build --workspace --example conformance`")

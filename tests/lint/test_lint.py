@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from harness import ROOT
-from programs import CACHE, npm_project
+from programs import CACHE, go_environment, npm_project
 
 pytestmark = [pytest.mark.lint, pytest.mark.long]
 
 
-def check(directory: Path, *command: str | Path, advice: str = "") -> None:
+def check(directory: Path, *command: str | Path, advice: str = "", env: dict[str, str] | None = None) -> None:
     __tracebackhide__ = True
-    result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    result = subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, check=False)
     if result.returncode != 0:
         pytest.fail(f"{result.stdout}{result.stderr}{advice}", pytrace=False)
 
@@ -26,6 +26,15 @@ def test_ruff(command: str) -> None:
 def test_mypy() -> None:
     check(ROOT / "sdk/python", "mypy", "--cache-dir", CACHE / "mypy")
     check(ROOT, "mypy", "--strict", "--cache-dir", CACHE / "mypy-scripts", "scripts")
+
+
+@pytest.mark.requires("gofmt")
+def test_gofmt() -> None:
+    assert subprocess.check_output(["gofmt", "-s", "-l", "sdk/go"], cwd=ROOT, text=True) == "", "run `gofmt -s -w`"
+
+
+def test_go_vet() -> None:
+    check(ROOT / "sdk/go", "go", "vet", "./...", env=go_environment())
 
 
 @pytest.mark.requires("cargo-deny")
