@@ -36,7 +36,7 @@ keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campa
 	regressions sweep sim-usage cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
 
 build: tools
-	@$(call announce,24)
+	@$(call announce,$(if $(filter dist,$(PROFILE)),48,24))
 	$(release-cargo) build --profile $(PROFILE) --locked -p campanile-cli
 	@$(keep-binary)
 
@@ -44,9 +44,10 @@ install: tools
 	@$(call announce,24)
 	$(release-cargo) install --locked --path cli --target-dir "$(TARGET)"
 
-package: build
-	scripts/package.sh target/release/campanile target/package
-	venv=$(VENV) && cd sdk/python && $$venv/hatchling build --target wheel --directory ../../target/package
+package: sim-build
+	$(MAKE) --no-print-directory build PROFILE=dist
+	scripts/package.sh target/dist/campanile "$(SIMULATOR)" target/package
+	$(VENV)/python scripts/wheels.py target/dist/campanile target/package
 	sdk/typescript/scripts/package.sh target/package
 
 # Links a prebuilt RocksDB if that saves compiling it. Such a binary needs the cache, so `build` never does.

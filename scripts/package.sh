@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
-# Builds a tarball and a .deb of a campanile binary that runs on this machine. Needs no root.
-# Usage: scripts/package.sh BINARY OUTDIR. GZIP_LEVEL=1 is faster than the default, 9.
+# Builds a tarball and a .deb of a campanile binary that runs on this machine, and of the simulator. Needs no root.
+# Usage: scripts/package.sh BINARY SIMULATOR OUTDIR. GZIP_LEVEL=1 is faster than the default, 9.
 set -euo pipefail
 umask 022
 
-if [[ $# -ne 2 || ! -f $1 || ! -x $1 ]]; then
-    echo "usage: $0 BINARY OUTDIR, where BINARY is the path of a campanile executable" >&2
+if [[ $# -ne 3 || ! -f $1 || ! -x $1 || ! -f $2 || ! -x $2 ]]; then
+    echo "usage: $0 BINARY SIMULATOR OUTDIR, with the paths of the executables campanile and campanile-sim" >&2
     exit 2
 fi
-mkdir -p "$2"
+mkdir -p "$3"
 binary=$(realpath "$1")
-out=$(realpath "$2")
+simulator=$(realpath "$2")
+out=$(realpath "$3")
 repo=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 version=$("$binary" --version | cut -d' ' -f2)
 name=campanile-$version-$(uname -m)-linux
@@ -31,14 +32,16 @@ gzip -9n usr/share/man/man1/*
 "$binary" completions fish | put share/fish/vendor_completions.d/campanile.fish
 put share/doc/campanile/copyright <"$repo/LICENSE"
 put share/doc/campanile/console-licenses.txt <"$repo/server/dist/licenses.txt"
-put lib/systemd/system/campanile.service <"$repo/deploy/systemd/campanile.service"
+install -D -m 644 -t usr/lib/systemd/system "$repo"/deploy/systemd/*.service
+install -D -t usr/share/campanile/agent "$repo"/examples/agent/*.sh
+"$repo/scripts/install-simulator.sh" "$simulator" usr
 install -m 644 "$repo/deploy/systemd/campanile.toml" etc/campanile/
 
 # The tarball is laid out for /usr/local, where zsh searches another directory.
 cp -al usr "$name"
 cp -al etc "$name/"
 mv "$name"/share/zsh/{vendor-completions,site-functions}
-sed -i 's|=/usr/bin/campanile|=/usr/local/bin/campanile|' "$name/lib/systemd/system/campanile.service"
+sed -i 's|=/usr/bin/campanile|=/usr/local/bin/campanile|' "$name"/lib/systemd/system/*.service
 tar --create --sort=name --owner=0 --group=0 --numeric-owner "$name" | gzip "-$level" >"$out/$name.tar.gz"
 echo "$out/$name.tar.gz"
 
@@ -50,9 +53,10 @@ fi
 # dpkg-shlibdeps only runs next to a debian/control, which may be empty.
 mkdir -p debian root/DEBIAN
 touch debian/control
-if ! depends=$(dpkg-shlibdeps -O usr/bin/campanile); then
-    echo "package: Depends omits libraries that no package provides; ship only a binary from \`make build\`" >&2
-    depends=$(dpkg-shlibdeps -O --ignore-missing-info usr/bin/campanile)
+programs=(usr/bin/campanile usr/lib/campanile/campanile-sim)
+if ! depends=$(dpkg-shlibdeps -O "${programs[@]}"); then
+    echo "package: Depends omits libraries that no package provides; ship only a binary from \`make package\`" >&2
+    depends=$(dpkg-shlibdeps -O --ignore-missing-info "${programs[@]}")
 fi
 mv usr etc root/
 architecture=$(dpkg --print-architecture)

@@ -45,7 +45,10 @@ class Packages(Case):
     @classmethod
     def setUpClass(cls):
         cls.packages = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
-        output(REPOSITORY / "scripts/package.sh", BINARY, cls.packages, GZIP_LEVEL="1")
+        # The simulator may not be built yet. sim-tests/tests/usage installs the real one.
+        simulator = Path(shutil.copy(shutil.which("true"), cls.packages / "campanile-sim"))
+        simulator.with_suffix(".commit").write_text("abc1234\n")
+        output(REPOSITORY / "scripts/package.sh", BINARY, simulator, cls.packages, GZIP_LEVEL="1")
 
     def test_tarball(self):
         (tarball,) = self.packages.glob("campanile-*-linux.tar.gz")
@@ -65,23 +68,32 @@ class Packages(Case):
         self.check_node(root / "usr/bin/campanile", root / "etc/campanile/campanile.toml")
 
     @pytest.mark.requires("systemd-analyze")
-    def test_systemd_accepts_the_unit(self):
-        unit = self.directory / "campanile.service"
-        text = (REPOSITORY / "deploy/systemd" / unit.name).read_text()
-        unit.write_text(text.replace("/usr/bin/campanile", str(BINARY)))
-        result = run(Path("systemd-analyze"), ["verify", "--man=no", str(unit)])
-        # An unknown key is only a warning.
-        self.assertNotIn(unit.name, result.stderr)
-        self.assertEqual(result.returncode, 0, result.stderr)
+    def test_systemd_accepts_the_units(self):
+        for name in ("campanile.service", "campanile-agent@.service"):
+            unit = self.directory / name
+            text = (REPOSITORY / "deploy/systemd" / name).read_text()
+            unit.write_text(text.replace("/usr/bin/campanile", str(BINARY)))
+            result = run(Path("systemd-analyze"), ["verify", "--man=no", str(unit)])
+            # An unknown key is only a warning.
+            self.assertNotIn(unit.stem, result.stderr)
+            self.assertEqual(result.returncode, 0, result.stderr)
 
     def check_files(self, root, prefix):
         unit = (root / "lib/systemd/system/campanile.service").read_text()
         self.assertIn(f"\nExecStart={prefix}/bin/campanile serve --config /etc/campanile/campanile.toml\n", unit)
+        unit = (root / "lib/systemd/system/campanile-agent@.service").read_text()
+        self.assertIn(f"\nExecStart={prefix}/bin/campanile worker run $AGENT_ARGUMENTS\n", unit)
+        for recipe in ("docker-run.sh", "kubernetes-job.sh"):
+            self.assertTrue(os.access(root / "share/campanile/agent" / recipe, os.X_OK), recipe)
+        simulator = (root / "bin/campanile-sim").resolve(strict=True)
+        self.assertTrue(simulator.is_relative_to(root.resolve()) and os.access(simulator, os.X_OK), simulator)
+        self.assertEqual(simulator.with_suffix(".commit").read_text(), "abc1234\n")
+        self.assertTrue((root / "share/campanile/scenarios/split-brain.toml").is_file())
         self.assertIn("Apache License", (root / "share/doc/campanile/copyright").read_text())
         for pattern in ("bash-completion/completions/campanile", "zsh/*/_campanile", "fish/*/campanile.fish"):
             (completions,) = root.glob(f"share/{pattern}")
             self.assertIn("print-config", completions.read_text())
-        for page in ("campanile", "campanile-serve"):
+        for page in ("campanile", "campanile-serve", "campanile-worker-run"):
             self.assertIn(b".SH SYNOPSIS", gzip.decompress((root / f"share/man/man1/{page}.1.gz").read_bytes()))
 
     def check_node(self, binary, config):
