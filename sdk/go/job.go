@@ -155,7 +155,11 @@ func RetryAfter(err error, delay time.Duration) error {
 
 // Release returns an error with which a handler gives its run back for delay, or at most a week. No attempt is counted.
 func Release(delay time.Duration) error {
-	return &outcome{errors.New("the handler released the run"), "release", formatDelay(delay)}
+	released := &outcome{error: errors.New("the handler released the run"), result: "release"}
+	if delay > 0 {
+		released.retry = formatDelay(delay)
+	}
+	return released
 }
 
 func formatDelay(delay time.Duration) string { return duration(min(delay, 7*24*time.Hour)).String() }

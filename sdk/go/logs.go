@@ -97,8 +97,8 @@ func (s *logShipper) write(log *attemptLog, text string, isError bool) {
 			piece = strings.Clone(piece) // It must not keep the whole text in memory.
 		}
 		s.mu.Lock()
-		if log.tail = append(log.tail, lastBytes(piece, logTailBytes)...); len(log.tail) > 2*logTailBytes {
-			log.tail = append(log.tail[:0], log.tail[len(log.tail)-logTailBytes-utf8.UTFMax:]...)
+		if log.tail = append(log.tail, piece...); len(log.tail) > 2*logTailBytes {
+			log.tail = append(log.tail[:0], log.tail[len(log.tail)-logTailBytes:]...)
 		}
 		if !log.isRefused && s.route.isLikely() {
 			log.add(LogLine{log.next, piece, isError})
