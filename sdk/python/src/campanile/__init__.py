@@ -9,6 +9,7 @@ from ._definition import TaskOptions
 from ._errors import ApiError, BatchError, CampanileError, OutcomeUnknownError, UnreachableError
 from ._job import Cancelled, Job, PermanentError, Release, RetryLater
 from ._jobs import BatchJob, JobOptions, RunFilter
+from ._log_handler import JobLogHandler
 from ._receiver import FencingGuard, SignatureError, StaleTokenError, Webhook, verify_webhook
 from ._task import Run, RunFailedError, Task
 from ._worker import Worker
@@ -27,6 +28,7 @@ __all__ = [
     "Client",
     "FencingGuard",
     "Job",
+    "JobLogHandler",
     "JobOptions",
     "OutcomeUnknownError",
     "PermanentError",

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
+from ._log_buffer import LogBuffer
 from .types import ClaimedRun
 
 if TYPE_CHECKING:
@@ -32,13 +33,25 @@ def run_item(run: ClaimedRun, fields: bytes = b"") -> bytes:
 class Attempt:
     """Occupies one of the worker's slots until its completion has been sent, or its handler is hung."""
 
-    def __init__(self, run: ClaimedRun, sent_at: float, lease: float, request_heartbeat: Callable[[], None]) -> None:
+    log: LogBuffer | None = None
+    """Made for the first line."""
+
+    def __init__(
+        self,
+        run: ClaimedRun,
+        sent_at: float,
+        lease: float,
+        request_heartbeat: Callable[[], None],
+        on_lines: "Callable[[Attempt, LogBuffer], None]" = lambda *_: None,
+    ) -> None:
         self.run = run
         self.process = os.getpid()
         self.renew(sent_at, lease)
         self.progress: float | None = None
         self.completion: Completion | None = None
         """What to report, once the handler has ended."""
+        self.ended_at = math.inf
+        """When the handler ended."""
         self.is_reporting = False
         """A request with its completion is in flight."""
         self.task: asyncio.Task[Completion] | None = None
@@ -64,6 +77,7 @@ class Attempt:
         self._checkpoint_lock = threading.Lock()
         self._takes_checkpoints = True
         self._request_heartbeat = request_heartbeat
+        self._on_lines = on_lines
 
     def __str__(self) -> str:
         return f"run {self.run['run']} ({self.run['task']}, attempt {self.run['attempt']})"
@@ -97,6 +111,15 @@ class Attempt:
         self.lost_at = min(self.lost_at, time.monotonic())
         self.cancel(reason)
         self.refuse_checkpoints()
+
+    def write_log(self, text: str, is_error: bool) -> None:
+        """Adds a line, unless the handler has ended or this is a forked process."""
+        if self.ended_at < math.inf or os.getpid() != self.process:
+            return
+        # Of two threads that write the first line, both get the same buffer.
+        log = self.log or vars(self).setdefault("log", LogBuffer())
+        if log.write(text if text.endswith("\n") else text + "\n", is_error):
+            self._on_lines(self, log)
 
     def save_checkpoint(self, checkpoint: bytes) -> Future[bool]:
         """Returns whether the cluster stored the checkpoint, as a future that its waiter cannot cancel."""

@@ -18,6 +18,7 @@ NDJSON = "application/x-ndjson"
 _READING_POSTS = {"preview", "preview_backfill"}
 _IDEMPOTENT_POSTS = {
     *("beat", "complete", "send_events", "signal_step", "reject_step", "cancel_backfill", "resume_cluster"),
+    "append_logs",
     *("pause_task", "resume_task", "pause_run", "resume_run", "pause_worker", "drain_worker", "resume_worker"),
 }
 _SLOW_OPERATIONS = {"add_node", "remove_node", "transfer_leader", "read_dump", "delete_namespace"}

@@ -24,6 +24,12 @@ class Completion(NamedTuple):
     def encode(self) -> bytes:
         return b',"result":"%b"%b' % (self.result.encode(), self.fields)
 
+    def with_tail(self, tail: str) -> "Completion":
+        """A failure carries the end of its attempt's log."""
+        if self.result != "fail":
+            return self
+        return Completion("fail", self.fields + b',"output_tail":' + encode_json(tail), self.fallback or self)
+
 
 def release(delay: float) -> Completion:
     return Completion("release", b',"delay":' + encode_json(duration(delay)))

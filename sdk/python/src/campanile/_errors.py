@@ -5,6 +5,9 @@ from typing import Any
 
 from .types import Problem
 
+REJECTED_BODY = (400, 413, 422)
+"""The statuses of a request that failed because of its contents."""
+
 
 class CampanileError(Exception):
     """A call failed. `code`, `detail` and `status` are None unless the response had them."""

@@ -19,6 +19,7 @@ from ._completion import DECLINE, Completion, error_completion, leaves, output_c
 from ._handlers import Handler
 from ._job import Cancelled, Job, Release
 from ._log import log
+from ._log_handler import current_job
 from ._threads import GreenletPool, ThreadPool
 
 
@@ -69,6 +70,7 @@ class Executor:
         attempt.thread = threading.get_ident()
         try:
             adopt_trace(job.traceparent, job.tracestate)
+            current_job.set(job)
             output = handler(job)
             if output is not None and inspect.isawaitable(output):
                 # A plain decorator has wrapped an async function.
@@ -100,6 +102,7 @@ class Executor:
         attempt.thread = threading.get_ident()
         try:
             adopt_trace(job.traceparent, job.tracestate)
+            current_job.set(job)
             output = await handler(job)
             _exit_if_forked(attempt, None)
             return output_completion(output)

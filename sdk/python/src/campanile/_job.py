@@ -131,6 +131,10 @@ class Job:
             raise ValueError(f"progress must be from 0 to 1, got {fraction}")
         self._attempt.progress = float(fraction)
 
+    def log(self, *values: object, error: bool = False) -> None:
+        """Adds a line to the run's log, with spaces between the values. It never waits, and never raises."""
+        self._attempt.write_log(" ".join(map(_text, values)), error)
+
     def save_checkpoint(self, value: Any) -> None:
         """Stores a JSON value for the next attempt, and waits until the cluster has it.
 
@@ -156,6 +160,13 @@ class Job:
     def _check_process(self) -> None:
         if os.getpid() != self._attempt.process:
             raise RuntimeError("a forked process cannot use the job: only the worker's process sends heartbeats")
+
+
+def _text(value: object) -> str:
+    try:
+        return value.decode(errors="replace") if isinstance(value, bytes | bytearray) else str(value)
+    except Exception:
+        return f"<unprintable {type(value).__name__}>"
 
 
 def encode_value(what: str, value: object) -> bytes:

@@ -17,11 +17,12 @@ from ._attempt import Attempt, run_item
 from ._call import Call, build_call, random_key
 from ._completion import DECLINE, RELEASE, UNHANDLED, Completion, failure_completion, release
 from ._encode import encode_json
-from ._errors import CampanileError
+from ._errors import REJECTED_BODY, CampanileError
 from ._executor import Executor
 from ._handlers import Handler, Handlers, keys_of
 from ._hung import HungHandlers
 from ._log import log
+from ._log_sender import LogSender
 from ._sender import AsyncSender
 from ._threads import GreenletPool, ThreadPool
 from ._times import duration, seconds
@@ -37,7 +38,6 @@ BUSY_TICK, IDLE_TICK = 0.05, 0.2
 COMPLETION_BATCH = 1000
 ATTACHED_BYTES = 512 * 1024
 """Of checkpoints or results in one request. The other half of the body limit is for the remaining fields."""
-REJECTED_BODY = (400, 413, 422)
 OLD_CLUSTER = ("unknown_field", "level_too_low")
 OLD_CLUSTER_SECONDS = 300.0
 """How long the worker leaves out the fields that an older cluster has rejected."""
@@ -76,6 +76,7 @@ class Protocol:
         self._executor = Executor(handler_loop, pool, self._post_exit)
         self._handlers = handlers
         self._hung = hung
+        self._logs = LogSender(sender.settings, claim["worker"], self._announce_completions)
         self._attempts: dict[tuple[str, int], Attempt] = {}
         """Those that occupy a slot."""
         self._executing: dict[str, Attempt] = {}
@@ -107,6 +108,7 @@ class Protocol:
             claims,
             asyncio.create_task(self._repeat("heartbeat", self._send_heartbeat, HEARTBEAT_RETRY_DELAY)),
             asyncio.create_task(self._repeat("completion", self._send_completions, RETRY_DELAY)),
+            asyncio.create_task(self._repeat("log request", self._logs.send, RETRY_DELAY)),
         ]
         try:
             while not self._control.is_aborted and self._executor.is_running():
@@ -115,6 +117,7 @@ class Protocol:
                     claims.cancel()
                     self._draining_since = min(self._draining_since, time.monotonic())
                     if not self._attempts:
+                        await self._logs.flush()
                         break
                 self._check_deadlines()
                 self._check_hung_handlers()
@@ -127,6 +130,7 @@ class Protocol:
                 task.cancel()
             await asyncio.wait(tasks)
             await self._sender.close()
+            await self._logs.close()
 
     async def _repeat(self, kind: str, step: Callable[[], Awaitable[None]], retry_delay: float) -> None:
         while True:
@@ -340,7 +344,7 @@ class Protocol:
                 self._warn("claim", error)
                 await asyncio.sleep(HEARTBEAT_RETRY_DELAY)
         confirmed = [
-            (Attempt(run, sent_at, seconds(result["expires_in"]), self._request_heartbeat), handler)
+            (Attempt(run, sent_at, seconds(result["expires_in"]), self._request_heartbeat, self._logs.post), handler)
             for (run, handler), result in zip(work, results, strict=True)
             if result["state"] == "ok"
         ]
@@ -427,6 +431,10 @@ class Protocol:
         while self._exits:
             attempt, completion = self._exits.popleft()
             del self._executing[attempt.run["run"]]
+            attempt.ended_at = time.monotonic()
+            if attempt.log:
+                completion = completion.with_tail(attempt.log.tail)
+                self._logs.end(attempt, attempt.log)
             if attempt in self._hung.attempts:
                 self._hung.attempts.remove(attempt)
                 log.warning("the hung handler of %s has ended, and its result is dropped", attempt)
@@ -453,10 +461,10 @@ class Protocol:
 
     def _next_completions(self) -> list[Attempt]:
         """Returns as many of the attempts that can be reported as one request takes."""
-        batch, budget = [], ATTACHED_BYTES
+        batch, budget, awaited = [], ATTACHED_BYTES, self._logs.awaited
         for attempt in self._attempts.values():
             # The cluster rejects a checkpoint that arrives after the completion.
-            if attempt.completion is None or attempt.checkpoints or attempt.is_reporting:
+            if attempt.completion is None or attempt.checkpoints or attempt.is_reporting or attempt in awaited:
                 continue
             if time.monotonic() < self._is_old_until:
                 attempt.completion = attempt.completion.fallback or attempt.completion
