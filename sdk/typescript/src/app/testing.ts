@@ -49,6 +49,7 @@ export async function callHandler(
     tracestate: undefined,
     checkpoint: undefined,
     setProgress: (fraction) => checkRange('progress', fraction, 0, 1),
+    log: () => undefined,
     ...fields,
     payload: throughJson(payload ?? task.values.payload),
     signal,

@@ -72,6 +72,7 @@ const IDEMPOTENT = new Set([
   ...[
     'beat',
     'complete',
+    'append_logs',
     'send_events',
     'signal_step',
     'reject_step',

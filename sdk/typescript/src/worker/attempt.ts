@@ -7,6 +7,8 @@ import type { ClaimedRun } from '../generated/types.js';
 import { traces, type TraceContext } from '../http/trace.js';
 import { toStoredJson } from '../json.js';
 import type { Handler, Job } from './job.js';
+import { formatLine, LogWriter } from './log-writer.js';
+import { withLog } from './loggers.js';
 import { now, type Result, type ToThread } from './messages.js';
 import { encodeOutput, failure, requestedResult } from './results.js';
 
@@ -28,6 +30,9 @@ export class Attempt {
   readonly #key: number;
   readonly #stopAt: () => bigint;
   readonly #post: (message: ToThread) => void;
+  readonly #logBacklog: Int32Array;
+  /** Created for the first line. */
+  #log: LogWriter | undefined;
   /** Created on first use: most handlers never look at the signal. */
   #controller: AbortController | undefined;
   /** Whether the worker has stopped waiting for the handler. */
@@ -40,11 +45,18 @@ export class Attempt {
   /** The checkpoints that the cluster has not acknowledged, by number. */
   readonly #saving = new Map<number, { resolve: () => void; reject: (error: Error) => void }>();
 
-  constructor(key: number, claimed: ClaimedRun, stopAt: () => bigint, post: (message: ToThread) => void) {
+  constructor(
+    key: number,
+    claimed: ClaimedRun,
+    stopAt: () => bigint,
+    post: (message: ToThread) => void,
+    logBacklog: Int32Array,
+  ) {
     this.#key = key;
     this.claimed = claimed;
     this.#stopAt = stopAt;
     this.#post = post;
+    this.#logBacklog = logBacklog;
   }
 
   get signal(): AbortSignal {
@@ -81,7 +93,12 @@ export class Attempt {
     try {
       // In a scope of its own, what the handler sets with `AsyncLocalStorage.enterWith` cannot reach a later job.
       output = await new AsyncResource('CampanileJob').runInAsyncScope(() =>
-        traceStorage.run(trace, () => handler(job)),
+        traceStorage.run(trace, () =>
+          withLog(
+            (text, isError) => this.#write(text, isError),
+            () => handler(job),
+          ),
+        ),
       );
     } catch (error) {
       const requested = requestedResult(error);
@@ -101,6 +118,16 @@ export class Attempt {
       // The work is done, and a retry would repeat it.
       return failure(`invalid output: ${describe(error)}`, 'never');
     }
+  }
+
+  /** Hands the last lines and the result to the lease thread. A failure carries the end of the log. */
+  finish(result: Result): void {
+    const tail = this.#log?.end();
+    this.#post({
+      type: 'finish',
+      key: this.#key,
+      result: tail && result.result === 'fail' ? { ...result, output_tail: tail } : result,
+    });
   }
 
   /** Resolves the checkpoints up to this number or, with `error`, rejects them. */
@@ -133,6 +160,12 @@ export class Attempt {
     this.#progress = progress;
   }
 
+  #write(text: string, isError: boolean): void {
+    if (this.#hasEnded) return;
+    const { run, token } = this.claimed;
+    (this.#log ??= new LogWriter({ key: this.#key, run, token }, this.#logBacklog, this.#post)).write(text, isError);
+  }
+
   #job(): Job {
     const { claimed } = this;
     const [signal, cancelled] = [() => this.signal, () => this.cancelled];
@@ -160,6 +193,7 @@ export class Attempt {
       },
       saveCheckpoint: (checkpoint) => this.#saveCheckpoint(checkpoint),
       setProgress: (fraction) => this.#setProgress(fraction),
+      log: (...values) => this.#write(formatLine(values), false),
     };
   }
 }

@@ -44,9 +44,11 @@ export class Dispatcher {
   /** The keys of confirmed attempts whose handlers have not started. */
   readonly #confirmed: number[] = [];
   readonly #isStarting = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+  readonly #logBacklog = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   readonly #draining = new AbortController();
   #thread: Thread | undefined;
   #isReady = false;
+  #isFlushed = false;
   #crash: Error | undefined;
   #nextKey = 0;
   #fullClaims = 0;
@@ -72,6 +74,8 @@ export class Dispatcher {
         timer = setTimeout(() => this.#reportSlowDrain(), this.#settings.hungAfter * 1000);
       }, this.#settings.drainTimeout * 1000);
       await this.#until(() => this.#attempts.size === 0);
+      this.#post({ type: 'flush' });
+      await this.#until(() => this.#isFlushed);
     } finally {
       clearTimeout(timer);
       await thread.terminate();
@@ -99,6 +103,7 @@ export class Dispatcher {
       leaseMs: lease * 1000,
       hungAfterMs: hungAfter * 1000,
       isStarting: this.#isStarting,
+      logBacklog: this.#logBacklog,
     };
     // The process's own flags, such as --import or --input-type, are meant for the application.
     const thread = new Thread(THREAD_SOURCE, { eval: true, workerData, execArgv: [] });
@@ -155,7 +160,10 @@ export class Dispatcher {
       const stopAt = new BigInt64Array(new SharedArrayBuffer(runs.length * BigInt64Array.BYTES_PER_ELEMENT));
       const held = runs.map((claimed, index) => {
         const key = this.#nextKey++;
-        this.#attempts.set(key, new Attempt(key, claimed, () => Atomics.load(stopAt, index), this.#post));
+        this.#attempts.set(
+          key,
+          new Attempt(key, claimed, () => Atomics.load(stopAt, index), this.#post, this.#logBacklog),
+        );
         return { key, run: claimed.run, token: claimed.token, result: this.#refusal(claimed, request.handlers) };
       });
       // A handler may have been added since the claim.
@@ -193,6 +201,9 @@ export class Dispatcher {
     switch (message.type) {
       case 'ready':
         this.#isReady = true;
+        return this.#wake();
+      case 'flushed':
+        this.#isFlushed = true;
         return this.#wake();
       case 'start':
         if (this.#confirmed.push(...message.keys) === message.keys.length) void this.#startHandlers();
@@ -246,7 +257,7 @@ export class Dispatcher {
       const key = this.#confirmed.shift() as number;
       // An attempt can be abandoned before its start, if the event loop was blocked.
       const attempt = this.#attempts.get(key);
-      if (attempt) void this.#runHandler(attempt).then((result) => this.#post({ type: 'finish', key, result }));
+      if (attempt) void this.#runHandler(attempt).then((result) => attempt.finish(result));
     }
     // The last handler's result comes first, if it is ready at once.
     await setImmediate();

@@ -36,6 +36,8 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
   saveCheckpoint(checkpoint: Checkpoint): Promise<void>;
   /** Reports a fraction from 0 to 1 with the next heartbeat. */
   setProgress(fraction: number): void;
+  /** Adds a line to the run's log, formatted as by `console.log`. It never waits, and never throws. */
+  log(...values: unknown[]): void;
 }
 
 /** The result, or that of its promise, is the run's output. */

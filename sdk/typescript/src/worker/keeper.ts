@@ -5,12 +5,13 @@
 // says that the lease is lost, even for a handler that was told to stop. A handler is abandoned only after its lease.
 import { randomUUID } from 'node:crypto';
 
-import { CampanileError, describe } from '../errors.js';
+import { describe, type CampanileError } from '../errors.js';
 import type { ClaimRequest } from '../generated/inputs.js';
 import type { Operations } from '../generated/operations.js';
 import type { BeatenRun, BeatRun, CompletedRun, CompleteRun } from '../generated/types.js';
 import { parseDuration, pause } from '../time.js';
 import { Lease } from './lease.js';
+import type { LogSender } from './log-sender.js';
 import {
   now,
   RELEASE_UNHANDLED,
@@ -21,7 +22,7 @@ import {
   type ThreadData,
   type ToThread,
 } from './messages.js';
-import { FieldSupport } from './support.js';
+import { FieldSupport, INVALID, isRejectedBody } from './support.js';
 import { Watchdog } from './watchdog.js';
 
 const RETRY_DELAY_MS = 250;
@@ -34,17 +35,12 @@ const MAX_ATTACHED_BYTES = 512 << 10;
 /** How long after its lease a result is still resent, except in a drain. A new leader renews expired leases. */
 const LATE_RESULT_MS = 60_000;
 
-/** The statuses of a request or an item that failed because of its contents. Repeating it unchanged cannot help. */
-const INVALID = [400, 413, 422];
 /** A result with this status is sent again: a permission may take effect in a moment. */
 const FORBIDDEN = 403;
 
-function isRejectedBody(error: unknown): boolean {
-  return error instanceof CampanileError && INVALID.includes(error.status ?? 0);
-}
-
 export class LeaseKeeper {
   readonly #client: Operations;
+  readonly #logs: LogSender;
   readonly #worker: string;
   readonly #leaseMs: number;
   readonly #hungAfterMs: number;
@@ -67,10 +63,13 @@ export class LeaseKeeper {
 
   constructor(
     client: Operations,
-    { worker, leaseMs, hungAfterMs, isStarting }: Omit<ThreadData, 'settings' | 'hasTokenFunction'>,
+    logs: LogSender,
+    { worker, leaseMs, hungAfterMs, isStarting }: ThreadData,
     post: (message: FromThread) => void,
   ) {
     this.#client = client;
+    this.#logs = logs;
+    logs.onRelease = () => this.#schedule();
     this.#worker = worker;
     this.#leaseMs = leaseMs;
     this.#hungAfterMs = hungAfterMs;
@@ -80,6 +79,9 @@ export class LeaseKeeper {
   }
 
   receive(message: Exclude<ToThread, { type: 'token' }>): void {
+    if (message.type === 'lines') return this.#logs.add(message);
+    if (message.type === 'flush') return this.#logs.flush();
+    if (message.type === 'finish') this.#logs.end(message.key);
     // The results of short handlers then share one call, and do not wake this thread one by one.
     if (message.type === 'finish' && !this.#isScheduled) Atomics.wait(this.#isStarting, 0, 1, GATHER_MS);
     const lease = 'key' in message ? this.#leases.get(message.key) : undefined;
@@ -280,7 +282,7 @@ export class LeaseKeeper {
       if (!this.#newFields.isLikely) lease.result &&= withoutNewFields(lease.result);
       const { result } = lease;
       // A pending checkpoint goes first, because the cluster rejects it after the completion.
-      if (!result || (lease.checkpoint && result.result !== 'succeed')) continue;
+      if (!result || (lease.checkpoint && result.result !== 'succeed') || this.#logs.holdsBack(lease.key)) continue;
       if (leases.length === this.#completionBatch || (budget -= attachedBytes(result)) < 0) break;
       leases.push(lease);
       const output = 'output' in result && result.output ? JSON.parse(result.output) : undefined;
@@ -359,7 +361,9 @@ export class LeaseKeeper {
 
 /** Returns a result as a cluster below feature level 17 accepts it. It is the same object if that needs no change. */
 function withoutNewFields(result: Result): Result {
-  if (result.result === 'fail' && result.stack) return { ...result, stack: undefined };
+  if (result.result === 'fail' && (result.stack || result.output_tail)) {
+    return { ...result, stack: undefined, output_tail: undefined };
+  }
   return result.result === 'decline' && result.unhandled ? RELEASE_UNHANDLED : result;
 }
 
@@ -369,7 +373,7 @@ function hasNewFields({ result }: Lease): boolean {
 
 /**
  * Replaces a result whose contents were rejected, and returns false if nothing can replace it. A failure loses its
- * stack trace. A success becomes a failure, without a retry because that would repeat the work.
+ * stack trace and its log's tail. A success becomes a failure, without a retry because that would repeat the work.
  */
 function replaceRejected(lease: Lease, reason: string): boolean {
   const { result } = lease;
@@ -382,6 +386,7 @@ function replaceRejected(lease: Lease, reason: string): boolean {
 }
 
 function attachedBytes(result: Result): number {
-  if (result.result === 'fail') return Buffer.byteLength(JSON.stringify([result.error, result.stack]));
+  if (result.result === 'fail')
+    return Buffer.byteLength(JSON.stringify([result.error, result.stack, result.output_tail]));
   return result.result === 'succeed' ? Buffer.byteLength(result.output ?? '') : 0;
 }

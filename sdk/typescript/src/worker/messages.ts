@@ -1,6 +1,6 @@
 // What the worker's main thread and its lease thread share. An attempt is identified by its key.
 import type { ClaimRequest } from '../generated/inputs.js';
-import type { Claimed } from '../generated/types.js';
+import type { Claimed, LogLine } from '../generated/types.js';
 import type { Settings } from '../http/settings.js';
 
 export interface ThreadData {
@@ -12,12 +12,14 @@ export interface ThreadData {
   hungAfterMs: number;
   /** Its one cell is 1 while the main thread has more handlers to start. */
   isStarting: Int32Array;
+  /** Its one cell has the size of the `Lines` that the lease thread has not read. */
+  logBacklog: Int32Array;
 }
 
 /** How an attempt ended. `output` is JSON text. */
 export type Result =
   | { result: 'succeed'; output?: string }
-  | { result: 'fail'; error: string; retry: string; stack?: string }
+  | { result: 'fail'; error: string; retry: string; stack?: string; output_tail?: string }
   | { result: 'release'; delay?: string }
   | { result: 'decline'; unhandled?: true };
 
@@ -41,8 +43,21 @@ export interface Refilled {
   claimed: Claimed;
 }
 
+/** The next lines of an attempt's log. */
+export interface Lines {
+  type: 'lines';
+  key: number;
+  run: string;
+  token: number;
+  lines: LogLine[];
+  size: number;
+}
+
 export type ToThread =
   | Hold
+  | Lines
+  /** The worker is about to stop. The answer is `flushed`. */
+  | { type: 'flush' }
   | { type: 'finish'; key: number; result: Result }
   | { type: 'progress'; key: number; progress: number }
   | { type: 'checkpoint'; key: number; number: number; json: string }
@@ -51,7 +66,7 @@ export type ToThread =
   | { type: 'token'; token?: string; error?: string };
 
 export type FromThread =
-  | { type: 'ready' | 'needToken' }
+  | { type: 'ready' | 'needToken' | 'flushed' }
   /** `start`: the first heartbeat has confirmed the runs. `free`: the worker no longer holds them. */
   | { type: 'start' | 'free'; keys: number[] }
   /** Like `free`, with the claim that took over the slots. */

@@ -1,9 +1,15 @@
-// Remembers that the cluster does not know a new field of the worker protocol, so that calls go without it for a time.
-import { isUnsupported } from '../errors.js';
+// What the cluster does not accept. Calls go without a field of the worker protocol for a time, if it is unknown there.
+import { CampanileError, isUnsupported } from '../errors.js';
 import { now } from './messages.js';
 
 /** The cluster may have been upgraded after this time. */
-const TRY_AGAIN_MS = 5 * 60_000;
+export const TRY_AGAIN_MS = 5 * 60_000;
+/** The statuses of a request or an item that failed because of its contents. Repeating it unchanged cannot help. */
+export const INVALID = [400, 413, 422];
+
+export function isRejectedBody(error: unknown): boolean {
+  return error instanceof CampanileError && INVALID.includes(error.status ?? 0);
+}
 
 export class FieldSupport {
   #rejectedUntil = 0;
