@@ -1,7 +1,8 @@
 import { writeFileSync } from 'node:fs';
 
 import type { Schemas } from './support/cluster';
-import { button, card, confirm, expect, link, rows, test } from './support/fixtures';
+import { button, card, confirm, expect, expectAccessible, link, rows, test } from './support/fixtures';
+import { HOSTILE, SHOWN } from './support/hostile';
 import { NO_RETRY, QUEUE } from './support/namespace';
 
 test('runs are filtered by state, time and label', async ({ page, ns, open }) => {
@@ -61,6 +62,39 @@ test("a command's output appears while it runs", async ({ page, cluster, ns, ope
   await expect(page.getByRole('log')).toHaveText('first');
   writeFileSync(cluster.file('continue'), '');
   await expect(page.getByRole('log')).toHaveText('first second');
+});
+
+test("a worker's log appears while it runs, and says what is missing", async ({ page, cluster, ns, open }) => {
+  await ns.put('job');
+  await open(`runs/${await ns.trigger('job')}`);
+  await expect(card(page, 'Log')).toContainText('Nothing has been logged yet');
+  await ns.work();
+  await expect(card(page, 'Log')).toContainText('Nothing was logged');
+
+  await open(`runs/${await ns.trigger('job')}`);
+  const claim = { worker: 'w', queues: ['jobs'], max: 1, wait: '30s', lease: '60s' };
+  const [{ run, token }] = (await ns.send<{ runs: [Schemas['ClaimedRun']] }>('POST', 'claims', claim)).runs;
+  const send = (path: string, fields: object) =>
+    ns.send('POST', path, { worker: 'w', runs: [{ run, token, ...fields }] });
+  await send('heartbeats', {});
+  await send('logs', { lines: [{ number: 0, text: '\x1b[31mfirst\x1b[0m \x1b]0;title\x07\n' }] });
+  const first = 'first \\u001b]0;title\\u0007';
+  await expect(page.getByRole('log')).toHaveText(first);
+  await send('logs', { lines: [{ number: 5, text: `${HOSTILE}\n`, error: true }] });
+  await send('completions', { result: 'fail', error: 'no', output_tail: HOSTILE });
+  await expect(page.getByRole('log')).toHaveText(`${first} [output left out] ${SHOWN}`);
+  await expect(page.getByRole('group', { name: 'End of the log' })).toHaveText(SHOWN);
+
+  await cluster.kill(3);
+  try {
+    await page.reload();
+    await expect(card(page, 'Log')).toContainText('Lines may be missing: node 3 does not respond.');
+    await expectAccessible(page);
+  } finally {
+    await cluster.startAll();
+  }
+  await expect(card(page, 'Log')).not.toContainText('Lines may be missing');
+  await expect(page.getByRole('log')).toHaveText(`${first} [output left out] ${SHOWN}`);
 });
 
 test('a workflow is paused, approved and retried from a step', async ({ page, ns, open }) => {

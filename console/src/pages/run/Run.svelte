@@ -15,7 +15,7 @@
   import Attributes from '../events/Attributes.svelte';
   import Workflow from '../workflow/Workflow.svelte';
   import Attempts from './Attempts.svelte';
-  import CommandOutput from './CommandOutput.svelte';
+  import Log, { hasLog } from './Log.svelte';
   import Parts from './Parts.svelte';
   import RunActions from './RunActions.svelte';
   import RunFacts from './RunFacts.svelte';
@@ -64,12 +64,17 @@
       <Workflow {path} {run} />
     {:else if run.parts}
       <Parts {path} parts={run.parts} />
-    {:else if run.queue === '@exec'}
-      <CommandOutput
+    {:else if hasLog(run)}
+      <Log
         {path}
         attempt={Number(route.get('attempt')) || run.attempt}
         attempts={[...new Set([...run.attempts.map(({ number }) => number), run.attempt])]}
       />
+    {/if}
+    {#if run.output_tail}
+      <Card title="End of the last failure's log">
+        <Code label="End of the log" text={run.output_tail} />
+      </Card>
     {/if}
     {#if run.attempts.length && !run.steps}<Attempts attempts={run.attempts} />{/if}
     <div class="columns">

@@ -13,7 +13,7 @@
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
-  import CommandOutput from '../run/CommandOutput.svelte';
+  import Log, { hasLog } from '../run/Log.svelte';
   import Retry from '../run/Retry.svelte';
   import { stateOf, toneOfStep, type Step } from './steps';
 
@@ -140,10 +140,7 @@
     {/each}
   </div>
 </Card>
-{#if runPath && own.value?.queue === '@exec' && !own.value.parts}<CommandOutput
-    path={runPath}
-    attempt={own.value.attempt}
-  />{/if}
+{#if runPath && own.value && hasLog(own.value)}<Log path={runPath} attempt={own.value.attempt} />{/if}
 
 {#if dialog === 'retry'}
   <Retry {path} {run} step={name} {onclose} />
