@@ -23,7 +23,7 @@ const COMPLETIONS: &str = "/v1/namespaces/default/completions";
 pub(super) struct BenchWorker {
     connection: Connection,
     name: String,
-    /// Fails the first of every so many runs of a claim, permanently.
+    /// With `n`, permanently fails each `n`th run of a claim, from the first.
     pub fails_one_in: Option<usize>,
 }
 
