@@ -114,7 +114,7 @@ fn all_recorded_peer_formats_still_decode() {
         fixtures.add(&RunQueryRequest { run: RunId(7), query });
     }
     let items = vec![LogLine { number: 3, error: true, text: "oh\n".into() }];
-    let log = Some(RunLog { node: NodeId(2), attempt: 1, ended: true, items, next: 4 });
+    let log = Some(RunLog { node: NodeId(2), attempt: 1, ended: true, items, next: 4, unreachable: Vec::new() });
     fixtures.add(&RunQueryReply { log, blocked_by: Some("why".into()) });
     let mut load = campanile_model::api::NodeLoad::default();
     (load.node, load.disk_free_bytes, load.disk_total_bytes) = (NodeId(2), 5, 9);

@@ -70,7 +70,7 @@ pub struct RunView {
     /// The stack trace of the latest failure that had one. Present only in responses for a single run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
-    /// The end of the output of a command's latest failed attempt. Present only in responses for a single run.
+    /// The end of the log of the latest failed attempt that had one. Present only in responses for a single run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_tail: Option<String>,
     /// Why the run ended without an attempt. The errors of attempts are in `attempts`.

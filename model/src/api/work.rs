@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AboutWorker, Code, EXCLUDED_NODES_LABEL, HANDLERS_LABEL, Json, Labels, Millis, OccurrenceId, Part, Ratio, RunId,
-    RunState, Timestamp, Token, WorkerOrder,
+    AboutWorker, BUSY_LABEL, Code, EXCLUDED_NODES_LABEL, GRACE_LABEL, HANDLERS_LABEL, Json, Labels, Millis,
+    OccurrenceId, Part, Ratio, RunId, RunState, Timestamp, Token, WorkerOrder,
 };
 
 /// The body of `POST …/claims`: a worker's request for runs.
@@ -43,6 +43,13 @@ pub struct ClaimRequest {
     /// then waits for a worker with another set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handlers: Option<String>,
+    /// For a worker that stops an attempt at its timeout: the lease may last this much longer, at most an hour. The
+    /// response then has `timeouts`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace: Option<Millis>,
+    /// Why the worker has no room for runs. The claim then gets none, and the reason is shown with the worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub busy: Option<String>,
     /// Results to report, as in `POST …/completions`. A claim that has completions or heartbeats never waits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub completions: Vec<RunReport>,
@@ -74,6 +81,8 @@ impl ClaimRequest {
             zone: None,
             version: None,
             handlers: None,
+            grace: None,
+            busy: None,
             completions: Vec::new(),
             heartbeats: Vec::new(),
         }
@@ -105,7 +114,8 @@ pub struct Claimed {
 
 impl From<Claimed> for ClaimResponse {
     fn from(Claimed { runs, beat_within, cancelled, order, refused }: Claimed) -> Self {
-        Self { runs, beat_within, cancelled, order, refused, completions: Vec::new(), heartbeats: Vec::new() }
+        let (timeouts, completions, heartbeats) = (Vec::new(), Vec::new(), Vec::new());
+        Self { runs, beat_within, cancelled, order, refused, timeouts, completions, heartbeats }
     }
 }
 
@@ -127,6 +137,9 @@ pub struct ClaimResponse {
     /// Requested queues that were skipped because they do not exist or the caller may not claim from them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedQueue>,
+    /// The timeout of each run, if the claim has a `grace` and the cluster has granted it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub timeouts: Vec<Millis>,
     /// One item for each of the request's completions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub completions: Vec<CompletedRun>,
@@ -300,7 +313,7 @@ pub struct CompleteRun {
 
 impl From<CompleteRun> for RunReport {
     fn from(CompleteRun { run, token, result, output, error, retry }: CompleteRun) -> Self {
-        Self { run, token, result, output, error, retry, stack: None, unhandled: false }
+        Self { run, token, result, output, error, retry, stack: None, output_tail: None, unhandled: false }
     }
 }
 
@@ -319,13 +332,17 @@ pub struct RunReport {
     /// With `fail`: what went wrong.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// With `fail`: `auto` (follow the task's retry policy), `never`, or the delay before the next attempt, such as
-    /// `5s`. With `release`: the delay before the run can be claimed again. `delay` is another name for this field.
+    /// With `fail`: `auto` (follow the task's retry policy), `never`, `timed_out` (like `auto`, and the attempt counts
+    /// as timed out), or the delay before the next attempt, such as `5s`. With `release`: the delay before the run can
+    /// be claimed again. `delay` is another name for this field.
     #[serde(default, alias = "delay", skip_serializing_if = "Option::is_none")]
     pub retry: Option<RetryAsked>,
     /// With `fail`: the stack trace. The first 16 KiB are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// With `fail`: the end of the attempt's log. The last 4 KiB are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output_tail: Option<String>,
     /// With `decline`: the worker has no handler for the run. See `handlers` in the claim.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unhandled: bool,
@@ -351,8 +368,7 @@ pub enum RetryAsked {
     Auto,
     Never,
     After(Millis),
-    /// Follow the task's policy for an attempt that timed out. Only nodes send this, for runs that they execute
-    /// themselves.
+    /// Follow the task's policy for an attempt that timed out.
     TimedOut,
     /// This node cannot execute the run, but another might. No attempt is counted while a node remains to be tried.
     /// Only nodes send this.
@@ -376,6 +392,7 @@ impl<'de> Deserialize<'de> for RetryAsked {
         match String::deserialize(deserializer)?.as_str() {
             "auto" => Ok(Self::Auto),
             "never" => Ok(Self::Never),
+            "timed_out" => Ok(Self::TimedOut),
             after => after.parse().map(Self::After).map_err(|error| {
                 serde::de::Error::custom(format!("{error}; retry must be auto, never or a delay such as 5s"))
             }),
@@ -529,6 +546,9 @@ pub struct WorkerView {
     /// The queues that the worker claims from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<String>,
+    /// Why the worker claims no runs for now, such as the load of its machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub busy: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -554,8 +574,10 @@ impl WorkerView {
         // These labels are internal.
         labels.remove(EXCLUDED_NODES_LABEL);
         labels.remove(HANDLERS_LABEL);
+        labels.remove(GRACE_LABEL);
+        let busy = labels.remove(BUSY_LABEL);
         let crate::WorkerState { since, heard_at, order, .. } = row;
-        Self { name, state, since, heard_at, order, capacity, labels, zone, version, queues }
+        Self { name, state, since, heard_at, order, capacity, labels, zone, version, queues, busy }
     }
 }
 

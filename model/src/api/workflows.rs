@@ -24,6 +24,19 @@ pub struct StepContext {
     pub undo: bool,
 }
 
+impl StepContext {
+    /// Returns the headers that tell a webhook about its step. A command's variables have the same names.
+    pub fn fields(self) -> impl Iterator<Item = (&'static str, String)> {
+        let undo = self.undo.then(|| ("campanile-undo", "true".to_owned()));
+        let item = self.item.map(|item| ("campanile-item", item.to_string()));
+        let Self { task, run, step, .. } = self;
+        [("campanile-workflow", task), ("campanile-workflow-run-id", run.to_string()), ("campanile-step", step)]
+            .into_iter()
+            .chain(undo)
+            .chain(item)
+    }
+}
+
 impl From<&StepLink> for StepContext {
     fn from(link: &StepLink) -> Self {
         Self {

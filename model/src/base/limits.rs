@@ -221,12 +221,20 @@ pub const STOP_WITHIN: Millis = Millis::from_secs(10);
 pub const BACKGROUND_GRACE: Millis = Millis::from_secs(2);
 /// Total bytes of a command's arguments and environment variables.
 pub const EXEC_BYTES: usize = 64 << 10;
-/// Bytes kept from the start of a command's output.
+/// Bytes kept from the start of an attempt's log.
 pub const LOG_HEAD_BYTES: usize = 16 << 10;
-/// Bytes kept from the end of a command's output.
+/// Bytes kept from the end of an attempt's log.
 pub const LOG_BYTES: usize = 256 << 10;
-/// Bytes of output kept for all commands on one node. Each command counts as at least 4 KiB, like a file on disk.
+/// Bytes of logs kept on one node. Each log counts as at least 4 KiB, like a file on disk.
 pub const LOGS_BYTES: u64 = 256 << 20;
+/// Bytes of one line that a worker sends.
+pub const LOG_LINE_BYTES: usize = 16 << 10;
+/// A shorter line of a log counts as this many bytes.
+pub const LOG_LINE_BYTES_MIN: usize = 32;
+/// Bytes of workers' lines that a node has not written to files yet.
+pub const LOGS_UNWRITTEN_BYTES: usize = 64 << 20;
+/// How long after its end an attempt may still send lines.
+pub const LOG_LATE: Millis = Millis::from_mins(1);
 /// Bytes of a checkpoint, and of an output, as compact JSON.
 pub const OUTPUT_BYTES: usize = 64 << 10;
 /// Bytes of a request's body that defines a workflow.

@@ -53,6 +53,22 @@ pub fn is_traceparent(text: &str) -> bool {
     is_hex(version, 2) && version != "ff" && is_id(trace_id, 32) && is_id(parent_id, 16) && is_hex(flags, 2)
 }
 
+/// Returns the last `max` bytes of a log, without control characters other than line feeds and tabs.
+pub fn plain_tail(text: &str, max: usize) -> String {
+    let text = text.replace(|c: char| c.is_control() && !"\n\t".contains(c), "");
+    text[text.ceil_char_boundary(text.len().saturating_sub(max))..].to_owned()
+}
+
+/// Decodes the next piece of a UTF-8 stream, and replaces invalid bytes. `cut` holds the start of a character that the
+/// following piece completes.
+pub fn decode_piece(cut: &mut Vec<u8>, piece: &[u8]) -> String {
+    cut.extend_from_slice(piece);
+    let last = cut.utf8_chunks().last().map(|chunk| chunk.invalid()).unwrap_or_default();
+    let is_cut = std::str::from_utf8(last).is_err_and(|error| error.error_len().is_none());
+    let rest = cut.split_off(cut.len() - if is_cut { last.len() } else { 0 });
+    String::from_utf8_lossy(&std::mem::replace(cut, rest)).into_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -73,6 +73,19 @@ pub struct RunDetails {
     pub may_delay: u8,
     /// For a run that publishes: whether its message's id ends with the cluster's tag.
     pub has_tagged_id: bool,
+    /// Whether the end of a failed attempt's log is stored next to the run.
+    pub has_output_tail: bool,
+    /// The [`crate::AboutWorker::grace`] of the worker that claimed the run last.
+    pub grace: Millis,
+    /// The number of the last attempt that a worker has started and then released, and how often that has happened.
+    pub restarts: Option<(u32, u32)>,
+}
+
+impl RunDetails {
+    /// Returns how often this attempt was started and released.
+    pub fn restarts_of(&self, attempt: u32) -> u32 {
+        self.restarts.filter(|(number, _)| *number == attempt).map_or(0, |(_, count)| count)
+    }
 }
 
 /// A job that is not due yet. It has the id of its run, but is in no queue, ledger or count of live runs.

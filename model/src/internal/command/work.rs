@@ -89,20 +89,22 @@ pub struct CompleteItem {
     pub result: Completion,
     /// The stack trace of a failure, at most [`crate::base::limits::STACK_BYTES`].
     pub stack: Option<String>,
+    /// The end of a failed attempt's log, at most [`crate::base::limits::OUTPUT_TAIL_BYTES`].
+    pub output_tail: Option<String>,
 }
 
-extended_layout! { CompleteItem, [run, token, result], [stack] }
+extended_layout! { CompleteItem, [run, token, result], [stack, output_tail] }
 
 impl CompleteItem {
     pub fn new(run: RunId, token: Token, result: Completion) -> Self {
-        Self { run, token, result, stack: None }
+        Self { run, token, result, stack: None, output_tail: None }
     }
 
     /// Returns the lowest feature level at which the item may be written to the log.
     pub(super) fn since(&self) -> Level {
         match self.result {
             Completion::Unhandled => Level::V17,
-            _ if self.stack.is_some() => Level::V17,
+            _ if self.stack.is_some() || self.output_tail.is_some() => Level::V17,
             Completion::Postponed(_) => Level::V16,
             _ => Level::BASELINE,
         }

@@ -8,7 +8,7 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{Labels, default_weak_after};
+use super::{GRACE_LABEL, Labels, default_weak_after};
 use crate::base::limits;
 use crate::internal::codec::{Trailing, Versioned, decode_extended, encode_extended};
 use crate::{Millis, RunId, Timestamp, Token};
@@ -40,6 +40,11 @@ pub struct AboutWorker {
 }
 
 impl AboutWorker {
+    /// Returns how long the worker's leases may last past a run's timeout.
+    pub fn grace(&self) -> Millis {
+        self.labels.get(GRACE_LABEL).and_then(|grace| grace.parse().ok()).unwrap_or_default()
+    }
+
     /// Returns whether `other` adds nothing new: its metadata is equal, and its queues are a subset of these.
     pub fn includes(&self, other: &Self) -> bool {
         let Self { capacity, labels, zone, version, queues } = other;

@@ -82,19 +82,6 @@ pub struct StepLink {
     pub is_owned: bool,
 }
 
-impl StepLink {
-    /// Returns the headers that tell a webhook about its step. A command's variables have the same names.
-    pub fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let undo = self.key.is_undo().then(|| ("campanile-undo", "true".to_owned()));
-        let item = self.key.item_index().map(|item| ("campanile-item", item.to_string()));
-        let (workflow, run, step) = (self.workflow.clone(), self.run.to_string(), self.step.clone());
-        [("campanile-workflow", workflow), ("campanile-workflow-run-id", run), ("campanile-step", step)]
-            .into_iter()
-            .chain(undo)
-            .chain(item)
-    }
-}
-
 /// The state of a step or of an item. A step's retries happen inside `running`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
