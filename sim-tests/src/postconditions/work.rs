@@ -134,7 +134,7 @@ fn check_claim(step: &Step, claim: &Claim, runs: &[LeasedRun]) {
 fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Lease) {
     let Some(work) = &before.work else { return };
     let route = &work.route;
-    let timeout_at = step.time.saturating_add(route.timeout);
+    let timeout_at = step.time.saturating_add(route.timeout).saturating_add(claim.about.grace());
     let is_at_work = step.before.workers.get(&claim.worker).is_none_or(|row| row.order == WorkerOrder::Work);
     step.require_of_run(
         run,
@@ -156,7 +156,7 @@ fn check_lease(step: &Step, claim: &Claim, before: &Run, run: &Run, lease: &Leas
             ),
             ("the lease is no longer than requested", lease.period <= claim.lease),
             (
-                "the attempt's timeout follows from the task's timeout and deadline",
+                "the attempt's timeout follows from the task's timeout and deadline, and the worker's grace",
                 lease.times_out == run.ends_by().map_or(timeout_at, |deadline| deadline.min(timeout_at)),
             ),
             ("only a node's claim starts the run at once", lease.confirmed == route.queue.starts_with('@')),

@@ -374,6 +374,9 @@ impl Cluster {
                 at_once: EXEC_CONCURRENCY,
                 logs: None,
             }),
+            load_check: None,
+            logs: None,
+            run_log: None,
             handlers: handlers(),
             min_free_disk_bytes: 1 << 20,
         }

@@ -232,6 +232,9 @@ impl Apply<'_> {
         if run.details.has_stack {
             schema::delete_run_blob(self.overlay, run.id, RunBlob::Stack);
         }
+        if run.details.has_output_tail {
+            schema::delete_run_blob(self.overlay, run.id, RunBlob::OutputTail);
+        }
         schema::delete_run_labels(self.overlay, namespace, run.id, &run.details.labels);
         Ok(())
     }

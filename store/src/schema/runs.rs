@@ -42,8 +42,10 @@ pub enum RunBlob {
     Workers,
     /// For a dead letter, the id of the run that last replayed it.
     Replay,
-    /// The stack trace of the latest failure that had one, or the end of a failed command's output.
+    /// The stack trace of the latest failure that had one.
     Stack,
+    /// The end of the log of the latest failed attempt that had one.
+    OutputTail,
 }
 
 /// Returns the key of a run's blob in `runs`. It sorts directly after the run's own key.

@@ -16,7 +16,7 @@ use crate::workload::workers::definitions;
 const SEEDS: u64 = 500;
 
 /// Routes that no plan uses, each with the reason or with the workload that covers it.
-const UNPLANNED_ROUTES: [(&str, &str); 113] = [
+const UNPLANNED_ROUTES: [(&str, &str); 114] = [
     ("get /v1/namespaces/{ns}/plugins", "the simulated build has no sandbox"),
     ("get /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
     ("put /v1/namespaces/{ns}/plugins/{name}", "the simulated build has no sandbox"),
@@ -89,6 +89,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 113] = [
     ("post /v1/namespaces/{ns}/claims", "worker workload"),
     ("post /v1/namespaces/{ns}/beats", "worker workload"),
     ("post /v1/namespaces/{ns}/completions", "worker workload"),
+    ("post /v1/namespaces/{ns}/logs", "logs are not replicated; tested with real processes"),
     ("put /v1/namespaces/{ns}/queues/{name}", "worker workload"),
     ("get /v1/namespaces/{ns}/queues/{name}", "returns the same data as a put in the worker workload"),
     ("get /v1/namespaces/{ns}/queues", "returns the same data as reading one queue"),

@@ -28,7 +28,7 @@ const FAULTS: [(&str, &str); 4] =
     [("peer", "wrong_address"), ("join", "add_node"), ("max-level", "rolling_upgrade"), ("min-free-disk", "disk_full")];
 
 /// All other settings, each with its treatment in simulation.
-const FIXED: [(&str, &str); 35] = [
+const FIXED: [(&str, &str); 38] = [
     ("node", "each machine has its own"),
     ("data", "each machine has its own"),
     ("block-cache", "the simulated disk has no RocksDB"),
@@ -56,6 +56,9 @@ const FIXED: [(&str, &str); 35] = [
     ("log", "changes nothing but what is logged"),
     ("log-format", "as log"),
     ("insecure", "changes nothing but what is logged"),
+    ("run-log", "as log"),
+    ("exec-max-cpu", "simulated machines have no load"),
+    ("exec-max-memory", "as exec-max-cpu"),
     ("exec-users", "simulated programs have no users"),
     ("exec-shell", "simulated programs run without a shell"),
     ("webhook-proxy", "tested over real sockets"),

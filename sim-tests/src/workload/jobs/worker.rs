@@ -25,7 +25,8 @@ impl Worker {
     pub async fn run(mut self, mut nodes: Nodes) {
         let name = self.name;
         let (wait, lease, handlers) = (Millis::from_secs(2), Millis::from_secs(3), Some(name.to_owned()));
-        let claim = &ClaimRequest { max: 8, wait, lease, handlers, ..ClaimRequest::new(name, vec![QUEUE.to_owned()]) };
+        let (grace, plain) = (self.unknown_task.map(|_| lease), ClaimRequest::new(name, vec![QUEUE.to_owned()]));
+        let claim = &ClaimRequest { max: 8, wait, lease, handlers, grace, ..plain };
         let mut runs = Vec::new();
         loop {
             if runs.is_empty() {
@@ -79,6 +80,7 @@ impl Worker {
         let mut report = RunReport::from(CompleteRun { run, token, result, output: None, error: None, retry: None });
         report.unhandled = is_unhandled;
         report.stack = (result == WorkResult::Fail).then(|| "in the handler".to_owned());
+        report.output_tail = report.stack.as_ref().map(|_| "the last line\n".to_owned());
         Some((job.number, report))
     }
 }

@@ -169,16 +169,15 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Returns the end of the output or of the stack trace of a task's latest run, if that has failed.
+    /// Returns the end of the stack trace, or else of the log, of a task's latest run, if that has failed.
     fn last_failure(&self, task: &TaskName) -> ApplyResult<Option<String>> {
         let read = self.read();
         let Some(task) = schema::find_task(&read, self.partition, task)? else { return Ok(None) };
         let last = task.history.results.last.map(|(run, ..)| run).or(task.one_shot_run.map(|(_, run)| run));
         let run = last.map(|run| schema::finished_run(&read, run)).transpose()?.flatten();
-        let Some(run) = run.filter(|run| run.state != RunState::Succeeded && run.details.has_stack) else {
-            return Ok(None);
-        };
-        let text = schema::run_blob(&read, run.id, RunBlob::Stack)?;
+        let Some(run) = run.filter(|run| run.state != RunState::Succeeded) else { return Ok(None) };
+        let kind = if run.details.has_stack { RunBlob::Stack } else { RunBlob::OutputTail };
+        let text = schema::run_blob(&read, run.id, kind)?;
         let text: Option<String> = text.and_then(|text| campanile_model::json::Text::of(text.as_str()).read().ok());
         Ok(text.map(|text| {
             text[text.ceil_char_boundary(text.len().saturating_sub(limits::OUTPUT_TAIL_BYTES))..].to_owned()

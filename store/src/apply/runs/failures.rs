@@ -80,7 +80,11 @@ impl Apply<'_> {
             |is_stored: bool, kind| if is_stored { schema::run_blob(&self.read(), run.id, kind) } else { Ok(None) };
         // A one-time task stays for its run.
         let spec = if run.details.is_counted { None } else { schema::spec(&self.read(), run.task, run.version)? };
-        let blobs = [blob(run.own_payload, RunBlob::Payload)?, blob(run.details.has_stack, RunBlob::Stack)?];
+        let blobs = [
+            blob(run.own_payload, RunBlob::Payload)?,
+            blob(run.details.has_stack, RunBlob::Stack)?,
+            blob(run.details.has_output_tail, RunBlob::OutputTail)?,
+        ];
         let blobs: usize = blobs.iter().flatten().map(|json| json.len()).sum();
         let errors: usize = run.attempts.iter().map(|attempt| attempt.error.len()).sum();
         let labels: usize = run.details.labels.iter().map(|(key, value)| key.len() + value.len()).sum();

@@ -164,7 +164,8 @@ pub(super) fn script_jobs() -> Machine {
     let claimed = m.claim(claim_of("w", None, 1))[0];
     let failed =
         Completion::Failed { error: "boom".into(), retry: api::RetryAsked::Never, prepared: Some(Outcome::Failed) };
-    let failed = CompleteItem { stack: Some("line 1".into()), ..CompleteItem::new(claimed.run, claimed.token, failed) };
+    let (stack, output_tail) = (Some("line 1".into()), Some("the end".into()));
+    let failed = CompleteItem { stack, output_tail, ..CompleteItem::new(claimed.run, claimed.token, failed) };
     let lines = vec![failed, CompleteItem::new(run, Token(1), Completion::Unhandled)];
     m.run(Command::Complete(Box::new(Complete { worker: worker("w"), lines })));
     m.run(Command::CompactLedger { task, entries: vec![(at(10), Origin::Manual(1))], before: at(11) });

@@ -155,6 +155,24 @@ fn new_leader_extends_the_lease() {
 }
 
 #[test]
+fn a_workers_grace_extends_only_its_own_lease_past_the_timeout() {
+    let mut m = Machine::new();
+    m.create("a", TaskSpec { timeout: Millis::from_secs(10), ..queue_task() }, None);
+    let run = m.trigger("a");
+    let mut with_grace = claim_of("w", Some("1"), 1);
+    with_grace.about.labels.insert(GRACE_LABEL.into(), "5s".into());
+    let times_out = |m: &Machine| m.get_run(run).lease().unwrap().times_out;
+    m.claim(with_grace.clone());
+    assert_eq!(times_out(&m), at(15));
+    m.now = at(1);
+    let repeated = m.claim(with_grace);
+    assert_eq!(times_out(&m), at(16), "a repeated claim starts the timeout again");
+    m.complete("w", lease_of(&repeated[0]), Completion::Declined);
+    m.claim(claim_of("other", None, 1));
+    assert_eq!(times_out(&m), at(11));
+}
+
+#[test]
 fn failed_attempt_is_retried_and_the_retry_times_out() {
     let mut m = Machine::new();
     m.create("a", TaskSpec { timeout: Millis::from_secs(10), ..queue_task() }, None);

@@ -99,6 +99,7 @@ impl Apply<'_> {
             let Some(mut run) = run.filter(|run| run.token == *token && run.lease().is_some()) else { continue };
             let cancelled_by = run.flow.as_ref().and_then(|flow| flow.cancelled_by);
             let deadline = run.ends_by().into_iter().chain(cancelled_by).min();
+            let grace = run.details.grace;
             if let Some(work) = &mut run.work
                 && let QueueStage::Leased(lease) = &mut work.stage
                 && !lease.confirmed
@@ -106,7 +107,7 @@ impl Apply<'_> {
                 if is_old {
                     continue;
                 }
-                lease.times_out = attempt_deadline(now, &work.route, deadline);
+                lease.times_out = attempt_deadline(now.saturating_add(grace), &work.route, deadline);
             }
             let claimed = LeasedRun { run: *id, token: *token, task: run.task, version: run.version };
             // A confirmed attempt may have timed out in the meantime.
@@ -133,11 +134,12 @@ impl Apply<'_> {
         let id = run.id;
         let token = Token::at(self.next_log_position());
         assert!(token > run.token, "the token of run {id} must increase: it has {} and got {token}", run.token);
-        let deadline = run.ends_by();
+        let (deadline, grace) = (run.ends_by(), claim.about.grace());
+        run.details.grace = grace;
         let work = run.work.as_mut().expect("a queued run is for workers");
         let lost_after = self.lost_after(&work.route);
         let period = claim.lease.min(lost_after);
-        let times_out = attempt_deadline(self.time, &work.route, deadline);
+        let times_out = attempt_deadline(self.time.saturating_add(grace), &work.route, deadline);
         let waited_since = if let QueueStage::Waiting { since } = work.stage { since } else { self.time };
         let (worker, renewed_at, until) = (claim.worker.name.clone(), self.time, self.time);
         // A node's claim confirms the lease at once. Other workers confirm it with their first heartbeat.
@@ -308,6 +310,10 @@ impl Apply<'_> {
                 let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
                 let has_started = !is_declined && self.has_worker_started(&run);
                 run.work.iter_mut().for_each(|work| work.begun |= has_started);
+                if has_started && self.level() >= Level::V17 {
+                    let restarts = run.details.restarts_of(run.attempt).saturating_add(1);
+                    run.details.restarts = Some((run.attempt, restarts));
+                }
                 let delay = match item.result {
                     Completion::Unhandled if !self.exclude_handlers(&mut run, worker)? => limits::UNHANDLED_DELAY,
                     _ => item.result.delay().unwrap_or_default(),
@@ -324,15 +330,14 @@ impl Apply<'_> {
                 self.finish_attempt(run, task, Outcome::Succeeded, None, String::new())?
             }
             Completion::Failed { error, retry, prepared } => {
-                if let Some(stack) = &item.stack {
-                    schema::put_run_blob(
-                        self.overlay,
-                        run.id,
-                        RunBlob::Stack,
-                        &Json::from_value(&stack.as_str().into()),
-                    );
-                    run.details.has_stack = true;
-                }
+                let mut store = |kind, text: &Option<String>| {
+                    let text = text.as_deref().map(|text| Json::from_value(&text.into()));
+                    text.inspect(|text| schema::put_run_blob(self.overlay, run.id, kind, text)).is_some()
+                };
+                let (has_stack, has_output_tail) =
+                    (store(RunBlob::Stack, &item.stack), store(RunBlob::OutputTail, &item.output_tail));
+                run.details.has_stack |= has_stack;
+                run.details.has_output_tail |= has_output_tail;
                 let not_reassigned =
                     if *retry == RetryAsked::Elsewhere { self.reassign_unrunnable(run)? } else { Some(run) };
                 match not_reassigned {
