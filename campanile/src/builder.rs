@@ -192,6 +192,7 @@ impl NodeBuilder {
                 return Err(StartError::ClockSkew);
             }
             Data::Directory(path) => {
+                config.logs.get_or_insert_with(|| path.join("logs"));
                 let disk = FsDisk::open(&path).map_err(|source| StartError::Data { path, source })?;
                 Arc::new(disk) as Arc<dyn Disk>
             }

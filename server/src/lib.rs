@@ -33,6 +33,8 @@ pub use definition::json_errors::humanize;
 pub use definition::{check_alert, check_broker, check_hook, check_source, unify_urls};
 pub use egress::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
 pub use executor::backups::BackupWriter;
+#[doc(hidden)]
+pub use executor::output::capture::Captured;
 pub use executor::{CommandsConfig, HandlerContext, HandlerError, Handlers};
 pub use node::bind_check::{Exposed, Port, Ports};
 pub use node::{Node, NodeConfig, NodeError};

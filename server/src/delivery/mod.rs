@@ -21,6 +21,7 @@ mod targets;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use campanile_model::{NodeId, Outcome, OutcomeItem, Run, RunId, TaskSpec, Token, limits};
@@ -68,7 +69,7 @@ const SHARD_MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct DispatcherConfig {
     pub node: NodeId,
     /// This node's relative share of deliveries: see [`Capacity`].
-    pub weight: u16,
+    pub weight: Arc<AtomicU16>,
     /// Attempts in flight at once.
     pub connections: usize,
     /// Attempts in flight at once to one host.
@@ -475,8 +476,10 @@ impl Dispatcher {
     /// tick that was due at `due_at`.
     fn report_capacity(&self, due_at: Instant) {
         let is_late = seam::clock::instant().saturating_duration_since(due_at) > MAX_TICK_LAG;
-        self.replica
-            .set_capacity(Capacity { weight: self.config.weight, overloaded: is_late || self.queues.is_saturated() });
+        self.replica.set_capacity(Capacity {
+            weight: self.config.weight.load(Ordering::Relaxed),
+            overloaded: is_late || self.queues.is_saturated(),
+        });
     }
 
     fn start(&mut self, destination: Destination, attempt: Attempt) {

@@ -12,7 +12,7 @@ fn dispatcher(node: &OneNode) -> Dispatcher {
     let config = DispatcherConfig {
         spans: None,
         node: NodeId(1),
-        weight: 100,
+        weight: Arc::new(100.into()),
         connections: 9,
         connections_per_host: 9,
         max_open_connections: usize::MAX,

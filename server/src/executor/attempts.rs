@@ -11,9 +11,7 @@ use std::task::Poll;
 use std::time::Instant;
 
 use campanile_model::api::RetryAsked;
-use campanile_model::{
-    BackupTarget, Completion, ExecTarget, HandlerTarget, Json, Millis, PublishTarget, RunId, limits,
-};
+use campanile_model::{BackupTarget, Completion, ExecTarget, HandlerTarget, Json, PublishTarget, RunId, limits};
 use campanile_runner::{self as runner, End, Program, Rules, Stream};
 use campanile_seam::{Clock, Threads, panic_message, sometimes};
 use futures::FutureExt;
@@ -23,8 +21,9 @@ use super::handlers::{HandlerContext, HandlerError, Handlers};
 use super::unrunnable::Unrunnable;
 use crate::events::brokers::Publishers;
 use crate::executor::backups::BackupWriter;
-use crate::executor::output::Logs;
 use crate::executor::output::capture::Captured;
+use crate::executor::output::{HandlerLog, Logs};
+use crate::service::claims::described_run;
 use crate::service::{LocalRun, Service};
 
 /// Which programs a node runs, and how.
@@ -80,14 +79,15 @@ impl AttemptDeadline {
 
 /// The means of executing attempts.
 pub(super) struct Backends {
-    pub commands: Option<runner::Commands>,
+    /// The runner for new commands, and its rules.
+    pub commands: Mutex<Option<(Rules, runner::Commands)>>,
     pub handlers: Handlers,
     pub publishers: Option<Publishers>,
     pub backups: Option<Arc<dyn BackupWriter>>,
     #[cfg(feature = "plugins")]
     pub plugins: Arc<crate::executor::plugins::Plugins>,
     pub logs: Logs,
-    /// The ends of the output of failed commands, until they are reported.
+    /// The ends of the logs of failed attempts, until they are reported.
     pub tails: Mutex<BTreeMap<RunId, String>>,
     pub clock: Clock,
     /// The threads of the embedding service. Handlers run there.
@@ -96,6 +96,10 @@ pub(super) struct Backends {
 }
 
 impl Backends {
+    pub fn commands(&self) -> MutexGuard<'_, Option<(Rules, runner::Commands)>> {
+        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn tails(&self) -> MutexGuard<'_, BTreeMap<RunId, String>> {
         self.tails.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -109,7 +113,7 @@ impl Backends {
         secrets: Vec<String>,
         mut deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Completion> {
-        let Some(commands) = &self.commands else { return Some(Completion::Released) };
+        let Some((_, commands)) = self.commands().clone() else { return Some(Completion::Released) };
         if let Some(reason) = commands.unrunnable_reason(exec).await {
             let is_for_any_node = claimed.run.work.as_ref().is_some_and(|work| work.route.worker.is_none());
             // Users see this text only if no other node can run the command.
@@ -153,12 +157,15 @@ impl Backends {
             }
         };
         drop(running);
-        if let End::ExitedLeaving(_, killed) = &end {
-            log.add(Stream::Error, format!("campanile: {}\n", killed_note(killed)).as_bytes());
+        if let Some(note) = end.killed_note() {
+            log.add(Stream::Error, format!("campanile: {note}\n").as_bytes());
         }
         self.logs.end(claimed.run.id, &log).await;
         let deadline = *deadline.borrow();
-        match (completion_of(end, exec, claimed.spec.timeout, deadline)?, captured) {
+        sometimes!(CommandStopped, end == End::Stopped && deadline.is_shutdown);
+        sometimes!(CommandAbandoned, end == End::Abandoned);
+        let stopped = || (end == End::Stopped).then(|| deadline.stop_completion());
+        match (end.completion(exec, claimed.spec.timeout).or_else(stopped)?, captured) {
             (Completion::Succeeded { .. }, Some(captured)) => {
                 let mut captured = captured.lock().unwrap_or_else(PoisonError::into_inner);
                 captured.is_text = exec.capture_text;
@@ -182,7 +189,14 @@ impl Backends {
         deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Completion> {
         let Some(handler) = self.handlers.get(&target.name) else { return Some(Completion::Released) };
-        self.call(claimed, &target.name, move |context, payload| handler(context, payload), deadline).await
+        let log = Arc::new(HandlerLog::new(self.logs.clone(), claimed.run.id, claimed.run.attempt));
+        let own_log = Some(log.clone());
+        let call = move |context, payload| handler(HandlerContext { log: own_log, ..context }, payload);
+        let completion = self.call(claimed, &target.name, call, deadline).await;
+        if let (Some(tail), Some(Completion::Failed { .. })) = (log.end().await, &completion) {
+            self.tails().insert(claimed.run.id, tail);
+        }
+        completion
     }
 
     /// Publishes a message, under the same rules as a handler.
@@ -236,7 +250,7 @@ impl Backends {
         deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Completion> {
         let (plugins, view, plugin) = (self.plugins.clone(), service.view(), (namespace.to_owned(), target.clone()));
-        let (input, env) = (input(claimed), variables(claimed));
+        let (input, env) = (runner::input(claimed.payload.as_ref()), variables(claimed));
         let call = |mut context: HandlerContext, _| async move {
             let printed = tokio::select! {
                 biased;
@@ -270,6 +284,7 @@ impl Backends {
             workflow: run.step().map(Into::into),
             event: run.event().cloned(),
             cancel_rx,
+            log: None,
         };
         let (own_name, payload) = (name.to_owned(), claimed.payload.clone());
         // Call the handler inside the future: its synchronous part can panic or block too.
@@ -367,70 +382,13 @@ fn failed(error: String, retry: RetryAsked) -> Completion {
     Completion::Failed { error, retry, prepared: None }
 }
 
-fn killed_note(killed: &str) -> String {
-    format!("killed because still running {} after the command exited: {killed}", limits::BACKGROUND_GRACE)
-}
-
-/// Maps a command's exit to a completion, by the task's success and retry codes.
-fn completion_of(end: End, exec: &ExecTarget, timeout: Millis, deadline: AttemptDeadline) -> Option<Completion> {
-    Some(match end {
-        End::Exited(code) if exec.success.contains(&code) => Completion::Succeeded { output: None },
-        End::Exited(code) => {
-            let is_retryable = exec.retry.as_ref().is_none_or(|codes| codes.contains(&code));
-            failed(format!("exit code {code}"), if is_retryable { RetryAsked::Auto } else { RetryAsked::Never })
-        }
-        End::ExitedLeaving(code, killed) => match completion_of(End::Exited(code), exec, timeout, deadline)? {
-            Completion::Failed { error, retry, .. } => failed(format!("{error}; {}", killed_note(&killed)), retry),
-            _ => succeeded(Some(Json::from_value(&serde_json::json!({ "warning": killed_note(&killed) })))),
-        },
-        End::Killed(signal) => failed(format!("ended by signal {signal}"), RetryAsked::Auto),
-        End::TimedOut => failed(format!("the command took longer than {timeout}"), RetryAsked::TimedOut),
-        End::Failed(error) => failed(error, RetryAsked::Auto),
-        End::Stopped => {
-            sometimes!(CommandStopped, deadline.is_shutdown);
-            deadline.stop_completion()
-        }
-        End::Abandoned => {
-            sometimes!(CommandAbandoned);
-            return None;
-        }
-    })
-}
-
 fn program(claimed: &LocalRun, exec: &ExecTarget) -> Program {
-    let (input, run_env) = (input(claimed), variables(claimed));
+    let (input, run_env) = (runner::input(claimed.payload.as_ref()), variables(claimed));
     Program { exec: exec.clone(), input, run_env, timeout: claimed.spec.timeout, grace: limits::STOP_WITHIN }
 }
 
-/// Returns the environment variables that describe a run.
-fn variables(claimed: &LocalRun) -> BTreeMap<String, String> {
-    let run = &claimed.run;
-    let mut variables = BTreeMap::from([
-        ("CAMPANILE_TASK".to_owned(), claimed.task.clone()),
-        ("CAMPANILE_RUN_ID".to_owned(), run.id.to_string()),
-        ("CAMPANILE_ATTEMPT".to_owned(), run.attempt.to_string()),
-        (runner::ATTEMPT_VAR.to_owned(), run.token.to_string()),
-        ("CAMPANILE_OCCURRENCE_ID".to_owned(), run.occurrence().to_string()),
-        ("CAMPANILE_SCHEDULED_AT".to_owned(), run.scheduled_for().to_string()),
-    ]);
-    if let Some((parent, state)) = run.trace() {
-        variables.insert("TRACEPARENT".to_owned(), parent.to_owned());
-        variables.extend(state.map(|state| ("TRACESTATE".to_owned(), state.to_owned())));
-    }
-    if let Some(part) = run.part() {
-        variables.insert("CAMPANILE_PART_INDEX".to_owned(), part.index.to_string());
-        variables.insert("CAMPANILE_PART_TOTAL".to_owned(), part.total.to_string());
-    }
-    let step = run.step().into_iter().flat_map(campanile_model::StepLink::fields);
-    let step = step.chain(run.event().into_iter().flat_map(campanile_model::CloudEvent::fields));
-    variables.extend(step.map(|(name, value)| (name.to_ascii_uppercase().replace('-', "_"), value)));
-    variables
-}
-
-/// Returns a run's standard input: a JSON string as plain text, and any other payload as JSON.
-fn input(claimed: &LocalRun) -> Vec<u8> {
-    let text = |json: &Json| serde_json::from_str(json.as_str()).unwrap_or_else(|_| json.as_str().to_owned());
-    claimed.payload.as_ref().map(text).unwrap_or_default().into_bytes()
+fn variables(LocalRun { run, task, lease_duration, .. }: &LocalRun) -> BTreeMap<String, String> {
+    runner::variables(&described_run(run, task, *lease_duration))
 }
 
 #[cfg(all(test, not(madsim)))]
@@ -442,28 +400,5 @@ mod tests {
         let clock = Clock::system();
         let (_sender, deadline) = watch::channel(AttemptDeadline::new(clock.instant()));
         assert!(lease_expired(deadline, clock).now_or_never().is_some());
-    }
-
-    #[test]
-    fn exit_codes_follow_the_tasks_success_and_retry_lists() {
-        let deadline = AttemptDeadline::new(Clock::system().instant());
-        let [succeeds, again, never] = [None, Some(RetryAsked::Auto), Some(RetryAsked::Never)];
-        let cases = [
-            (vec![0], None, [succeeds, again, again]),
-            (vec![0, 24], Some(vec![75]), [succeeds, succeeds, again]),
-            (vec![24], Some(vec![0]), [again, succeeds, never]),
-        ];
-        for (success, retry, expected) in cases {
-            let exec = ExecTarget { success, retry, ..ExecTarget::new(Vec::new()) };
-            let ends = [0, 24, 75].map(|code| match completion_of(End::Exited(code), &exec, Millis(1), deadline) {
-                Some(Completion::Failed { error, retry, .. }) => {
-                    assert_eq!(error, format!("exit code {code}"));
-                    Some(retry)
-                }
-                Some(Completion::Succeeded { output: None }) => None,
-                other => panic!("{other:?}"),
-            });
-            assert_eq!(ends, expected, "{exec:?}");
-        }
     }
 }

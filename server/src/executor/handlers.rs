@@ -12,6 +12,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 
+use crate::executor::output::HandlerLog;
+
 /// Information about the current attempt, passed to a handler with its payload.
 #[derive(Clone, Debug)]
 pub struct HandlerContext {
@@ -32,6 +34,7 @@ pub struct HandlerContext {
     /// The attributes of the event that started the run, or the run that this one descends from.
     pub event: Option<campanile_model::CloudEvent>,
     pub(super) cancel_rx: watch::Receiver<bool>,
+    pub(super) log: Option<Arc<HandlerLog>>,
 }
 
 impl HandlerContext {
@@ -53,6 +56,7 @@ impl HandlerContext {
                 workflow: None,
                 event: None,
                 cancel_rx,
+                log: None,
             },
             cancel_tx,
         )
@@ -63,6 +67,11 @@ impl HandlerContext {
     pub async fn cancelled(&mut self) {
         // An error means that the executor has abandoned the attempt.
         let _ = self.cancel_rx.wait_for(|cancelled| *cancelled).await;
+    }
+
+    /// Adds a line to the attempt's log, which `campanile run logs` and the console show.
+    pub fn log(&self, line: impl std::fmt::Display) {
+        self.log.iter().for_each(|log| log.add(format!("{line}\n").as_bytes()));
     }
 
     pub fn is_cancelled(&self) -> bool {

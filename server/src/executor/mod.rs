@@ -11,7 +11,10 @@ mod handlers;
 pub(crate) mod output;
 pub(crate) mod plugins;
 mod registration;
+mod settings;
 mod target;
+#[cfg(test)]
+mod tests;
 mod unrunnable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +25,7 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
 use campanile_model::{
     Claim, CompleteItem, Completion, EXEC_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE, RunId, Target, Token,
-    labels_match, limits, node_labels, private_queue,
+    labels_match, limits, private_queue,
 };
 use campanile_raft::{EffectEvent, EffectStream};
 use campanile_runner as runner;
@@ -42,6 +45,7 @@ pub use attempts::CommandsConfig;
 use attempts::{AttemptDeadline, Backends};
 use calls::{CALL_TIMEOUT, RETRY_DELAY, retry_if_unknown, with_timeout};
 pub use handlers::{HandlerContext, HandlerError, Handlers};
+pub use settings::ExecutorSettings;
 use target::filled_target;
 use unrunnable::Unrunnable;
 
@@ -149,7 +153,11 @@ pub struct Executor {
     service: Service,
     clock: Clock,
     backends: Arc<Backends>,
-    max_commands: usize,
+    settings: watch::Receiver<ExecutorSettings>,
+    on_isolation: runner::IsolationCallback,
+    /// How many commands may run now, or why the machine has no room for more.
+    command_slots: Result<usize, String>,
+    next_load_check: Option<Instant>,
     effects: EffectStream,
     /// Queues that may have waiting runs, and when to claim from each.
     claim_at: BTreeMap<QueueName, Instant>,
@@ -187,8 +195,7 @@ impl Executor {
     /// Creates the executor. Handlers run on the caller's threads, whichever runtime drives the executor.
     pub fn new(
         service: Service,
-        labels: Labels,
-        commands: Option<&CommandsConfig>,
+        settings: watch::Receiver<ExecutorSettings>,
         (handlers, publishers, backups): (
             Handlers,
             Option<crate::events::brokers::Publishers>,
@@ -203,12 +210,9 @@ impl Executor {
             tracing::info!(cgroup = isolation.cgroup.as_deref(), "commands are limited {isolation}");
             metrics.set_command_isolation(isolation);
         });
-        let runner = |config: &CommandsConfig| {
-            runner::Commands::new(config.runner.clone(), config.rules.clone(), clock.clone(), on_isolation)
-        };
         let backends = Backends {
             tails: Default::default(),
-            commands: commands.map(runner),
+            commands: Default::default(),
             handlers,
             backups,
             publishers,
@@ -220,12 +224,15 @@ impl Executor {
             unrunnable: Unrunnable::default(),
         };
         let next_registration = clock.instant();
-        Self {
+        let mut executor = Self {
             node: service.node,
-            labels: labels.into_iter().chain(node_labels(service.node)).collect(),
+            labels: Labels::new(),
             clock,
             backends: Arc::new(backends),
-            max_commands: commands.map_or(0, |config| config.at_once),
+            settings,
+            on_isolation,
+            command_slots: Ok(0),
+            next_load_check: None,
             service,
             effects,
             claim_at: BTreeMap::new(),
@@ -241,7 +248,9 @@ impl Executor {
             calls: FuturesUnordered::new(),
             results_tx,
             results_rx,
-        }
+        };
+        executor.apply_settings();
+        executor
     }
 
     /// Runs until the node drains. It then claims nothing more, and returns once every attempt has ended and been
@@ -273,6 +282,10 @@ impl Executor {
                     None => break,
                 },
                 () = backends.handlers.changed() => self.scan_queues()?,
+                Ok(()) = self.settings.changed() => {
+                    self.apply_settings();
+                    self.scan_queues()?;
+                }
                 () = drain.requested(), if !draining => draining = true,
                 timeout = shutdown.stop_requested(), if !self.shutting_down => {
                     self.shutting_down = true;
@@ -335,12 +348,14 @@ impl Executor {
     fn start_due_calls(&mut self) -> Duration {
         self.report_results();
         let now = self.clock.instant();
+        self.check_load(now);
         if self.next_registration <= now {
             self.register(now);
         }
-        let mut next = self.next_registration;
+        let mut next = self.next_load_check.map_or(self.next_registration, |at| at.min(self.next_registration));
+        let max_commands = *self.command_slots.as_ref().unwrap_or(&0);
         // Slots in use, by kind. Claims in flight count at their maximum.
-        let (mut in_use, slots) = ([0_usize; 3], [MAX_CONCURRENT_HANDLERS, self.max_commands, limits::PLUGIN_CALLS]);
+        let (mut in_use, slots) = ([0_usize; 3], [MAX_CONCURRENT_HANDLERS, max_commands, limits::PLUGIN_CALLS]);
         self.running.values().for_each(|running| in_use[running.slot as usize] += 1);
         self.claiming.iter().for_each(|((_, queue), max_runs)| in_use[SlotKind::of(queue) as usize] += max_runs);
         // Namespaces share the slots: the queue that has waited longest goes first.
@@ -440,9 +455,9 @@ impl Executor {
             if let Some(completion) = running.completion.clone().filter(|_| !self.reporting.contains(run)) {
                 let items = by_namespace.entry(&running.namespace).or_default();
                 if items.len() < limits::CLAIM_RUNS as usize {
-                    let stack = tails.get(run).filter(|_| has_tails && matches!(completion, Completion::Failed { .. }));
+                    let tail = tails.get(run).filter(|_| has_tails && matches!(completion, Completion::Failed { .. }));
                     items.push(CompleteItem {
-                        stack: stack.cloned(),
+                        output_tail: tail.cloned(),
                         ..CompleteItem::new(*run, running.token, completion)
                     });
                 }
@@ -588,121 +603,5 @@ impl Executor {
             Some(completion) => running.completion = Some(completion),
             None => drop(self.running.remove(&run)),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::pending;
-
-    use campanile_model::{AboutWorker, Code, HANDLER_QUEUE, HandlerTarget, TaskSpec};
-
-    use super::*;
-
-    use crate::testing::OneNode;
-
-    fn executor(node: &OneNode) -> Executor {
-        let service = Service::new(crate::service::Deps::for_test(node));
-        let effects = node.replica.subscribe("a test", EFFECT_BUFFER, is_relevant);
-        Executor::new(service, Labels::new(), None, (Handlers::default(), None, None), effects, Arc::default())
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn repeated_claim_id_returns_the_same_runs() {
-        let node = OneNode::start().await;
-        node.put("a", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h")))).await;
-        let run = node.trigger("a").await;
-        let (mut executor, queue) = (executor(&node), format!("{HANDLER_QUEUE}h"));
-        executor.claim(("default".to_owned(), queue.clone()), 1);
-        let Some(CallResult::Claim { result, .. }) = executor.calls.next().await else {
-            panic!("expected a claim result")
-        };
-        let claimed = |result: ServiceResult<(Vec<LocalRun>, Option<Millis>)>| -> Vec<(RunId, Token)> {
-            result.expect("an answer").0.iter().map(|claimed| (claimed.run.id, claimed.run.token)).collect()
-        };
-        let first = claimed(result);
-        assert_eq!(first.iter().map(|(run, _)| *run).collect::<Vec<_>>(), [run]);
-        let worker = executor.worker("default");
-        let row = node.replica.store().view().worker(&worker).expect("a disk").expect("the worker has claimed");
-        let (id, queues, info) = (row.claims.last().cloned(), vec![queue], AboutWorker::default());
-        let retry_at = Claim { worker, id, queues, max: 1, lease: LEASE, about: info };
-        assert_eq!(claimed(executor.service.claim_local(retry_at).await), first);
-        node.stop().await;
-    }
-
-    #[tokio::test]
-    async fn panic_fails_the_attempt() {
-        let completion = catch_panic(async { panic!("on purpose") }).await;
-        assert!(matches!(completion, Some(Completion::Failed { retry: RetryAsked::Auto, .. })), "{completion:?}");
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn pending_heartbeat_does_not_block_other_namespaces() {
-        let timed_out = with_timeout(Duration::from_millis(1), pending::<ServiceResult<()>>()).await;
-        assert!(timed_out.is_err_and(|ServiceError(rejection)| rejection.code == Code::OutcomeUnknown));
-        let node = OneNode::start().await;
-        let mut executor = executor(&node);
-        let next_heartbeat = executor.clock.instant();
-        for (run, namespace) in [(1, "a"), (2, "b")] {
-            let (namespace, token, deadline) =
-                (namespace.to_owned(), Token(run), watch::channel(AttemptDeadline::new(next_heartbeat)).0);
-            let running =
-                ActiveRun { namespace, token, slot: SlotKind::Command, next_heartbeat, deadline, completion: None };
-            executor.running.insert(RunId(run), running);
-        }
-        executor.start_due_calls();
-        assert_eq!(executor.heartbeating, ["a", "b"].map(str::to_owned).into());
-        node.stop().await;
-    }
-
-    #[test]
-    fn heartbeat_response_renews_or_stops_the_attempt() {
-        let sent_at = seam::clock::instant();
-        let secs = Duration::from_secs;
-        let respond = |holding: Holding, expires_in: Option<u64>| {
-            let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(sent_at + secs(6)));
-            let (namespace, token, slot, completion) = (String::new(), Token(1), SlotKind::Command, None);
-            let mut running = ActiveRun { namespace, token, slot, next_heartbeat: sent_at, deadline, completion };
-            let by = (holding != Holding::Ok).then_some(sent_at + secs(30));
-            running.on_heartbeat(sent_at, holding, expires_in.map(secs), by);
-            let AttemptDeadline { lease_end: until, stop_by, .. } = *deadline_rx.borrow();
-            (stop_by == by, until.saturating_duration_since(sent_at), running.next_heartbeat > sent_at)
-        };
-        assert_eq!(respond(Holding::Ok, Some(9)), (true, secs(9), true));
-        assert_eq!(
-            respond(Holding::Ok, Some(0)),
-            (true, secs(6), true),
-            "the old lease end stays, and the heartbeat is retried"
-        );
-        assert_eq!(respond(Holding::Cancel, Some(9)), (true, secs(9), true), "the attempt has time to stop");
-        assert_eq!(respond(Holding::Cancel, None), (true, secs(6), true));
-        assert_eq!(respond(Holding::Lost, None), (true, Duration::ZERO, true), "another node may hold the run");
-    }
-
-    #[test]
-    fn earliest_stop_deadline_wins() {
-        let now = seam::clock::instant();
-        let by = |second| now + Duration::from_secs(second);
-        let mut deadline = AttemptDeadline::new(now);
-        for (requested, expected) in [(60, 60), (3600, 60), (5, 5)] {
-            deadline.cancel(by(requested));
-            assert_eq!(deadline.stop_by, Some(by(expected)));
-        }
-        deadline.stop_for_shutdown(by(2));
-        assert_eq!(
-            (deadline.stop_by, deadline.stop_completion()),
-            (Some(by(2)), Completion::Released),
-            "the attempt was cancelled before the shutdown"
-        );
-    }
-
-    #[test]
-    fn attempt_stopped_by_shutdown_is_retried() {
-        let now = seam::clock::instant();
-        let mut deadline = AttemptDeadline::new(now);
-        deadline.stop_for_shutdown(now);
-        assert!(matches!(deadline.stop_completion(), Completion::Failed { retry: RetryAsked::Auto, .. }));
-        deadline.cancel(now);
-        assert_eq!(deadline.stop_completion(), Completion::Released, "the attempt was cancelled meanwhile");
     }
 }

@@ -1,9 +1,10 @@
-//! Captured output of commands. The node that ran a command keeps the beginning and the end of its output, in order of
-//! arrival.
+//! The logs of attempts: the output of commands, and what handlers and workers log. A node keeps the beginning and the
+//! end of each log that it has made or received.
 //!
-//! Output is not part of the replicated state, apart from the tail of a failed attempt. It can be followed while the command runs. Afterwards it is a file,
-//! until newer files evict it.
+//! Logs are not part of the replicated state, apart from the tail of a failed attempt. A log can be followed while its
+//! attempt runs. Afterwards it is a file, until newer files evict it.
 
+mod appended;
 pub(crate) mod capture;
 mod files;
 mod redact;
@@ -11,17 +12,18 @@ mod redact;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{RunId, limits};
+use campanile_model::{RunId, limits, text};
 use campanile_raft::Levels;
 use campanile_runner::Stream;
 use campanile_seam as seam;
 use tokio::sync::watch;
 
+use appended::Appended;
 use files::OutputFiles;
 pub use redact::Redactor;
 
@@ -35,6 +37,13 @@ pub struct Chunk {
     pub number: u64,
     pub stream: Stream,
     pub bytes: Vec<u8>,
+}
+
+impl Chunk {
+    /// Returns the bytes that the chunk counts towards the limits.
+    fn size(&self) -> usize {
+        self.bytes.len().max(limits::LOG_LINE_BYTES_MIN)
+    }
 }
 
 /// The output of an attempt so far.
@@ -60,30 +69,46 @@ impl Log {
             last.number >= read && last.stream == stream && last.bytes.len() + bytes.len() <= MAX_MERGED_BYTES
         };
         if let Some(last) = self.chunks.back_mut().filter(fits) {
+            self.bytes -= last.size();
             last.bytes.extend_from_slice(bytes);
-        } else {
-            if self.bytes < limits::LOG_HEAD_BYTES {
-                self.head = self.next + 1;
-            }
-            self.chunks.push_back(Chunk { number: self.next, stream, bytes: bytes.to_vec() });
-            self.next += 1;
-        }
-        self.bytes += bytes.len();
-        if self.bytes > limits::LOG_HEAD_BYTES + limits::LOG_BYTES {
+            self.bytes += last.size();
             self.drop_middle();
+        } else {
+            self.extend([Chunk { number: self.next, stream, bytes: bytes.to_vec() }]);
         }
+    }
+
+    /// Appends the chunks that come after those of the log, and ignores the others.
+    fn extend(&mut self, chunks: impl IntoIterator<Item = Chunk>) {
+        for chunk in chunks {
+            if chunk.number < self.next {
+                continue;
+            }
+            self.next = chunk.number + 1;
+            if self.bytes < limits::LOG_HEAD_BYTES {
+                self.head = self.next;
+            }
+            self.bytes += chunk.size();
+            self.chunks.push_back(chunk);
+        }
+        self.drop_middle();
     }
 
     /// Drops whole chunks between the head and the tail. The tail may stay slightly above its limit.
     fn drop_middle(&mut self) {
-        let head = self.chunks.iter().take_while(|chunk| chunk.number < self.head);
-        let (index, head_bytes) = head.fold((0, 0), |(count, bytes), chunk| (count + 1, bytes + chunk.bytes.len()));
-        while let Some(chunk) = self.chunks.get(index)
-            && self.bytes - head_bytes - chunk.bytes.len() >= limits::LOG_BYTES
-        {
-            self.bytes -= chunk.bytes.len();
-            self.chunks.remove(index);
+        if self.bytes <= limits::LOG_HEAD_BYTES + limits::LOG_BYTES {
+            return;
         }
+        let head = self.chunks.iter().take_while(|chunk| chunk.number < self.head);
+        let (start, head_bytes) = head.fold((0, 0), |(count, bytes), chunk| (count + 1, bytes + chunk.size()));
+        let mut end = start;
+        while let Some(chunk) = self.chunks.get(end)
+            && self.bytes - head_bytes - chunk.size() >= limits::LOG_BYTES
+        {
+            self.bytes -= chunk.size();
+            end += 1;
+        }
+        self.chunks.drain(start..end);
     }
 
     /// Iterates over the chunks from `number` on.
@@ -140,8 +165,7 @@ impl LiveLog {
             .copied()
             .collect();
         bytes.reverse();
-        let text = String::from_utf8_lossy(&bytes).replace(|c: char| c.is_control() && !"\n\t".contains(c), "");
-        text[text.ceil_char_boundary(text.len().saturating_sub(limits::OUTPUT_TAIL_BYTES))..].to_owned()
+        text::plain_tail(&String::from_utf8_lossy(&bytes), limits::OUTPUT_TAIL_BYTES)
     }
 
     fn read(&self) -> Log {
@@ -151,7 +175,41 @@ impl LiveLog {
     }
 }
 
-/// The command output stored on a node. Clones share the same state.
+/// The log of a handler's attempt. It begins with its first line, so that handlers that log nothing cost nothing.
+pub struct HandlerLog {
+    logs: Logs,
+    run: RunId,
+    attempt: u32,
+    /// `None` if the attempt has ended without a line.
+    live: OnceLock<Option<Arc<LiveLog>>>,
+}
+
+impl HandlerLog {
+    pub fn new(logs: Logs, run: RunId, attempt: u32) -> Self {
+        Self { logs, run, attempt, live: OnceLock::new() }
+    }
+
+    pub fn add(&self, bytes: &[u8]) {
+        if let Some(live) = self.live.get_or_init(|| Some(self.logs.begin(self.run, self.attempt))) {
+            bytes.chunks(limits::LOG_LINE_BYTES).for_each(|piece| live.add(Stream::Output, piece));
+        }
+    }
+
+    /// Ends the log, and returns its tail if it has any lines.
+    pub async fn end(&self) -> Option<String> {
+        let live = self.live.get_or_init(|| None).as_ref()?;
+        self.logs.end(self.run, live).await;
+        Some(live.tail())
+    }
+}
+
+impl std::fmt::Debug for HandlerLog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HandlerLog").finish_non_exhaustive()
+    }
+}
+
+/// The logs stored on a node. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct Logs(Arc<Shared>);
 
@@ -160,6 +218,7 @@ struct Shared {
     /// The output of finished commands. `None` if no directory is configured.
     files: Option<Arc<OutputFiles>>,
     live: Mutex<BTreeMap<RunId, Arc<LiveLog>>>,
+    appended: Appended,
     closed: watch::Sender<bool>,
 }
 
@@ -209,6 +268,11 @@ impl Logs {
     /// Returns the output of an attempt, by default the last one that ran on this node. If a running command has no
     /// chunk numbered `from` or higher yet, waits up to `wait` for one.
     pub async fn read(&self, run: RunId, attempt: Option<u32>, from: u64, wait: Duration) -> Option<Log> {
+        if let Some(attempt) = attempt
+            && let Some(log) = self.read_appended((run, attempt), from).await
+        {
+            return Some(log);
+        }
         let live = lock(&self.0.live).get(&run).cloned();
         if let Some(live) = live.filter(|live| attempt.is_none_or(|attempt| attempt == live.log().attempt)) {
             let mut updates = live.updates.subscribe();

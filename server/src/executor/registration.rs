@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use campanile_model::{
-    AboutWorker, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Level, NodeId, WorkerName, excluded_nodes,
-    labels_match, node_labels, node_worker, parse_private_queue,
+    AboutWorker, BUSY_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Level, NodeId, WorkerName,
+    excluded_nodes, labels_match, node_labels, node_worker, parse_private_queue,
 };
 use campanile_store::StoreError;
 
@@ -26,7 +26,7 @@ impl Executor {
             None if queue == campanile_model::PUBLISH_QUEUE => self.backends.publishers.is_some(),
             None if queue == campanile_model::BACKUP_QUEUE => self.backends.backups.is_some(),
             None if queue == campanile_model::PLUGIN_QUEUE => cfg!(feature = "plugins"),
-            None => queue == EXEC_QUEUE && self.backends.commands.is_some(),
+            None => queue == EXEC_QUEUE && self.backends.commands().is_some(),
         }
     }
 
@@ -62,7 +62,9 @@ impl Executor {
     /// Returns the queues and labels that this node registers in a namespace.
     pub(super) fn worker_info(&self, namespace: &str) -> AboutWorker {
         let queues = self.served.get(namespace).into_iter().flatten().cloned().collect();
-        AboutWorker { queues, labels: self.labels.clone(), ..AboutWorker::default() }
+        let mut labels = self.labels.clone();
+        labels.extend(self.command_slots.clone().err().map(|reason| (BUSY_LABEL.to_owned(), reason)));
+        AboutWorker { queues, labels, ..AboutWorker::default() }
     }
 
     /// Registers this node and its queues in every namespace that it serves. A namespace with no queues left gets one

@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use campanile_model::{AttemptResult, Run, RunId, RunState, Timestamp};
+use campanile_model::{AttemptResult, RunId, RunState, Timestamp};
 use campanile_raft::{EffectEvent, Replica};
 use campanile_store::{Effect, RunChange, StoreResult, View};
 
 use crate::leader::leading::while_leading;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::run_log::error_of;
 use crate::telemetry::traces::{RunTrace, Span, SpanContext, SpanExporter, SpanKind, Tracer};
 
 const EFFECT_BUFFER: usize = 4096;
@@ -52,12 +53,6 @@ async fn observe(replica: &Replica, metrics: &Metrics, tracer: &Tracer) -> Store
         }
     }
     Ok(())
-}
-
-/// Returns why a run that has ended did not succeed.
-fn error_of(run: &Run) -> &str {
-    let last = run.attempts.last().map(|attempt| attempt.error.as_str()).filter(|error| !error.is_empty());
-    last.or(run.no_attempt_reason()).unwrap_or(run.state.as_str())
 }
 
 fn log_failure(view: &View, tracer: &Tracer, namespace: &str, run: RunId) -> StoreResult<()> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use campanile_model::{ClusterStep, Command, Level, NodeId, NodeInfo};
 use campanile_raft::{Lane, Replica, Role};
 use campanile_store::StoreResult;
+use tokio::sync::watch;
 
 use crate::leader::leading::while_leading;
 
@@ -18,16 +19,27 @@ const MAX_LAG: u64 = 1000;
 const MAX_SKEW_MS: f64 = 100.0;
 
 /// Runs until the node stops. `beat` is the interval of the nodes' heartbeats.
-pub async fn run(replica: Replica, info: NodeInfo, beat: Duration) -> StoreResult<()> {
+pub async fn run(replica: Replica, mut info: watch::Receiver<NodeInfo>, beat: Duration) -> StoreResult<()> {
+    loop {
+        let current = info.borrow_and_update().clone();
+        tokio::select! {
+            biased;
+            Ok(()) = info.changed() => {}
+            result = Box::pin(run_with(&replica, current, beat)) => return result,
+        }
+    }
+}
+
+async fn run_with(replica: &Replica, info: NodeInfo, beat: Duration) -> StoreResult<()> {
     let lead = async {
         match info.preferred_zone.as_ref().filter(|preferred| info.zone.as_ref() != Some(preferred)) {
-            Some(zone) => while_leading(&replica, || hand_over(&replica, zone, beat)).await,
+            Some(zone) => while_leading(replica, || hand_over(replica, zone, beat)).await,
             None => std::future::pending().await,
         }
     };
     tokio::select! {
         biased;
-        Err(error) = record(&replica, &info, beat) => Err(error),
+        Err(error) = record(replica, &info, beat) => Err(error),
         result = lead => result,
     }
 }

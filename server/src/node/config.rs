@@ -51,6 +51,12 @@ pub struct NodeConfig {
     pub labels: Labels,
     /// The commands that this node may run for tasks. By default it runs none.
     pub commands: Option<CommandsConfig>,
+    /// Holds back commands while the machine has no room for them.
+    pub load_check: Option<campanile_runner::LoadCheck>,
+    /// The directory for the logs of runs, unless `commands` names one. Without it, they are not kept.
+    pub logs: Option<std::path::PathBuf>,
+    /// The file that gets a JSON line for each run that ends. `-` is standard output.
+    pub run_log: Option<std::path::PathBuf>,
     /// The in-process functions that this node calls for tasks.
     pub handlers: Handlers,
     /// The clients for message brokers. Without them, the node publishes nothing, and the sources that it holds fail.
@@ -99,6 +105,9 @@ impl NodeConfig {
             trusted_proxies: Vec::new(),
             labels: Labels::new(),
             commands: None,
+            load_check: None,
+            logs: None,
+            run_log: None,
             handlers: Handlers::default(),
             connector: None,
             backups: None,

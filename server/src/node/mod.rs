@@ -5,6 +5,7 @@ pub(crate) mod bind_check;
 mod config;
 mod fd_budget;
 mod gauges;
+mod reload;
 mod scrub;
 mod shutdown;
 mod start;
@@ -64,6 +65,7 @@ pub struct Node {
     waiters: Waiters,
     events: RunEvents,
     logs: Logs,
+    settings: reload::Reloadable,
     dispatcher_ended: oneshot::Receiver<()>,
     executor_ended: oneshot::Receiver<()>,
     server_ended: Option<oneshot::Receiver<()>>,
@@ -109,6 +111,14 @@ impl Node {
             failure = self.failed() => Err(failure),
             ready = ready => ready,
         }
+    }
+
+    /// Takes over `delivery_weight`, `labels`, `commands` and `load_check` from a configuration, and ignores the rest.
+    /// Running commands are not affected.
+    pub fn reload(&self, config: &NodeConfig) -> Result<(), NodeError> {
+        crate::definition::check_node_labels(&config.labels).map_err(|why| NodeError::Labels(why.message))?;
+        self.settings.set(config);
+        Ok(())
     }
 
     pub fn replica(&self) -> &Replica {

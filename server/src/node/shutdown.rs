@@ -140,6 +140,7 @@ impl Node {
             if let Some(ended) = server_ended {
                 let _ = ended.await;
             }
+            logs.write_appended().await;
             access.flush_on_shutdown(&replica).await;
             // The node may have been elected while it drained.
             if !is_cluster_stopping(&replica) {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use campanile_model::{AllowedCommands, NodeInfo, ZONE_LABEL};
 use campanile_raft::{Replica, ReplicaConfig, RunQuery, RunQueryReply};
 use campanile_seam::{self as seam, Clock, Supervisor, ThreadPool, Threads, knob};
 use campanile_store::StoreError;
@@ -15,6 +14,7 @@ use tokio::sync::oneshot;
 
 use super::config::NodeConfig;
 use super::fd_budget::ConnectionLimits;
+use super::reload::Reloadable;
 use super::{Node, NodeError, gauges, scrub};
 use crate::auth::Auth;
 use crate::definition::check_node_labels;
@@ -32,6 +32,7 @@ use crate::service::claims::waiters;
 use crate::service::{self, Service, read_local_output};
 use crate::telemetry::certificates::Certificates;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::run_log;
 use crate::telemetry::traces::Tracer;
 use crate::transport::common::ApiState;
 use crate::transport::common::admission::{BatchLimiter, BodyBudget};
@@ -98,7 +99,7 @@ impl Node {
         let draining = Arc::new(AtomicBool::new(false));
         let disk_full = Arc::new(AtomicBool::new(false));
 
-        let logs = config.commands.as_ref().and_then(|commands| commands.logs.clone());
+        let logs = config.commands.as_ref().and_then(|commands| commands.logs.clone()).or(config.logs.clone());
         let logs = logs.map_or_else(Logs::default, |dir| Logs::open(dir, replica.levels().clone()));
         let (dispatcher_handle, queries) = DispatcherHandle::channel();
         let (query_logs, query_dispatcher, api_threads) = (logs.clone(), dispatcher_handle.clone(), Threads::current());
@@ -124,11 +125,21 @@ impl Node {
 
         let supervisor = replica.supervisor();
         let tracer = Tracer::new(replica.clone(), config.spans.clone());
+        if let Some(path) = config.run_log.clone() {
+            let ends = replica.subscribe("run-log", run_log::EFFECT_BUFFER, run_log::is_relevant);
+            start(&deliveries, supervisor, "run-log", run_log::write(path, ends, replica.clone(), tracer.clone()));
+        }
+        let writing = logs.clone().keep_writing();
+        start(&deliveries, supervisor, "logs", async move {
+            writing.await;
+            Ok(())
+        });
+        let settings = Reloadable::new(&config);
         let (targets_sender, targets) = oneshot::channel();
         let dispatcher = {
             let config = DispatcherConfig {
                 node,
-                weight: config.delivery_weight,
+                weight: settings.delivery_weight.clone(),
                 connections: connections.webhooks,
                 connections_per_host: connections.webhooks_per_host,
                 max_open_connections: connections.webhooks_open,
@@ -167,19 +178,11 @@ impl Node {
         start(&leading, supervisor, "inboxes", crate::events::inbox::run(replica.clone(), clock.clone()));
         start(&scans, supervisor, "alerts", crate::leader::alerts::evaluate(replica.clone(), metrics.clone()));
         start(&deliveries, supervisor, "observer", observer::run(replica.clone(), metrics.clone(), tracer.clone()));
-        let info = NodeInfo {
-            api: config.replica.api_advertise.clone(),
-            zone: config.labels.get(ZONE_LABEL).cloned(),
-            preferred_zone: config.preferred_zone.clone(),
-            commands: Some(config.commands.as_ref().map_or_else(AllowedCommands::default, |commands| {
-                AllowedCommands { programs: commands.rules.programs.clone(), shell: commands.rules.shell }
-            })),
-        };
         start(
             &leading,
             supervisor,
             "zones",
-            crate::leader::zones::run(replica.clone(), info, config.replica.timing.beat),
+            crate::leader::zones::run(replica.clone(), settings.info.subscribe(), config.replica.timing.beat),
         );
         let gauges = gauges::watch(
             node,
@@ -236,8 +239,7 @@ impl Node {
             replica.subscribe("executor", knob!(ExecutorEffects, executor::EFFECT_BUFFER), executor::is_relevant);
         let executor = Executor::new(
             service.clone(),
-            config.labels.clone(),
-            config.commands.as_ref(),
+            settings.executor.subscribe(),
             (
                 config.handlers.clone(),
                 config.connector.clone().map(|connector| Publishers::new(service.clone(), connector)),
@@ -312,6 +314,7 @@ impl Node {
             waiters,
             events,
             logs,
+            settings,
             dispatcher_ended,
             executor_ended,
             server_ended,

@@ -6,9 +6,10 @@ use std::sync::atomic::Ordering;
 
 use campanile_model::api::{EndedRun, Why, WhyView};
 use campanile_model::{
-    Admission, AttemptResult, BlockedOn, Code, Concurrency, EXCLUDED_HANDLERS_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE,
-    HANDLER_QUEUE, Labels, NodeId, OnEndState, QueueBinding, QueueStage, Run, RunId, RunPolicyState, RunState,
-    TaskName, TaskSpec, Timestamp, WorkerOrder, effective_wait_start, excluded_nodes, labels_match, limits, templates,
+    Admission, AttemptResult, BUSY_LABEL, BlockedOn, Code, Concurrency, EXCLUDED_HANDLERS_LABEL, EXCLUDED_NODES_LABEL,
+    EXEC_QUEUE, HANDLER_QUEUE, Labels, NodeId, OnEndState, QueueBinding, QueueStage, Run, RunId, RunPolicyState,
+    RunState, TaskName, TaskSpec, Timestamp, WorkerName, WorkerOrder, effective_wait_start, excluded_nodes,
+    labels_match, limits, templates,
 };
 use campanile_raft::RunQuery;
 use campanile_store::{RunBlob, View, WorkerQuery};
@@ -188,7 +189,10 @@ impl Service {
                 } else if let Some(rate) = queue.settings.rate.filter(|_| opens_at.is_some()) {
                     (Why::RateReached, format!("queue {name:?} is limited to {rate}"), opens_at)
                 } else if let Some(worker) = &work.route.worker {
-                    (Why::InLine, format!("only worker {worker:?} can claim it"), None)
+                    let row = view.worker(&WorkerName { namespace: namespace.clone(), name: worker.clone() })?;
+                    let busy = row.and_then(|mut row| row.about.labels.remove(BUSY_LABEL));
+                    let busy = busy.map(|reason| format!(", and it has no room ({reason})")).unwrap_or_default();
+                    (Why::InLine, format!("only worker {worker:?} can claim it{busy}"), None)
                 } else if let Some(detail) = describe_unrunnable(view, (namespace, name), &work.route.labels, now)? {
                     (Why::InLine, detail, None)
                 } else if let Some(missing) = describe_no_workers(view, namespace, name, &work.route.labels, now)? {
@@ -440,27 +444,31 @@ fn describe_no_workers(
     now: Timestamp,
 ) -> ServiceResult<Option<String>> {
     let mut query = WorkerQuery { namespace: namespace.to_owned(), after: None, max: limits::PAGE_ITEMS };
-    let mut inactive = Vec::new();
+    let (mut inactive, mut busy) = (Vec::new(), Vec::new());
     loop {
         let page = view.list_workers(&query)?;
         for (name, row) in page.items {
             if !serves(queue, &name, &row, now) || !labels_match(labels, &row.about.labels) {
                 continue;
             }
-            if row.order == WorkerOrder::Work {
-                return Ok(None);
+            // A node's load holds back only its commands.
+            match row.about.labels.get(BUSY_LABEL).filter(|_| queue == EXEC_QUEUE || !queue.starts_with('@')) {
+                _ if row.order != WorkerOrder::Work => inactive.push(name),
+                Some(reason) => busy.push(format!("{name} ({reason})")),
+                None => return Ok(None),
             }
-            inactive.push(name);
         }
         query.after = page.next;
         if query.after.is_none() {
             break;
         }
     }
-    if !inactive.is_empty() {
-        let others = if inactive.len() > MAX_LISTED { " and others" } else { "" };
-        inactive.truncate(MAX_LISTED);
-        return Ok(Some(format!("the matching workers are paused or drained: {}{others}", inactive.join(", "))));
+    for (state, mut workers) in [("have no room", busy), ("are paused or drained", inactive)] {
+        if !workers.is_empty() {
+            let others = if workers.len() > MAX_LISTED { " and others" } else { "" };
+            workers.truncate(MAX_LISTED);
+            return Ok(Some(format!("the matching workers {state}: {}{others}", workers.join(", "))));
+        }
     }
     if labels.contains_key(EXCLUDED_HANDLERS_LABEL) {
         return Ok(Some("the workers of its queue have no handler for it; it waits for one that has".into()));
@@ -492,8 +500,8 @@ mod tests {
     use std::iter;
 
     use campanile_model::{
-        AboutWorker, AttemptAction, AttemptItem, Command, HttpTarget, Outcome, Quota, Reply, TriggerTask, WorkerName,
-        node_labels, node_worker,
+        AboutWorker, AttemptAction, AttemptItem, Command, HttpTarget, Outcome, Quota, Reply, TriggerTask, node_labels,
+        node_worker,
     };
     use campanile_raft::Lane;
 

@@ -147,7 +147,7 @@ impl Service {
     }
 
     /// Returns the error for a run whose queue the caller may not work on.
-    fn forbidden(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<Option<ServiceError>> {
+    pub(super) fn forbidden(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<Option<ServiceError>> {
         match check_runs(&self.view(), by.rights(), namespace, std::iter::once(run)) {
             Ok(()) => Ok(None),
             Err(rejection) if rejection.code == Code::Forbidden => Ok(Some(ServiceError(rejection))),
@@ -288,7 +288,7 @@ fn local_completion_reply(
 
 /// Returns whether another worker holds the attempt, whose token anyone can read. With authentication on, the log
 /// checks this again.
-fn is_held_by_other(run: &Run, token: Token, worker: &str) -> bool {
+pub(super) fn is_held_by_other(run: &Run, token: Token, worker: &str) -> bool {
     let current_lease = run.lease().filter(|_| run.token == token);
     current_lease.is_some_and(|lease| lease.worker != worker)
 }
@@ -353,6 +353,8 @@ fn completed_run(run: RunId, reply: CompleteReply) -> CompletedRun {
 /// Converts a report to what the log can hold at this level.
 fn completion_item(run: RunReport, level: Level) -> CompleteItem {
     let stack = run.stack.filter(|_| level >= Level::V17).map(|stack| text::shorten(stack, limits::STACK_BYTES));
+    let tail = run.output_tail.filter(|_| level >= Level::V17);
+    let output_tail = tail.map(|tail| text::plain_tail(&tail, limits::OUTPUT_TAIL_BYTES));
     let result = match run.result {
         WorkResult::Succeed => Completion::Succeeded { output: run.output },
         WorkResult::Fail => Completion::Failed {
@@ -368,7 +370,7 @@ fn completion_item(run: RunReport, level: Level) -> CompleteItem {
             _ => Completion::Released,
         },
     };
-    CompleteItem { run: run.run, token: run.token, result, stack }
+    CompleteItem { run: run.run, token: run.token, result, stack, output_tail }
 }
 
 fn check_blob_size(field: &str, json: Option<&Json>) -> ServiceResult<()> {
@@ -390,6 +392,7 @@ fn check_completion(run: &RunReport) -> ServiceResult<()> {
             invalid("retry", "only with `fail`, or as a delay with `release`")
         }
         result if result != WorkResult::Fail && run.stack.is_some() => invalid("stack", "only with `fail`"),
+        result if result != WorkResult::Fail && run.output_tail.is_some() => invalid("output_tail", "only with `fail`"),
         result if result != WorkResult::Decline && run.unhandled => invalid("unhandled", "only with `decline`"),
         result if result != WorkResult::Succeed && run.output.is_some() => invalid("output", "only with `succeed`"),
         _ => match run.retry {

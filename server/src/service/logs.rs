@@ -1,7 +1,8 @@
-//! Serves the output of commands. Only the node that ran a command has its output; other nodes request it from there.
+//! Serves the logs of runs. The log of a command or a handler is on the node that ran it; other nodes request it from
+//! there. For workers' logs, see [`super::worker_logs`].
 
 use campanile_model::api::{LogLine, RunLog};
-use campanile_model::{Code, EXEC_QUEUE, Level, Millis, NodeId, RunId, limits};
+use campanile_model::{Code, EXEC_QUEUE, HANDLER_QUEUE, Level, Millis, NodeId, Run, RunId, limits, text};
 use campanile_raft::RunQuery;
 use campanile_runner::Stream;
 
@@ -13,9 +14,8 @@ use crate::executor::output::{Chunk, Logs};
 const NOT_STARTED_WAIT: Millis = Millis(200);
 
 impl Service {
-    /// Returns an attempt's output from line `from` on, fetching it from the node that ran it. The default is the
-    /// latest attempt. Waits up to `wait` if there is no new output. A command that has printed nothing, or has not
-    /// started, has no lines.
+    /// Returns an attempt's log from line `from` on. The default is the latest attempt. Waits up to `wait` if there is
+    /// no new output. A command that has printed nothing, or has not started, has no lines.
     pub async fn run_log(
         &self,
         by: &Principal,
@@ -32,53 +32,83 @@ impl Service {
         }
         self.barrier(Consistency::Linearizable).await?;
         let (row, _) = find_run(&self.view(), namespace, run)?;
-        let not_found = |why: &str| ServiceError::new(Code::LogNotFound, format!("run {run}: {why}"));
         if row.is_workflow() {
-            return Err(not_found("each of its steps has its own output"));
+            return Err(not_found(run, "each of its steps has its own output"));
         }
         if row.shards().is_some() {
-            return Err(not_found("each of its parts has its own output"));
-        }
-        if row.work.as_ref().is_none_or(|work| work.route.queue != EXEC_QUEUE) {
-            return Err(not_found("only commands have output"));
+            return Err(not_found(run, "each of its parts has its own output"));
         }
         let attempt = attempt.unwrap_or(row.attempt);
+        let queue = row.work.as_ref().map(|work| work.route.queue.as_str());
+        let log = match queue {
+            _ if attempt < row.attempt && row.attempts.iter().all(|record| record.number != attempt) => {
+                let why = format!("attempt {attempt} is not among its last {}", limits::ATTEMPT_HISTORY);
+                return Err(not_found(run, &why));
+            }
+            Some(EXEC_QUEUE) => return self.node_log(&row, attempt, from, wait).await,
+            Some(queue) if queue.starts_with(HANDLER_QUEUE) => self.node_log(&row, attempt, from, wait).await?,
+            Some(queue) if !queue.starts_with('@') => Box::pin(self.worker_log(run, attempt, from, wait)).await?,
+            _ => return Err(not_found(run, "only commands, handlers and the runs of queues have logs")),
+        };
+        // Released clients expect this error for a run that is not a command.
+        if log.next == 0 && log.unreachable.is_empty() && (log.ended || wait == Millis(0)) {
+            return Err(not_found(run, if log.ended { "it has logged nothing" } else { "it has logged nothing yet" }));
+        }
+        Ok(log)
+    }
+
+    /// Reads the log of an attempt that a node has made.
+    async fn node_log(&self, row: &Run, attempt: u32, from: u64, wait: Millis) -> ServiceResult<RunLog> {
         let record = row.attempts.iter().find(|record| record.number == attempt);
         let node =
             record.map(|record| record.node).or(row.node().filter(|_| attempt == row.attempt)).unwrap_or_default();
-        if record.is_none() && attempt < row.attempt {
-            return Err(not_found(&format!("attempt {attempt} is not among its last {}", limits::ATTEMPT_HISTORY)));
-        }
         let log = if node == NodeId::default() {
             None
-        } else if node == self.node {
-            read_local_output(node, &self.logs, run, Some(attempt), from, wait).await
-        } else if self.replica.status().nodes.iter().all(|member| member.id != node) {
-            return Err(not_found("the node that ran it has left the cluster"));
+        } else if self.replica.status().nodes.iter().all(|member| member.id != node) && node != self.node {
+            return Err(not_found(row.id, "the node that ran it has left the cluster"));
         } else {
-            let query = if self.view().level() >= Level::V16 {
-                RunQuery::AttemptOutput { attempt, from, wait }
-            } else {
-                RunQuery::Output { from, wait }
-            };
-            let unreachable = |why: String| {
-                ServiceError::new(Code::NotReady, format!("node {node} has the output, but does not respond: {why}"))
-            };
-            tokio::select! {
-                biased;
-                reply = self.replica.query_run(node, run, query) => reply.map_err(unreachable)?.log,
-                () = self.logs.closed() => return Err(ServiceError::new(Code::ShuttingDown, "this node is shutting down")),
-            }
+            self.log_on(node, row.id, attempt, from, wait).await?
         };
-        if let Some(log) = log.filter(|log| log.attempt == attempt) {
+        if let Some(log) = log {
             return Ok(log);
         }
         let ended = record.is_some() || row.state.is_finished();
         if !ended {
             self.clock.sleep(wait.min(NOT_STARTED_WAIT).to_std()).await;
         }
-        Ok(RunLog { node, attempt, ended, items: Vec::new(), next: from })
+        Ok(RunLog { node, attempt, ended, items: Vec::new(), next: from, unreachable: Vec::new() })
     }
+
+    /// Returns what one node has of an attempt's log.
+    pub(super) async fn log_on(
+        &self,
+        node: NodeId,
+        run: RunId,
+        attempt: u32,
+        from: u64,
+        wait: Millis,
+    ) -> ServiceResult<Option<RunLog>> {
+        if node == self.node {
+            return Ok(read_local_output(node, &self.logs, run, Some(attempt), from, wait).await);
+        }
+        let query = if self.view().level() >= Level::V16 {
+            RunQuery::AttemptOutput { attempt, from, wait }
+        } else {
+            RunQuery::Output { from, wait }
+        };
+        let unreachable = |why: String| {
+            ServiceError::new(Code::NotReady, format!("node {node} has the output, but does not respond: {why}"))
+        };
+        tokio::select! {
+            biased;
+            reply = self.replica.query_run(node, run, query) => Ok(reply.map_err(unreachable)?.log.filter(|log| log.attempt == attempt)),
+            () = self.logs.closed() => Err(ServiceError::new(Code::ShuttingDown, "this node is shutting down")),
+        }
+    }
+}
+
+fn not_found(run: RunId, why: &str) -> ServiceError {
+    ServiceError::new(Code::LogNotFound, format!("run {run}: {why}"))
 }
 
 /// Reads an attempt's output on this node, from line `from` on. Waits as [`Logs::read`] does.
@@ -93,7 +123,7 @@ pub async fn read_local_output(
     let log = logs.read(run, attempt, from, wait.to_std()).await?;
     // Decode from the start, because a character may begin in an earlier piece.
     let items = decode_lines(log.chunks_from(0)).filter(|line| line.number >= from).collect();
-    Some(RunLog { node, attempt: log.attempt, ended: log.ended, items, next: log.next() })
+    Some(RunLog { node, attempt: log.attempt, ended: log.ended, items, next: log.next(), unreachable: Vec::new() })
 }
 
 /// Decodes pieces as UTF-8. A character that is split across pieces goes into the line where it ends.
@@ -101,14 +131,7 @@ fn decode_lines<'a>(pieces: impl Iterator<Item = &'a Chunk>) -> impl Iterator<It
     let mut cut = [Vec::new(), Vec::new()];
     pieces.map(move |piece| {
         let error = piece.stream == Stream::Error;
-        let bytes = &mut cut[usize::from(error)];
-        bytes.extend_from_slice(&piece.bytes);
-        let last = bytes.utf8_chunks().last().map(|chunk| chunk.invalid()).unwrap_or_default();
-        let is_cut = std::str::from_utf8(last).is_err_and(|error| error.error_len().is_none());
-        let whole = bytes.len() - if is_cut { last.len() } else { 0 };
-        let rest = bytes.split_off(whole);
-        let text = String::from_utf8_lossy(&std::mem::replace(bytes, rest)).into_owned();
-        LogLine { number: piece.number, error, text }
+        LogLine { number: piece.number, error, text: text::decode_piece(&mut cut[usize::from(error)], &piece.bytes) }
     })
 }
 

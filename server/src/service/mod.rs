@@ -53,6 +53,7 @@ mod steps;
 mod tasks;
 #[cfg(feature = "grpc")]
 pub mod watch;
+mod worker_logs;
 mod workers;
 mod workflows;
 mod write;

@@ -160,10 +160,12 @@ pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunVie
         (None, Some(workflow)) => view.workflow_payload(&workflow)?,
         (None, None) => view.run_spec(&run)?.and_then(|spec| spec.payload),
     };
-    let stack = if run.details.has_stack { view.run_blob(id, RunBlob::Stack)? } else { None };
-    let stack = stack.and_then(|stack| serde_json::from_str(stack.as_str()).ok());
-    let stack = stack.filter(|text: &String| !text.is_empty());
-    let (stack, output_tail) = if run.target_kind() == "exec" { (None, stack) } else { (stack, None) };
+    let text = |is_stored: bool, kind| -> ServiceResult<Option<String>> {
+        let json = if is_stored { view.run_blob(id, kind)? } else { None };
+        Ok(json.and_then(|json| serde_json::from_str(json.as_str()).ok()).filter(|text: &String| !text.is_empty()))
+    };
+    let stack = text(run.details.has_stack, RunBlob::Stack)?;
+    let output_tail = text(run.details.has_output_tail, RunBlob::OutputTail)?;
     Ok(RunView { payload, stack, output_tail, ..with_output(view, run, task)? })
 }
 

@@ -6,6 +6,7 @@ mod events;
 pub(crate) mod metrics;
 mod process;
 pub(crate) mod queues;
+pub(crate) mod run_log;
 pub(crate) mod runs;
 pub(crate) mod text_format;
 pub(crate) mod traces;

@@ -1,4 +1,4 @@
-//! Stores the output of finished commands, one file per attempt. The oldest files are deleted when the size limit is
+//! Stores logs, one file per attempt. The oldest files are deleted when the size limit is
 //! reached.
 
 use std::fs;
@@ -15,6 +15,8 @@ use super::{Log, lock};
 
 /// A file occupies whole disk blocks, however small it is.
 const BLOCK: u64 = 4096;
+/// The extension of a file that is being written.
+const PARTIAL: &str = "new";
 
 pub struct OutputFiles {
     dir: PathBuf,
@@ -23,7 +25,7 @@ pub struct OutputFiles {
     index: Mutex<FileIndex>,
 }
 
-/// A run and an attempt number. The file of the last attempt on this node has no number in its name.
+/// A run and an attempt number. The file of the last attempt that this node made has no number in its name.
 type FileName = (RunId, Option<u32>);
 
 /// The existing files, oldest first, and the disk space that they occupy.
@@ -101,16 +103,30 @@ impl OutputFiles {
             let size = index.remove(last);
             index.add(earlier, size);
         }
-        if log.next == 0 {
-            return;
+        if log.next > 0 {
+            self.replace(last, log);
         }
-        let bytes = codec::encode(log, self.levels.current());
-        if let Err(error) = fs::write(self.path(last), &bytes) {
-            tracing::warn!(%run, %error, "cannot write the command's output to its file; the output is lost");
+    }
+
+    /// Adds a worker's newer lines to their attempt's file.
+    pub fn merge(&self, run: RunId, newer: &Log) {
+        let earlier = self.read(run, Some(newer.attempt));
+        let mut log = earlier.unwrap_or_else(|| Log { attempt: newer.attempt, ..Log::default() });
+        log.extend(newer.chunks.iter().cloned());
+        self.replace((run, Some(log.attempt)), &log);
+    }
+
+    /// Writes a file under another name first, so that neither a reader nor a crash finds a part of it.
+    fn replace(&self, name: FileName, log: &Log) {
+        let (bytes, path) = (codec::encode(log, self.levels.current()), self.path(name));
+        let partial = path.with_extension(PARTIAL);
+        if let Err(error) = fs::write(&partial, &bytes).and_then(|()| fs::rename(&partial, path)) {
+            tracing::warn!(run = %name.0, %error, "cannot write the run's log to its file; the output is lost");
+            let _ = fs::remove_file(partial);
             return;
         }
         let mut index = lock(&self.index);
-        index.add(last, bytes.len() as u64);
+        index.add(name, bytes.len() as u64);
         while let Some(oldest) = index.evict_next() {
             let _ = fs::remove_file(self.path(oldest));
         }

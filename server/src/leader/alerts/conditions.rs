@@ -246,7 +246,9 @@ impl Subject<'_> {
 /// Returns how long a finished run took. The wait for a worker does not count.
 fn duration(run: &Run) -> Millis {
     let claimed_at = run.work.as_ref().and_then(|work| match &work.stage {
-        QueueStage::Leased(lease) => Some(lease.times_out.saturating_sub(work.route.timeout).max(run.fired_at)),
+        QueueStage::Leased(lease) => {
+            Some(lease.times_out.saturating_sub(work.route.timeout).saturating_sub(run.details.grace).max(run.fired_at))
+        }
         _ => None,
     });
     run.finished_at.unwrap_or(run.fired_at).since(claimed_at.unwrap_or(run.fired_at))

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, Claimed, ClaimedRun, Held, RefusedQueue};
 use campanile_model::codec::encoded_len;
 use campanile_model::{
-    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey, HANDLERS_LABEL,
-    Json, Labels, Level, Millis, Rejection, Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits,
-    private_queue,
+    AboutWorker, BUSY_LABEL, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey,
+    GRACE_LABEL, HANDLERS_LABEL, Json, Labels, Level, Millis, Rejection, Reply, Run, RunId, TaskId, Timestamp,
+    WorkerName, WorkerOrder, limits, private_queue,
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
@@ -67,7 +67,7 @@ impl Service {
         check_claim(&request)?;
         let (completions, heartbeats) = (take(&mut request.completions), take(&mut request.heartbeats));
         if completions.is_empty() && heartbeats.is_empty() {
-            return Ok(self.claim_runs(by, namespace, request, Effort::Thorough).await?.into());
+            return self.claim_runs(by, namespace, request, Effort::Thorough).await;
         }
         let worker = request.worker.clone();
         let completing = (!completions.is_empty())
@@ -78,7 +78,7 @@ impl Service {
         // Boxed, so that the many claims that only wait stay small.
         let (renewed, completed, claimed) =
             Box::pin(join3(OptionFuture::from(renewing), OptionFuture::from(completing), claiming)).await;
-        let mut response = ClaimResponse::from(claimed?);
+        let mut response = claimed?;
         response.completions = completed.transpose()?.map_or_else(Vec::new, |completed| completed.runs);
         response.heartbeats = renewed.transpose()?.map_or_else(Vec::new, |renewed| renewed.runs);
         Ok(response)
@@ -90,14 +90,24 @@ impl Service {
         namespace: String,
         mut request: ClaimRequest,
         effort: Effort,
-    ) -> ServiceResult<Claimed> {
-        if let Some(handlers) = request.handlers.take().filter(|_| self.replica.levels().current() >= Level::V17) {
-            request.labels.insert(HANDLERS_LABEL.to_owned(), handlers);
-        }
+    ) -> ServiceResult<ClaimResponse> {
+        let is_current = self.replica.levels().current() >= Level::V17;
+        let grace = request.grace.filter(|_| is_current);
+        let internal_labels = [
+            (HANDLERS_LABEL, request.handlers.take().filter(|_| is_current)),
+            (GRACE_LABEL, grace.map(|grace| grace.to_string())),
+            (BUSY_LABEL, request.busy.clone()),
+        ];
+        request.labels.extend(internal_labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
         let started = self.clock.instant();
         let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
         let claimed = self.wait_for_runs(by, namespace, request, started, effort).await?;
-        Ok(Claimed { refused, ..claimed })
+        let mut response = ClaimResponse::from(Claimed { refused, ..claimed });
+        for claimed in response.runs.iter().filter(|_| grace.is_some()) {
+            let work = self.view().run(claimed.run)?.and_then(|run| run.work);
+            response.timeouts.push(work.map_or(Millis(0), |work| work.route.timeout));
+        }
+        Ok(response)
     }
 
     async fn wait_for_runs(
@@ -126,7 +136,7 @@ impl Service {
         // Two kinds of claim need a read barrier before they can return empty. One with an id may have been granted
         // before, on any node, and its response lost. One with a short wait must not miss runs only because this node
         // lags.
-        let is_thorough = effort == Effort::Thorough;
+        let is_thorough = effort == Effort::Thorough && request.busy.is_none();
         let needs_barrier = is_thorough && (request.claim_id.is_some() || request.wait <= BARRIER_INTERVAL);
         let pause = self.until_next_barrier().min(request.wait.to_std());
         let mut barrier_at = needs_barrier.then(|| self.clock.instant() + pause);
@@ -200,7 +210,7 @@ impl Service {
             Some(mode) => mode,
             None => self.view().worker(worker)?.map(|stored| stored.order).unwrap_or_default(),
         };
-        let may_work = mode == WorkerOrder::Work;
+        let may_work = mode == WorkerOrder::Work && request.busy.is_none();
         let queues = with_private_queues(&self.view(), worker, &request.queues)?;
         let has_claimable = may_work && self.has_claimable(&worker.namespace, &queues, &request.labels, is_woken)?;
         Ok((mode, queues, has_claimable))
@@ -471,29 +481,33 @@ fn claimed_run(
         lease.period.min(lease.times_out.since(since))
     });
     let expires_in = Millis(remaining.0 + waited.0);
-    let (task, payload) = (definition.0.clone(), view.own_payload(&run)?.or_else(|| definition.1.clone()));
-    let work = run.work.as_ref();
-    let checkpoint = match work {
+    let payload = view.own_payload(&run)?.or_else(|| definition.1.clone());
+    let checkpoint = match &run.work {
         Some(work) if work.checkpoint => view.run_blob(run.id, RunBlob::Checkpoint)?,
         _ => None,
     };
-    Ok(ClaimedRun {
+    Ok(ClaimedRun { payload, checkpoint, ..described_run(&run, &definition.0, expires_in) })
+}
+
+/// Describes a leased run of this task, without its payload and checkpoint.
+pub(crate) fn described_run(run: &Run, task: &str, expires_in: Millis) -> ClaimedRun {
+    ClaimedRun {
         run: run.id,
         token: run.token,
-        task: run.task_name(&task).to_owned(),
-        queue: work.map(|work| work.route.queue.clone()).unwrap_or_default(),
+        task: run.task_name(task).to_owned(),
+        queue: run.work.as_ref().map(|work| work.route.queue.clone()).unwrap_or_default(),
         attempt: run.attempt,
         scheduled_at: run.scheduled_for(),
         occurrence: run.occurrence(),
-        payload,
-        checkpoint,
+        payload: None,
+        checkpoint: None,
         expires_in,
         traceparent: run.trace().map(|(parent, _)| parent.to_owned()),
         tracestate: run.trace().and_then(|(_, state)| state).map(str::to_owned),
         part: run.part(),
         workflow: run.step().map(Into::into),
         event: run.event().cloned(),
-    })
+    }
 }
 
 fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
@@ -515,6 +529,7 @@ fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
     let spans = [
         ("wait", request.wait, Millis(0), limits::CLAIM_WAIT),
         ("lease", request.lease, limits::LEASE_MIN, limits::LEASE_MAX),
+        ("grace", request.grace.unwrap_or_default(), Millis(0), limits::CANCEL_GRACE_MAX),
     ];
     for (field, span, min, max) in spans {
         within(field, span.0, min.0, max.0, format!("{span} is not between {min} and {max}"))?;
@@ -534,7 +549,7 @@ fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
     }
     // Apply the same rules as for a task's labels: no task could select any others.
     check_labels("labels", &request.labels)?;
-    for (field, text) in [("zone", &request.zone), ("version", &request.version)] {
+    for (field, text) in [("zone", &request.zone), ("version", &request.version), ("busy", &request.busy)] {
         check_bytes(field, text.as_deref().unwrap_or_default(), limits::LABEL_BYTES)?;
     }
     Ok(())

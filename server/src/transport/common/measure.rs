@@ -56,8 +56,10 @@ fn begin_span(api: &Api, route: &str, request: &mut Request) -> Option<Span> {
     let parent = extract::trace(request.headers(), Level::V16).and_then(|trace| SpanContext::parse(&trace));
     let grpc = request.extensions().get::<&Operation>().copied();
     let (http_route, is_read) = grpc.map_or((route, request.method().is_safe()), |op| (op.route, op.method == "GET"));
-    let is_of_worker =
-        [op::CLAIM, op::BEAT, op::COMPLETE].iter().flat_map(Operation::routes).any(|of| of == http_route);
+    let is_of_worker = [op::CLAIM, op::BEAT, op::COMPLETE, op::APPEND_LOGS]
+        .iter()
+        .flat_map(Operation::routes)
+        .any(|of| of == http_route);
     if !http_route.starts_with("/v1/") || (parent.is_none() && (is_read || is_of_worker)) {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Serves the output of commands, as a page or as a stream of Server-Sent Events.
+//! Serves the logs of runs, as a page or as a stream of Server-Sent Events.
 
 use std::convert::Infallible;
 
@@ -7,11 +7,12 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use campanile_model::api::RunLog;
-use campanile_model::{Millis, RunId};
+use campanile_model::{Code, Millis, NodeId, RunId};
 use futures::stream;
 use http::HeaderMap;
 use http::header::ACCEPT;
 use serde::Deserialize;
+use serde_json::json;
 
 use super::events::event_stream;
 use super::runs::RunPath;
@@ -34,7 +35,7 @@ pub struct LogParams {
     wait: Millis,
 }
 
-/// Returns the output of a run's command. With `Accept: text/event-stream`, streams it until the command ends.
+/// Returns the log of a run's attempt. With `Accept: text/event-stream`, streams it until the attempt ends.
 #[utoipa::path(get, path = op::RUN_LOGS.route, operation_id = op::RUN_LOGS.name, tag = "runs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("attempt" = Option<u32>, Query, description = "Attempt number, starting at 1; the latest by default"),
@@ -49,8 +50,10 @@ pub async fn read(
     headers: HeaderMap,
 ) -> ServiceResult<Response> {
     let run = path.run()?;
-    let mut log = api.service.run_log(&caller, &path.ns, run, params.attempt, params.from, params.wait).await?;
     let wants_stream = headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream"));
+    // A stream waits for a worker's first line.
+    let wait = params.wait.max(Millis(wants_stream.into()));
+    let mut log = api.service.run_log(&caller, &path.ns, run, params.attempt, params.from, wait).await?;
     if !wants_stream {
         return Ok(Json(log).into_response());
     }
@@ -89,12 +92,16 @@ impl LogSubscription {
             Some(log) => log,
             None if self.next == u64::MAX || self.api.service.events.is_closed() => return None,
             None => {
-                // An error ends the stream. The client gets the error when it reconnects.
-                self.api
-                    .service
-                    .run_log(&self.caller, &self.namespace, self.run, Some(self.attempt), self.next, KEEP_ALIVE)
-                    .await
-                    .ok()?
+                let (service, attempt) = (&self.api.service, Some(self.attempt));
+                match service.run_log(&self.caller, &self.namespace, self.run, attempt, self.next, KEEP_ALIVE).await {
+                    Ok(log) => log,
+                    Err(error) if error.0.code == Code::LogNotFound => {
+                        self.next = u64::MAX;
+                        return Some((Ok(ended_event(&[])), self));
+                    }
+                    // The client gets the error when it reconnects.
+                    Err(_) => return None,
+                }
             }
         };
         self.next = if log.ended { u64::MAX } else { log.next };
@@ -104,10 +111,15 @@ impl LogSubscription {
         };
         let mut text: String = log.items.iter().map(line).collect();
         if log.ended {
-            text.push_str("event: ended\ndata: {}\n\n");
+            text.push_str(&ended_event(&log.unreachable));
         } else if text.is_empty() {
             text.push_str(": nothing new\n\n");
         }
         Some((Ok(text), self))
     }
+}
+
+fn ended_event(unreachable: &[NodeId]) -> String {
+    let data = if unreachable.is_empty() { json!({}) } else { json!({ "unreachable": unreachable }) };
+    format!("event: ended\ndata: {data}\n\n")
 }

@@ -121,6 +121,7 @@ handlers! {
         CLAIM => work::claim,
         BEAT => work::beat,
         COMPLETE => work::complete,
+        APPEND_LOGS => work::append_logs,
         LIST_QUEUES => work::list_queues,
         GET_QUEUE => work::get_queue,
         PUT_QUEUE => work::put_queue,

@@ -5,8 +5,9 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::{Extension, Json};
 use campanile_model::api::{
-    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, CompleteRequest, Completed, DeadAnswer, DeadRequest,
-    Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
+    AppendLogsRequest, BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimResponse, CompleteRequest, Completed,
+    DeadAnswer, DeadRequest, LogsAppended, Page, Problem, QUEUE_READ_ONLY_FIELDS, QueueView, RetryRequest, RunReport,
+    RunView, Triggered, WhyView, WorkerView,
 };
 use campanile_model::{Code, QueueSettings, WorkerName, WorkerOrder, limits};
 use campanile_store::WorkerQuery;
@@ -84,6 +85,21 @@ pub async fn complete(
     let completed = report.complete(&api, &caller, ns).await?;
     let is_forbidden = completed.runs.iter().filter_map(|run| run.code.as_deref()).any(is_forbidden);
     Ok(partial_response(completed, is_forbidden))
+}
+
+/// Adds lines to the logs of a worker's runs. Each run gets its own result. Logs are not replicated.
+#[utoipa::path(post, path = op::APPEND_LOGS.route, operation_id = op::APPEND_LOGS.name, tag = "work", request_body = AppendLogsRequest,
+    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = LogsAppended)))]
+pub async fn append_logs(
+    State(api): State<Api>,
+    caller: Principal,
+    Segments(ns): Segments<String>,
+    Params(Empty {}): Params<Empty>,
+    request: Body,
+) -> ServiceResult<PartialResponse<LogsAppended>> {
+    let appended = api.service.append_logs(&caller, &ns, json(request, &[]).await?).await?;
+    let is_forbidden = appended.runs.iter().filter_map(|run| run.code.as_deref()).any(is_forbidden);
+    Ok(partial_response(appended, is_forbidden))
 }
 
 #[derive(Deserialize)]

@@ -102,7 +102,7 @@ impl Http {
         }
         run.step()
             .into_iter()
-            .flat_map(campanile_model::StepLink::fields)
+            .flat_map(|link| campanile_model::api::StepContext::from(link).fields())
             .chain(run.event().into_iter().flat_map(campanile_model::CloudEvent::fields))
             .for_each(|(name, value)| set(headers, name, &value));
         Ok(request)

@@ -266,6 +266,8 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         ("BeatRequest", "worker", worker.clone()),
         ("BeatRequest", "runs", json!({ "maxItems": limits::BEAT_RUNS })),
         ("BeatRun", "progress", between(0, 1)),
+        ("AppendLogsRequest", "worker", worker.clone()),
+        ("AppendLogsRequest", "runs", json!({ "maxItems": limits::CLAIM_RUNS })),
         ("CompleteRequest", "worker", worker),
         ("CompleteRequest", "runs", json!({ "maxItems": limits::CLAIM_RUNS })),
         ("DeadRequest", "max", between(1, 1000)),

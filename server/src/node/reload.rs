@@ -1,0 +1,39 @@
+//! Passes the settings that can change while a node runs to the components that use them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use campanile_model::{AllowedCommands, NodeInfo, ZONE_LABEL};
+use tokio::sync::watch;
+
+use super::config::NodeConfig;
+use crate::executor::ExecutorSettings;
+
+pub(super) struct Reloadable {
+    pub delivery_weight: Arc<AtomicU16>,
+    pub executor: watch::Sender<ExecutorSettings>,
+    pub info: watch::Sender<NodeInfo>,
+}
+
+impl Reloadable {
+    pub fn new(config: &NodeConfig) -> Self {
+        let (api, preferred_zone) = (config.replica.api_advertise.clone(), config.preferred_zone.clone());
+        let info = watch::Sender::new(NodeInfo { api, zone: None, preferred_zone, commands: None });
+        let settings = Self { delivery_weight: Arc::default(), executor: watch::Sender::default(), info };
+        settings.set(config);
+        settings
+    }
+
+    pub fn set(&self, NodeConfig { delivery_weight, labels, commands, load_check, .. }: &NodeConfig) {
+        self.delivery_weight.store(*delivery_weight, Ordering::Relaxed);
+        self.info.send_modify(|info| {
+            info.zone = labels.get(ZONE_LABEL).cloned();
+            info.commands = Some(commands.as_ref().map_or_else(AllowedCommands::default, |commands| AllowedCommands {
+                programs: commands.rules.programs.clone(),
+                shell: commands.rules.shell,
+            }));
+        });
+        let (labels, commands, load_check) = (labels.clone(), commands.clone(), load_check.clone());
+        self.executor.send_replace(ExecutorSettings { labels, commands, load_check });
+    }
+}
