@@ -76,5 +76,5 @@ pub use jobs::SubmitOptions;
 pub use options::ClientBuilder;
 pub use runs::{EventQuery, LedgerQuery, RunQuery};
 pub use tasks::{BatchMode, Condition, DeleteTask, NamedTask, RunsOnDelete, TaskFilter, TaskQuery};
-pub use worker::{Job, JobError, Worker, WorkerBuilder, WorkerHandle};
+pub use worker::{Job, JobError, JobLog, Worker, WorkerBuilder, WorkerHandle};
 pub use workflows::StepQuery;

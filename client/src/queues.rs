@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use campanile_model::api::{
-    BeatRequest, Beaten, ClaimRequest, ClaimResponse, Claimed, CompleteRequest, Completed, DeadAnswer, DeadRequest,
-    Page, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView, WorkerView,
+    AppendLogsRequest, BeatRequest, Beaten, ClaimRequest, ClaimResponse, Claimed, CompleteRequest, Completed,
+    DeadAnswer, DeadRequest, LogsAppended, Page, QueueView, RetryRequest, RunReport, RunView, Triggered, WhyView,
+    WorkerView,
 };
 use campanile_model::{QueueSettings, RunId, WorkerOrder};
 use http::Method;
@@ -15,6 +16,8 @@ use crate::error::Result;
 
 /// How long a claim's response may take beyond the claim's wait time.
 const CLAIM_RESPONSE_MARGIN: Duration = Duration::from_secs(10);
+/// Leaves time to try other nodes, while an attempt that has ended may still send lines.
+const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Client {
     /// Claims runs from queues, waiting for them as long as the request allows. With a `claim_id`, the call is retried
@@ -26,7 +29,8 @@ impl Client {
         self.send_claim(request).await?.json()
     }
 
-    /// Like [`claim`](Self::claim), with the results of the request's `completions` and `heartbeats`.
+    /// Like [`claim`](Self::claim), with the results of the request's `completions` and `heartbeats`, and the runs'
+    /// timeouts.
     pub async fn claim_and_report(&self, request: &ClaimRequest) -> Result<ClaimResponse> {
         self.send_claim(request).await?.json()
     }
@@ -72,6 +76,12 @@ impl Client {
         let request = &Request { worker, runs };
         let target = self.namespace_path().literal("/completions").finish();
         self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?).await?.json()
+    }
+
+    /// Adds lines to the logs of a worker's runs. Safe to repeat.
+    pub async fn append_logs(&self, request: &AppendLogsRequest) -> Result<LogsAppended> {
+        let call = Call::new(Method::POST, self.namespace_path().literal("/logs").finish(), Idempotency::Idempotent);
+        self.send(call.json(request)?.max_timeout(LOGS_TIMEOUT)).await?.json()
     }
 
     /// Lists all queues of the namespace, sorted by name.

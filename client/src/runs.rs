@@ -59,7 +59,7 @@ impl Client {
         self.send(Call::get(target.finish()).long_poll(wait.to_std())).await?.json()
     }
 
-    /// Returns the output of the latest attempt of a command's run, starting at line `from`. If there is no new output
+    /// Returns the log of a run's latest attempt, starting at line `from`. If there is no new output
     /// yet, waits up to `wait` for some.
     pub async fn run_logs(&self, run: RunId, from: u64, wait: Millis) -> Result<RunLog> {
         self.attempt_logs(run, None, from, wait).await

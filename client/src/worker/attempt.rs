@@ -4,6 +4,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::Poll;
 
 use campanile_model::Json;
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 
 use super::job::JobError;
 use super::lease::Lease;
+use super::log::{AttemptLog, CURRENT};
 
 pub(super) type Outcome = std::result::Result<Option<Json>, JobError>;
 /// The future of a running handler.
@@ -26,11 +28,13 @@ pub(super) async fn run_handler(
     held: Held,
     mut work: HandlerFuture,
     lease: watch::Receiver<Lease>,
+    log: Arc<AttemptLog>,
     exits: mpsc::Sender<HandlerExit>,
 ) {
-    let outcome = drive_handler(&mut work, lease).await;
+    let outcome = CURRENT.scope(log.clone(), drive_handler(&mut work, lease)).await;
     // Drop the handler before its slot is freed. Its destructors may panic too, which no longer matters.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(work)));
+    log.end().await;
     let _ = exits.send((held, outcome)).await;
 }
 
@@ -60,7 +64,6 @@ async fn drive_handler(work: &mut HandlerFuture, mut lease: watch::Receiver<Leas
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 

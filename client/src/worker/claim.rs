@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use campanile_model::WorkerOrder;
 use campanile_model::api::{BeatRequest, BeatRun, ClaimRequest, ClaimedRun, Held, Holding, RefusedQueue};
+use campanile_model::{Millis, WorkerOrder};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -22,8 +22,8 @@ pub(super) const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The result of a claim and its first heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct ConfirmedClaim {
-    /// Runs whose leases the heartbeat confirmed.
-    pub runs: Vec<(ClaimedRun, Lease)>,
+    /// Runs whose leases the heartbeat confirmed, with their timeouts if the worker enforces those.
+    pub runs: Vec<(ClaimedRun, Lease, Option<Millis>)>,
     /// Runs claimed earlier that have since been cancelled.
     pub cancelled: Vec<Held>,
     pub order: WorkerOrder,
@@ -43,7 +43,7 @@ pub(super) async fn claim_and_confirm(
         biased;
         // If the abandoned claim gets runs, the cluster takes them back when they are not confirmed.
         () = drain_requested(drain) => return Ok(ConfirmedClaim::default()),
-        claimed = client.claim(&request) => claimed?,
+        claimed = client.claim_and_report(&request) => claimed?,
     };
     let confirmed = ConfirmedClaim {
         runs: Vec::new(),
@@ -61,9 +61,11 @@ pub(super) async fn claim_and_confirm(
         // Leave time for three unresponsive nodes before the cluster takes the runs back.
         match client.heartbeat_within(&heartbeat, claimed.beat_within.to_std() / 3).await {
             Ok(response) => {
+                let mut timeouts = claimed.timeouts.into_iter();
                 let runs = claimed.runs.into_iter().zip(response.runs).filter_map(|(run, item_result)| {
+                    let timeout = timeouts.next();
                     let duration = item_result.expires_in.filter(|_| item_result.state == Holding::Ok)?;
-                    Some((run, Lease::new(sent_at, duration.to_std())))
+                    Some((run, Lease::new(sent_at, duration.to_std()), timeout))
                 });
                 return Ok(ConfirmedClaim { runs: runs.collect(), ..confirmed });
             }

@@ -14,7 +14,7 @@ use campanile_model::api::{
     BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimedRun, CompleteRun, Completed, Held, Holding, RefusedQueue,
     RetryAsked, RunReport, WorkResult,
 };
-use campanile_model::{Code, Json, Millis, WorkerOrder, limits};
+use campanile_model::{Code, Json, Millis, WorkerOrder, limits, text};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
@@ -23,10 +23,13 @@ use super::attempt::{HandlerExit, Outcome, run_handler};
 use super::claim::{ConfirmedClaim, HEARTBEAT_RETRY_DELAY, claim_and_confirm};
 use super::job::{Job, JobError, PendingUpdate};
 use super::lease::Lease;
+use super::log::{AttemptLog, Outbox};
 use crate::error::{Error, ErrorKind, Result};
 
 /// How long a claim long-polls for runs.
 const CLAIM_WAIT: Millis = Millis::from_secs(20);
+/// The same for a worker whose room for runs may change meanwhile.
+const SHORT_CLAIM_WAIT: Millis = Millis::from_secs(1);
 /// The delay after a failed call (on top of the client's own back-off), and the minimum interval between empty claims.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a worker uses only the fields of release 0.3 after it has met such a node.
@@ -54,14 +57,19 @@ pub(super) struct EventLoop {
     exits: (mpsc::Sender<HandlerExit>, mpsc::Receiver<HandlerExit>),
     /// Notified when a handler saves a checkpoint.
     checkpoint_saved: Arc<Notify>,
+    outbox: Arc<Outbox>,
+    /// How many runs the worker may hold now, or why it claims none.
+    room: std::result::Result<u32, String>,
+    /// When `room` is next updated, if it can change.
+    admission_at: Option<Instant>,
     claim_call: InFlight<Result<ConfirmedClaim>>,
     heartbeat_call: InFlight<HeartbeatExchange>,
     completion_call: InFlight<CompletionExchange>,
     /// The maximum number of completions in the next call. Reduced while a call is rejected as too large.
     completion_batch: usize,
     claim_at: Instant,
-    /// When claims may name the set of handlers again, after a node of release 0.3 has rejected that field.
-    names_handlers_at: Instant,
+    /// When claims may have the newer fields again, after a node of release 0.3 has rejected one.
+    new_fields_at: Instant,
     /// When the next heartbeat is due. `None` while there is no lease to renew, or a heartbeat is in flight.
     heartbeat_at: Option<Instant>,
     complete_at: Instant,
@@ -84,6 +92,9 @@ impl ClaimIds {
 struct Attempt {
     lease: watch::Sender<Lease>,
     update: Arc<PendingUpdate>,
+    log: Arc<AttemptLog>,
+    /// When the handler is cancelled, and the run's timeout, if the worker enforces that.
+    times_out: Option<(Instant, Millis)>,
     ownership: Ownership,
     /// The result to report, once the handler has ended.
     completion: Option<RunReport>,
@@ -94,6 +105,8 @@ enum Ownership {
     Leased,
     /// Still leased, but the run must return to its queue because the drain deadline has passed.
     Releasing,
+    /// Still leased, but the attempt has reached this timeout.
+    TimedOut(Millis),
     /// The cluster has reported that this worker no longer holds the lease.
     Lost,
 }
@@ -118,10 +131,13 @@ impl Attempt {
 }
 
 impl EventLoop {
-    pub fn new(worker: Worker) -> Self {
+    pub fn new(worker: Worker, outbox: Arc<Outbox>) -> Self {
         let now = Instant::now();
         let exits = mpsc::channel(worker.capacity() as usize);
         Self {
+            outbox,
+            room: Ok(worker.capacity()),
+            admission_at: worker.admission.as_ref().map(|_| now),
             worker,
             claim_id: ClaimIds { process: RandomState::new().hash_one(()), number: 0 },
             refused_queues: Vec::new(),
@@ -133,7 +149,7 @@ impl EventLoop {
             completion_call: None,
             completion_batch: MAX_COMPLETION_BATCH,
             claim_at: now,
-            names_handlers_at: now,
+            new_fields_at: now,
             heartbeat_at: None,
             complete_at: now,
         }
@@ -147,13 +163,22 @@ impl EventLoop {
             if drain_until.is_some_and(|until| until <= now) {
                 self.release_running();
             }
+            let times_out_at = self.stop_timed_out(now);
+            self.update_room(now);
             self.start_claim(now, drain_until.is_some());
             self.start_heartbeat(now);
             self.start_completion(now);
             if drain_until.is_some() && self.attempts.is_empty() && self.claim_call.is_none() {
                 return;
             }
-            let wakes = [Some(self.claim_at), self.heartbeat_at, Some(self.complete_at), drain_until];
+            let wakes = [
+                Some(self.claim_at),
+                self.heartbeat_at,
+                Some(self.complete_at),
+                drain_until,
+                times_out_at,
+                self.admission_at,
+            ];
             // Deadlines in the past were handled above.
             let wake_at = wakes.into_iter().flatten().filter(|at| *at > now).min();
             tokio::select! {
@@ -173,16 +198,47 @@ impl EventLoop {
         }
     }
 
-    /// Starts a claim for as many runs as there are free slots, if there are any.
+    /// Cancels the handlers that have reached their timeouts. Returns when the next one will.
+    fn stop_timed_out(&mut self, now: Instant) -> Option<Instant> {
+        self.worker.grace?;
+        let running = |attempt: &&mut Attempt| attempt.ownership == Ownership::Leased && attempt.completion.is_none();
+        let next = self.attempts.values_mut().filter(running).filter_map(|attempt| {
+            let (at, timeout) = attempt.times_out?;
+            if at <= now {
+                attempt.stop(Ownership::TimedOut(timeout));
+            }
+            (at > now).then_some(at)
+        });
+        next.min()
+    }
+
+    fn update_room(&mut self, now: Instant) {
+        if let Some((room, interval)) = &self.worker.admission
+            && self.admission_at.is_some_and(|at| at <= now)
+        {
+            self.room = room(self.attempts.len() as u32).map(|room| room.min(self.worker.capacity()));
+            self.admission_at = Some(now + *interval);
+        }
+    }
+
+    /// Starts a claim for as many runs as there are free slots, if there are any. A worker that has a reason to claim
+    /// none reports it in a claim.
     fn start_claim(&mut self, now: Instant, is_draining: bool) {
-        let free = self.worker.capacity().saturating_sub(self.attempts.len() as u32);
+        let is_current = now >= self.new_fields_at;
+        let free = self.room.as_ref().map_or(is_current.into(), |room| room.saturating_sub(self.attempts.len() as u32));
         if self.claim_call.is_some() || free == 0 || is_draining || now < self.claim_at {
             return;
         }
         self.claim_at = now + RETRY_DELAY;
-        let claim_id = Some(self.claim_id.current());
-        let handlers = self.worker.handlers_id().filter(|_| now >= self.names_handlers_at);
-        let request = ClaimRequest { claim_id, handlers, max: free, wait: CLAIM_WAIT, ..self.worker.claim.clone() };
+        let request = ClaimRequest {
+            claim_id: Some(self.claim_id.current()),
+            handlers: self.worker.handlers_id().filter(|_| is_current),
+            grace: self.worker.claim.grace.filter(|_| is_current),
+            busy: self.room.clone().err().map(|reason| text::shorten(reason, limits::LABEL_BYTES)),
+            max: free,
+            wait: if self.worker.admission.is_some() { SHORT_CLAIM_WAIT } else { CLAIM_WAIT },
+            ..self.worker.claim.clone()
+        };
         let (client, drain) = (self.worker.client.clone(), self.worker.drain.subscribe());
         self.claim_call = Some(Box::pin(claim_and_confirm(client, request, drain, self.worker.on_error.clone())));
     }
@@ -191,8 +247,8 @@ impl EventLoop {
         let now = Instant::now();
         let ConfirmedClaim { runs, cancelled, order, refused } = match claimed {
             Ok(claimed) => claimed,
-            Err(error) if error.code() == Some(Code::UnknownField.as_str()) && now >= self.names_handlers_at => {
-                (self.claim_at, self.names_handlers_at) = (now, now + OLD_NODE_RECHECK);
+            Err(error) if error.code() == Some(Code::UnknownField.as_str()) && now >= self.new_fields_at => {
+                (self.claim_at, self.new_fields_at) = (now, now + OLD_NODE_RECHECK);
                 return;
             }
             Err(error) => {
@@ -217,8 +273,8 @@ impl EventLoop {
         if !runs.is_empty() {
             self.claim_at = now;
         }
-        for (run, lease) in runs {
-            self.start_attempt(run, lease);
+        for (run, lease, timeout) in runs {
+            self.start_attempt(run, lease, timeout.map(|timeout| (now + timeout.to_std(), timeout)));
         }
         self.schedule_heartbeat(now);
         if is_cancelled {
@@ -227,18 +283,27 @@ impl EventLoop {
         }
     }
 
-    fn start_attempt(&mut self, run: ClaimedRun, lease: Lease) {
+    fn start_attempt(&mut self, run: ClaimedRun, mut lease: Lease, times_out: Option<(Instant, Millis)>) {
         let held = Held { run: run.run, token: run.token };
+        lease.grace = self.worker.grace.unwrap_or(lease.grace);
+        let log = Arc::new(AttemptLog::new(held, self.outbox.clone()));
         let (lease, lease_receiver) = watch::channel(lease);
         let update = Arc::new(PendingUpdate::new(self.checkpoint_saved.clone()));
-        let mut attempt = Attempt { lease, update: update.clone(), ownership: Ownership::Leased, completion: None };
+        let mut attempt = Attempt {
+            lease,
+            update: update.clone(),
+            log: log.clone(),
+            times_out,
+            ownership: Ownership::Leased,
+            completion: None,
+        };
         if self.worker.drain.borrow().is_some() {
             attempt.completion = Some(decline_completion(held));
         } else if let Some(handler) = self.worker.handler(&run) {
-            let job = Job::new(run, lease_receiver.clone(), update);
+            let job = Job::new(run, lease_receiver.clone(), update, log.clone());
             // Call the handler inside its task, because it may also panic before its first `await`.
             let work = Box::pin(async move { handler(job).await });
-            tokio::spawn(run_handler(held, work, lease_receiver, self.exits.0.clone()));
+            tokio::spawn(run_handler(held, work, lease_receiver, log, self.exits.0.clone()));
         } else {
             let (worker, ClaimedRun { task, queue, .. }) = (&self.worker.claim.worker, run);
             let error =
@@ -255,14 +320,22 @@ impl EventLoop {
         let Some(attempt) = self.attempts.get_mut(&held) else { return };
         attempt.completion = match (attempt.ownership, outcome) {
             (Ownership::Leased, Some(outcome)) => Some(outcome_completion(held, outcome)),
-            (Ownership::Releasing, Some(Ok(output))) => Some(outcome_completion(held, Ok(output))),
+            (Ownership::Releasing | Ownership::TimedOut(_), Some(Ok(output))) => {
+                Some(outcome_completion(held, Ok(output)))
+            }
+            (Ownership::TimedOut(timeout), _) => {
+                let error = JobError::new(format!("the attempt took longer than {timeout}"));
+                Some(outcome_completion(held, Err(JobError { retry: RetryAsked::TimedOut, ..error })))
+            }
             // A cancelled handler reports that it has stopped by returning an error.
             (Ownership::Releasing, _) => Some(release_completion(held).into()),
             // The lease is gone, so the cluster would reject a completion.
             (Ownership::Leased, None) | (Ownership::Lost, _) => None,
         };
-        if attempt.completion.is_none() {
-            self.attempts.remove(&held);
+        match &mut attempt.completion {
+            Some(completion) if completion.result == WorkResult::Fail => completion.output_tail = attempt.log.tail(),
+            Some(_) => {}
+            None => drop(self.attempts.remove(&held)),
         }
     }
 
@@ -402,9 +475,18 @@ impl EventLoop {
             }
         };
         self.completion_batch = MAX_COMPLETION_BATCH;
-        for (RunReport { run, token, result, unhandled, .. }, item_result) in runs.into_iter().zip(completed.runs) {
-            if unhandled && item_result.code.as_deref() == Some(Code::UnknownField.as_str()) {
-                // The node is of release 0.3.
+        for (RunReport { run, token, result, unhandled, output_tail, .. }, item_result) in
+            runs.into_iter().zip(completed.runs)
+        {
+            // The node is of release 0.3.
+            let is_too_new = item_result.code.as_deref() == Some(Code::UnknownField.as_str());
+            if output_tail.is_some() && is_too_new {
+                let completion =
+                    self.attempts.get_mut(&Held { run, token }).and_then(|attempt| attempt.completion.as_mut());
+                completion.into_iter().for_each(|completion| completion.output_tail = None);
+                continue;
+            }
+            if unhandled && is_too_new {
                 let held = Held { run, token };
                 let release = RunReport::from(CompleteRun {
                     retry: Some(RetryAsked::After(limits::UNHANDLED_DELAY)),
@@ -475,7 +557,7 @@ fn outcome_completion(held: Held, outcome: Outcome) -> RunReport {
         Ok(output) => CompleteRun { result: WorkResult::Succeed, output, ..release_completion(held) },
         Err(JobError { retry, is_release: true, .. }) => CompleteRun { retry: Some(retry), ..release_completion(held) },
         Err(JobError { mut message, retry, .. }) => {
-            message = campanile_model::text::shorten(message, limits::ERROR_BYTES);
+            message = text::shorten(message, limits::ERROR_BYTES);
             CompleteRun {
                 result: WorkResult::Fail,
                 error: Some(message),

@@ -1,7 +1,7 @@
 //! A handler's input ([`Job`]) and error type ([`JobError`]).
 //!
 //! Nothing here calls the cluster: progress and checkpoints wait in a [`PendingUpdate`] for the worker's next
-//! heartbeat.
+//! heartbeat, and lines in an [`AttemptLog`].
 
 use std::any::Any;
 use std::fmt;
@@ -16,6 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::lease::Lease;
+use super::log::{AttemptLog, JobLog};
 use crate::error::{Error, ErrorKind, Result};
 
 /// The longest retry delay that the cluster accepts.
@@ -30,11 +31,22 @@ pub struct Job {
     run: Arc<ClaimedRun>,
     lease: watch::Receiver<Lease>,
     update: Arc<PendingUpdate>,
+    log: Arc<AttemptLog>,
 }
 
 impl Job {
-    pub(super) fn new(run: ClaimedRun, lease: watch::Receiver<Lease>, update: Arc<PendingUpdate>) -> Self {
-        Self { run: Arc::new(run), lease, update }
+    pub(super) fn new(
+        run: ClaimedRun,
+        lease: watch::Receiver<Lease>,
+        update: Arc<PendingUpdate>,
+        log: Arc<AttemptLog>,
+    ) -> Self {
+        Self { run: Arc::new(run), lease, update, log }
+    }
+
+    /// Returns all that the cluster has sent about the run.
+    pub fn claimed(&self) -> &ClaimedRun {
+        &self.run
     }
 
     /// Returns the run's id.
@@ -118,6 +130,30 @@ impl Job {
     /// Reports progress as a fraction from 0 to 1. It is sent with the next heartbeat.
     pub fn set_progress(&self, done: f64) {
         self.update.lock().progress = Some(Ratio((done.clamp(0.0, 1.0) * 1000.0).round() as u32));
+    }
+
+    /// Adds a line to the attempt's log, which `campanile run logs` and the console show. Never blocks or fails.
+    pub fn log(&self, line: impl fmt::Display) {
+        self.log.add(false, format!("{line}\n").as_bytes());
+    }
+
+    /// Returns a writer for the attempt's log.
+    pub fn log_writer(&self) -> JobLog {
+        JobLog { log: Some(self.log.clone()), is_error: false }
+    }
+
+    /// Returns when the handler will be dropped, as things stand. Work outside of the handler, such as another process,
+    /// must have stopped by then.
+    pub fn deadline(&self) -> Instant {
+        self.lease.borrow().drop_at()
+    }
+
+    /// Waits until [`deadline`](Self::deadline) or [`is_cancelled`](Self::is_cancelled) may have changed since the last
+    /// call.
+    pub async fn changed(&mut self) {
+        if self.lease.changed().await.is_err() {
+            std::future::pending().await
+        }
     }
 
     /// Waits until the handler should stop: the run was cancelled, the worker lost the lease, or the worker is shutting

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// A heartbeat covers all of the worker's runs, so one nearly expired lease must not shorten its timeout below this.
 const MIN_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a cancelled handler has to end before it is dropped.
+/// How long a cancelled handler has to end before it is dropped, by default.
 const GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
@@ -21,13 +21,14 @@ pub(super) struct Lease {
     duration: Duration,
     /// When the handler was told to stop.
     cancelled_at: Option<Instant>,
-    /// Whether the handler has the rest of the lease to stop, instead of only `GRACE`.
+    /// Whether the handler has the rest of the lease to stop, instead of only `grace`.
     is_graceful: bool,
+    pub grace: Duration,
 }
 
 impl Lease {
     pub fn new(renewed_at: Instant, duration: Duration) -> Self {
-        Self { renewed_at, duration, cancelled_at: None, is_graceful: false }
+        Self { renewed_at, duration, cancelled_at: None, is_graceful: false, grace: GRACE }
     }
 
     pub fn renew(&mut self, sent_at: Instant, duration: Duration) {
@@ -70,7 +71,7 @@ impl Lease {
 
     /// Returns when the handler is dropped if it has not ended.
     pub fn drop_at(&self) -> Instant {
-        let stops_at = self.cancelled_at.filter(|_| !self.is_graceful).map(|at| at + GRACE);
+        let stops_at = self.cancelled_at.filter(|_| !self.is_graceful).map(|at| at + self.grace);
         stops_at.map_or(self.expires_at(), |at| self.expires_at().min(at))
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! It must never start a run that another worker may hold, continue a run whose lease has expired, exceed its capacity,
 //! or stop because the cluster is unreachable. `lease` computes the timing, `claim` claims runs, `attempt` runs one
-//! handler, and `event_loop` drives them all.
+//! handler, `log` sends what it logs, and `event_loop` drives them all.
 
 mod attempt;
 mod claim;
 mod event_loop;
 mod job;
 mod lease;
+mod log;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -22,11 +23,17 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub use job::{Job, JobError};
+pub use log::JobLog;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 
+/// How long the lease outlasts the grace period of a run that has timed out, so that the worker can report that.
+const REPORT_MARGIN: Duration = Duration::from_secs(2);
+const MIN_ADMISSION_INTERVAL: Duration = Duration::from_millis(10);
+
 type Handler = Arc<dyn Fn(Job) -> attempt::HandlerFuture + Send + Sync>;
+type Admission = Box<dyn Fn(u32) -> std::result::Result<u32, String> + Send + Sync>;
 type OnError = Arc<dyn Fn(&Error) + Send + Sync>;
 
 /// Claims runs from queues and passes them to handlers, up to its capacity at a time.
@@ -61,6 +68,9 @@ pub struct Worker {
     by_task: BTreeMap<String, Handler>,
     by_queue: BTreeMap<String, Handler>,
     on_error: OnError,
+    grace: Option<Duration>,
+    /// The function that limits claims, and how often it is called.
+    admission: Option<(Admission, Duration)>,
     /// The drain deadline, set once the worker is to stop.
     drain: watch::Sender<Option<Instant>>,
 }
@@ -72,7 +82,9 @@ impl Worker {
         let (by_task, by_queue) = (BTreeMap::new(), BTreeMap::new());
         let on_error = Arc::new(|error: &Error| tracing::warn!(%error, "worker error; continuing"));
         let drain = watch::Sender::new(None);
-        WorkerBuilder { worker: Worker { client, claim, by_task, by_queue, on_error, drain } }
+        WorkerBuilder {
+            worker: Worker { client, claim, by_task, by_queue, on_error, grace: None, admission: None, drain },
+        }
     }
 
     /// Returns a handle that can stop the worker.
@@ -83,7 +95,13 @@ impl Worker {
     /// Processes runs until the worker has drained. Dropping this future earlier drops the handlers, and their runs are
     /// retried when their leases expire.
     pub async fn run(self) {
-        event_loop::EventLoop::new(self).run().await;
+        let (sender, outbox) = log::LogSender::new();
+        let sending = sender.run(self.client.clone(), self.claim.worker.clone(), self.on_error.clone());
+        tokio::select! {
+            biased;
+            () = event_loop::EventLoop::new(self, outbox).run() => {}
+            () = sending => {}
+        }
     }
 
     fn capacity(&self) -> u32 {
@@ -178,6 +196,30 @@ impl WorkerBuilder {
     /// drops its handlers.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.worker.claim.lease = lease.into();
+        self
+    }
+
+    /// Sets how long a cancelled handler has to end before it is dropped: at most an hour, and never past its lease.
+    /// Default: 2 s.
+    ///
+    /// With this, a handler is also cancelled at its run's timeout, and the cluster extends the lease for the grace
+    /// period. Without it, the handler is dropped at the timeout.
+    pub fn grace(mut self, grace: Duration) -> Self {
+        let grace = grace.min(limits::CANCEL_GRACE_MAX.to_std());
+        self.worker.claim.grace = Some(limits::CANCEL_GRACE_MAX.min((grace + REPORT_MARGIN).into()));
+        self.worker.grace = Some(grace);
+        self
+    }
+
+    /// Limits claims by a function, such as one that measures the machine's load. It is called at this interval with
+    /// the number of runs in progress. It returns how many there may be, or a short reason for claiming none, which
+    /// `campanile worker list` and `campanile run why` show.
+    pub fn admission(
+        mut self,
+        interval: Duration,
+        room: impl Fn(u32) -> std::result::Result<u32, String> + Send + Sync + 'static,
+    ) -> Self {
+        self.worker.admission = Some((Box::new(room), interval.max(MIN_ADMISSION_INTERVAL)));
         self
     }
 
