@@ -13,6 +13,7 @@ pub(crate) mod page;
 mod resolved;
 mod values;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use campanile_model::{Level, Millis, limits};
@@ -21,6 +22,20 @@ use serde::{Deserialize, Serialize};
 
 pub use resolved::ServeConfig;
 pub use values::{ByteSize, Cluster, ENV_PREFIX, EXEC_PREFIX, List, LogFormat, NodeLabels};
+
+/// The settings that SIGHUP reloads.
+const RELOADED: [&str; 10] = [
+    "log",
+    "delivery_weight",
+    "labels",
+    "zone",
+    "exec_allow",
+    "exec_users",
+    "exec_shell",
+    "exec_concurrency",
+    "exec_max_cpu",
+    "exec_max_memory",
+];
 
 /// All settings, each optional. The doc comments are the help of `campanile serve` and the rows of the reference page.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, Serialize, Deserialize)]
@@ -68,6 +83,10 @@ pub struct Settings {
     /// Log format
     #[arg(long, env = "CAMPANILE_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<LogFormat>,
+
+    /// File that gets one JSON line for each run that ends, with its trace id; - for standard output
+    #[arg(long, env = "CAMPANILE_RUN_LOG", value_name = "FILE")]
+    pub run_log: Option<PathBuf>,
 
     /// A leader whose clock differs from the other nodes' by more than this stops firing and hands over leadership; at
     /// most 1s
@@ -122,6 +141,14 @@ pub struct Settings {
     #[arg(long, alias = "exec-at-once", env = "CAMPANILE_EXEC_CONCURRENCY", value_name = "COUNT")]
     #[serde(alias = "exec_at_once")]
     pub exec_concurrency: Option<usize>,
+
+    /// Start no command while the machine, or a cgroup around the node, uses more than this share of its processor time
+    #[arg(long, env = "CAMPANILE_EXEC_MAX_CPU", value_name = "PERCENT")]
+    pub exec_max_cpu: Option<u8>,
+
+    /// Start no command while the machine, or a cgroup around the node, uses more than this share of its memory
+    #[arg(long, env = "CAMPANILE_EXEC_MAX_MEMORY", value_name = "PERCENT")]
+    pub exec_max_memory: Option<u8>,
 
     /// How long to wait for running attempts at shutdown
     #[arg(long, env = "CAMPANILE_DRAIN_TIMEOUT", value_name = "SPAN")]
@@ -346,6 +373,7 @@ impl Settings {
             advertise_api,
             log,
             log_format,
+            run_log,
             max_clock_skew,
             catch_up_rate,
             delivery_weight,
@@ -358,6 +386,8 @@ impl Settings {
             exec_users,
             exec_shell,
             exec_concurrency,
+            exec_max_cpu,
+            exec_max_memory,
             drain_timeout,
             min_free_disk,
             block_cache,
@@ -385,6 +415,15 @@ impl Settings {
             election_min,
             election_max,
         )
+    }
+
+    /// Returns the keys of the settings that differ in `other`, and that a running node cannot change.
+    pub fn needing_restart(&self, other: &Self) -> Vec<String> {
+        let table = |settings: &Self| toml::Table::try_from(settings.clone().with_fallback(Self::defaults()));
+        let (old, new) = (table(self).unwrap_or_default(), table(other).unwrap_or_default());
+        let changed = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
+        let fixed: BTreeSet<&String> = changed.filter(|key| !RELOADED.contains(&key.as_str())).collect();
+        fixed.into_iter().cloned().collect()
     }
 
     /// Returns the settings as a configuration file, with secrets masked.
@@ -523,6 +562,8 @@ mod tests {
             (Settings { exec_allow: Some(List(vec!["rsync".into()])), ..base() }, "exec_allow"),
             (Settings { exec_allow: Some(List(vec!["/opt/jobs/[a".into()])), ..base() }, "exec_allow"),
             (Settings { exec_concurrency: Some(0), ..base() }, "exec_concurrency"),
+            (Settings { exec_max_cpu: Some(0), ..base() }, "exec_max_cpu must be between 1 and 99"),
+            (Settings { exec_max_memory: Some(100), ..base() }, "exec_max_memory"),
             (Settings { labels: Some("node=2".parse().unwrap()), ..base() }, "labels"),
             (Settings { labels: Some("=eu".parse().unwrap()), ..base() }, "labels"),
             (Settings { webhook_deny: Some(List(vec!["here".into()])), ..base() }, "webhook_deny"),

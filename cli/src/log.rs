@@ -1,4 +1,4 @@
-//! A node's logging, rate-limited per log statement. Lines over the limit are counted instead of written. Otherwise,
+//! The logging of nodes and agents, rate-limited per log statement. Lines over the limit are counted instead of written. Otherwise,
 //! errors about one node that is down would fill the other nodes' disks.
 
 use std::collections::HashMap;
@@ -12,7 +12,7 @@ use tracing::{Event, Level, Metadata};
 use tracing_subscriber::filter::{FilterExt, LevelFilter};
 use tracing_subscriber::layer::{Context, Filter, SubscriberExt};
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
-use tracing_subscriber::{EnvFilter, Layer};
+use tracing_subscriber::{EnvFilter, Layer, reload};
 
 use crate::config::LogFormat;
 
@@ -81,10 +81,14 @@ impl<S> Filter<S> for LogLimiter {
     }
 }
 
+/// Replaces the filter of the running log.
+pub type SetFilter = Box<dyn Fn(EnvFilter)>;
+
 /// Starts logging to standard error. Standard output is reserved for command results.
-pub fn start(filter: EnvFilter, format: LogFormat) -> Result<LogLimiter, TryInitError> {
+pub fn start(filter: EnvFilter, format: LogFormat) -> Result<(LogLimiter, SetFilter), TryInitError> {
     let limiter = LogLimiter::default();
     let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let (filter, handle) = reload::Layer::new(filter);
     let combined = filter.and(limiter.clone());
     match format {
         LogFormat::Text => {
@@ -93,7 +97,8 @@ pub fn start(filter: EnvFilter, format: LogFormat) -> Result<LogLimiter, TryInit
         }
         LogFormat::Json => tracing_subscriber::registry().with(layer.json().with_filter(combined)).try_init()?,
     }
-    Ok(limiter)
+    // Reloading fails only once the subscriber is gone, and the global one stays.
+    Ok((limiter, Box::new(move |filter| drop(handle.reload(filter)))))
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Runs a node as a process, for `campanile serve`: handles signals, resource limits and fatal errors.
 
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use campanile_raft::{ReplicaConfig, SnapshotPolicy, Timing};
+use campanile_runner::load_check;
 use campanile_seam::Clock;
 use campanile_server::{CommandsConfig, Handlers, Node, NodeConfig, NodeError, Proxies, Rules};
 use campanile_store::engine::FsDisk;
@@ -20,6 +21,8 @@ use crate::traces::Otlp;
 pub enum ServeError {
     #[error("data directory {path}: {source}")]
     Data { path: String, source: std::io::Error },
+    #[error("run_log {path}: {source}")]
+    RunLog { path: String, source: std::io::Error },
     #[error("cannot install signal handlers: {0}")]
     Signals(std::io::Error),
     #[error("cannot find this executable, which is needed to run commands: {0}")]
@@ -45,12 +48,13 @@ pub enum ServeError {
 const MAX_OPEN_FILES: u64 = 65_536;
 
 /// Runs a node until SIGTERM or SIGINT, then drains it. A second signal ends it at once, and so does anything fatal.
-/// SIGHUP reloads its files.
-pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
+/// SIGHUP reloads its files, and the configuration through `reread`.
+pub async fn serve(config: ServeConfig, reread: impl Fn() -> Result<ServeConfig, String>) -> Result<(), ServeError> {
     raise_file_limit();
     let mut terminate = signal(SignalKind::terminate()).map_err(ServeError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(ServeError::Signals)?;
     let hangup = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
+    let mut reload = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
     let proxies =
         config.webhook_proxy.as_deref().map_or_else(Proxies::try_from_env, Proxies::all).map_err(ServeError::Proxy)?;
     if config.data.join(campanile_backup::STAGING).exists() {
@@ -69,10 +73,14 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
     restrict_data_dir(&config.data);
     let (node_id, drain_timeout) = (config.node, config.drain_timeout.to_std());
     let commands = commands_config(&config)?;
+    if let Some(path) = config.run_log.as_ref().filter(|path| *path != Path::new("-")) {
+        let opened = std::fs::OpenOptions::new().append(true).create(true).mode(0o640).open(path);
+        opened.map_err(|source| ServeError::RunLog { path: path.display().to_string(), source })?;
+    }
     let keys = Keys::load(&config)?;
     let node_config =
         NodeConfig { spans: spans.clone().map(|spans| spans as _), ..node_config(config, commands, &keys, proxies) };
-    let start = Node::start(node_config, Arc::new(disk), Clock::system());
+    let start = Node::start(node_config.clone(), Arc::new(disk), Clock::system());
     let node = tokio::select! {
         node = start => node?,
         // A new node may wait long for its peers, and has nothing to drain.
@@ -83,11 +91,18 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
     node.replica().supervisor().start("key-reload", keys.watch(hangup, node.unusable_files_reporter()));
     tracing::info!(node = %node_id, api = node.api_address().map(tracing::field::display), "serving");
     notify_systemd(NotifyState::Ready);
-    tokio::select! {
-        error = node.failed() => return Err(error.into()),
-        _ = terminate.recv() => tracing::info!("SIGTERM: draining"),
-        _ = interrupt.recv() => tracing::info!("SIGINT: draining"),
-    }
+    let signal = loop {
+        tokio::select! {
+            error = node.failed() => return Err(error.into()),
+            _ = terminate.recv() => break "SIGTERM",
+            _ = interrupt.recv() => break "SIGINT",
+            _ = reload.recv() => match reread().and_then(|config| reload_node(&node, &node_config, config).map_err(|error| error.to_string())) {
+                Ok(()) => tracing::info!("SIGHUP: the configuration was reloaded"),
+                Err(error) => tracing::error!(error, "SIGHUP: the configuration cannot be used; keeping the previous one"),
+            },
+        }
+    };
+    tracing::info!("{signal}: draining");
     notify_systemd(NotifyState::Stopping);
     tokio::select! {
         result = node.shutdown(drain_timeout) => result?,
@@ -96,6 +111,17 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
     }
     spans.inspect(|spans| spans.flush());
     Ok(())
+}
+
+/// Gives a node the settings that can change while it runs.
+fn reload_node(node: &Node, started_with: &NodeConfig, config: ServeConfig) -> Result<(), ServeError> {
+    Ok(node.reload(&NodeConfig {
+        commands: commands_config(&config)?,
+        load_check: load_check(config.exec_max_cpu, config.exec_max_memory),
+        delivery_weight: config.delivery_weight,
+        labels: config.labels,
+        ..started_with.clone()
+    })?)
 }
 
 /// Does nothing unless systemd has started this process. A node is ready once it listens: if it waited for a leader, a
@@ -108,7 +134,7 @@ fn notify_systemd(state: NotifyState<'_>) {
 
 /// Raises the soft limit on open files to the hard limit, up to [`MAX_OPEN_FILES`]. Connections count as files, and
 /// many systems default to 1,024.
-fn raise_file_limit() {
+pub fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let max = limit.maximum.map_or(MAX_OPEN_FILES, |max| max.min(MAX_OPEN_FILES));
     if limit.current.is_some_and(|files| files < max)
@@ -129,7 +155,7 @@ fn restrict_data_dir(data: &Path) {
 
 /// Returns a path to the running executable. The file on disk may have been replaced by a build with another runner
 /// protocol.
-fn running_exe() -> std::io::Result<PathBuf> {
+pub fn running_exe() -> std::io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
@@ -146,7 +172,7 @@ fn commands_config(config: &ServeConfig) -> Result<Option<CommandsConfig>, Serve
             shell: config.exec_shell,
         },
         at_once: config.exec_concurrency,
-        logs: Some(config.data.join("logs")),
+        logs: None,
     }))
 }
 
@@ -191,6 +217,9 @@ fn node_config(config: ServeConfig, commands: Option<CommandsConfig>, keys: &Key
         webhook_secret: config.webhook_secret,
         labels: config.labels,
         commands,
+        load_check: load_check(config.exec_max_cpu, config.exec_max_memory),
+        logs: Some(config.data.join("logs")),
+        run_log: config.run_log,
         handlers: Handlers::default(),
         min_free_disk_bytes: config.min_free_disk,
     }

@@ -20,6 +20,10 @@ pub const WORKER: &str = "Examples:
   campanile worker list
   campanile worker drain worker-1";
 
+pub const WORKER_RUN: &str = "Examples:
+  campanile worker run --queue thumbnails --concurrency 4 -- ./resize.sh
+  campanile worker run --queue cron --programs programs.yaml --max-memory 80";
+
 pub const NAMESPACE: &str = "Examples:
   campanile namespace create billing
   campanile namespace quota billing --tasks 1000";

@@ -5,11 +5,13 @@
 //!
 //! It can also translate a crontab or Kubernetes CronJobs ([`cronjob`]) into definition files ([`files`]).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_client::{Client, Condition, DeleteTask, TaskQuery};
 use campanile_model::api::{Change, TaskView};
-use campanile_model::{Code, Counts, Dst, ExecTarget, Json, Target, TaskId, TaskName, TaskSpec, Timestamp, limits};
+use campanile_model::{
+    Code, Counts, Dst, ExecTarget, QueueTarget, Target, TaskId, TaskName, TaskSpec, Timestamp, limits,
+};
 use campanile_server::{check_definition, hide_secrets, spread_of, unify_urls};
 use campanile_timer::crontab::{self, Entry, Job, LineError};
 use campanile_timer::{Anchors, Plan};
@@ -51,7 +53,7 @@ impl Import {
 }
 
 #[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("commands").args(["exec", "output"]).multiple(true))]
+#[command(group = clap::ArgGroup::new("commands").args(["exec", "output", "programs"]).multiple(true))]
 pub struct Crontab {
     /// Path of the crontab, or - for standard input
     file: String,
@@ -61,9 +63,13 @@ pub struct Crontab {
     /// How to treat a time that a clock change skips or repeats
     #[arg(long, value_name = "POLICY", default_value = "vixie", value_parser = words::<Dst>(DST))]
     dst: Dst,
-    /// Also import shell commands, which nodes run with --exec-shell; without this flag or --output they are errors
+    /// Also import shell commands, which nodes run with --exec-shell; without this flag, --programs or --output
+    /// they are errors
     #[arg(long)]
     exec: bool,
+    /// With --programs: the queue that the agents claim the commands' runs from
+    #[arg(long, value_name = "NAME", requires = "programs", conflicts_with = "exec")]
+    queue: Option<String>,
     /// Run the commands as this user, who must be in the nodes' --exec-users [default: the first user listed there]
     #[arg(long, value_name = "NAME", requires = "commands", conflicts_with = "system")]
     user: Option<String>,
@@ -169,13 +175,13 @@ impl Crontab {
         }
         let mut lines = Vec::with_capacity(entries.len());
         connection.block_on(async |client| {
-            let import = self.import(client, &entries, &source, now, &mut lines).await;
+            let import = self.import(client, &entries, &source, now, &mut lines, output).await;
             match import {
                 Err(failure) if self.dry_run && failure.exit() == Exit::Unreachable => {
                     let why = failure.detail();
                     output.note(&format!("warning: checked only the file, because no cluster is reachable: {why}"));
                     let valid = |entry: &Entry| {
-                        let spec = build_spec(entry, None, &source);
+                        let spec = self.build_spec(entry, None, &source);
                         preview(client, entry, &spec, Outcome::Valid, now)
                     };
                     lines = entries.iter().map(valid).collect();
@@ -207,8 +213,9 @@ impl Crontab {
         let source = self.source().unwrap_or_else(|_| "-".into());
         let (entries, errors) = self.read_entries(&source, Timestamp::from_jiff(jiff::Timestamp::now()))?;
         let mut translation = Translation::default();
+        translation.programs = programs_of(&entries);
         for entry in entries {
-            let spec = build_spec(&entry, None, &source);
+            let spec = self.build_spec(&entry, None, &source);
             translation.add(format!("{}:{}", self.file, entry.line), entry.name, &spec, false, entry.warnings);
         }
         for error in errors {
@@ -226,8 +233,12 @@ impl Crontab {
         source: &str,
         now: Timestamp,
         lines: &mut Vec<LineResult>,
+        output: &mut Output,
     ) -> Result<(), Failure> {
         let mut steps = self.plan(client, entries, source, now).await?;
+        if !self.dry_run {
+            self.destination.write_programs(&programs_of(entries), output)?;
+        }
         // Commands need an extra permission. Write them first, so that a caller who lacks it fails before any change.
         steps.sort_by_key(|step| matches!(step.entry.job, Job::Webhook { .. }));
         for step in steps {
@@ -306,11 +317,13 @@ impl Crontab {
         let lines = match &self.user {
             Some(user) => crontab::parse_for_user(user, &text, tz, self.dst),
             None if self.system => crontab::parse_system(&text, tz, self.dst),
-            None => crontab::parse(&text, tz, self.dst, self.exec || self.destination.is_given()),
+            None => {
+                crontab::parse(&text, tz, self.dst, self.exec || self.queue.is_some() || self.destination.is_given())
+            }
         };
         for parsed in lines {
             match parsed {
-                Ok(entry) => match check_definition(&entry.name, &build_spec(&entry, None, source), now) {
+                Ok(entry) => match check_definition(&entry.name, &self.build_spec(&entry, None, source), now) {
                     Ok(()) => entries.push(entry),
                     Err(rejection) => errors.push(LineError { line: entry.line, message: rejection.message }),
                 },
@@ -325,6 +338,36 @@ impl Crontab {
             first.warnings.push(warning.into());
         }
         Ok((entries, errors))
+    }
+
+    /// Builds the definition for a line. An existing task keeps the fields that a crontab cannot express, such as labels
+    /// and policies.
+    fn build_spec(&self, entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSpec {
+        let mut new = campanile_definitions::crontab::task_of(entry);
+        if let (Target::Exec(_), Some(queue)) = (&new.target, &self.queue) {
+            new.target = Target::Queue(QueueTarget::new(queue));
+        }
+        let mut spec = current.unwrap_or(&new).clone();
+        switch_target_kind(&mut spec, new.target);
+        match (&mut spec.target, &entry.job) {
+            (Target::Http(http), Job::Webhook { method, url }) => {
+                (http.url, http.method) = (url.clone(), *method);
+            }
+            (Target::Queue(existing), Job::Command { .. }) => {
+                (existing.name, spec.payload) = (self.queue.clone().unwrap_or_default(), new.payload);
+            }
+            (Target::Exec(existing), Job::Command { exec, .. }) => {
+                let ExecTarget { argv, shell, env, cwd, user, .. } = (**exec).clone();
+                (existing.argv, existing.shell, existing.env, existing.cwd, existing.user) =
+                    (argv, shell, env, cwd, user);
+                spec.payload = new.payload;
+            }
+            _ => {}
+        }
+        spec.schedules = vec![entry.schedule.clone()];
+        spec.labels.insert(SOURCE_LABEL.into(), source.into());
+        unify_urls(&mut spec);
+        spec
     }
 
     fn fail_on_errors(&self, code: Code, errors: &[String]) -> Result<(), Failure> {
@@ -355,7 +398,7 @@ impl Crontab {
             if !self.take_over && current.as_ref().is_some_and(is_foreign) {
                 conflicts.push(format!("line {}: the task {:?} is not from this crontab", entry.line, entry.name));
             }
-            let spec = build_spec(entry, current.as_ref().map(|task| &task.spec), source);
+            let spec = self.build_spec(entry, current.as_ref().map(|task| &task.spec), source);
             steps.push(Step { entry, current, spec });
         }
         let hint =
@@ -429,27 +472,13 @@ impl Crontab {
     }
 }
 
-/// Builds the definition for a line. An existing task keeps the fields that a crontab cannot express, such as labels
-/// and policies.
-fn build_spec(entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSpec {
-    let new = campanile_definitions::crontab::task_of(entry);
-    let mut spec = current.unwrap_or(&new).clone();
-    switch_target_kind(&mut spec, new.target);
-    match (&mut spec.target, &entry.job) {
-        (Target::Http(http), Job::Webhook { method, url }) => {
-            (http.url, http.method) = (url.clone(), *method);
-        }
-        (Target::Exec(existing), Job::Command { exec, input }) => {
-            let ExecTarget { argv, shell, env, cwd, user, .. } = (**exec).clone();
-            (existing.argv, existing.shell, existing.env, existing.cwd, existing.user) = (argv, shell, env, cwd, user);
-            spec.payload = input.as_ref().map(|input| Json::from_value(&input.as_str().into()));
-        }
-        _ => {}
-    }
-    spec.schedules = vec![entry.schedule.clone()];
-    spec.labels.insert(SOURCE_LABEL.into(), source.into());
-    unify_urls(&mut spec);
-    spec
+/// Returns the commands of the lines, by task.
+fn programs_of(entries: &[Entry]) -> BTreeMap<String, ExecTarget> {
+    let command = |entry: &Entry| match &entry.job {
+        Job::Command { exec, .. } => Some((entry.name.clone(), (**exec).clone())),
+        Job::Webhook { .. } => None,
+    };
+    entries.iter().filter_map(command).collect()
 }
 
 /// Returns the dry-run result for a valid line, with the time at which its task would next be due.

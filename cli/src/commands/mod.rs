@@ -132,7 +132,7 @@ enum Command {
     /// Show, configure and pause queues, and replay their dead letters
     #[command(subcommand, after_help = examples::QUEUE)]
     Queue(queue::Queue),
-    /// List, pause and drain workers
+    /// Run programs for jobs on this machine; list, pause and drain workers
     #[command(subcommand, after_help = examples::WORKER)]
     Worker(worker::Worker),
     /// Manage namespaces, their quotas and their network rules

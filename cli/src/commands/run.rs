@@ -55,7 +55,7 @@ pub enum Run {
         #[arg(long, value_name = "NAME")]
         step: Option<String>,
     },
-    /// Print the output of a command's latest attempt
+    /// Print the log of a run's latest attempt: a command's output, or what a worker or handler has logged
     #[command(after_help = examples::RUN_LOGS)]
     Logs {
         /// The run's id, such as r81923
@@ -332,8 +332,8 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         text.push('\n');
         text.push_str(&table(&["ATTEMPT", "RESULT", "STATUS", "NODE", "ENDED", "ERROR"], rows));
     }
-    if let Some(stack) = run.stack.as_ref().or(run.output_tail.as_ref()) {
-        text.push_str(&format!("\n{stack}"));
+    for details in run.output_tail.iter().chain(&run.stack) {
+        text.push_str(&format!("\n{details}"));
     }
     text
 }

@@ -9,8 +9,8 @@ use tracing_subscriber::EnvFilter;
 
 use super::failure::{Exit, Failure};
 use super::output::Output;
-use crate::config::{ServeConfig, Settings};
-use crate::log::{self, LogLimiter};
+use crate::config::{ConfigError, ServeConfig, Settings};
+use crate::log;
 use crate::process::{self, ServeError};
 
 #[derive(Debug, Args)]
@@ -29,22 +29,30 @@ pub struct Serve {
 
 impl Serve {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
-        let file = self.config.as_deref().map(Settings::from_file).transpose();
-        let settings = self.settings.with_former_variables().map_err(|error| Failure::config(error.to_string()))?;
-        let settings =
-            settings.with_fallback(file.map_err(|error| Failure::config(error.to_string()))?.unwrap_or_default());
+        let settings = self.read_settings()?;
         if self.print_config {
             let text = settings.with_fallback(Settings::defaults()).to_toml();
             return output.bytes(text.map_err(|error| Failure::failed(error.to_string()))?.as_bytes());
         }
-        let config = settings.resolve().map_err(|error| Failure::config(error.to_string()))?;
-        let limiter = start_log(&config)?;
+        let (config, filter) = resolve(settings.clone())?;
+        let (limiter, set_filter) =
+            log::start(filter, config.log_format).map_err(|error| Failure::failed(error.to_string()))?;
+        let reload = || -> Result<ServeConfig, Failure> {
+            let changed = self.read_settings()?;
+            let fixed = settings.needing_restart(&changed).join(", ");
+            let (config, filter) = resolve(changed)?;
+            if !fixed.is_empty() {
+                tracing::warn!(settings = fixed, "these changed settings take effect only after a restart");
+            }
+            set_filter(filter);
+            Ok(config)
+        };
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
             .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
         runtime.spawn(limiter.report_suppressed());
-        let result = runtime.block_on(process::serve(config));
+        let result = runtime.block_on(process::serve(config, || reload().map_err(|failure| failure.summary())));
         if let Err(error) = &result {
             tracing::error!(%error, "stopped");
             eprintln!("campanile: {error}");
@@ -55,6 +63,14 @@ impl Serve {
             Err(_) => Exit::Failed,
         })
     }
+
+    /// Returns the flags and variables, with the file's current settings where they have none.
+    fn read_settings(&self) -> Result<Settings, Failure> {
+        let invalid = |error: ConfigError| Failure::config(error.to_string());
+        let settings = self.settings.clone().with_former_variables().map_err(invalid)?;
+        let file = self.config.as_deref().map(Settings::from_file).transpose().map_err(invalid)?;
+        Ok(settings.with_fallback(file.unwrap_or_default()))
+    }
 }
 
 /// Exits without running destructors. They are not needed, because everything that the node acknowledged is on disk.
@@ -64,9 +80,9 @@ fn exit_immediately(exit: Exit) -> ! {
     unsafe { libc::_exit(exit as i32) }
 }
 
-fn start_log(config: &ServeConfig) -> Result<LogLimiter, Failure> {
-    let filter = EnvFilter::builder()
-        .parse(&config.log)
-        .map_err(|error| Failure::config(format!("log {:?}: {error}", config.log)))?;
-    log::start(filter, config.log_format).map_err(|error| Failure::failed(error.to_string()))
+fn resolve(settings: Settings) -> Result<(ServeConfig, EnvFilter), Failure> {
+    let config = settings.resolve().map_err(|error| Failure::config(error.to_string()))?;
+    let filter = EnvFilter::builder().parse(&config.log);
+    let filter = filter.map_err(|error| Failure::config(format!("log {:?}: {error}", config.log)))?;
+    Ok((config, filter))
 }

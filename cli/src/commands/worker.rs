@@ -1,5 +1,8 @@
 //! The `worker` command. Workers register themselves with their first claim.
 
+mod agent;
+mod programs;
+
 use campanile_client::Client;
 use campanile_model::WorkerOrder;
 use campanile_model::api::{Page, WorkerView};
@@ -10,6 +13,9 @@ use super::output::{Output, json_name, or_dash, pairs, table};
 
 #[derive(Debug, Subcommand)]
 pub enum Worker {
+    /// Run an agent: a worker that starts a program on this machine for each job
+    #[command(after_help = super::examples::WORKER_RUN)]
+    Run(Box<agent::Agent>),
     /// List the workers seen in the last day
     List,
     /// Stop giving runs to a worker until it is resumed
@@ -32,6 +38,7 @@ pub enum Worker {
 impl Worker {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let (name, mode) = match self {
+            Self::Run(agent) => return agent.run(client).await,
             Self::List => return output.print(&list_all(client).await?, |all| describe(&all.items)),
             Self::Pause { name } => (name, WorkerOrder::Pause),
             Self::Drain { name } => (name, WorkerOrder::Drain),
@@ -63,9 +70,10 @@ fn describe(workers: &[WorkerView]) -> String {
             or_dash(worker.version.as_ref()),
             or_dash((!worker.queues.is_empty()).then(|| worker.queues.join(", "))),
             pairs(&worker.labels, "="),
+            worker.busy.as_ref().map(|reason| format!("no room: {reason}")).unwrap_or_default(),
         ]
     });
-    table(&["NAME", "STATE", "ORDER", "LAST HEARD", "CAPACITY", "VERSION", "QUEUES", "LABELS"], rows)
+    table(&["NAME", "STATE", "ORDER", "LAST HEARD", "CAPACITY", "VERSION", "QUEUES", "LABELS", ""], rows)
 }
 
 #[cfg(test)]

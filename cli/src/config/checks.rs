@@ -42,6 +42,9 @@ impl ServeConfig {
         ensure(self.http_connections > 0, "http_connections", "must be positive")?;
         ensure(self.http_connections_per_host > 0, "http_connections_per_host", "must be positive")?;
         ensure(self.exec_concurrency > 0, "exec_concurrency", "must be positive")?;
+        for (key, percent) in [("exec_max_cpu", self.exec_max_cpu), ("exec_max_memory", self.exec_max_memory)] {
+            ensure(percent.is_none_or(|percent| (1..100).contains(&percent)), key, "must be between 1 and 99")?;
+        }
         let is_absolute = |pattern: &String| pattern.starts_with('/') && !pattern.split('/').any(|part| part == "..");
         ensure(self.exec_allow.iter().all(is_absolute), "exec_allow", "must be absolute paths, such as /opt/jobs/*")?;
         for pattern in &self.exec_allow {

@@ -2,7 +2,7 @@
 
 use clap::{Args, Command};
 
-use super::Settings;
+use super::{RELOADED, Settings};
 
 const PAGE: &str = "../docs/reference/configuration.md";
 
@@ -15,6 +15,9 @@ Every setting has one name in three places: a flag of `campanile serve`, an envi
 file given by `--config FILE` (or `CAMPANILE_CONFIG`). A flag overrides the variable, the variable the file, and the file
 the default. An unknown key and a value out of range are errors that name the key.
 `campanile serve --print-config` prints the effective settings as TOML, and exits.
+
+SIGHUP makes a node read the file again, and take over the settings that are marked below. It warns about other
+changes, which need a restart. If the file is invalid, the node logs the error and changes nothing.
 
 Durations are written `500ms`, `30s`, `1h30m`, `7d`, or in ISO 8601; sizes `4096`, `64KiB`, `256MiB`, `1GiB`.
 
@@ -67,7 +70,10 @@ fn page() -> String {
         let former = aliases.first().map_or_else(String::new, |alias| {
             format!(". Its former name, `{alias}`, still works as a flag, a variable and a key")
         });
-        text.push_str(&format!("| `--{flag}` | `{variable}` | `{key}` | {default} | {help}{values}{former} |\n"));
+        let reload = if RELOADED.contains(&key) { ". Reloaded on SIGHUP" } else { "" };
+        text.push_str(&format!(
+            "| `--{flag}` | `{variable}` | `{key}` | {default} | {help}{values}{former}{reload} |\n"
+        ));
     }
     text + TAIL
 }

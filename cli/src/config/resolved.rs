@@ -32,6 +32,7 @@ pub struct ServeConfig {
     /// The log filter, in `tracing`'s syntax.
     pub log: String,
     pub log_format: LogFormat,
+    pub run_log: Option<PathBuf>,
     pub max_clock_skew: Millis,
     /// Overdue occurrences fired per second after an outage.
     pub catch_up_rate: u32,
@@ -51,6 +52,9 @@ pub struct ServeConfig {
     pub exec_shell: bool,
     /// The most commands that run at once.
     pub exec_concurrency: usize,
+    /// The percentages of processor time and of memory above which no command starts.
+    pub exec_max_cpu: Option<u8>,
+    pub exec_max_memory: Option<u8>,
     /// How long to wait for running attempts at shutdown.
     pub drain_timeout: Millis,
     /// Writes are rejected when `data` has fewer free bytes than this.
@@ -137,6 +141,7 @@ impl Settings {
             advertise_api,
             log: required("log", merged.log)?,
             log_format: required("log_format", merged.log_format)?,
+            run_log: merged.run_log,
             max_clock_skew: required("max_clock_skew", merged.max_clock_skew)?,
             catch_up_rate: required("catch_up_rate", merged.catch_up_rate)?,
             delivery_weight: required("delivery_weight", merged.delivery_weight)?,
@@ -148,6 +153,8 @@ impl Settings {
             exec_users: required("exec_users", merged.exec_users)?.0,
             exec_shell: required("exec_shell", merged.exec_shell)?,
             exec_concurrency: required("exec_concurrency", merged.exec_concurrency)?,
+            exec_max_cpu: merged.exec_max_cpu,
+            exec_max_memory: merged.exec_max_memory,
             drain_timeout: required("drain_timeout", merged.drain_timeout)?,
             min_free_disk: required("min_free_disk", merged.min_free_disk)?.0,
             block_cache_bytes,

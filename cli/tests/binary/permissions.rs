@@ -115,6 +115,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("queue replay", "a"),
     ("queue purge", "a"),
     ("queue delete", "a"),
+    ("worker run", "--queue existing -- true"),
     ("worker list", ""),
     ("worker pause", "a"),
     ("worker drain", "a"),

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Code, Dst, Millis, TaskSpec, Timestamp, limits};
+use campanile_model::{Code, Dst, Millis, QueueTarget, Target, TaskSpec, Timestamp, limits};
 use campanile_timer::zone_in;
 use clap::Args;
 use serde::de::DeserializeOwned;
@@ -30,7 +30,7 @@ pub struct CronJobs {
     #[arg(long, value_name = "POLICY", default_value = "vixie", value_parser = words::<Dst>(DST))]
     dst: Dst,
     /// Send each run to this queue, with the Job's spec as its payload, instead of running the container's command on a
-    /// node
+    /// node. With --programs, an agent of this queue runs that command
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
     #[command(flatten)]
@@ -65,6 +65,7 @@ const DEFAULTS: [(&str, &str); 6] = [
 impl CronJobs {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
         self.tz.as_deref().map(campanile_timer::zone::find).transpose()?;
+        self.queue.iter().try_for_each(|queue| campanile_server::check_queue(queue, &Default::default()))?;
         let manifests = self.read(output)?;
         let mut by_name: BTreeMap<String, usize> = BTreeMap::new();
         for manifest in &manifests {
@@ -79,7 +80,13 @@ impl CronJobs {
                 Ok(_) if !names.insert(name.clone()) => {
                     translation.leave_out(manifest.source, format!("{name:?}: an earlier CronJob has the same name"));
                 }
-                Ok((spec, is_paused)) => translation.add(manifest.source, name, &spec, is_paused, manifest.warnings),
+                Ok((mut spec, is_paused)) => {
+                    if let (Target::Exec(exec), Some(queue)) = (&spec.target, &self.queue) {
+                        translation.programs.insert(name.clone(), exec.clone());
+                        spec.target = Target::Queue(QueueTarget::new(queue));
+                    }
+                    translation.add(manifest.source, name, &spec, is_paused, manifest.warnings);
+                }
                 Err(why) => translation.leave_out(manifest.source, format!("{name:?}: {why}")),
             }
         }
@@ -208,17 +215,18 @@ impl CronJobs {
             1 => None,
             _ => Some("the pod has several containers"),
         };
-        if self.queue.is_none() {
+        let (queue, is_for_agent) = (self.queue.as_deref().unwrap_or(DEFAULT_QUEUE), self.destination.has_programs());
+        if self.queue.is_none() || is_for_agent {
             let Some(obstacle) = obstacle else {
-                task["target"] = json!({"exec": manifest.take_command()?});
+                task["target"] = json!({"exec": manifest.take_command(is_for_agent)?});
                 return Ok(());
             };
             manifest.warnings.push(format!(
-                "{obstacle}, so the runs go to the queue {DEFAULT_QUEUE} with the Job's spec as their payload: start \
+                "{obstacle}, so the runs go to the queue {queue} with the Job's spec as their payload: start \
                  a worker for it, or change the target"
             ));
         }
-        task["target"] = json!({"queue": {"name": self.queue.as_deref().unwrap_or(DEFAULT_QUEUE)}});
+        task["target"] = json!({"queue": {"name": queue}});
         let mut job = manifest.take::<Value>(JOB_TEMPLATE, "spec")?.unwrap_or_default();
         // The task retries, so the Job must not.
         job["backoffLimit"] = 0.into();
@@ -256,15 +264,19 @@ impl Manifest {
     }
 
     /// Returns the container's command as an `exec` target.
-    fn take_command(&mut self) -> Result<Value, String> {
+    fn take_command(&mut self, is_for_agent: bool) -> Result<Value, String> {
         let image = self.take::<String>(CONTAINER, "image")?.unwrap_or_default();
-        self.warnings.push(format!("the image {image} is not used: the command runs on a node, without a container"));
+        let place = if is_for_agent { "an agent" } else { "a node" };
+        self.warnings.push(format!("the image {image} is not used: the command runs on {place}, without a container"));
         let (mut env, mut literal) = (BTreeMap::new(), BTreeMap::new());
         let mut unknown = Vec::new();
         for variable in self.take::<Vec<Value>>(CONTAINER, "env")?.unwrap_or_default() {
             let name = variable["name"].as_str().ok_or("env: a variable has no name")?.to_owned();
             let reference = &variable["valueFrom"]["secretKeyRef"];
-            if let (Some(secret), Some(key)) = (reference["name"].as_str(), reference["key"].as_str()) {
+            if is_for_agent && !reference.is_null() {
+                self.warnings.push(format!("{name} is a secret: set it in the agent's environment"));
+                unknown.push(name);
+            } else if let (Some(secret), Some(key)) = (reference["name"].as_str(), reference["key"].as_str()) {
                 // Kubernetes allows more characters in a key than a secret's name may have.
                 let secret = format!("{secret}.{key}").to_ascii_lowercase().replace('_', "-");
                 self.warnings.push(format!("{name} needs a secret: run `campanile secret set {secret}`"));

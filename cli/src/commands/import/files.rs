@@ -1,9 +1,11 @@
 //! Writes translated tasks as definition files, and reports what was not translated.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use campanile_model::{Code, Json, TaskSpec};
+use campanile_model::{Code, ExecTarget, Json, TaskSpec};
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -15,13 +17,17 @@ use campanile_definitions::documents::to_yaml;
 use campanile_definitions::{Definitions, files};
 
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("written").args(["output", "programs"]).multiple(true))]
 pub struct Destination {
     /// Write definitions for `apply`, without calling a cluster: to one .yaml file, to a directory with a file for each
     /// task, or to standard output (-)
     #[arg(short, long, alias = "out", value_name = "PATH")]
     output: Option<PathBuf>,
+    /// Write the commands to this file for `worker run --programs`, so that agents run them instead of nodes
+    #[arg(long, value_name = "FILE", requires = "queue")]
+    programs: Option<PathBuf>,
     /// Overwrite files that exist with other content
-    #[arg(long, requires = "output")]
+    #[arg(long, requires = "written")]
     force: bool,
 }
 
@@ -35,6 +41,9 @@ pub struct Translation {
     /// The files of an earlier import whose lines have changed or are gone.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     left_over: BTreeSet<String>,
+    /// The commands that agents run, by task.
+    #[serde(skip)]
+    pub programs: BTreeMap<String, ExecTarget>,
 }
 
 #[derive(Debug, Serialize)]
@@ -99,6 +108,37 @@ impl Destination {
         self.output.is_some()
     }
 
+    pub fn has_programs(&self) -> bool {
+        self.programs.is_some()
+    }
+
+    /// Writes the file for agents, if one was asked for. Only its owner can read a new one: variables may be secrets.
+    pub fn write_programs(&self, programs: &BTreeMap<String, ExecTarget>, output: &mut Output) -> Result<(), Failure> {
+        let Some(path) = &self.programs else { return Ok(()) };
+        let (name, content) = (path.display().to_string(), json!({"programs": programs}));
+        let text = match path.extension().unwrap_or_default().to_ascii_lowercase().to_str() {
+            Some("json") => format!("{content:#}\n"),
+            Some("toml") => toml::to_string(&BTreeMap::from([("programs", programs)]))
+                .map_err(|error| Failure::failed(format!("{name}: {error}")))?,
+            _ => format!("{}\n", to_yaml(&Json::from_value(&content)).trim_end()),
+        };
+        self.check_overwrite(path, &text)?;
+        let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
+        file.and_then(|mut file| file.write_all(text.as_bytes()))
+            .map_err(|error| Failure::unreadable(&name, &error))?;
+        output
+            .note(&format!("wrote {name}; start or restart the agents with `campanile worker run --programs {name}`"));
+        Ok(())
+    }
+
+    fn check_overwrite(&self, file: &Path, text: &str) -> Result<(), Failure> {
+        if !self.force && std::fs::read(file).is_ok_and(|old| old != text.as_bytes()) {
+            let why = format!("{} exists with other content, so nothing was written", file.display());
+            return Err(Failure::failed(why).with_hint("--force overwrites it"));
+        }
+        Ok(())
+    }
+
     /// Finds the files of the output directory with a task that has this label, and that the translation lacks.
     pub fn find_left_over(&self, translation: &mut Translation, (label, source): (&str, &String)) {
         let Some(directory) = self.output.as_ref().filter(|path| path.is_dir()) else { return };
@@ -122,13 +162,20 @@ impl Destination {
                 "warning: {file} is left over from a line that has changed or is gone; delete it, or its job runs too"
             ));
         }
-        match self.output.as_deref().filter(|path| *path != Path::new("-")) {
-            Some(path) => {
-                translation.files = self.write_files(path, &translation.tasks)?;
-                output.print(&translation, |all| all.files.iter().map(|file| format!("wrote {file}\n")).collect())?;
-            }
-            None => output.print(&translation, |all| documents(&all.tasks))?,
+        let path = self.output.as_deref().filter(|path| *path != Path::new("-"));
+        let files = path.map(|path| files_of(path, &translation.tasks)).unwrap_or_default();
+        files.iter().try_for_each(|(file, text)| self.check_overwrite(file, text))?;
+        self.write_programs(&translation.programs, output)?;
+        for (file, text) in files {
+            let name = file.display().to_string();
+            let directory = file.parent().map_or(Ok(()), std::fs::create_dir_all);
+            directory.and_then(|()| std::fs::write(&file, text)).map_err(|error| Failure::unreadable(&name, &error))?;
+            translation.files.push(name);
         }
+        output.print(&translation, |all| match path {
+            Some(_) => all.files.iter().map(|file| format!("wrote {file}\n")).collect(),
+            None => documents(&all.tasks),
+        })?;
         if translation.left_out.is_empty() {
             return Ok(());
         }
@@ -139,30 +186,17 @@ impl Destination {
         let why = format!("{count} of {} could not be translated{lines}", count + translation.tasks.len());
         Err(Failure::rejected(Code::InvalidField, why))
     }
+}
 
-    fn write_files(&self, path: &Path, tasks: &[Task]) -> Result<Vec<String>, Failure> {
-        let is_yaml =
-            path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"));
-        let mut by_file: BTreeMap<PathBuf, Vec<&Task>> = BTreeMap::new();
-        for task in tasks {
-            // Names that some file systems cannot tell apart share a file.
-            let name = format!("{}.yaml", task.name.to_ascii_lowercase().replace(['/', ':'], "_"));
-            by_file.entry(if is_yaml { path.to_owned() } else { path.join(name) }).or_default().push(task);
-        }
-        let files: Vec<(PathBuf, String)> = by_file.into_iter().map(|(file, tasks)| (file, documents(tasks))).collect();
-        for (file, text) in &files {
-            if !self.force && std::fs::read(file).is_ok_and(|old| old != text.as_bytes()) {
-                let why = format!("{} exists with other content, so nothing was written", file.display());
-                return Err(Failure::failed(why).with_hint("--force overwrites it"));
-            }
-        }
-        let mut written = Vec::new();
-        for (file, text) in files {
-            let name = file.display().to_string();
-            let directory = file.parent().map_or(Ok(()), std::fs::create_dir_all);
-            directory.and_then(|()| std::fs::write(&file, text)).map_err(|error| Failure::unreadable(&name, &error))?;
-            written.push(name);
-        }
-        Ok(written)
+/// Returns the files for these tasks under `--output`, each with its text.
+fn files_of(path: &Path, tasks: &[Task]) -> Vec<(PathBuf, String)> {
+    let is_yaml =
+        path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"));
+    let mut by_file: BTreeMap<PathBuf, Vec<&Task>> = BTreeMap::new();
+    for task in tasks {
+        // Names that some file systems cannot tell apart share a file.
+        let name = format!("{}.yaml", task.name.to_ascii_lowercase().replace(['/', ':'], "_"));
+        by_file.entry(if is_yaml { path.to_owned() } else { path.join(name) }).or_default().push(task);
     }
+    by_file.into_iter().map(|(file, tasks)| (file, documents(tasks))).collect()
 }

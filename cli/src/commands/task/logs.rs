@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use campanile_client::{Client, RunQuery};
-use campanile_model::api::{RunLog, RunView};
-use campanile_model::{EXEC_QUEUE, Millis, RunId, RunState};
+use campanile_model::api::{LINES_PER_START, RunLog, RunView};
+use campanile_model::{Code, EXEC_QUEUE, HANDLER_QUEUE, Millis, RunId, RunState};
 
 use super::super::failure::Failure;
 use super::super::output::Output;
@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a long poll waits. Kept short, because an unresponsive node is noticed only after this time.
 pub const LONG_POLL_WAIT: Millis = Millis::from_secs(2);
 
-/// Prints what a task's latest run printed, if it ran a command, and otherwise its output or error.
+/// Prints the log of a task's latest run, if it has one, and otherwise its output or error.
 pub async fn print_latest(client: &Client, name: &str, following: bool, output: &mut Output) -> Result<(), Failure> {
     let task = get_with_status(client, name).await?;
     let runs = client.list_runs(name, &RunQuery::default()).await?.items;
@@ -35,7 +35,7 @@ pub async fn print_latest(client: &Client, name: &str, following: bool, output: 
         output.note(&format!("`campanile workflow show {latest}` lists its steps and their runs"));
     } else if run.parts.is_some() {
         output.note(&format!("`campanile run parts {latest}` lists its parts"));
-    } else if run.queue.as_deref() == Some(EXEC_QUEUE) && (following || run.attempt > 0) {
+    } else if can_log(&run) && (following || (run.attempt > 0 && has_log(client, &run).await)) {
         if let Some(error) = last_error(&run) {
             output.note(&format!("error: {error}"));
         }
@@ -49,6 +49,18 @@ pub async fn print_latest(client: &Client, name: &str, following: bool, output: 
         output.note(&format!("run {latest} has no output{}", if run.state.is_finished() { "" } else { " yet" }));
     }
     output.print(&run, |_| result.unwrap_or_default().to_owned())
+}
+
+/// Returns whether the run is of a kind that has logs.
+fn can_log(run: &RunView) -> bool {
+    let can_log = |queue: &str| queue == EXEC_QUEUE || queue.starts_with(HANDLER_QUEUE) || !queue.starts_with('@');
+    run.parts.is_none() && run.queue.as_deref().is_some_and(can_log)
+}
+
+/// Returns whether there is a log to show instead of the run's result. A command always has one.
+async fn has_log(client: &Client, run: &RunView) -> bool {
+    run.queue.as_deref() == Some(EXEC_QUEUE)
+        || client.run_logs(run.id, 0, Millis(0)).await.is_ok_and(|log| !log.items.is_empty())
 }
 
 fn last_error(run: &RunView) -> Option<&str> {
@@ -66,7 +78,9 @@ pub async fn print_attempt(
     if log.items.is_empty() {
         output.note(&format!("run {id} has printed nothing{}", if log.ended { "" } else { " yet" }));
     }
-    print_lines(&log, 0, output)
+    print_lines(&log, 0, output)?;
+    note_unreachable(&log, output);
+    Ok(())
 }
 
 /// Prints every attempt from `first` on, until the run has ended.
@@ -86,9 +100,20 @@ pub async fn follow(client: &Client, id: RunId, first: Option<u32>, output: &mut
                 if !log.ended {
                     continue;
                 }
+                note_unreachable(&log, output);
                 (attempt, next) = (attempt + 1, 0);
             }
-            Err(error) if run.queue.as_deref() != Some(EXEC_QUEUE) => return Err(error.into()),
+            Err(error) if !can_log(&run) => return Err(error.into()),
+            // The attempt has logged nothing.
+            Err(error)
+                if error.code() == Some(Code::LogNotFound.as_str()) && run.queue.as_deref() != Some(EXEC_QUEUE) =>
+            {
+                if is_past || run.attempts.iter().any(|ended| ended.number == attempt) {
+                    (attempt, next) = (attempt + 1, 0);
+                } else {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            }
             // The attempt's node is down or gone.
             Err(error) if is_past && (error.code() == Some("log_not_found") || error.is_retryable()) => {
                 output.note(&format!("--- attempt {attempt} cannot be shown: {}", error.message()));
@@ -110,11 +135,21 @@ pub async fn follow(client: &Client, id: RunId, first: Option<u32>, output: &mut
 /// Prints a page of output that was requested from line `next`, and marks any gaps.
 fn print_lines(log: &RunLog, mut next: u64, output: &mut Output) -> Result<(), Failure> {
     for line in &log.items {
-        if line.number > next {
+        let start = line.number - line.number % LINES_PER_START;
+        if start > next {
+            output.note("--- the attempt was released, and started again");
+        }
+        if line.number > next.max(start) {
             output.gap()?;
         }
         output.log(line)?;
         next = line.number + 1;
     }
     Ok(())
+}
+
+fn note_unreachable(log: &RunLog, output: &mut Output) {
+    for node in &log.unreachable {
+        output.note(&format!("warning: node {node} does not respond, and may have more lines"));
+    }
 }
