@@ -496,6 +496,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/logs": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["append_logs"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/outages": {
 parameters: {
 query?: never;
@@ -1678,6 +1694,15 @@ deviations?: components["schemas"]["Ratio"];
 */
 runs?: number;
 };
+AppendLogsRequest: {
+runs: components["schemas"]["RunLines"][];
+worker: string;
+};
+AppendedLines: {
+code?: string | null;
+detail?: string | null;
+run: components["schemas"]["RunId"];
+};
 AttemptRecord: {
 ended_at: components["schemas"]["Timestamp"];
 error?: string;
@@ -1925,10 +1950,12 @@ CatchUpPolicy: "fire_once" | "fire_all" | "skip";
 /** @enum {string} */
 Change: "created" | "updated" | "unchanged" | "paused" | "resumed" | "deleted";
 ClaimRequest: {
+busy?: string | null;
 /** Format: int64 */
 capacity?: number | null;
 claim_id?: string | null;
 completions?: components["schemas"]["CompleteRun"][];
+grace?: null | components["schemas"]["Millis"];
 handlers?: string | null;
 heartbeats?: components["schemas"]["BeatRun"][];
 labels?: components["schemas"]["BTreeMap"];
@@ -1949,6 +1976,7 @@ heartbeats?: components["schemas"]["BeatenRun"][];
 order?: components["schemas"]["WorkerOrder"];
 refused?: components["schemas"]["RefusedQueue"][];
 runs: components["schemas"]["ClaimedRun"][];
+timeouts?: components["schemas"]["Millis"][];
 };
 ClaimedRun: {
 /** Format: int64 */
@@ -2035,6 +2063,7 @@ worker: string;
 CompleteRun: {
 error?: string | null;
 output?: null | components["schemas"]["Json"];
+output_tail?: string | null;
 result: components["schemas"]["WorkResult"];
 retry?: null | components["schemas"]["RetryAsked"];
 run: components["schemas"]["RunId"];
@@ -2405,6 +2434,9 @@ error?: boolean;
 /** Format: int64 */
 number: number;
 text: string;
+};
+LogsAppended: {
+runs: components["schemas"]["AppendedLines"][];
 };
 MatchSelection: {
 /** @default false */
@@ -2982,6 +3014,11 @@ next: components["schemas"]["EventId"];
 };
 /** @example r91234 */
 RunId: string;
+RunLines: {
+lines: components["schemas"]["LogLine"][];
+run: components["schemas"]["RunId"];
+token: components["schemas"]["Token"];
+};
 RunLog: {
 /** Format: int64 */
 attempt: number;
@@ -2990,6 +3027,7 @@ items: components["schemas"]["LogLine"][];
 /** Format: int64 */
 next: number;
 node: components["schemas"]["NodeId"];
+unreachable?: components["schemas"]["NodeId"][];
 };
 RunSelection: {
 /** @default false */
@@ -3701,6 +3739,7 @@ WorkerLife: "alive" | "weak" | "lost";
 /** @enum {string} */
 WorkerOrder: "work" | "pause" | "drain";
 WorkerView: {
+busy?: string | null;
 /** Format: int64 */
 capacity?: number | null;
 heard_at: components["schemas"]["Timestamp"];
@@ -5596,6 +5635,39 @@ headers: {
 };
 content: {
 "application/problem+json": components["schemas"]["Problem"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+append_logs: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["AppendLogsRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["LogsAppended"];
 };
 };
 default: {

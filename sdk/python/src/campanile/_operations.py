@@ -620,6 +620,21 @@ class Operations:
         )
         return cast("types.Written", self._sender.send(call))
 
+    def append_logs(
+        self, body: types.AppendLogsRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.LogsAppended:
+        """Adds lines to the logs of a worker's runs. Each run gets its own result. Logs are not replicated."""
+        call = build_call(
+            "append_logs",
+            "POST",
+            "/v1/namespaces/{}/logs",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.LogsAppended", self._sender.send(call))
+
     def list_outages(self, *, headers: Mapping[str, str] | None = None) -> types.PageOutage:
         """Lists the latest times in which the cluster decided nothing although a task was due, newest first."""
         call = build_call(
@@ -951,7 +966,7 @@ class Operations:
         wait: str | float | timedelta | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.RunLog:
-        """Returns the output of a run's command. With `Accept: text/event-stream`, streams it until the command
+        """Returns the log of a run's attempt. With `Accept: text/event-stream`, streams it until the attempt
         ends."""
         call = build_call(
             "run_logs",
@@ -2628,6 +2643,21 @@ class AsyncOperations:
         )
         return cast("types.Written", await self._sender.send(call))
 
+    async def append_logs(
+        self, body: types.AppendLogsRequest, *, headers: Mapping[str, str] | None = None
+    ) -> types.LogsAppended:
+        """Adds lines to the logs of a worker's runs. Each run gets its own result. Logs are not replicated."""
+        call = build_call(
+            "append_logs",
+            "POST",
+            "/v1/namespaces/{}/logs",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("runs",),
+        )
+        return cast("types.LogsAppended", await self._sender.send(call))
+
     async def list_outages(self, *, headers: Mapping[str, str] | None = None) -> types.PageOutage:
         """Lists the latest times in which the cluster decided nothing although a task was due, newest first."""
         call = build_call(
@@ -2959,7 +2989,7 @@ class AsyncOperations:
         wait: str | float | timedelta | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> types.RunLog:
-        """Returns the output of a run's command. With `Accept: text/event-stream`, streams it until the command
+        """Returns the log of a run's attempt. With `Accept: text/event-stream`, streams it until the attempt
         ends."""
         call = build_call(
             "run_logs",

@@ -54,7 +54,7 @@ TIME_FIELDS: dict[str, dict[str, str]] = {
     "Workflow.steps": {"*": "Step"},
     "cancel_run.query": {"grace": "duration"},
     "cancel_runs.body": {"since": "time", "until": "time"},
-    "claim.body": {"completions": "CompleteRun", "lease": "duration", "wait": "duration"},
+    "claim.body": {"completions": "CompleteRun", "grace": "duration", "lease": "duration", "wait": "duration"},
     "complete.body": {"runs": "CompleteRun"},
     "count_runs.query": {"since": "time"},
     "create_batch.body": {

@@ -237,6 +237,20 @@ class Anomaly(TypedDict):
     """The most earlier runs to compare with. Default: 30."""
 
 
+class AppendLogsRequest(TypedDict):
+    """The body of `POST …/logs`: lines for the logs of a worker's runs."""
+
+    runs: list[RunLines]
+    worker: str
+
+
+class AppendedLines(TypedDict):
+    code: NotRequired[str | None]
+    """The error code, if the lines were rejected; see `docs/errors/`."""
+    detail: NotRequired[str | None]
+    run: RunId
+
+
 class AttemptRecord(TypedDict):
     """The result of one attempt."""
 
@@ -600,12 +614,15 @@ class CatchUpOptions(TypedDict):
 class ClaimRequest(TypedDict):
     """The body of `POST …/claims`: a worker's request for runs."""
 
+    busy: NotRequired[str | None]
+    """Why the worker has no room for runs. The claim then gets none, and the reason is shown with the worker."""
     capacity: NotRequired[int | None]
     """How many runs the worker can execute at once."""
     claim_id: NotRequired[str | None]
     """Makes the claim idempotent: repeating it returns the same runs. Use a new id for each claim."""
     completions: NotRequired[list[CompleteRun]]
     """Results to report, as in `POST …/completions`. A claim that has completions or heartbeats never waits."""
+    grace: NotRequired[Millis | float | timedelta | None]
     handlers: NotRequired[str | None]
     """Identifies the worker's set of handlers, in at most 16 letters and digits. A run that it declines as
     `unhandled` then waits for a worker with another set."""
@@ -644,6 +661,8 @@ class Claimed(TypedDict):
     refused: NotRequired[list[RefusedQueue]]
     """Requested queues that were skipped because they do not exist or the caller may not claim from them."""
     runs: list[ClaimedRun]
+    timeouts: NotRequired[list[Millis]]
+    """The timeout of each run, if the claim has a `grace` and the cluster has granted it."""
 
 
 class ClaimedRun(TypedDict):
@@ -775,6 +794,8 @@ class CompleteRun(TypedDict):
     error: NotRequired[str | None]
     """With `fail`: what went wrong."""
     output: NotRequired[Json | None]
+    output_tail: NotRequired[str | None]
+    """With `fail`: the end of the attempt's log. The last 4 KiB are kept."""
     result: WorkResult
     retry: NotRequired[RetryAsked | float | timedelta | None]
     run: RunId
@@ -1311,13 +1332,20 @@ class LoadSample(TypedDict):
 
 
 class LogLine(TypedDict):
-    """A chunk of output that a command wrote at once: a line, several lines, or part of a line."""
+    """A chunk of output that was written at once: a line, several lines, or part of a line."""
 
     error: NotRequired[bool]
-    """The text was written to standard error instead of standard output."""
+    """The text was written to standard error, or logged as a warning or an error."""
     number: int
-    """A gap in the numbers means that output was dropped: only the start and the end of long output are kept."""
+    """A gap in the numbers means that output was dropped: only the start and the end of long output are kept. An
+    attempt that was released and starts again continues at a multiple of 2^32."""
     text: str
+
+
+class LogsAppended(TypedDict):
+    """The response of `POST …/logs`: one item per run, in the order of the request."""
+
+    runs: list[AppendedLines]
 
 
 class MatchSelection(TypedDict):
@@ -2146,6 +2174,15 @@ class RunEventPage(TypedDict):
     """The id to continue from."""
 
 
+class RunLines(TypedDict):
+    """Lines of one attempt."""
+
+    lines: list[LogLine]
+    """In ascending order. Each token counts its lines from 0, and repeating a line changes nothing."""
+    run: RunId
+    token: Token
+
+
 class RunLog(TypedDict):
     """The response of `GET …/runs/{id}/logs`: an attempt's output from a given line on. Nodes also send it to each
     other."""
@@ -2158,7 +2195,9 @@ class RunLog(TypedDict):
     next: int
     """The line number to request next."""
     node: NodeId
-    """The node that runs the attempt, or ran it; 0 before it starts."""
+    """The node that runs the attempt, or ran it; 0 before it starts, and if a worker does."""
+    unreachable: NotRequired[list[NodeId]]
+    """Nodes that did not respond, and may have further lines of a worker's log."""
 
 
 class RunSelection(TypedDict):
@@ -2222,7 +2261,7 @@ class RunView(TypedDict):
     origin: OriginView
     output: NotRequired[Json | None]
     output_tail: NotRequired[str | None]
-    """The end of the output of a command's latest failed attempt. Present only in responses for a single run."""
+    """The end of the log of the latest failed attempt that had one. Present only in responses for a single run."""
     part: NotRequired[Part | None]
     parts: NotRequired[PartsView | None]
     paused: NotRequired[bool]
@@ -3111,6 +3150,8 @@ class WhyView(TypedDict):
 class WorkerView(TypedDict):
     """A worker and its status."""
 
+    busy: NotRequired[str | None]
+    """Why the worker claims no runs for now, such as the load of its machine."""
     capacity: NotRequired[int | None]
     heard_at: Timestamp
     """When the worker was last seen, accurate to a few seconds."""
@@ -3189,10 +3230,13 @@ BTreeMap: TypeAlias = Mapping[str, str]
 Timestamp: TypeAlias = str
 """RFC 3339 instant with offset, to the millisecond"""
 
-AttemptResult: TypeAlias = Literal["succeeded", "failed", "timed_out", "cancelled", "outcome_unknown"] | str
+RunId: TypeAlias = str
+"""id of a run"""
 
 Token: TypeAlias = int
 """fencing token: compare per run"""
+
+AttemptResult: TypeAlias = Literal["succeeded", "failed", "timed_out", "cancelled", "outcome_unknown"] | str
 
 BackfillState: TypeAlias = Literal["running", "finished", "cancelled"] | str
 
@@ -3200,9 +3244,6 @@ Change: TypeAlias = Literal["created", "updated", "unchanged", "paused", "resume
 
 TaskId: TypeAlias = str
 """id of a task"""
-
-RunId: TypeAlias = str
-"""id of a run"""
 
 TaskStatus: TypeAlias = Literal["active", "paused", "finished", "deleted"] | str
 

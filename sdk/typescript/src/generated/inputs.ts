@@ -63,9 +63,11 @@ export type CalendarSpecSentBack = {
 };
 export type CatchUp = { grace?: Millis; policy?: T.CatchUpPolicy; window?: Millis };
 export type ClaimRequest = {
+  busy?: string | null;
   capacity?: number | null;
   claim_id?: string | null;
   completions?: CompleteRun[];
+  grace?: null | Millis;
   handlers?: string | null;
   heartbeats?: T.BeatRun[];
   labels?: T.BTreeMap;
@@ -81,6 +83,7 @@ export type CompleteRequest = { runs: CompleteRun[]; worker: string };
 export type CompleteRun = {
   error?: string | null;
   output?: null | T.Json;
+  output_tail?: string | null;
   result: T.WorkResult;
   retry?: null | RetryAsked;
   run: T.RunId;
@@ -341,7 +344,7 @@ export const TIME_FIELDS: Record<string, TimeShape> = {
   BackupTarget: { keep_for: 'duration' },
   CalendarSpecSentBack: { windows: 'TimeWindow' },
   CatchUp: { grace: 'duration', window: 'duration' },
-  ClaimRequest: { completions: 'CompleteRun', lease: 'duration', wait: 'duration' },
+  ClaimRequest: { completions: 'CompleteRun', grace: 'duration', lease: 'duration', wait: 'duration' },
   CompleteRequest: { runs: 'CompleteRun' },
   CompleteRun: { retry: 'duration', delay: 'duration' },
   CreateToken: { expires_in: 'duration' },

@@ -527,6 +527,12 @@ export class Operations {
     return this.#send(operation, { name }, undefined, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/logs` */
+  appendLogs(body: T.AppendLogsRequest, options?: CallOptions): Promise<T.LogsAppended> {
+    const operation = { id: 'append_logs', method: 'POST', path: '/v1/namespaces/{ns}/logs', fields: ['runs'] };
+    return this.#send(operation, {}, body, options);
+  }
+
   /** `GET /v1/namespaces/{ns}/outages` */
   listOutages(options?: CallOptions): Promise<T.PageOutage> {
     const operation = { id: 'list_outages', method: 'GET', path: '/v1/namespaces/{ns}/outages', fields: ['items'] };

@@ -64,6 +64,8 @@ export type AlertView = {
   task?: string | null;
 };
 export type Anomaly = { deviations?: Ratio; runs?: number };
+export type AppendLogsRequest = { runs: RunLines[]; worker: string };
+export type AppendedLines = { code?: string | null; detail?: string | null; run: RunId };
 export type AttemptRecord = {
   ended_at: Timestamp;
   error?: string;
@@ -184,9 +186,11 @@ export type CatchUp = { grace?: Millis; policy?: CatchUpPolicy; window?: Millis 
 export type CatchUpPolicy = 'fire_once' | 'fire_all' | 'skip' | (string & {});
 export type Change = 'created' | 'updated' | 'unchanged' | 'paused' | 'resumed' | 'deleted' | (string & {});
 export type ClaimRequest = {
+  busy?: string | null;
   capacity?: number | null;
   claim_id?: string | null;
   completions?: CompleteRun[];
+  grace?: null | Millis;
   handlers?: string | null;
   heartbeats?: BeatRun[];
   labels?: BTreeMap;
@@ -206,6 +210,7 @@ export type Claimed = {
   order?: WorkerOrder;
   refused?: RefusedQueue[];
   runs: ClaimedRun[];
+  timeouts?: Millis[];
 };
 export type ClaimedRun = {
   attempt: number;
@@ -270,6 +275,7 @@ export type CompleteRequest = { runs: CompleteRun[]; worker: string };
 export type CompleteRun = {
   error?: string | null;
   output?: null | Json;
+  output_tail?: string | null;
   result: WorkResult;
   retry?: null | RetryAsked;
   run: RunId;
@@ -464,6 +470,7 @@ export type LedgerView = {
 export type Level = number;
 export type LoadSample = { at: Timestamp; decisions: number; requests: number; webhooks: number };
 export type LogLine = { error?: boolean; number: number; text: string };
+export type LogsAppended = { runs: AppendedLines[] };
 export type MatchSelection = {
   force?: boolean;
   id?: string | null;
@@ -745,7 +752,15 @@ export type RunEvent = {
 };
 export type RunEventPage = { items: RunEvent[]; next: EventId };
 export type RunId = string;
-export type RunLog = { attempt: number; ended: boolean; items: LogLine[]; next: number; node: NodeId };
+export type RunLines = { lines: LogLine[]; run: RunId; token: Token };
+export type RunLog = {
+  attempt: number;
+  ended: boolean;
+  items: LogLine[];
+  next: number;
+  node: NodeId;
+  unreachable?: NodeId[];
+};
 export type RunSelection = {
   all?: boolean;
   delayed?: boolean | null;
@@ -1184,6 +1199,7 @@ export type WorkResult = 'succeed' | 'fail' | 'release' | 'decline' | (string & 
 export type WorkerLife = 'alive' | 'weak' | 'lost' | (string & {});
 export type WorkerOrder = 'work' | 'pause' | 'drain' | (string & {});
 export type WorkerView = {
+  busy?: string | null;
   capacity?: number | null;
   heard_at: Timestamp;
   labels?: BTreeMap;
