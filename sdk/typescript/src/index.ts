@@ -5,7 +5,15 @@ export { RunFailedError, type Run } from './app/run.js';
 export type { StandardSchema } from './app/schema.js';
 export type { EnqueueManyOptions, Task } from './app/task.js';
 export { callHandler } from './app/testing.js';
-export { PermanentError, Release, RetryLater, type Handler, type Job } from './worker/job.js';
+export {
+  PermanentError,
+  Release,
+  RetryLater,
+  type Handler,
+  type Job,
+  type JobHandler,
+  type RunningJob,
+} from './worker/job.js';
 export { captureConsole, jobLogStream } from './worker/loggers.js';
 export type { WorkerOptions } from './worker/options.js';
 export { Worker } from './worker/worker.js';

@@ -3,11 +3,11 @@ import type { Client, JobOptions, KeyOptions } from '../client.js';
 import { BatchError, CampanileError, describe } from '../errors.js';
 import type { TriggerRequest } from '../generated/inputs.js';
 import type { Triggered } from '../generated/types.js';
-import { PermanentError, type Handler, type Job } from '../worker/job.js';
+import { PermanentError, type JobHandler, type RunningJob } from '../worker/job.js';
 import { Run } from './run.js';
 import { parse, throughJson, type StandardSchema } from './schema.js';
 
-export type TaskHandler<Payload, Returned> = (payload: Payload, job: Job) => Returned | Promise<Returned>;
+export type TaskHandler<Payload, Returned> = (payload: Payload, job: RunningJob) => Returned | Promise<Returned>;
 
 export interface EnqueueManyOptions<Input> extends JobOptions, KeyOptions {
   /** Returns the options of one job, which win over the common ones. */
@@ -26,7 +26,7 @@ export class Task<Input = unknown, Result = unknown> {
   readonly name: string;
   readonly values: TaskValues;
   /** The handler for a `Worker`. An invalid payload fails its run without a retry. */
-  readonly handler: Handler;
+  readonly handler: JobHandler;
   readonly #client: Client;
 
   constructor(client: Client, name: string, values: TaskValues, handler: TaskHandler<never, unknown>) {

@@ -2,14 +2,14 @@
 import { checkRange } from '../checks.js';
 import { warn } from '../errors.js';
 import { encodeCheckpoint } from '../worker/attempt.js';
-import type { Handler, Job } from '../worker/job.js';
+import type { JobHandler, RunningJob } from '../worker/job.js';
 import { encodeOutput } from '../worker/results.js';
 import { parse, throughJson, type Output } from './schema.js';
 import type { Task } from './task.js';
 
 /** Keeps an argument from widening a type parameter. `NoInfer` would need TypeScript 5.4. */
 type Exactly<Type> = [Type][Type extends unknown ? 0 : never];
-type JobFields = Partial<Omit<Job, 'payload' | 'cancelled'>>;
+type JobFields = Partial<Omit<RunningJob, 'payload' | 'cancelled'>>;
 
 /**
  * Calls the handler of a task or of a worker, and returns its result or throws its error. The payload and the result
@@ -21,7 +21,7 @@ export function callHandler<Input, Result>(
   fields?: JobFields,
 ): Promise<Result>;
 export function callHandler<Payload, Returned>(
-  handler: (job: Job<Payload, never>) => Returned,
+  handler: (job: RunningJob<Payload, never>) => Returned,
   payload: Exactly<Payload>,
   fields?: JobFields,
 ): Promise<Output<Awaited<Returned>>>;
@@ -31,9 +31,9 @@ export async function callHandler(
   fields: JobFields = {},
 ): Promise<unknown> {
   const task: Pick<Task, 'name' | 'handler' | 'values'> =
-    typeof target === 'function' ? { name: 'test', handler: target as Handler, values: {} } : target;
+    typeof target === 'function' ? { name: 'test', handler: target as JobHandler, values: {} } : target;
   const signal = fields.signal ?? new AbortController().signal;
-  const job: Job = {
+  const job: RunningJob = {
     task: task.name,
     step: undefined,
     queue: 'test',

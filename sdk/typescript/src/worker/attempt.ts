@@ -6,7 +6,7 @@ import { describe } from '../errors.js';
 import type { ClaimedRun } from '../generated/types.js';
 import { traces, type TraceContext } from '../http/trace.js';
 import { toStoredJson } from '../json.js';
-import type { Handler, Job } from './job.js';
+import type { JobHandler, RunningJob } from './job.js';
 import { formatLine, LogWriter } from './log-writer.js';
 import { withLog } from './loggers.js';
 import { now, type Result, type ToThread } from './messages.js';
@@ -84,7 +84,7 @@ export class Attempt {
   }
 
   /** Runs the handler. Never rejects. `report` gets the errors that the handler did not throw on purpose. */
-  async run(handler: Handler, report: (error: Error) => void): Promise<Result> {
+  async run(handler: JobHandler, report: (error: Error) => void): Promise<Result> {
     const job = this.#job();
     const { traceparent, tracestate } = job;
     const trace = traceparent ? { traceparent, tracestate } : undefined;
@@ -166,7 +166,7 @@ export class Attempt {
     (this.#log ??= new LogWriter({ key: this.#key, run, token }, this.#logBacklog, this.#post)).write(text, isError);
   }
 
-  #job(): Job {
+  #job(): RunningJob {
     const { claimed } = this;
     const [signal, cancelled] = [() => this.signal, () => this.cancelled];
     return {

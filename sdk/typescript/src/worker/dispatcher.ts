@@ -14,7 +14,7 @@ import type { Claimed, ClaimedRun } from '../generated/types.js';
 import { formatSeconds, parseDuration, pause } from '../time.js';
 import { Attempt } from './attempt.js';
 import { subjectOf, type Handlers } from './handlers.js';
-import type { Handler } from './job.js';
+import type { JobHandler } from './job.js';
 import { now, RELEASE_UNHANDLED, type FromThread, type Result, type ThreadData, type ToThread } from './messages.js';
 import type { WorkerSettings } from './options.js';
 import { FieldSupport } from './support.js';
@@ -271,7 +271,7 @@ export class Dispatcher {
     const { claimed } = attempt;
     this.#executing.set(claimed.run, attempt);
     try {
-      return await attempt.run(this.#handlers.find(claimed) as Handler, this.#report);
+      return await attempt.run(this.#handlers.find(claimed) as JobHandler, this.#report);
     } finally {
       this.#executing.delete(claimed.run);
     }

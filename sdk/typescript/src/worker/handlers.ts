@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto';
 
 import { checkHandler } from '../checks.js';
 import type { ClaimedRun } from '../generated/types.js';
-import type { Handler } from './job.js';
+import type { JobHandler } from './job.js';
 
 /** The runs that a handler takes. A step or an undo without `workflow` matches in any workflow. */
 export type Selector =
@@ -35,7 +35,7 @@ export function subjectOf(run: ClaimedRun): string {
 }
 
 export class Handlers {
-  readonly #handlers = new Map<string, Handler>();
+  readonly #handlers = new Map<string, JobHandler>();
   #id: string | undefined;
 
   get isEmpty(): boolean {
@@ -52,7 +52,7 @@ export class Handlers {
     return (this.#id ??= hash().slice(0, 16));
   }
 
-  add(selectors: [Selector, ...Selector[]], handler: Handler): void {
+  add(selectors: [Selector, ...Selector[]], handler: JobHandler): void {
     checkHandler(keyOf(selectors[0]), handler);
     const keys = selectors.map(keyOf);
     const taken = keys.find((key) => this.#handlers.has(key));
@@ -61,7 +61,7 @@ export class Handlers {
     this.#id = undefined;
   }
 
-  find(run: ClaimedRun): Handler | undefined {
+  find(run: ClaimedRun): JobHandler | undefined {
     for (const selector of [...selectorsOf(run), 'default' as const]) {
       const handler = this.#handlers.get(keyOf(selector));
       if (handler) return handler;

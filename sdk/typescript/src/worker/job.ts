@@ -36,11 +36,18 @@ export interface Job<Payload = unknown, Checkpoint = unknown> {
   saveCheckpoint(checkpoint: Checkpoint): Promise<void>;
   /** Reports a fraction from 0 to 1 with the next heartbeat. */
   setProgress(fraction: number): void;
+}
+
+/** What a handler receives. Programs write `Job` objects in their tests, so new members are added here. */
+export interface RunningJob<Payload = unknown, Checkpoint = unknown> extends Job<Payload, Checkpoint> {
   /** Adds a line to the run's log, formatted as by `console.log`. It never waits, and never throws. */
   log(...values: unknown[]): void;
 }
 
 /** The result, or that of its promise, is the run's output. */
+export type JobHandler<Payload = unknown, Checkpoint = unknown> = (job: RunningJob<Payload, Checkpoint>) => unknown;
+
+/** A `JobHandler` that needs only the members of `Job`. */
 export type Handler<Payload = unknown, Checkpoint = unknown> = (job: Job<Payload, Checkpoint>) => unknown;
 
 /** Fails the run without a retry. */

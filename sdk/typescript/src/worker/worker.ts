@@ -3,7 +3,7 @@ import { rejectUnknown } from '../checks.js';
 import type { Endpoints } from '../http/settings.js';
 import { Dispatcher } from './dispatcher.js';
 import { Handlers, type Selector } from './handlers.js';
-import type { Handler } from './job.js';
+import type { JobHandler } from './job.js';
 import { resolveWorkerSettings, type WorkerOptions, type WorkerSettings } from './options.js';
 import { drainOnSignals } from './signals.js';
 
@@ -31,7 +31,7 @@ export class Worker {
    */
   task<Payload = unknown, Checkpoint = unknown>(
     name: string,
-    handler: Handler<Payload, Checkpoint>,
+    handler: JobHandler<Payload, Checkpoint>,
     { steps = true, ...rest }: { steps?: boolean } = {},
   ): this {
     rejectUnknown(rest);
@@ -42,7 +42,7 @@ export class Worker {
   step<Payload = unknown, Checkpoint = unknown>(
     workflow: string,
     step: string,
-    handler: Handler<Payload, Checkpoint>,
+    handler: JobHandler<Payload, Checkpoint>,
   ): this {
     return this.#register([{ step, workflow }], handler);
   }
@@ -50,7 +50,7 @@ export class Worker {
   /** Handles the undo of the step with this name, in `workflow` or else in any workflow. */
   undo<Payload = unknown, Checkpoint = unknown>(
     step: string,
-    handler: Handler<Payload, Checkpoint>,
+    handler: JobHandler<Payload, Checkpoint>,
     { workflow, ...rest }: { workflow?: string } = {},
   ): this {
     rejectUnknown(rest);
@@ -58,7 +58,7 @@ export class Worker {
   }
 
   /** Handles the runs that no other handler does. */
-  default<Payload = unknown, Checkpoint = unknown>(handler: Handler<Payload, Checkpoint>): this {
+  default<Payload = unknown, Checkpoint = unknown>(handler: JobHandler<Payload, Checkpoint>): this {
     return this.#register(['default'], handler);
   }
 
@@ -81,7 +81,7 @@ export class Worker {
   }
 
   #register(selectors: [Selector, ...Selector[]], handler: unknown): this {
-    this.#handlers.add(selectors, handler as Handler);
+    this.#handlers.add(selectors, handler as JobHandler);
     return this;
   }
 }

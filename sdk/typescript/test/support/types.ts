@@ -1,5 +1,5 @@
 // Is only compiled. It must have no errors but those that it expects.
-import { App, callHandler, type Job } from 'campanile';
+import { App, callHandler, type Job, type RunningJob } from 'campanile';
 import { z } from 'zod';
 
 type Same<A, B> = [A] extends [B] ? ([B] extends [A] ? (0 extends 1 & A ? false : true) : false) : false;
@@ -68,3 +68,5 @@ app.task('option', { retry: { attempts: 3 } }, () => 1);
 
 typeOf(await callHandler((job: Job<{ n: number }>) => job.payload.n, { n: 1 })).is<number>(true);
 typeOf(await callHandler((job: Job<null, { page: number }>) => job.saveCheckpoint({ page: 1 }), null)).is<null>(true);
+typeOf(await callHandler((job: RunningJob<null>) => job.log('a'), null)).is<null>(true);
+typeOf<'log' extends keyof Job ? 'breaks hand-written jobs' : 'fine'>('fine').is<'fine'>(true);
