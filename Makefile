@@ -110,7 +110,7 @@ usage jobs brokers operations openapi grpc plugins: test-build
 	$(VENV)/pytest tests/$@
 
 sdks: test-build
-	$(VENV)/pytest sdk/python/tests tests/typescript tests/conformance
+	$(VENV)/pytest sdk/python/tests tests/typescript tests/go tests/conformance
 
 console-test: test-build
 	$(VENV)/pytest tests/console
