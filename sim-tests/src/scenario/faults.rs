@@ -89,7 +89,7 @@ pub const KINDS: &[Kind] = &[
 
 /// The names of the node components that the `panic` fault can target. A random component is chosen by its position
 /// here, so a different order changes what a seed does.
-pub const COMPONENTS: [&str; 38] = [
+pub const COMPONENTS: [&str; 40] = [
     "heartbeats",
     "log-compaction",
     "bootstrap",
@@ -128,6 +128,8 @@ pub const COMPONENTS: [&str; 38] = [
     "observer",
     "zones",
     "delayed-jobs",
+    "logs",
+    "run-log",
 ];
 
 /// The fields that every fault has.
