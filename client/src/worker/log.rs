@@ -192,7 +192,7 @@ impl AttemptLog {
         Some(text::plain_tail(&self.buffer().tail, limits::OUTPUT_TAIL_BYTES)).filter(|tail| !tail.is_empty())
     }
 
-    /// Ends the log, and waits briefly for its last lines to be sent, so that whoever sees the result can read them.
+    /// Ends the log, and waits briefly for its last lines to be sent, so that they arrive before the result.
     pub async fn end(self: &Arc<Self>) {
         for is_error in [false, true] {
             if !std::mem::take(&mut self.buffer().cut[usize::from(is_error)]).is_empty() {

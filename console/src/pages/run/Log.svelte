@@ -22,7 +22,7 @@
   /** Colors and cursor movements, which mean nothing outside a terminal. */
   const TERMINAL_CODES = new RegExp(`${String.fromCharCode(27)}\\[[0-9;?]*[A-Za-z]`, 'g');
 
-  // The run is read again and again, but only another attempt starts the log anew.
+  // The run is polled, but only a new attempt restarts the log.
   const attempt = $derived(chosen || 1);
   let pieces = $state.raw<Schemas['LogLine'][]>([]);
   let unreachable = $state.raw<number[]>([]);
