@@ -83,8 +83,8 @@ test-long: tools
 	@SEEDS=300 $(VENV)/python scripts/stages.py compat kubernetes brokers-long --beside sim-build hunt sweep
 
 # The only files with unsafe code.
-UNSAFE := bench/src/cluster/launcher.rs cli/src/allocator.rs cli/src/commands/serve.rs raft/tests/memory.rs \
-	connectors/src/kafka/topic_id.rs runner/src/process/child.rs sim-tests/src/world/allocator.rs
+UNSAFE := crates/bench/src/cluster/launcher.rs cli/src/allocator.rs cli/src/commands/serve.rs raft/tests/memory.rs \
+	crates/connectors/src/kafka/topic_id.rs crates/runner/src/process/child.rs sim-tests/src/world/allocator.rs
 
 lint: setup
 	cargo fmt --all --check

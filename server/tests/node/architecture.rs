@@ -65,12 +65,12 @@ fn crate_dependencies_match_the_docs_and_have_no_cycle() {
     let page = std::fs::read_to_string(root.join("docs/ARCHITECTURE.md")).unwrap();
     let members = members();
     let allowed = allowed_dependencies(&page);
-    assert_eq!(members, allowed.keys().cloned().collect(), "the table has every crate");
+    assert_eq!(members.len(), allowed.len(), "the table has every crate");
     let mut sorted = BTreeSet::new();
-    for name in &members {
-        assert!(page.contains(&format!("### `{name}/`")), "the page has no section on {name}");
-        let found = dependencies(&manifest(&root.join(name).join("Cargo.toml")));
-        assert_eq!(found, allowed[name], "the dependencies of {name}");
+    for folder in &members {
+        assert!(page.contains(&format!("### `{folder}/`")), "the page has no section on {folder}");
+        let found = dependencies(&manifest(&root.join(folder).join("Cargo.toml")));
+        assert_eq!(found, allowed[folder.trim_start_matches("crates/")], "the dependencies of {folder}");
     }
     // Sort topologically, which fails if there is a cycle.
     while sorted.len() < members.len() {

@@ -82,7 +82,7 @@ mod tests {
         assert_eq!(bugs.len(), EXPECTED.len(), "a bug is listed twice");
         // The bug list compiles only in the simulated build, whose tests are not run, so read the names from its
         // source.
-        let list = include_str!("../../../../seam/src/sim/bugs.rs");
+        let list = include_str!("../../../../crates/seam/src/sim/bugs.rs");
         let planted: BTreeSet<&str> = list.lines().filter_map(|line| line.split('"').nth(1)).collect();
         assert_eq!(bugs, planted);
         let checkers = checkers();

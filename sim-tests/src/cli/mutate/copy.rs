@@ -10,7 +10,7 @@ use super::instrument::SWITCH;
 use crate::cli::output::write_file;
 
 /// The file to which the mutant switch is appended.
-const SWITCH_FILE: &str = "model/src/lib.rs";
+const SWITCH_FILE: &str = "crates/model/src/lib.rs";
 
 pub struct Tree {
     pub folder: PathBuf,
@@ -96,15 +96,15 @@ mod tests {
     fn copy_adds_switch_removes_stale_and_skips_unchanged_files() {
         let home = tempfile::tempdir().unwrap();
         let (tree, folder) = (home.path().join("tree"), home.path().join("copy"));
-        for file in ["model/src/lib.rs", "a/b.rs", "a/later.rs", "target/x", ".git/y"] {
+        for file in ["crates/model/src/lib.rs", "a/b.rs", "a/later.rs", "target/x", ".git/y"] {
             write_if_changed(&tree.join(file), b"// text").unwrap();
         }
         let first = copy(&tree, &folder, |file| file == "a/later.rs").unwrap();
         let read = |file: &str| std::fs::read_to_string(folder.join(file)).ok();
-        assert!(read("model/src/lib.rs").unwrap().contains("pub mod mutant"));
+        assert!(read("crates/model/src/lib.rs").unwrap().contains("pub mod mutant"));
         assert_eq!(read("a/b.rs").as_deref(), Some("// text"));
         assert_eq!([read("a/later.rs"), read("target/x"), read(".git/y")], [None, None, None]);
-        let written = || std::fs::metadata(folder.join("model/src/lib.rs")).unwrap().modified().unwrap();
+        let written = || std::fs::metadata(folder.join("crates/model/src/lib.rs")).unwrap().modified().unwrap();
         let before = written();
         std::fs::remove_file(tree.join("a/b.rs")).unwrap();
         let second = copy(&tree, &folder, |_| false).unwrap();

@@ -536,7 +536,7 @@ fn every_stored_format_still_decodes() {
         replayed.applier.commit(replayed.index, b"mark").unwrap();
         add_rows(&mut all, &replayed);
     }
-    all.check(&types_in(&["../model/src", "src"]));
+    all.check(&types_in(&["../crates/model/src", "src"]));
 }
 
 fn add_rows(all: &mut Fixtures, machine: &Machine) {

@@ -52,7 +52,7 @@ fn the_page_lists_every_limit_with_its_value() {
     sorted.sort_unstable();
     assert_eq!(listed, sorted, "this test does not list every limit");
 
-    let page = include_str!("../../docs/reference/limits.md");
+    let page = include_str!("../../../docs/reference/limits.md");
     for (name, value) in values {
         let row = format!("| `{name}` | `{value}`");
         assert!(page.contains(&row), "docs/reference/limits.md has no row that starts {row}");

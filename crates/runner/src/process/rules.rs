@@ -196,7 +196,7 @@ mod tests {
             assert!(check(&exec(name), &rules(true)).is_ok(), "{name}");
         }
         assert!(check(&exec("PATHS"), &rules(false)).is_ok());
-        let guide = include_str!("../../../docs/guide/commands.md");
+        let guide = include_str!("../../../../docs/guide/commands.md");
         let undocumented: Vec<_> =
             UNSAFE_VARIABLES.split(' ').filter(|name| !guide.contains(&format!("`{name}`"))).collect();
         assert!(undocumented.is_empty(), "the guide does not name {undocumented:?}");

@@ -118,7 +118,7 @@ mod tests {
     /// See [`campanile_model::fixtures`].
     #[test]
     fn recorded_messages_decode_or_fail_with_a_version_error() {
-        let mut fixtures = Fixtures::new("..", "runner.txt");
+        let mut fixtures = Fixtures::new("../..", "runner.txt");
         fixtures.add(&Rules { programs: vec!["/bin/*".into()], users: vec!["nobody".into()], shell: true });
         let program = Program {
             exec: ExecTarget::new(vec!["/bin/cat".into()]),
