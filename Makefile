@@ -133,7 +133,7 @@ generate: setup
 
 # Cargo notices a changed file of the console, but not a new one.
 console:
-	scripts/npm.sh console run build
+	scripts/npm.sh server/console run build
 	touch server/src/transport/console.rs
 
 # Clusters of earlier releases and this build, upgraded and rolled back.

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs npm in a directory. First it installs the directory's packages, if its lock file has changed since the last time.
 #
-#     scripts/npm.sh console run build
-#     scripts/npm.sh console              only installs
+#     scripts/npm.sh server/console run build
+#     scripts/npm.sh server/console              only installs
 set -euo pipefail
 cd "${1:?usage: scripts/npm.sh DIRECTORY [npm arguments]}"
 

@@ -32,7 +32,7 @@ def results(suite: Json) -> Iterator[Result]:
 
 @functools.cache
 def run(file: Path) -> FileRun:
-    console = npm_project("console")
+    console = npm_project("server/console")
     variables = environment() | {"CAMPANILE_BINARY": str(BINARY), "CHROMIUM": chromium()}
     with tempfile.NamedTemporaryFile("r") as report:
         variables["PLAYWRIGHT_JSON_OUTPUT_FILE"] = report.name
@@ -44,6 +44,6 @@ def run(file: Path) -> FileRun:
 
 
 @pytest.mark.long
-@each_test(ROOT.glob("console/tests/*.spec.ts"))
+@each_test(ROOT.glob("server/console/tests/*.spec.ts"))
 def test_console(file: Path, title: str) -> None:
     run(file).check(title)

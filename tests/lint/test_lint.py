@@ -50,9 +50,9 @@ def test_buf() -> None:
 @pytest.mark.parametrize(
     ("project", "command"),
     [
-        ("console", "prettier --check ."),
-        ("console", "eslint ."),
-        ("console", "svelte-check --fail-on-warnings"),
+        ("server/console", "prettier --check ."),
+        ("server/console", "eslint ."),
+        ("server/console", "svelte-check --fail-on-warnings"),
         ("sdk/typescript", "prettier --check ."),
         ("sdk/typescript", "eslint ."),
         ("sdk/typescript", "tsc --noEmit"),
@@ -63,5 +63,5 @@ def test_npm_project(project: str, command: str) -> None:
 
 
 def test_the_embedded_console_matches_its_source(tmp_path: Path) -> None:
-    check(npm_project("console"), "node_modules/.bin/vite", "build", "--logLevel=warn", "--outDir", tmp_path)
+    check(npm_project("server/console"), "node_modules/.bin/vite", "build", "--logLevel=warn", "--outDir", tmp_path)
     check(ROOT, "diff", "-rq", tmp_path, "server/dist", advice="server/dist is out of date: run `make console`")

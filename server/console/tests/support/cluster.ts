@@ -14,7 +14,7 @@ import type { components } from '../../src/api/schema';
 
 export type Schemas = components['schemas'];
 
-export const BINARY = process.env.CAMPANILE_BINARY ?? '../target/debug/campanile';
+export const BINARY = process.env.CAMPANILE_BINARY ?? '../../target/debug/campanile';
 /** Without the variables that would configure a node or the command line. */
 export const ENVIRONMENT = Object.fromEntries(
   Object.entries(process.env).filter(([name]) => !name.startsWith('CAMPANILE_')),

@@ -45,7 +45,7 @@ for (const [name, path, colorScheme] of [
   await page.goto(`${endpoint}/console/#/default/${path}`, { waitUntil: 'networkidle' });
   if (name === 'events') await page.getByRole('button', { name: 'shop.payment.received' }).first().click();
   if (name === 'alerts') await page.getByText('Firing', { exact: true }).waitFor();
-  await page.screenshot({ path: fileURLToPath(new URL(`../../docs/images/${name}.png`, import.meta.url)) });
+  await page.screenshot({ path: fileURLToPath(new URL(`../../../docs/images/${name}.png`, import.meta.url)) });
   await page.close();
 }
 await browser.close();

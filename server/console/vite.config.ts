@@ -6,7 +6,7 @@ export default defineConfig(({ command }) => ({
   base: command === 'build' ? './' : '/console/',
   plugins: [svelte()],
   build: {
-    outDir: '../server/dist',
+    outDir: '../dist',
     emptyOutDir: true,
     // The content security policy allows no data: URLs.
     assetsInlineLimit: 0,
