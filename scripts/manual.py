@@ -25,16 +25,25 @@ def linked_pages(text: str, directory: Path) -> list[Path]:
     return list(dict.fromkeys(path for path in paths if path.suffix == ".md" and path.is_relative_to(directory)))
 
 
-def chapter(page: Path, depth: int) -> str:
+def children(page: Path) -> list[Path]:
+    """Returns the pages of the folder X that its index, X.md or X/README.md, links to."""
+    folder = page.parent if page.name == "README.md" else page.with_suffix("")
+    return [child for child in linked_pages(page.read_text(), page.parent) if child.parent == folder and child != page]
+
+
+def chapter(page: Path, depth: int) -> Iterator[str]:
+    """Yields the lines of a page and its children in the table of contents."""
     title = page.read_text().partition("\n")[0].removeprefix("# ")
-    return f"{'  ' * depth}- [{title}]({page.relative_to(DOCS)})"
+    yield f"{'  ' * depth}- [{title}]({page.relative_to(DOCS)})"
+    for child in children(page):
+        yield from chapter(child, depth + 1)
 
 
 def summary() -> Iterator[str]:
     """Yields the lines of the table of contents.
 
-    Each heading of the index is a part, and the first link of each table row a chapter. Below that chapter are the
-    other links of the same cell or, for a folder's README.md, the pages that it lists.
+    Each heading of the index is a part, and the first link of each table row a chapter. Below that chapter are its
+    children, and the other links of the same cell.
     """
     yield "[Contents](README.md)"
     for line in (DOCS / "README.md").read_text().splitlines():
@@ -42,10 +51,9 @@ def summary() -> Iterator[str]:
             yield f"\n{line[1:]}\n"
         elif line.startswith("| ["):
             first, *others = linked_pages(line.split("|")[1], DOCS)
-            if first.name == "README.md":
-                others = linked_pages(first.read_text(), first.parent)
-            yield chapter(first, 0)
-            yield from (chapter(page, 1) for page in others)
+            yield from chapter(first, 0)
+            for page in others:
+                yield from chapter(page, 1)
 
 
 def for_site(page: Path) -> str:

@@ -70,7 +70,7 @@ def built(source: Path, site: Path) -> Path:
 def test_every_page_is_in_the_index(site: Path, pages: dict[Path, Page]) -> None:
     listed = {site / link for link in pages[site / "toc.html"].links}
     unlisted = [source for source in DOCS.rglob("*.md") if built(source, site) not in listed]
-    assert unlisted == [], "add these to a table of docs/README.md, or to the README.md of their folder"
+    assert unlisted == [], "add these to a table of docs/README.md, or to the index of their folder"
 
 
 def test_every_page_can_be_found_by_search(site: Path) -> None:
