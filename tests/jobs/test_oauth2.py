@@ -7,6 +7,8 @@ import subprocess
 import urllib.request
 from urllib.parse import quote, urlencode
 
+import pytest
+
 from api_support import ONCE, ApiCase
 from harness import DEFAULT, HOST, free_ports, wait_for
 from programs import npm_project
@@ -55,6 +57,7 @@ class OAuth2(ApiCase):
         oauth2 = {"token_url": self.token_url, "client_id": "basic", "client_secret": SECRET, **fields}
         return {"http": {"url": url or self.url, "capture": True, "oauth2": oauth2}}
 
+    @pytest.mark.requires("node", "npm")
     def test_a_token_is_shared_masked_and_replaced_after_a_401(self):
         self.start_provider()
         self.put("call", self.target(scope="orders:write"), retry=ONCE)
@@ -69,6 +72,7 @@ class OAuth2(ApiCase):
         shown = json.dumps([run, self.node.get(f"{DEFAULT}/tasks/call")]) + self.node.log.read_text()
         self.assertEqual([text for text in (token, renewed, SECRET) if text in shown], [])
 
+    @pytest.mark.requires("node", "npm")
     def test_credentials_in_the_body_and_in_a_named_secret(self):
         self.start_provider()
         self.put("call", self.target(client_id="post", client_auth="post", client_secret={"secret": "s"}), retry=ONCE)
@@ -80,6 +84,7 @@ class OAuth2(ApiCase):
         self.put_secret("s", SECRET, hosts=[HOST])
         self.assertEqual(self.job(None)["output"]["client_id"], "post")
 
+    @pytest.mark.requires("node", "npm")
     def test_a_second_401_ends_the_attempt(self):
         self.start_provider()
         url, requests = self.api(lambda _: (401, b"", {}))
@@ -88,6 +93,7 @@ class OAuth2(ApiCase):
         self.assertEqual(len({request.headers["authorization"] for request in requests}), 2)
         self.assertEqual(len(requests), 2)
 
+    @pytest.mark.requires("node", "npm")
     def test_a_provider_that_is_down_loses_nothing(self):
         self.put("call", self.target(), retry={"initial": "1h", "max": "1h"})
         run = self.node.trigger(DEFAULT, "call")
@@ -97,6 +103,7 @@ class OAuth2(ApiCase):
         self.node.call("POST", f"{DEFAULT}/runs/{run}/retry-now")
         self.node.wait_for_run(DEFAULT, run, "succeeded")
 
+    @pytest.mark.requires("node", "npm")
     def test_neither_the_secret_nor_the_token_follows_a_redirect(self):
         self.start_provider()
         other, requests = self.api()

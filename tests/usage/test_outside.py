@@ -83,7 +83,6 @@ class Http(Case):
         self.assertEqual(warnings(self.put("c", schedules=[{**cron, "time_zone": "UTC"}])), ["zone_overridden"])
 
 
-@pytest.mark.requires("openssl")
 class Files(Case):
     def test_an_unusable_proxy_stops_the_start(self):
         for proxy in (f"https://user:hush@{HOST}:1", f"socks5://{HOST}:1", "http://a b"):
@@ -103,6 +102,7 @@ class Files(Case):
             wait_for(line, lambda line=line: line in self.node.get("/metrics"))
         self.assertRegex(self.cli("doctor", status=1), "(?s)tokens.toml.*never read the keys")
 
+    @pytest.mark.requires("openssl")
     def test_a_listed_self_signed_certificate_is_trusted(self):
         cert, key = self.directory / "cert.pem", self.directory / "key.pem"
         request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "1", "-subj", "/CN=receiver"]
@@ -128,6 +128,7 @@ class Files(Case):
         subprocess.run(request.split(), cwd=self.directory, capture_output=True, check=True)
         return (self.directory / f"{name}.pem").read_text()
 
+    @pytest.mark.requires("openssl")
     def test_a_chain_is_due_for_renewal_in_the_last_fifth_of_its_shortest_life(self):
         self.certificate("root", 3650, is_ca="TRUE")
         intermediate = self.certificate("intermediate", 1, "root", is_ca="TRUE")

@@ -15,8 +15,8 @@ PAGE = (ROOT / "docs/guide/recipes.md").read_text()
 NIGHTLY, ORDER, WHY = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
 
 
-@pytest.mark.requires("curl", "jq")
 class Recipes(PageCase):
+    @pytest.mark.requires("jq")
     def test_a_nightly_command(self):
         start, create, try_now, next_morning, add_alerts = blocks(NIGHTLY)
         self.start_dev(start)
@@ -33,6 +33,7 @@ class Recipes(PageCase):
         self.assertEqual(len(self.ended("nightly-report", "failed")["attempts"]), 2)
         self.assertIn(b"report-failed", notifications.get(timeout=DEADLINE_SECONDS))
 
+    @pytest.mark.requires("curl")
     def test_an_order_that_expires(self):
         with_curl, with_cli = blocks(ORDER)
         self.start_dev()
