@@ -11,13 +11,11 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
+from ._encode import encode_json
 from ._log_buffer import LogBuffer
 from .types import ClaimedRun
-
-if TYPE_CHECKING:
-    from ._completion import Completion
 
 MIN_HEARTBEAT_INTERVAL = 0.25
 """Near an attempt's timeout each renewal grants a shorter lease, which must not speed up heartbeats without limit."""
@@ -28,6 +26,23 @@ INTERRUPT_DELAY = 2.0
 def run_item(run: ClaimedRun, fields: bytes = b"") -> bytes:
     """Returns the run's item in a request. `fields` is empty, or JSON members after a comma."""
     return b'{"run":"%b","token":%d%b}' % (run["run"].encode(), run["token"], fields)
+
+
+class Completion(NamedTuple):
+    result: str
+    fields: bytes = b""
+    """Empty, or JSON members after a comma."""
+    fallback: "Completion | None" = None
+    """For a cluster that does not know one of the fields."""
+
+    def encode(self) -> bytes:
+        return b',"result":"%b"%b' % (self.result.encode(), self.fields)
+
+    def with_tail(self, tail: str) -> "Completion":
+        """A failure carries the end of its attempt's log."""
+        if self.result != "fail":
+            return self
+        return Completion("fail", self.fields + b',"output_tail":' + encode_json(tail), self.fallback or self)
 
 
 class Attempt:

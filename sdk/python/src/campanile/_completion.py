@@ -2,8 +2,8 @@
 
 import traceback
 from pathlib import Path
-from typing import NamedTuple
 
+from ._attempt import Completion
 from ._encode import encode_json
 from ._job import PermanentError, Release, RetryLater, encode_value
 from ._times import duration
@@ -12,23 +12,6 @@ ERROR_CHARACTERS = 1000
 """At most 4 KiB in UTF-8."""
 STACK_BYTES = 16_000
 _PACKAGE = Path(__file__).parent
-
-
-class Completion(NamedTuple):
-    result: str
-    fields: bytes = b""
-    """Empty, or JSON members after a comma."""
-    fallback: "Completion | None" = None
-    """For a cluster that does not know one of the fields."""
-
-    def encode(self) -> bytes:
-        return b',"result":"%b"%b' % (self.result.encode(), self.fields)
-
-    def with_tail(self, tail: str) -> "Completion":
-        """A failure carries the end of its attempt's log."""
-        if self.result != "fail":
-            return self
-        return Completion("fail", self.fields + b',"output_tail":' + encode_json(tail), self.fallback or self)
 
 
 def release(delay: float) -> Completion:

@@ -13,9 +13,9 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 
-from ._attempt import Attempt
+from ._attempt import Attempt, Completion
 from ._call import adopt_trace
-from ._completion import DECLINE, Completion, error_completion, leaves, output_completion
+from ._completion import DECLINE, error_completion, leaves, output_completion
 from ._handlers import Handler
 from ._job import Cancelled, Job, Release
 from ._log import log

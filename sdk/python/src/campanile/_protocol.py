@@ -13,9 +13,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._attempt import Attempt, run_item
+from ._attempt import Attempt, Completion, run_item
 from ._call import Call, build_call, random_key
-from ._completion import DECLINE, RELEASE, UNHANDLED, Completion, failure_completion, release
+from ._completion import DECLINE, RELEASE, UNHANDLED, failure_completion, release
 from ._encode import encode_json
 from ._errors import REJECTED_BODY, CampanileError
 from ._executor import Executor

@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import Any, Generic, Protocol, TypeVar, overload
 
 from typing_extensions import Unpack, get_type_hints
 
 from . import types
+from ._client import AsyncClient, Client
 from ._decode import Mismatch, decode
 from ._encode import encode_json
 from ._errors import BatchError
@@ -19,11 +20,15 @@ from ._job import Job, PermanentError
 from ._jobs import BatchJob, JobOptions
 from ._times import Duration, Time
 
-if TYPE_CHECKING:
-    from ._app import App
-
 P = TypeVar("P")
 R = TypeVar("R")
+
+
+class AppClients(Protocol):
+    """What a task uses of its `App`."""
+
+    client: Client
+    async_client: AsyncClient
 
 
 class EnqueueOptions(JobOptions, total=False):
@@ -83,7 +88,7 @@ class Run(Generic[R]):
 class Task(Generic[P, R]):
     """What `@app.task` makes of a function, whose payload is a `P` and whose result is an `R`."""
 
-    def __init__(self, app: "App", name: str, function: Callable[..., Any], definition: Any) -> None:
+    def __init__(self, app: AppClients, name: str, function: Callable[..., Any], definition: Any) -> None:
         self.app = app
         self.name = name
         self.function = function
