@@ -37,8 +37,8 @@ impl Node {
     }
 
     /// Returns the routes of the HTTP API for the host service to serve, optionally under a prefix (`Router::nest`).
-    /// The service is then responsible for who can reach them, and for limiting their load. With the `console` feature,
-    /// they include the web console at `/console`.
+    /// The service is then responsible for who can reach them, with a `layer` or `route_layer`, and for limiting their
+    /// load. With the `console` feature, they include the web console at `/console`.
     pub fn router(&self) -> Router {
         self.node.router()
     }

@@ -183,6 +183,7 @@ fn node_config(config: ServeConfig, commands: Option<CommandsConfig>, keys: &Key
         spans: None,
         preferred_zone: config.preferred_zone,
         trusted_proxies: config.trusted_proxies,
+        host_checks_origin: false,
         listen: Some(config.listen),
         tls: keys.api.clone(),
         access: keys.tokens.as_ref().map(|(_, tokens)| tokens.clone()),

@@ -1,5 +1,5 @@
 //! Nodes embedded in a service.
 
 mod node;
+mod router;
 mod schedules;
-mod workflows;

@@ -47,6 +47,9 @@ pub struct NodeConfig {
     pub requests_per_caller: Option<u32>,
     /// The reverse proxies whose `X-Forwarded-For` header is trusted.
     pub trusted_proxies: Vec<ipnet::IpNet>,
+    /// Set this if your service protects [`Node::router`](crate::Node::router) from cross-site request forgery. The
+    /// router then also accepts writes that a browser sends from another origin without a preflight.
+    pub host_checks_origin: bool,
     /// The node's labels, which tasks use to select nodes. The label with the node's id is added automatically.
     pub labels: Labels,
     /// The commands that this node may run for tasks. By default it runs none.
@@ -103,6 +106,7 @@ impl NodeConfig {
             audit_kept: limits::AUDIT_KEPT,
             requests_per_caller: None,
             trusted_proxies: Vec::new(),
+            host_checks_origin: false,
             labels: Labels::new(),
             commands: None,
             load_check: None,

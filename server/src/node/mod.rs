@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use axum::{Extension, Router};
+use axum::Router;
 use campanile_raft::{Replica, StartError};
 use campanile_seam::{self as seam, Failure, ThreadPool};
 use tokio::sync::oneshot;
 
-use crate::auth::{Auth, Principal};
+use crate::auth::Auth;
 use crate::drain::Drainer;
 use crate::executor::output::Logs;
 use crate::run_feed::RunEvents;
@@ -87,7 +87,7 @@ impl Node {
 
     /// Like [`Node::router`], but without authentication, for the program that embeds the node.
     pub fn own_router(&self) -> Router {
-        self.local_router.router().layer(Extension(Principal::cluster()))
+        self.local_router.own_router()
     }
 
     /// Waits until the node can accept writes and is registered in the cluster. Fails if the node fails or has been

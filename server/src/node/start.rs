@@ -291,6 +291,7 @@ impl Node {
             subscribers: Subscribers::default(),
             trusted_proxies: config.trusted_proxies.clone(),
             names,
+            host_checks_origin: config.host_checks_origin,
             draining: draining.clone(),
         };
         let router = crate::transport::router(state);

@@ -366,6 +366,7 @@ impl Cluster {
             preferred_zone: self.preferred_zone.clone(),
             audit_kept: limits::AUDIT_KEPT,
             trusted_proxies: Vec::new(),
+            host_checks_origin: false,
             requests_per_caller: Some(knob!(RequestsPerCaller, 0)).filter(|allowed| *allowed > 0),
             labels: labels(id),
             commands: Some(CommandsConfig {

@@ -24,6 +24,8 @@ pub struct ApiState {
     pub trusted_proxies: Vec<ipnet::IpNet>,
     /// The node's own names as `host:port`, for the `Host` check. `None` accepts any name.
     pub names: Option<Vec<String>>,
+    /// Whether the service that embeds the node protects its router from cross-site request forgery.
+    pub host_checks_origin: bool,
     /// Set once the node is draining.
     pub draining: Arc<AtomicBool>,
 }

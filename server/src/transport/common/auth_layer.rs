@@ -185,12 +185,13 @@ impl RequestInfo {
     /// Applies the CSRF checks, and has the service admit an authenticated caller.
     async fn authorize(&self, api: &Api, parts: &Parts, caller: Principal) -> Result<Principal, ServiceError> {
         let auth_enabled = api.service.auth.is_enabled();
-        // In-process requests have no address. The embedding service does its own CSRF checks.
         match self.source {
             Some(_) if !auth_enabled => {
                 csrf::check_origin(parts).and_then(|()| csrf::check_host(parts, api.names.as_deref()))
             }
             Some(_) if credentials::bearer(&parts.headers).is_none() => csrf::check_origin(parts),
+            // A request through a host service's router has no address.
+            None if !auth_enabled && !api.host_checks_origin => csrf::check_write_without_preflight(parts),
             _ => Ok(()),
         }?;
         let lacks_grants = caller.grants().is_empty();

@@ -7,11 +7,43 @@
 use std::net::IpAddr;
 
 use campanile_model::Code;
-use http::header::{HOST, HeaderName, ORIGIN};
+use http::Method;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, ORIGIN};
 use http::request::Parts;
 use http::uri::Authority;
 
 use crate::service::ServiceError;
+
+/// The media types that a browser posts to another origin without a preflight: none, and those of forms and reports.
+const TYPES_WITHOUT_PREFLIGHT: [&str; 6] = [
+    "",
+    "text/plain",
+    "application/x-www-form-urlencoded",
+    "multipart/form-data",
+    "text/ping",
+    "application/csp-report",
+];
+/// The `Authorization` of such a request: none, or a scheme whose credentials the browser adds by itself.
+const SCHEMES_WITHOUT_PREFLIGHT: [&str; 5] = ["", "basic", "digest", "negotiate", "ntlm"];
+
+/// Rejects a cross-origin write that a browser sends without a preflight. The CORS rules of a host service decide on
+/// all other requests, but cannot stop these.
+pub fn check_write_without_preflight(parts: &Parts) -> Result<(), ServiceError> {
+    let starts_with_any = |header, words: &[&str]| {
+        let first = header_text(parts, header).unwrap_or_default().trim().split([';', ',', ' ', '\t']).next();
+        words.iter().any(|word| word.eq_ignore_ascii_case(first.unwrap_or_default()))
+    };
+    if parts.method == Method::POST
+        && starts_with_any(CONTENT_TYPE, &TYPES_WITHOUT_PREFLIGHT)
+        && starts_with_any(AUTHORIZATION, &SCHEMES_WITHOUT_PREFLIGHT)
+        && check_origin(parts).is_err()
+    {
+        let message = "any website could have sent this cross-origin request: send it with `Content-Type: \
+             application/json`, or set `host_checks_origin` if the service that embeds this node checks origins";
+        return Err(ServiceError::new(Code::Forbidden, message));
+    }
+    Ok(())
+}
 
 /// Rejects a cross-origin request (RFC 6454). A proxy may have replaced `Host`, so the browser's own verdict and the
 /// forwarded host count too. A website can set neither header.
