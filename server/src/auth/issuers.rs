@@ -12,7 +12,7 @@ mod sign_in_config;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use campanile_model::{Actor, Grant, Millis, Timestamp};
 use http::Uri;
@@ -28,6 +28,8 @@ pub use sign_in_config::SignInConfig;
 
 /// Allowed clock skew between an issuer and this node.
 const LEEWAY: Millis = Millis::from_secs(60);
+/// The minimum time between two warnings about unverified names.
+const WARNING_INTERVAL: Millis = Millis::from_secs(60);
 /// Maximum length of a caller's name.
 const NAME_BYTES: usize = 256;
 /// Prefix of these callers' names in the audit log.
@@ -58,6 +60,9 @@ pub struct IssuerConfig {
     pub groups: String,
     /// The grants of each group. The group `*` matches every caller.
     pub grants: BTreeMap<String, Vec<Grant>>,
+    /// Lets an address decide access although the token marks it as unverified (`email_verified: false`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trust_unverified_email: bool,
     /// Lets people sign in to the console at this issuer. The `audience` is then the client's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sign_in: Option<SignInConfig>,
@@ -92,7 +97,18 @@ impl Issuer {
 impl From<Issuer> for IssuerConfig {
     fn from(Issuer { issuer, audience, keys, name, groups, grants }: Issuer) -> Self {
         let (audience_claim, require) = (default_audience_claim(), BTreeMap::new());
-        Self { issuer, audience, audience_claim, require, keys, name, groups, grants, sign_in: None }
+        Self {
+            issuer,
+            audience,
+            audience_claim,
+            require,
+            keys,
+            name,
+            groups,
+            grants,
+            trust_unverified_email: false,
+            sign_in: None,
+        }
     }
 }
 
@@ -152,6 +168,8 @@ pub struct Issuers(Arc<Inner>);
 struct Inner {
     entries: RwLock<BTreeMap<String, IssuerEntry>>,
     fetches: watch::Sender<FetchRounds>,
+    /// When an unverified name was last logged.
+    warned_at: Mutex<Option<Timestamp>>,
 }
 
 struct IssuerEntry {
@@ -219,7 +237,12 @@ impl Issuers {
         {
             let claims = keys.verify(token).map_err(|invalid| invalid.to_string());
             match claims.and_then(|claims| issuer.identity(name, &claims, now)) {
-                Ok(identity) => return Ok(identity),
+                Ok(identity) => {
+                    if issuer.distrusts(&unverified, &issuer.name) {
+                        self.warn_of_unverified_name(&identity.actor.name, &unverified, now);
+                    }
+                    return Ok(identity);
+                }
                 Err(why) => errors.push(why),
             }
         }
@@ -227,6 +250,20 @@ impl Issuers {
             Err("the token's issuer is not configured in --issuers".into())
         } else {
             Err(errors.join("; "))
+        }
+    }
+
+    fn warn_of_unverified_name(&self, caller: &str, claims: &Map<String, Value>, now: Timestamp) {
+        let mut warned_at = self.0.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned_at.is_none_or(|at| now.since(at) >= WARNING_INTERVAL) {
+            *warned_at = Some(now);
+            let sub = claims.get("sub").and_then(Value::as_str);
+            tracing::warn!(
+                caller,
+                sub,
+                "an unverified address names this caller, so the audit log may name the wrong person: in --issuers, \
+                 require `email_verified = true`, or set `name = \"sub\"`"
+            );
         }
     }
 
@@ -264,6 +301,11 @@ impl Issuers {
 }
 
 impl IssuerConfig {
+    /// Returns whether a claim must not decide access, because its owner may have typed in another person's address.
+    fn distrusts(&self, claims: &Map<String, Value>, claim: &str) -> bool {
+        !self.trust_unverified_email && claims::is_unverified(claims, claim)
+    }
+
     /// Checks the claims of a token whose signature is valid, and builds the caller's identity from them.
     fn identity(&self, name: &str, claims: &Map<String, Value>, now: Timestamp) -> Result<JwtIdentity, String> {
         if !claims::strings(claims, &self.audience_claim).contains(&self.audience.as_str()) {
@@ -276,6 +318,15 @@ impl IssuerConfig {
         }
         if let Some((claim, _)) = self.require.iter().find(|(claim, allowed)| !allowed.admits(claims, claim)) {
             return Err(format!("the token's claim {claim:?} does not have a value that this cluster requires"));
+        }
+        let not_verified = |claim: &str| {
+            format!(
+                "the token's claim {claim:?} is an unverified address; verify it at the issuer, or set \
+                 `trust_unverified_email` in --issuers"
+            )
+        };
+        if let Some(claim) = self.require.keys().find(|claim| self.distrusts(claims, claim)) {
+            return Err(not_verified(claim));
         }
         let instant = |claim: &str| {
             let seconds = claims
@@ -298,7 +349,8 @@ impl IssuerConfig {
                 self.name
             )
         })?;
-        let groups = claims::strings(claims, &self.groups);
+        let distrusts_groups = self.distrusts(claims, &self.groups);
+        let groups = if distrusts_groups { Vec::new() } else { claims::strings(claims, &self.groups) };
         let has_grants = |group: &&str| self.grants.contains_key(*group) && *group != "*";
         let groups: Vec<String> = groups.into_iter().filter(has_grants).map(str::to_owned).collect();
         let hint =
@@ -307,6 +359,7 @@ impl IssuerConfig {
                     "the token has no claim {:?}; `groups` in --issuers names the claim with the caller's groups",
                     self.groups
                 ),
+                Some(_) if distrusts_groups => not_verified(&self.groups),
                 Some(_) => format!("no value of the token's claim {:?} has grants in --issuers", self.groups),
             });
         let actor = Actor { name: caller_prefix(name) + subject, groups, ..Actor::default() };
@@ -391,6 +444,40 @@ mod tests {
             let actor = Actor { name: name.into(), ..Actor::default() };
             let roles = issuers.grants(&actor).map(|grants| grants.len());
             assert_eq!(roles, name.starts_with("jwt:corp").then_some(1), "{name}");
+        }
+    }
+
+    #[test]
+    fn an_unverified_address_decides_no_access() {
+        const ADDRESS: &str = "a@example.test";
+        let (key, keys) = es256("k1");
+        let verify = |config: &IssuerConfig, verified: &Value| {
+            let issuers = Issuers::default();
+            issuers.configure([("corp".to_owned(), config.clone())].into());
+            issuers.learn("corp", "keys.json", &keys).unwrap();
+            let claims = json!({"email": ADDRESS, "email_verified": verified, "preferred_username": ADDRESS,
+                "user": {"mail": ADDRESS}});
+            let groups = issuers.verify(&token(&key, "k1", claims), NOW).map(|identity| identity.actor.groups);
+            (groups, issuers.0.warned_at.lock().unwrap().is_some())
+        };
+        let mut base = IssuerConfig::from(issuer("campanile"));
+        base.grants.insert(ADDRESS.into(), base.grants["platform"].clone());
+        for claim in ["email", "preferred_username", "user.mail"] {
+            let by_group = IssuerConfig { groups: claim.into(), ..base.clone() };
+            let require = [(claim.to_owned(), Allowed::Text("*@example.test".into()))].into();
+            let by_domain = IssuerConfig { require, ..base.clone() };
+            let by_name = IssuerConfig { name: claim.into(), ..base.clone() };
+            for verified in [json!(false), json!("false"), json!(0)] {
+                assert_eq!(verify(&by_group, &verified).0, Ok(Vec::new()), "{claim}");
+                assert!(verify(&by_domain, &verified).0.unwrap_err().contains("unverified"), "{claim}");
+                assert_eq!(verify(&by_name, &verified), (Ok(vec!["platform".into()]), true), "it only warns");
+                let trusting = IssuerConfig { trust_unverified_email: true, ..by_group.clone() };
+                assert_eq!(verify(&trusting, &verified).0, Ok(vec![ADDRESS.into()]));
+            }
+            for verified in [json!(true), json!("true"), Value::Null] {
+                assert_eq!(verify(&by_group, &verified).0, Ok(vec![ADDRESS.into()]), "{claim}");
+                assert!(verify(&by_domain, &verified).0.is_ok() && !verify(&by_name, &verified).1, "{claim}");
+            }
         }
     }
 

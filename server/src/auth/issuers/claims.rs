@@ -25,6 +25,22 @@ pub fn strings<'c>(claims: &'c Map<String, Value>, name: &str) -> Vec<&'c str> {
     }
 }
 
+/// Returns whether the issuer marks a claim as unverified, as `email_verified: false` marks `email` (OpenID Connect Core,
+/// section 5.1). That also holds for a claim that repeats such an address, as `preferred_username` often does.
+pub fn is_unverified(claims: &Map<String, Value>, name: &str) -> bool {
+    let is_marked = |name: &str| match find(claims, &format!("{name}_verified")) {
+        None | Some(Value::Null) => false,
+        // Some issuers send a string or a number.
+        Some(Value::String(text)) => !text.eq_ignore_ascii_case("true") && text != "1",
+        Some(other) => other != true && other != 1,
+    };
+    let is_address = |text: &&str| match claims.get("email").and_then(Value::as_str) {
+        Some(address) => text.eq_ignore_ascii_case(address),
+        None => text.contains('@') && name.contains("mail"),
+    };
+    is_marked(name) || (is_marked("email") && strings(claims, name).iter().any(is_address))
+}
+
 /// The value that a required claim must have, or a list of such values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(
