@@ -7,7 +7,6 @@ mod outbox;
 #[path = "../../examples/service.rs"]
 mod service;
 
-use std::io::Write;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,14 +14,12 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
-use campanile::client::{Client, Condition, Job, JobLog, TaskQuery, Worker};
+use campanile::client::{Client, Condition, TaskQuery};
 use campanile::model::api::{AddNode, PutNamespace, Role};
 use campanile::model::{
-    Broadcast, Grant, HandlerTarget, Labels, Level, Millis, NodeId, QueueTarget, Quota, RunId, RunState, Schedule,
-    Target, TaskSpec,
+    Broadcast, Grant, HandlerTarget, Labels, Level, Millis, NodeId, Quota, RunId, RunState, Schedule, Target, TaskSpec,
 };
 use campanile::{FileToken, FileTokens, HandlerContext, Listen, Node, NodeConfig, StartError, new_token};
-use tokio::sync::Barrier;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tower::ServiceExt;
 
@@ -366,50 +363,6 @@ async fn final_state(client: &Client, run: RunId) -> RunState {
         }
     };
     with_timeout(finished).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn handler_writes_to_its_runs_log() {
-    let data = tempfile::tempdir().unwrap();
-    let greet = async |context: HandlerContext, (): ()| {
-        context.log(format_args!("attempt {}", context.attempt));
-        Ok(())
-    };
-    let node = Node::builder().data(data.path()).handler("greet", greet).start().await.unwrap();
-    with_timeout(node.ready()).await.unwrap();
-    let run = trigger_handler(&node.client(), "greet", None).await;
-    assert_eq!(final_state(&node.client(), run).await, RunState::Succeeded);
-    let log = node.client().run_logs(run, 0, Millis(0)).await.unwrap();
-    assert_eq!((log.items[0].text.as_str(), log.ended), ("attempt 1\n", true));
-    node.shutdown(DRAIN).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn concurrent_jobs_of_a_worker_write_to_their_own_logs() {
-    let data = tempfile::tempdir().unwrap();
-    let node = Node::builder().data(data.path()).start().await.unwrap();
-    with_timeout(node.ready()).await.unwrap();
-    let (client, both) = (node.client(), Arc::new(Barrier::new(2)));
-    let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("q")));
-    client.put_task("job", &spec, Condition::None).await.unwrap();
-    let work = move |job: Job| {
-        let both = both.clone();
-        async move {
-            job.log("started");
-            both.wait().await;
-            Ok(write!(JobLog::current(), "{}", job.run())?)
-        }
-    };
-    let worker = Worker::builder(client.clone(), "w").capacity(2).on_queue("q", work).build().unwrap();
-    let working = tokio::spawn(worker.run());
-    let trigger = async || client.trigger_task("job", None).await.unwrap().run;
-    for run in [trigger().await, trigger().await] {
-        assert_eq!(final_state(&client, run).await, RunState::Succeeded);
-        let lines = client.run_logs(run, 0, Millis(0)).await.unwrap().items;
-        assert_eq!(lines.into_iter().map(|line| line.text).collect::<String>(), format!("started\n{run}"));
-    }
-    working.abort();
-    node.shutdown(DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

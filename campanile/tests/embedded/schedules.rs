@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use campanile::client::{Condition, EventQuery, NamedTask, SubmitOptions};
-use campanile::model::api::{ClaimRequest, JobRequest};
+use campanile::client::{Condition, EventQuery, NamedTask};
+use campanile::model::api::ClaimRequest;
 use campanile::model::{
     Broadcast, HandlerTarget, Json, Millis, QueueTarget, RunState, Schedule, Target, TaskSpec, Timestamp,
 };
@@ -54,25 +54,6 @@ async fn advance_returns_runs_of_all_namespaces() {
     tasks.sort_unstable();
     assert_eq!(tasks, ["default", "other"], "{fired:?}");
     assert!(fired.iter().all(|run| run.state == RunState::Succeeded), "{fired:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_clock_stops_for_delayed_jobs() {
-    let mut cluster = testing::cluster(1).await;
-    cluster.handler("tick", |_, ()| async { Ok(()) });
-    let (client, spec) = (cluster.client(), TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("tick"))));
-    client.put_task("tick", &spec, Condition::None).await.unwrap();
-    let mut jobs = Vec::new();
-    for minutes in [90, 30, 0] {
-        let mut job = JobRequest::default();
-        job.delay = Some(Millis::from_mins(minutes));
-        let run = client.submit_job("tick", &job, &SubmitOptions::default()).await.unwrap().run;
-        jobs.insert(0, (run, Some(BEGINNING.saturating_add(Millis::from_mins(minutes)))));
-    }
-    for expected in [&jobs[..2], &jobs[2..], &[]] {
-        let ended: Vec<_> = cluster.advance(HOUR).await.iter().map(|run| (run.id, run.finished_at)).collect();
-        assert_eq!(ended, expected);
-    }
 }
 
 #[tokio::test]

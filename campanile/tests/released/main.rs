@@ -23,3 +23,6 @@ mod embedded_node;
 mod embedded_schedules;
 #[path = "../../../tests/compat/330acc1/rust/campanile/tests/embedded/workflows.rs"]
 mod embedded_workflows;
+
+#[path = "../../../tests/compat/2f2ea2f/rust/program.rs"]
+mod release_0_4;
