@@ -12,9 +12,9 @@ use campanile_model::fixtures::{Fixtures, types_in};
 use campanile_model::*;
 use strum::VariantNames;
 
+use super::row_types::typed_rows;
 use crate::apply::testing::*;
 use crate::effect::TaskTimer;
-use crate::engine::Family;
 use crate::schema::{self, Subspace};
 use crate::{Effect, Manifest, ManifestFile};
 
@@ -540,110 +540,8 @@ fn every_stored_format_still_decodes() {
 }
 
 fn add_rows(all: &mut Fixtures, machine: &Machine) {
-    let view = machine.view();
-    for family in schema::FAMILIES {
-        for row in view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false) {
-            let (key, value) = row.unwrap();
-            add_row(all, family, &key, &value);
-        }
-    }
-}
-
-fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
-    fn add<T: Versioned>(all: &mut Fixtures, value: &[u8]) {
-        all.add(&codec::decode::<T>(value).unwrap());
-    }
-    match family {
-        schema::META if key.ends_with(schema::SHARDS) => add::<ShardTable>(all, value),
-        schema::META if key.ends_with(schema::GLOBALS) => add::<crate::schema::Globals>(all, value),
-        schema::META if key.ends_with(schema::ACCESS) => add::<crate::schema::AccessCounts>(all, value),
-        schema::META => add::<crate::schema::AppliedPosition>(all, value),
-        schema::TOKEN_REPLACEMENTS => add::<campanile_model::Replacement>(all, value),
-        schema::NAMES => match Subspace::of(key) {
-            None => add::<crate::schema::NameRow>(all, value),
-            Some(Subspace::Queue) => add::<Queue>(all, value),
-            Some(Subspace::QueueEntry) => add::<crate::schema::QueueEntryRow>(all, value),
-            Some(Subspace::Worker) => add::<WorkerState>(all, value),
-            Some(Subspace::Claim) => add::<ClaimRow>(all, value),
-            Some(Subspace::WaitQueue) => add::<WaitQueue>(all, value),
-            Some(Subspace::Token) => add::<AccessToken>(all, value),
-            Some(Subspace::Secret) => add::<Secret>(all, value),
-            Some(Subspace::Role) => add::<Role>(all, value),
-            Some(Subspace::Audit) => add::<AuditRow>(all, value),
-            Some(Subspace::AuditCount) => add::<crate::schema::AuditCount>(all, value),
-            Some(Subspace::DeadLetter | Subspace::WaitQueueEntry | Subspace::AuditIndex) => {}
-        },
-        schema::TASKS => add::<TaskState>(all, value),
-        schema::SPECS => add::<TaskSpec>(all, value),
-        schema::VERSIONS => add::<crate::schema::VersionRow>(all, value),
-        schema::TIME => match schema::parse_timer_key(key).unwrap().timer {
-            Timer::Task(_) => add::<TaskTimer>(all, value),
-            Timer::Retry(_) => add::<crate::schema::RetryTimer>(all, value),
-            Timer::Expire(_) => {}
-            Timer::Leases(_) => add::<crate::schema::LeaseTimer>(all, value),
-        },
-        schema::RUNS if key.len() > 8 => add::<crate::schema::RunBlobRow>(all, value),
-        schema::LIVE | schema::RUNS => add::<Run>(all, value),
-        schema::LEDGER => add::<LedgerRow>(all, value),
-        schema::IDEM => add::<IdempotencyRow>(all, value),
-        schema::NODES => add::<NodeState>(all, value),
-        schema::NAMESPACES => add::<Namespace>(all, value),
-        schema::GRAPHS => match key[12] {
-            0 => add::<campanile_model::GraphHeader>(all, value),
-            3 => add::<schema::CallsRow>(all, value),
-            4 => add::<campanile_model::CompiledStep>(all, value),
-            5 => add::<campanile_model::Edges>(all, value),
-            6 => add::<schema::StepNumberRow>(all, value),
-            _ => add::<schema::RunBlobRow>(all, value),
-        },
-        schema::HISTORY if key.len() == 1 => add::<Outages>(all, value),
-        schema::HISTORY if key.len() == 8 => add::<Pauses>(all, value),
-        schema::HISTORY => add::<VersionRecord>(all, value),
-        schema::CALENDARS if key[1] == 0 => add::<CalendarChange>(all, value),
-        schema::CALENDARS if key[1] == 1 => add::<CalendarRow>(all, value),
-        schema::CALENDARS if key[1] == 3 => add::<schema::RearmCursor>(all, value),
-        schema::BACKFILLS if key[1] == 0 => add::<Backfills>(all, value),
-        schema::BACKFILLS if key[1] == 1 => add::<schema::BackfillTimes>(all, value),
-        schema::BACKFILLS => add::<schema::BackfillTimer>(all, value),
-        schema::RUN_INDEX if key[1] == 0 => add::<schema::IndexCursor>(all, value),
-        schema::RUN_INDEX if key[1] == 1 => add::<MinuteCounts>(all, value),
-        schema::EVENTS | schema::TRIGGERS => {
-            match (family, key[schema::namespaced_key(Partition::FIRST, "default", "").len()]) {
-                (schema::EVENTS, 0) => add::<Inbox>(all, value),
-                (schema::EVENTS, 1) => add::<StoredEvent>(all, value),
-                (schema::EVENTS, 2) => add::<schema::AcceptedEvent>(all, value),
-                (schema::EVENTS, 3) => add::<DelayedMatch>(all, value),
-                (schema::EVENTS, 4) => add::<MatchId>(all, value),
-                (schema::EVENTS, 5) => add::<Listener>(all, value),
-                (schema::EVENTS, 6 | 7) => add::<schema::Waiter>(all, value),
-                (schema::EVENTS, 8) => add::<schema::RunBlobRow>(all, value),
-                (schema::EVENTS, 10 | 11) => add::<KeptMatch>(all, value),
-                (schema::EVENTS, 12) => {}
-                (schema::EVENTS, _) => add::<schema::KeptKey>(all, value),
-                (_, 0) => add::<schema::PatternCounts>(all, value),
-                (_, 1) => add::<IndexRow>(all, value),
-                _ => add::<schema::IndexKey>(all, value),
-            }
-        }
-        schema::SOURCES if key[1] == 0 => add::<HookSpec>(all, value),
-        schema::SOURCES if key[1] == 1 => add::<SourceRow>(all, value),
-        schema::SOURCES if key[1] == 2 => add::<BrokerSpec>(all, value),
-        schema::SOURCES if key[1] == 3 => add::<AlertRule>(all, value),
-        schema::SOURCES if key[1] == 4 => add::<Alert>(all, value),
-        schema::SOURCES if key[1] == 5 => add::<Notification>(all, value),
-        schema::SOURCES if key[1] == 6 => add::<NodeInfo>(all, value),
-        schema::SOURCES if key[1] == 7 => add::<campanile_model::Plugin>(all, value),
-        schema::SOURCES if key[1] == 9 => add::<HookCounts>(all, value),
-        schema::SOURCES if key[1] == 10 => add::<KeptMessage>(all, value),
-        schema::SOURCES if key[1] == 11 => add::<AbandonedSession>(all, value),
-        schema::SOURCES => add::<campanile_model::PluginModule>(all, value),
-        schema::DELAYED if key[1] == 0 => add::<DelayedJob>(all, value),
-        schema::COUNTS if key[1] == 0 => add::<TaskCounts>(all, value),
-        schema::COUNTS => add::<JobCounts>(all, value),
-        schema::FAILURES if key[1] == 0 => add::<schema::FailureRow>(all, value),
-        schema::STEPS if key[8] == 0 => add::<campanile_model::WorkflowRun>(all, value),
-        schema::STEPS if key[8] == 1 => add::<campanile_model::StepRow>(all, value),
-        _ => {}
+    for (row_type, value) in typed_rows(machine) {
+        (row_type.add_fixture)(all, &value);
     }
 }
 

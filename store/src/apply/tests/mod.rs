@@ -3,6 +3,7 @@
 mod alerts;
 mod backfills;
 mod calendars;
+mod chain_scripts;
 mod effects;
 mod encoding;
 mod event_formats;
@@ -17,5 +18,6 @@ mod plugins;
 mod properties;
 mod queue_model;
 mod released_logs;
+mod row_types;
 mod run_index;
 mod workflow_formats;

@@ -11,10 +11,13 @@ use std::path::Path;
 use campanile_model::fixtures::{from_hex, to_hex};
 use campanile_model::{Entry, Level, codec};
 
+use super::chain_scripts::script_chain;
 use super::golden::all_scripts;
 use crate::apply::testing::Machine;
 
 const DIRECTORY: &str = "../tests/formats/released";
+/// How many random retry chains a recording has.
+const CHAINS: u64 = 24;
 
 /// Applies an entry, and returns the digest of the state.
 fn apply(machine: &mut Machine, index: u64, entry: &Entry) -> String {
@@ -25,7 +28,7 @@ fn apply(machine: &mut Machine, index: u64, entry: &Entry) -> String {
 
 fn record() -> String {
     let mut text = String::new();
-    for (script, recorded) in all_scripts().iter().enumerate() {
+    for (script, recorded) in all_scripts().into_iter().chain((0..CHAINS).map(script_chain)).enumerate() {
         let mut machine = Machine::blank();
         for (index, entry) in &recorded.log {
             let digest = apply(&mut machine, *index, entry);
