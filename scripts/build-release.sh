@@ -11,7 +11,7 @@ if [ ! -x "$binary" ]; then
     tree=$(mktemp -d)
     trap 'rm -rf "$tree"' EXIT
     git archive "$commit" | tar -x -C "$tree"
-    cp -r .cargo "$tree/"
+    cp -r --parents .cargo scripts/c++-precompiled "$tree/"
     # It is built once and runs for minutes, so not even its dependencies are optimised.
     (cd "$tree" && CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo build --locked --bin campanile \
         --target-dir target --config 'profile.dev.package."*".opt-level=0' >&2)

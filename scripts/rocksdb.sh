@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Provides one compiled RocksDB for every profile and checkout, in ${CAMPANILE_CACHE:-~/.cache/campanile}.
+# Provides a compiled RocksDB for every checkout, in ${CAMPANILE_CACHE:-~/.cache/campanile}.
 #
-#   rocksdb.sh static     compiles the bundled RocksDB if that has not been done, and prints the library's directory
+#   rocksdb.sh static     compiles the bundled RocksDB for releases if that has not been done, and prints its directory
 #   rocksdb.sh prebuilt   prints the directory of conda-forge's build of the same version, if micromamba can install it
 #                         and the bundled RocksDB has not been compiled
-#   rocksdb.sh configure  writes .cargo/local.toml for development: it links conda-forge's build if micromamba can
-#                         install that, and the static library otherwise
+#   rocksdb.sh configure  writes .cargo/local.toml, which links conda-forge's build for development, if micromamba can
+#                         install that. Otherwise cargo compiles RocksDB, in a development build without optimisation
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -22,10 +22,7 @@ compile() {
     [ ! -e "$static/librocksdb.a" ] || return 0
     echo "setup: compiling RocksDB $version, once; this takes $(scripts/estimate.sh 10)" >&2
     local build=$static/build
-    mkdir -p "$build"
-    install -C scripts/c++-precompiled "$build/"
-    ROCKSDB_COMPILE=1 CXX=${CXX:-$build/c++-precompiled} \
-        cargo build --release --locked -p librocksdb-sys --target-dir "$build" >&2
+    ROCKSDB_COMPILE=1 cargo build --release --locked -p librocksdb-sys --target-dir "$build" >&2
     mv "$build"/release/build/librocksdb-sys-*/out/librocksdb.a "$static/"
     rm -rf "$build"
 }
@@ -49,15 +46,12 @@ case ${1:-} in
     configure)
         if install_prebuilt; then
             rpath="[\"-Clink-arg=-Wl,-rpath,$prebuilt/lib\"]"
-            settings="env.ROCKSDB_LIB_DIR = \"$prebuilt/lib\"
-target.'cfg(unix)'.rustflags = $rpath
-build.rustdocflags = $rpath"
+            printf '%s\n' "env.ROCKSDB_LIB_DIR = \"$prebuilt/lib\"" "target.'cfg(unix)'.rustflags = $rpath" \
+                "build.rustdocflags = $rpath" >.cargo/local.toml.new
+            mv .cargo/local.toml.new .cargo/local.toml
         else
-            compile
-            settings="env.ROCKSDB_LIB_DIR = \"$static\"
-env.ROCKSDB_STATIC = \"1\""
+            rm -f .cargo/local.toml
         fi
-        echo "$settings" >.cargo/local.toml
         ;;
     *)
         echo "usage: $0 static|prebuilt|configure" >&2

@@ -37,6 +37,16 @@ def test_go_vet() -> None:
     check(ROOT / "sdk/go", "go", "vet", "./...", env=go_environment())
 
 
+def test_dev_dependencies_change_no_features() -> None:
+    """Otherwise `cargo test` compiles again what `cargo build` has compiled."""
+
+    def crates(edges: str) -> set[str]:
+        command = ["cargo", "tree", "--locked", "--workspace", "--prefix=none", "--format={p} {f}", f"--edges={edges}"]
+        return set(subprocess.check_output(command, cwd=ROOT, text=True).replace(" (*)", "").splitlines())
+
+    assert crates("no-dev") - crates("normal,build,dev") == set(), "ask for their features in sim-tests/Cargo.toml"
+
+
 @pytest.mark.requires("cargo-deny")
 def test_licences() -> None:
     check(ROOT, "cargo-deny", "--locked", "check", "bans", "licenses", "sources")
