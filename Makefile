@@ -10,7 +10,10 @@ SIM_CRATES := campanile-model campanile-seam campanile-timer campanile-client ca
 	campanile-sim-tests
 SIM_PACKAGES := $(addprefix -p ,$(SIM_CRATES))
 sim-cargo = RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/sim" CARGO_PROFILE_RELEASE_CODEGEN_UNITS=256 \
-	CARGO_PROFILE_RELEASE_INCREMENTAL=true cargo
+	CARGO_PROFILE_RELEASE_INCREMENTAL=true CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
+	cargo --config profile.release.package.campanile-server.codegen-units=256
+# Whether a switch such as FULL=1 is on.
+on = $(filter-out 0 no false,$1)
 # Many tests wait for nodes, so more of them run at once than there are cores.
 run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run --test-threads $$(($$(nproc) + 2)),test) --workspace --locked --no-fail-fast
 # A newer Rust has new warnings, which must not fail a user's run.
@@ -28,14 +31,15 @@ release-env = $(if $(STATIC_SSL),OPENSSL_STATIC=1 OPENSSL_LIB_DIR=$(STATIC_SSL) 
 	RUSTFLAGS="$${RUSTFLAGS:-}"
 release-cargo = lib=$$(scripts/rocksdb.sh static) && ROCKSDB_LIB_DIR=$$lib ROCKSDB_STATIC=1 $(release-env) cargo
 PROFILE := release
-# Says how long a first build takes. The argument is its processor minutes without RocksDB.
-announce = [ -e "$(TARGET)/$(PROFILE)/campanile" ] || echo "setup: compiling Campanile takes $$(scripts/estimate.sh $1)" >&2
+# Says how long a first build takes. The arguments are its processor minutes, and its profile's directory.
+announce = [ -e "$(TARGET)/$(or $2,$(PROFILE))/campanile" ] || echo "setup: compiling Campanile takes $$(scripts/estimate.sh $1)" >&2
 # Puts the binary where the docs say, if cargo's target directory is another.
 keep-binary = [ "$(TARGET)" = target ] || install -D "$(TARGET)/$(PROFILE)/campanile" target/$(PROFILE)/campanile
 
 .PHONY: build install docs package demo check check-sim test test-long lint lint-sim test-build unit doc-tests pytest usage \
 	jobs brokers brokers-long operations openapi sdks grpc plugins console console-test generate compat kubernetes sim sim-build sim-unit stories scenarios \
-	regressions sweep sim-usage cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup
+	regressions sweep sim-usage cost hunt licences advisories fix bench bench-full bench-micro bench-embedded tools setup \
+	dev-binary release-binary format pytest-short sim-short-build sim-short properties
 
 build: tools
 	@$(call announce,$(if $(filter dist,$(PROFILE)),48,24))
@@ -55,8 +59,17 @@ package: docs sim-build
 	$(VENV)/python scripts/wheels.py target/dist/campanile target/package
 	sdk/typescript/scripts/package.sh target/package
 
+demo: $(if $(call on,$(RELEASE)),release-binary,dev-binary)
+	"$(if $(call on,$(RELEASE)),target/release/campanile,$(CAMPANILE_BINARY))" demo \
+		$(if $(FOR),--for $(FOR:s=)s) $(if $(call on,$(SECURE)),--secure)
+
+# Without `-p`, the crates get the features that they have in the tests, which then reuse them.
+dev-binary: setup
+	@$(call announce,$$([ -e .cargo/local.toml ] && echo 10 || echo 15),debug)
+	cargo build --locked --bin campanile
+
 # Links a prebuilt RocksDB if that saves compiling it. Such a binary needs the cache, so `build` never does.
-demo: tools
+release-binary: tools
 	@prebuilt=$$(scripts/rocksdb.sh prebuilt); \
 	if [ -z "$$prebuilt" ]; then $(MAKE) --no-print-directory build; else \
 		$(call announce,24); \
@@ -64,7 +77,6 @@ demo: tools
 			-- "-Clink-arg=-Wl,-rpath,$$prebuilt"; \
 		$(keep-binary); \
 	fi
-	target/release/campanile demo $(if $(FOR),--for $(FOR:s=)s) $(if $(filter-out 0,$(SECURE)),--secure)
 
 check: setup
 	cargo fmt --all --check
@@ -76,11 +88,24 @@ check-sim: stories
 
 # Each stage is a target. The simulator's stages run beside the others, at a lower priority.
 test: tools
+ifneq ($(call on,$(FULL)),)
 	@$(VENV)/python scripts/stages.py lint test-build unit doc-tests pytest \
 		--beside lint-sim sim-build stories scenarios regressions sweep sim-usage cost
+else
+	@CI= $(VENV)/python scripts/stages.py format test-build unit doc-tests pytest-short --beside sim-short-build sim-short \
+		--last-line '`make test FULL=1` adds clippy and the other linters, the SDKs, the console, brokers, gRPC, plug-ins, operations, released clients, and all simulated stories, scenarios and 60 seeds.'
+endif
 
 test-long: tools
-	@SEEDS=300 $(VENV)/python scripts/stages.py compat kubernetes brokers-long --beside sim-build hunt sweep
+	@SEEDS=300 $(VENV)/python scripts/stages.py test-build properties compat kubernetes brokers-long --beside sim-build hunt sweep
+
+properties: test-build
+	scripts/properties.sh $(SEED)
+
+format: tools
+	cargo fmt --all --check
+	$(VENV)/ruff check --no-cache
+	$(VENV)/ruff format --check --no-cache
 
 # The only files with unsafe code.
 UNSAFE := crates/bench/src/cluster/launcher.rs cli/src/allocator.rs cli/src/commands/serve.rs raft/tests/memory.rs \
@@ -102,7 +127,7 @@ test-build: setup
 	cargo build --workspace --locked --bins --tests --example conformance
 
 unit: test-build
-	PATH=$$PATH:$$($(find-program) beanstalkd) $(run-tests) --lib --bins --tests
+	$(if $(call on,$(FULL)),PATH=$$PATH:$$($(find-program) beanstalkd)) $(run-tests) --lib --bins --tests
 
 doc-tests: test-build
 	cargo test --workspace --doc --locked
@@ -111,6 +136,10 @@ doc-tests: test-build
 ARGS :=
 pytest: test-build
 	$(VENV)/pytest $(ARGS)
+
+# These install nothing but Python packages.
+pytest-short: test-build
+	$(VENV)/pytest -m 'not requires' tests/usage tests/jobs tests/compat/test_released_data.py $(ARGS)
 
 usage jobs brokers operations openapi grpc plugins: test-build
 	$(VENV)/pytest tests/$@
@@ -138,7 +167,7 @@ console:
 
 # Clusters of earlier releases and this build, upgraded and rolled back.
 compat: test-build
-	for release in 330acc1 a1c7896; do \
+	for release in 2f2ea2f 330acc1 a1c7896; do \
 		old=$$(scripts/build-release.sh $$release); \
 		python3 tests/compat/mixed.py "$$old" "$(CAMPANILE_BINARY)"; \
 		python3 tests/compat/levels.py "$$old" "$(CAMPANILE_BINARY)"; \
@@ -162,6 +191,19 @@ sim-build: tools
 	@mkdir -p target/sim/release
 	@[ "$(TARGET)" = target ] || cp -f "$(SIMULATOR)" "$(SIMULATOR).commit" target/sim/release/
 	@echo "$(SIMULATOR)"
+
+# An unoptimised simulator compiles in a fraction of the time, and is fast enough for a few runs.
+sim-short-build: tools
+	$(sim-cargo) build --locked -p campanile-sim-tests
+
+SHORT_STORIES := attempt_repeated buffer_full change_finished clock_distrusted delayed_job_started deposed_while_firing \
+	event_matched_in_steps forwarded_outcome_unknown keys_expired leader_gave_up ledger_trimmed level_raised log_failed \
+	log_truncated proposal_arrived_twice snapshot_installed state_ahead_of_log workflow_cancelled workflow_failed_fast \
+	workflow_succeeded
+
+sim-short: sim-short-build
+	"$(TARGET)/sim/debug/campanile-sim" play $(SHORT_STORIES:%=sim-tests/stories/%.toml)
+	"$(TARGET)/sim/debug/campanile-sim" sweep --seeds 2
 
 sim-unit: tools
 	$(sim-cargo) test --release --locked --lib -p campanile-server

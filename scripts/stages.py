@@ -112,6 +112,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("stages", nargs="+")
     parser.add_argument("--beside", nargs="*", default=[], help="stages to run meanwhile, at a lower priority")
+    parser.add_argument("--last-line", help="text to print after the summary")
     arguments = parser.parse_args()
     started = time.monotonic()
     # Ctrl-C reaches the running stages too, and ends them.
@@ -125,14 +126,16 @@ def main() -> int:
     for stage in arguments.stages + arguments.beside:
         if result := by_stage.get(stage):
             counts = f"({describe(result.counts)})" if any(result.counts.values()) else ""
-            print(f"{clock(result.seconds)}   {stage:12} {'ok' if result.succeeded else 'FAILED':7}{counts}".rstrip())
+            print(f"{clock(result.seconds)}   {stage:16} {'ok' if result.succeeded else 'FAILED':7}{counts}".rstrip())
         else:
-            print(f"{'':6}   {stage:12} not run")
+            print(f"{'':6}   {stage:16} not run")
     print(f"{clock(time.monotonic() - started)}   in all\n")
     total: Counter[str] = Counter()
     for result in results:
         total.update(result.counts)
     print(describe(total))
+    if arguments.last_line:
+        print(arguments.last_line)
     return 0 if all(result.succeeded for result in results) and not INTERRUPTED.is_set() else 1
 
 

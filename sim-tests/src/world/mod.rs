@@ -60,6 +60,9 @@ use observe::NodeIds;
 use workflow_machine::WorkflowMachine;
 use workload_machine::WorkloadMachine;
 
+/// The stack of the simulation's thread. An unoptimised build overflows the default one.
+const STACK_BYTES: usize = 64 << 20;
+
 /// Runs one simulation. Call it once per process.
 ///
 /// The simulation gets its own thread. The standard library seeds its hash maps once per thread, and madsim can control
@@ -75,7 +78,8 @@ pub fn simulate(job: &SimJob) -> SimResult {
     let scenario = generate::resolve_scenario(&job.scenario, job.seed);
     let plan = scenario.plan().unwrap_or_else(|| generate::plan(&scenario, scenario.start, job.seed));
     livelock::start();
-    let result = std::thread::spawn(move || simulate_on_this_thread(&job, scenario, plan)).join();
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+    let result = thread.spawn(move || simulate_on_this_thread(&job, scenario, plan)).expect("a thread starts").join();
     livelock::stop();
     match result {
         Ok(result) => result,

@@ -73,6 +73,9 @@ async fn run_demo(options: DemoOptions) -> Result<bool> {
     if let Some(duration) = options.duration {
         ensure!(duration >= MIN_DURATION, "the demo must run for at least {} s", MIN_DURATION.as_secs());
     }
+    if cfg!(debug_assertions) {
+        print("this build is unoptimised and several times slower than a release; `make demo RELEASE=1` builds one");
+    }
     let screen = Screen::new();
     let interrupted = async { tokio::signal::ctrl_c().await.context("waiting for Ctrl-C") };
     let Some(duration) = options.duration else { return run_until(options, &screen, interrupted).await };
