@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use campanile_model::{Level, NodeId, OccurrenceId, Partition};
+use campanile_model::{Level, NodeId, OccurrenceId, Partition, Rule};
 use campanile_store::engine::Disk;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
@@ -50,7 +50,11 @@ impl ClusterId {
     /// Returns the `webhook-id` of an occurrence. It ends with the first digits of this id, so that a receiver can tell
     /// clusters apart, unless the cluster was formed below level 16: its receivers may have stored ids without a tag.
     pub fn webhook_id(self, occurrence: OccurrenceId) -> String {
-        if self.initial_level() >= Level::V16 { format!("{occurrence}_{}", self.tag()) } else { occurrence.to_string() }
+        if self.initial_level().has(Rule::TaggedWebhookIds) {
+            format!("{occurrence}_{}", self.tag())
+        } else {
+            occurrence.to_string()
+        }
     }
 
     /// Returns the first digits of the id, which a restore keeps.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use campanile_model::{
-    BACKUP_QUEUE, CatchUpPolicy, ClusterStep, Command, Entry, Level, NodeId, Partition, TaskState, codec,
+    BACKUP_QUEUE, CatchUpPolicy, ClusterStep, Command, Entry, Level, NodeId, Partition, Rule, TaskState, codec,
 };
 use campanile_store::engine::Disk;
 use campanile_store::{Loader, Store, StoreError, format_1};
@@ -125,10 +125,11 @@ pub fn begin_cluster(
     options: &Options,
 ) -> Result<Begun, RestoreError> {
     let (store, Options { members, hold, catch_up }) = (open_state(disk.clone())?, options.clone());
-    let level = store.level().max(if hold || catch_up.is_some() { Level::V16 } else { Level::BASELINE });
+    let level =
+        store.level().max(if hold || catch_up.is_some() { Rule::RestoreEntry.since() } else { Level::BASELINE });
     let raises = (store.level().0 + 1..=level.0).map(|to| Command::RaiseLevel { to: Level(to) });
-    let restore =
-        (level >= Level::V16).then(|| Command::ClusterStep(Box::new(ClusterStep::Restore { hold, catch_up })));
+    let restore = (level.has(Rule::RestoreEntry))
+        .then(|| Command::ClusterStep(Box::new(ClusterStep::Restore { hold, catch_up })));
     let entry = Entry { time: store.view().time(), commands: raises.chain(restore).collect() };
 
     let last = log_id(1, source.index + INDEX_GAP);
@@ -152,8 +153,10 @@ pub fn begin_cluster(
     let mut backup_tasks: Vec<String> = view.backup_tasks()?.into_iter().map(describe).collect();
     // Below level 17 such tasks are not listed, but their namespaces have the queue.
     for (namespace, queue, _) in view.first_queues(usize::MAX)? {
-        backup_tasks
-            .extend((queue == BACKUP_QUEUE && level < Level::V17).then(|| format!("a task of namespace {namespace}")));
+        backup_tasks.extend(
+            (queue == BACKUP_QUEUE && !level.has(Rule::BackupTasks))
+                .then(|| format!("a task of namespace {namespace}")),
+        );
     }
     Ok(Begun { cluster, level, tasks: view.counts()?.tasks, backup_tasks })
 }

@@ -2,7 +2,7 @@
 //! which reads them, share these rules.
 
 use campanile_model::{
-    HTTP_QUEUE, Level, Millis, Origin, QueueSettings, Run, RunState, TaskState, TaskStatus, Timestamp, limits,
+    HTTP_QUEUE, Level, Millis, Origin, QueueSettings, Rule, Run, RunState, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::knob;
 
@@ -16,7 +16,9 @@ pub(crate) fn is_failure(run: &Run, level: Level) -> bool {
     let has_failed = match run.state {
         RunState::Failed | RunState::TimedOut => true,
         // The next occurrence of a recurring schedule makes up for a missed one.
-        RunState::Missed => level >= Level::V17 && !(run.origin == Origin::Schedule && run.details.is_counted),
+        RunState::Missed => {
+            level.has(Rule::KeptFailures) && !(run.origin == Origin::Schedule && run.details.is_counted)
+        }
         _ => false,
     };
     // A step is run again by retrying its workflow run.
@@ -41,11 +43,11 @@ pub(crate) fn is_kept(
     now: Timestamp,
     retention_of: impl FnOnce(&[u8]) -> StoreResult<Option<Millis>>,
 ) -> StoreResult<bool> {
-    if !is_failure(run, Level::V17) || task.status == TaskStatus::Deleted {
+    if !is_failure(run, Rule::KeptFailures.since()) || task.status == TaskStatus::Deleted {
         return Ok(false);
     }
     let key_of = |queue| schema::subspace_key(run.id.place().partition(), Subspace::Queue, &task.namespace, queue);
-    let (age, is_open) = match queue_of(run, Level::V17).map(key_of) {
+    let (age, is_open) = match queue_of(run, Rule::KeptFailures.since()).map(key_of) {
         Some(queue) => {
             (retention_of(&queue)?, read.get(schema::NAMES, &schema::dead_letter_key(&queue, run.id))?.is_some())
         }

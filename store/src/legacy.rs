@@ -11,7 +11,7 @@
 use bincode::{Decode, Encode};
 use campanile_model::api::EndedRun;
 use campanile_model::{
-    Counts, EXEC_QUEUE, HANDLER_QUEUE, Level, Millis, Namespace, Quota, Run, RunState, Timestamp, limits,
+    Counts, EXEC_QUEUE, HANDLER_QUEUE, Level, Millis, Namespace, Quota, Rule, Run, RunState, Timestamp, limits,
 };
 
 use crate::attempt_error::AttemptError;
@@ -46,7 +46,7 @@ pub(crate) fn restarts_unowned_attempts(level: Level) -> bool {
 
 /// Returns how many idempotency keys a namespace may have at this level.
 pub(crate) fn idempotency_keys(level: Level) -> u64 {
-    if level >= Level::V17 { limits::IDEMPOTENCY_KEYS } else { 1_000_000 }
+    if level.has(Rule::Jobs) { limits::IDEMPOTENCY_KEYS } else { 1_000_000 }
 }
 
 /// Returns when a paused task wakes at level 1, where each wakes on its own. `None` at any other level.
@@ -56,7 +56,7 @@ pub(crate) fn paused_wake_at(level: Level, due_at: Timestamp, now: Timestamp) ->
 
 /// Returns the text that an attempt record stores for `error` at this level.
 pub(crate) fn attempt_error(level: Level, error: AttemptError<'_>) -> String {
-    if level >= Level::V16 {
+    if level.has(Rule::PlainErrorTexts) {
         return error.to_string();
     }
     match error {
@@ -91,7 +91,7 @@ pub(crate) fn attempt_error(level: Level, error: AttemptError<'_>) -> String {
 
 /// Like [`Quota::exceeded`], with the text that an attempt record stores at this level.
 pub(crate) fn quota_error(level: Level, quota: Quota, name: &str, counts: Counts, added: Counts) -> Option<String> {
-    if level >= Level::V16 {
+    if level.has(Rule::PlainErrorTexts) {
         return quota.exceeded(name, counts, added);
     }
     let tasks = ("tasks", counts.tasks, added.tasks, quota.tasks);
@@ -106,7 +106,7 @@ pub(crate) fn quota_error(level: Level, quota: Quota, name: &str, counts: Counts
 /// Returns the outcome of `run` that successors and callbacks store at this level. The levels differ in the wording of
 /// [`Run::no_attempt_reason`].
 pub(crate) fn ended_run(level: Level, run: &Run, ended: EndedRun) -> EndedRun {
-    if level >= Level::V16 || run.attempts.last().is_some_and(|last| !last.error.is_empty()) {
+    if level.has(Rule::PlainErrorTexts) || run.attempts.last().is_some_and(|last| !last.error.is_empty()) {
         return ended;
     }
     let reason = match run.state {

@@ -1,7 +1,7 @@
 //! Multi-row lookups that `apply` and `view` share, so that both get the same result.
 
 use campanile_model::json::Text;
-use campanile_model::{Json, Level, Run, RunId, RunState, TaskId, TaskSpec, TaskState, limits};
+use campanile_model::{Json, Level, Rule, Run, RunId, RunState, TaskId, TaskSpec, TaskState, limits};
 
 use crate::engine::Read;
 use crate::error::StoreResult;
@@ -44,7 +44,7 @@ pub fn retried_as(read: &dyn Read, run: &Run) -> StoreResult<Option<RunId>> {
 /// with the same key.
 pub fn current_step_limit(read: &dyn Read, run: &Run, level: Level) -> StoreResult<Option<u32>> {
     let key = run.flow.as_ref().and_then(|flow| flow.flow.concurrency.as_ref()).map(|limit| &limit.key);
-    let has_own_permit = level >= Level::V17 && key.is_some_and(|key| !key.contains(LENT_PERMIT));
+    let has_own_permit = level.has(Rule::StepLimits) && key.is_some_and(|key| !key.contains(LENT_PERMIT));
     let Some(link) = run.owned_step().filter(|_| has_own_permit) else { return Ok(None) };
     let Some(task) = schema::task(read, run.task)?.filter(|task| task.version != run.version) else { return Ok(None) };
     let Some(step) = schema::step_number(read, (task.id, task.version), &link.step)? else { return Ok(None) };
@@ -79,7 +79,7 @@ pub fn live_runs_of(read: &dyn Read, task: &TaskState, max: usize) -> StoreResul
 /// Returns the task and version whose updates affect a run: the parent's for a part of a fan-out, otherwise the run's
 /// own.
 pub fn definition_of(read: &dyn Read, subject: &Run, level: Level) -> StoreResult<(TaskId, u32)> {
-    let part = subject.part().filter(|_| level >= Level::V16);
+    let part = subject.part().filter(|_| level.has(Rule::Inheritance));
     let parent = part.map(|part| run(read, part.of)).transpose()?.flatten();
     Ok(parent.map_or((subject.task, subject.version), |parent| (parent.task, parent.version)))
 }
@@ -87,7 +87,7 @@ pub fn definition_of(read: &dyn Read, subject: &Run, level: Level) -> StoreResul
 /// Returns the payload that a run passes on to its successors. A run that is itself a successor passes on the payload
 /// that it inherited, so payloads do not grow along a chain.
 pub fn original_payload(read: &dyn Read, run: &Run, spec: &TaskSpec, level: Level) -> StoreResult<Option<Json>> {
-    if level < Level::V16 {
+    if !level.has(Rule::Inheritance) {
         return Ok(None);
     }
     let run_payload =

@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::Path;
 use std::sync::Arc;
 
-use campanile_model::{Level, NodeId};
+use campanile_model::{NodeId, Rule};
 use campanile_raft::restore::{self as raft, Begun, Options, Source};
 use campanile_store::Loader;
 use campanile_store::engine::{Disk, FsDisk};
@@ -104,7 +104,7 @@ fn restore_in(
     let begun = raft::begin_cluster(open_disk(&built)?, source, node, options);
     let Begun { cluster, tasks, level, backup_tasks } =
         begun.map_err(|error| format!("cannot restore from {name}: {error}"))?;
-    if level < Level::V17 {
+    if !level.has(Rule::RestoreGap) {
         warnings.push(format!(
             "the source has feature level {level}, so its deadlines and waits count the time until the nodes start"
         ));

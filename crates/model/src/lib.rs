@@ -53,8 +53,8 @@ pub use {
     deprecated::*,
     internal::{
         access::*, alert::*, audit::*, backfill::*, calendar::*, cluster::*, codec, command::*, event_chain::*,
-        history::*, identity::*, inbox::*, job::*, namespace::*, own_event::*, plugin::*, run::*, secret::*, source::*,
-        state::*, tokens::*, work::*, workflow::*,
+        history::*, identity::*, inbox::*, job::*, namespace::*, own_event::*, plugin::*, rule::Rule, run::*,
+        secret::*, source::*, state::*, tokens::*, work::*, workflow::*,
     },
     spec::flow::*,
     spec::parts::{FanOut, PARTS_AT_ONCE, Parts},

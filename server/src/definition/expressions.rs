@@ -38,8 +38,8 @@ fn templates(spec: &TaskSpec) -> Vec<(String, Template)> {
 }
 
 /// Returns a field whose expressions a leader of level 16 could not evaluate.
-pub fn field_of_level_17(spec: &TaskSpec) -> Option<String> {
-    templates(spec).into_iter().find(|(_, template)| template.references().needs_level_17).map(|(field, _)| field)
+pub fn field_with_extended_expression(spec: &TaskSpec) -> Option<String> {
+    templates(spec).into_iter().find(|(_, template)| template.references().is_extended).map(|(field, _)| field)
 }
 
 /// Warns about text that lacks its quotes, and so is read as a number or as arithmetic.

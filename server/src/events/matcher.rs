@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use campanile_model::{
-    Candidate, Delay, EVENT_STEP, EventKey, EventMatches, EventStep, Inbox, IndexRow, Json, Level, Match, Millis,
+    Candidate, Delay, EVENT_STEP, EventKey, EventMatches, EventStep, Inbox, IndexRow, Json, Match, Millis, Rule,
     StoredEvent, Trigger, limits, patterns_of, triggers_for,
 };
 use campanile_seam::knob;
@@ -94,7 +94,7 @@ impl Matcher {
             let matched = match (candidate, rows.first()) {
                 // An event for which `match` raises an error is not the one that anything waits for.
                 (Candidate::Listener(_), Some(IndexRow::Listener(matcher))) => {
-                    let is_recorded = self.view.level() >= Level::V17;
+                    let is_recorded = self.view.level().has(Rule::KeptMatches);
                     let key = self.key(&mut event, "match", matcher.as_deref());
                     key.map_or_else(|_| is_recorded.then(|| Match::Error(String::new())), |key| Some(Match::Key(key)))
                 }
@@ -179,7 +179,7 @@ impl Matcher {
         let mut delay = Delay { wait, ..Delay::default() };
         if let Some(debounce) = &trigger.debounce {
             delay.debounce = Some(self.key(event, "debounce.key", debounce.key.as_deref())?);
-            if self.view.level() >= Level::V17 {
+            if self.view.level().has(Rule::DebouncePerTrigger) {
                 let own = (!debounce.shared && debounce.key.is_some()).then_some(&trigger.event);
                 delay.scope = xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(&own).unwrap_or_default()) | 1;
             }

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
 use campanile_model::{
-    Claim, CompleteItem, Completion, EXEC_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE, RunId, Target, Token,
+    Claim, CompleteItem, Completion, EXEC_QUEUE, Labels, Millis, NodeId, PLUGIN_QUEUE, Rule, RunId, Target, Token,
     labels_match, limits, private_queue,
 };
 use campanile_raft::{EffectEvent, EffectStream};
@@ -448,7 +448,7 @@ impl Executor {
     /// Reports the results of finished attempts to the log.
     fn report_results(&mut self) {
         let mut by_namespace: BTreeMap<&str, Vec<CompleteItem>> = BTreeMap::new();
-        let has_tails = self.service.replica.levels().current() >= campanile_model::Level::V17;
+        let has_tails = self.service.replica.levels().current().has(Rule::WorkerDetails);
         let mut tails = self.backends.tails();
         tails.retain(|run, _| self.running.contains_key(run));
         for (run, running) in &self.running {

@@ -76,7 +76,7 @@ pub struct References {
     /// The fields of `run` that are read by name.
     pub run_fields: BTreeSet<String>,
     /// Whether a node of level 16 could not evaluate them.
-    pub needs_level_17: bool,
+    pub is_extended: bool,
 }
 
 /// One step along a path: a name, or an index into a list.
@@ -119,7 +119,7 @@ impl Expression {
         let has_new_macros =
             macros::expand(&mut tree, limits::EXPRESSION_DEPTH).map_err(|problem| describe(text, &problem))?;
         let mut checker = Checker::default();
-        checker.references.needs_level_17 = has_new_syntax || has_new_macros;
+        checker.references.is_extended = has_new_syntax || has_new_macros;
         checker.check(&tree, 0).map_err(|problem| describe(text, &problem))?;
         let path = path_of(&tree.expr).filter(|path| type_of(path).is_none());
         Ok(Self { text: text.to_owned(), tree, path, references: checker.references })
@@ -235,7 +235,7 @@ impl Checker {
                     && !name.contains('@')
                     && !functions::is_in(functions::BASIC, &name)
                 {
-                    self.references.needs_level_17 = true;
+                    self.references.is_extended = true;
                     if !functions::exists(&name) {
                         return Err(format!("there is no function {name}; the reference of workflows lists them all"));
                     }
@@ -250,7 +250,7 @@ impl Checker {
                 args
             }
             Expr::Comprehension(comprehension) => {
-                self.references.needs_level_17 |= !self.loop_variables.is_empty();
+                self.references.is_extended |= !self.loop_variables.is_empty();
                 let (input, body) = if comprehension.iter_var == macros::UNUSED {
                     (&comprehension.accu_init, &comprehension.result)
                 } else {
@@ -282,7 +282,7 @@ impl Checker {
             return Ok(());
         }
         if let Some(position) = type_of(path) {
-            self.references.needs_level_17 |= position >= 8;
+            self.references.is_extended |= position >= 8;
             return Ok(());
         }
         if root == "steps" {
@@ -290,7 +290,7 @@ impl Checker {
             self.references.steps.insert(step.to_owned());
             if check_field(2, &format!("step {step:?}"), &STEP_FIELDS)? {
                 self.references.items.insert(step.to_owned());
-                self.references.needs_level_17 = true;
+                self.references.is_extended = true;
             }
             return Ok(());
         }
@@ -305,9 +305,9 @@ impl Checker {
             ));
         };
         self.references.variables.insert(variable);
-        self.references.needs_level_17 |= matches!(variable, Variable::Index | Variable::First);
+        self.references.is_extended |= matches!(variable, Variable::Index | Variable::First);
         if variable == Variable::Run {
-            self.references.needs_level_17 |= check_field(1, "run", &RUN_FIELDS)?;
+            self.references.is_extended |= check_field(1, "run", &RUN_FIELDS)?;
             self.references.run_fields.extend(name(1).map(str::to_owned));
         }
         Ok(())

@@ -53,14 +53,14 @@ impl Template {
     /// Returns what the template's expressions read.
     pub fn references(&self) -> References {
         let mut all = References::default();
-        for References { variables, steps, items, run_fields, needs_level_17 } in
+        for References { variables, steps, items, run_fields, is_extended } in
             self.expressions().into_iter().map(|expression| expression.references.clone())
         {
             all.variables.extend(variables);
             all.steps.extend(steps);
             all.items.extend(items);
             all.run_fields.extend(run_fields);
-            all.needs_level_17 |= needs_level_17;
+            all.is_extended |= is_extended;
         }
         all
     }

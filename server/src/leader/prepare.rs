@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use campanile_model::api::RetryAsked;
 use campanile_model::{
     Claim, Code, Command, Complete, CompleteItem, Completion, Covered, FireItem, HttpTarget, Idempotency, Json, Level,
-    Millis, PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, RunContext, RunSource, Schedule, StartRun,
-    Target, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, WorkerOrder, limits, templates,
+    Millis, PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, Rule, RunContext, RunSource, Schedule,
+    StartRun, Target, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, WorkerOrder, limits, templates,
 };
 use campanile_raft::{Prepare, Prepared};
 use campanile_seam::{knob, planted};
@@ -63,8 +63,8 @@ impl Preparer {
             return Ok(());
         }
         let restored_until = restored.map_or(Timestamp::MIN, |restored| restored.since.min(time));
-        if level < Level::V17
-            && let Some(field) = crate::definition::field_of_level_17(&put.spec)
+        if !level.has(Rule::ExtendedExpressions)
+            && let Some(field) = crate::definition::field_with_extended_expression(&put.spec)
         {
             let message = format!("this expression needs feature level 17, and the cluster is at {level}");
             return Err(Rejection::new(Code::LevelTooLow, message).with_field(field));
@@ -131,14 +131,15 @@ impl Preparer {
         // Unchanged schedules are allowed to have no occurrences left.
         let same_schedules = put.spec.schedules == compiled.spec.schedules;
         let plan = self.plan_of(proposal.view, put, anchors, !same_schedules)?;
-        let covered = if level >= Level::V17 {
+        let covered = if level.has(Rule::CoveredOccurrences) {
             covered_after_update(&current, &proposal.settled, &compiled.spec, &put.spec)
         } else {
             Covered::default()
         };
         let plan = plan.with_covered(&covered);
-        let is_counted_out =
-            level >= Level::V17 && current.remaining == Some(0) && compiled.spec.has_same_fires(&put.spec);
+        let is_counted_out = level.has(Rule::RemainingSurvivesUpdates)
+            && current.remaining == Some(0)
+            && compiled.spec.has_same_fires(&put.spec);
         let is_finished = is_counted_out || stays_finished(&current, &compiled.spec, &put.spec, &proposal.settled);
         let next = plan.first(decided_until).filter(|_| !is_finished);
         put.prepared = Some(PreparedPut { expected, since, next, spread, dropped, covered, ..prepared_from(&plan) });

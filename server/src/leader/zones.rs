@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use campanile_model::{ClusterStep, Command, Level, NodeId, NodeInfo};
+use campanile_model::{ClusterStep, Command, NodeId, NodeInfo, Rule};
 use campanile_raft::{Lane, Replica, Role};
 use campanile_store::StoreResult;
 use tokio::sync::watch;
@@ -49,13 +49,14 @@ async fn record(replica: &Replica, info: &NodeInfo, beat: Duration) -> StoreResu
     let node = replica.node_id();
     loop {
         let level = replica.levels().current();
-        let info = NodeInfo { commands: info.commands.clone().filter(|_| level >= Level::V17), ..info.clone() };
+        let info =
+            NodeInfo { commands: info.commands.clone().filter(|_| level.has(Rule::NodeCommands)), ..info.clone() };
         let mut is_recorded = replica.store().view().named("", &node.to_string())?.as_ref() == Some(&info);
-        if !is_recorded && level >= Level::V16 && replica.status().leader.is_some() && !replica.is_removed() {
+        if !is_recorded && level.has(Rule::NodeInfo) && replica.status().leader.is_some() && !replica.is_removed() {
             let step = Box::new(ClusterStep::SetNode { node, info });
             is_recorded = replica.propose(Lane::Api, vec![Command::ClusterStep(step)]).await.is_ok();
         }
-        if is_recorded && level >= Level::V17 {
+        if is_recorded && level.has(Rule::NodeCommands) {
             return Ok(());
         }
         replica.clock().sleep(beat).await;

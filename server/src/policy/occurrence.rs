@@ -6,7 +6,7 @@
 
 use campanile_model::{
     CatchUp, CatchUpPolicy, Covered, CoveredRange, Decision, FireItem, Level, LogPosition, Millis, Next, Reason,
-    Restored, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
+    Restored, Rule, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::{knob, sometimes};
 use campanile_timer::{Plan, following};
@@ -77,7 +77,8 @@ pub fn decide(
     let mut covered = task.details.covered.clone();
     for item in &mut decisions.lines {
         item.calendars = revision;
-        if item.decision == Decision::Fire && revision != LogPosition::default() && level >= Level::V17 {
+        if item.decision == Decision::Fire && revision != LogPosition::default() && level.has(Rule::CoveredOccurrences)
+        {
             plan.cover(item.scheduled_at, &mut covered);
             item.covered.clone_from(&covered);
         }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BinaryHeap};
 
 use campanile_model::api::{Forecast, ForecastItem, Outage, RunCounts, RunView};
-use campanile_model::{Code, Level, Millis, Next, TaskState, TaskStatus, Timestamp, limits};
+use campanile_model::{Code, Millis, Next, Rule, TaskState, TaskStatus, Timestamp, limits};
 use campanile_store::{RunFilter, TaskQuery, View};
 
 use super::admission::check_page_size;
@@ -108,7 +108,7 @@ pub(super) fn check_run_filter(view: &View, filter: &RunFilter) -> ServiceResult
 /// Fails instead of reporting that no run has finished.
 fn check_has_index(view: &View, namespace: &str) -> ServiceResult<()> {
     check_namespace(view, namespace)?;
-    if view.level() < Level::V16 {
+    if !view.level().has(Rule::RunIndex) {
         let message =
             "runs are indexed from feature level 16 on; finish the upgrade, or list the runs of a single task";
         return Err(ServiceError::new(Code::LevelTooLow, message));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use campanile_model::api::Warning;
 use campanile_model::{
-    AlertRule, DELETED_KEPT, FanOut, Level, Need, Overlap, RunId, RunPolicy, TaskChange, TaskMatches, TaskName,
+    AlertRule, DELETED_KEPT, FanOut, Need, Overlap, Rule, RunId, RunPolicy, TaskChange, TaskMatches, TaskName,
     TaskReply, TaskSpec, TaskState, TaskStatus, limits,
 };
 use campanile_seam as seam;
@@ -84,7 +84,7 @@ fn consequences(
         TaskChange::Updated => advice.warnings.extend(old_runs(view, task)?.into_iter().chain(unfired_warning(task))),
         TaskChange::Paused => {
             advice.warnings.extend(still_triggered(view, task)?);
-            if task.has_triggers() && view.level() >= Level::V17 {
+            if task.has_triggers() && view.level().has(Rule::KeptMatches) {
                 let message = format!(
                     "events that come during the pause fire nothing, also after a resume; they are kept for {}, and \
                      `campanile event replay {}` fires them",

@@ -1,7 +1,7 @@
 //! Lists the steps of a namespace that wait for a signal.
 
 use campanile_model::api::{ApprovalView, ParentRun};
-use campanile_model::{Code, Json, Level, RunId, StepKey, WorkflowRun, limits};
+use campanile_model::{Code, Json, Rule, RunId, StepKey, WorkflowRun, limits};
 use campanile_seam::knob;
 use campanile_store::{StoreResult, View, approval_position};
 
@@ -39,7 +39,7 @@ impl Service {
 
 fn page(view: &View, namespace: &str, query: &ApprovalQuery) -> ServiceResult<Listed<ApprovalView>> {
     check_namespace(view, namespace)?;
-    if view.level() < Level::V17 {
+    if !view.level().has(Rule::Approvals) {
         let message = "approvals are listed from feature level 17 on; finish the upgrade, or list the steps of a run";
         return Err(ServiceError::new(Code::LevelTooLow, message));
     }

@@ -2,7 +2,7 @@
 
 use campanile_model::api::{AuditView, CreateToken, RoleBody, RoleView, Session, TokenCreated, TokenView, Whoami};
 use campanile_model::{
-    AccessToken, Actor, AuditRow, Authenticated, Code, Command, Grant, Level, Millis, ROLES, Right, Rights, Role,
+    AccessToken, Actor, AuditRow, Authenticated, Code, Command, Grant, Millis, ROLES, Right, Rights, Role, Rule,
     TaskName, Timestamp, built_in_role, limits,
 };
 use campanile_raft::Lane;
@@ -40,7 +40,7 @@ impl Service {
         let expires_at = expires_in.map(|span| created_at.saturating_add(span).min(Timestamp::LAST));
         check_lifetime(&view, by, &grants, &given, expires_at)?;
         let mut makers = Vec::new();
-        if let Some(parent) = token.filter(|_| view.level() >= Level::V16) {
+        if let Some(parent) = token.filter(|_| view.level().has(Rule::TokenMakers)) {
             makers = if parent.makers.is_empty() { vec![parent.created_by] } else { parent.makers };
             makers.push(maker.clone());
             makers.drain(..makers.len().saturating_sub(limits::TOKEN_MAKERS));

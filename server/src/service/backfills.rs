@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::{BackfillPreview, BackfillRequest, BackfillView, Warning};
 use campanile_model::{
-    Code, Command, Covered, Idempotency, Level, Millis, Origin, Rate, Reply, Run, RunState, Schedule, StartBackfill,
+    Code, Command, Covered, Idempotency, Millis, Origin, Rate, Reply, Rule, Run, RunState, Schedule, StartBackfill,
     TaskId, TaskName, TaskState, Timestamp, limits,
 };
 use campanile_store::{LedgerQuery, View};
@@ -121,7 +121,7 @@ impl Service {
             }
             let ended = view.backfills(task.id)?.into_iter().rfind(|backfill| backfill.ended_at.is_some());
             // A later change of the calendars must not shift these occurrences into the future.
-            let may_shift = compiled.plan.calendar_change().is_some() && view.level() >= Level::V17;
+            let may_shift = compiled.plan.calendar_change().is_some() && view.level().has(Rule::CoveredOccurrences);
             let covered = may_shift.then(|| {
                 let (plan, mut covered) =
                     (compiled.plan.clone().reaching_back_to(request.from), task.details.covered.clone());

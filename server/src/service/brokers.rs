@@ -2,7 +2,7 @@
 
 use campanile_model::api::{BrokerView, Change, SourceView, Warning, Written};
 use campanile_model::{
-    BrokerKind, BrokerSpec, Code, Command, EventAction, EventStep, Level, LogPosition, Millis, Reply, SourceRead,
+    BrokerKind, BrokerSpec, Code, Command, EventAction, EventStep, Level, LogPosition, Millis, Reply, Rule, SourceRead,
     SourceRow, SourceSeek, SourceSpec, SourceStart,
 };
 use campanile_store::View;
@@ -44,7 +44,7 @@ fn moved_warning(view: &View, name: &str, new: &BrokerSpec) -> ServiceResult<Opt
 fn position_warning(old: &SourceRow, new: &SourceSpec, kind: BrokerKind, level: Level) -> Option<Warning> {
     let is_same = (&old.spec.broker, &old.spec.topic, &old.spec.stream) == (&new.broker, &new.topic, &new.stream);
     let position = old.position.as_ref().filter(|_| !is_same)?;
-    let message = match (level >= Level::V17 && old.spec.continues_as(new, kind), kind) {
+    let message = match (level.has(Rule::SourceProgress) && old.spec.continues_as(new, kind), kind) {
         (true, BrokerKind::Nats) if old.spec.topic == new.topic => {
             "the source keeps its position in the same stream or a mirror of it, and begins by its `start` in any other"
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use campanile_model::api::{CalendarView, CalendarWritten, Change, Warning};
-use campanile_model::{CalendarSpec, Code, Command, Level, Reply, Schedule, TaskId, TaskStatus, Timestamp, limits};
+use campanile_model::{CalendarSpec, Code, Command, Reply, Rule, Schedule, TaskId, TaskStatus, Timestamp, limits};
 use campanile_store::View;
 use campanile_timer::Calendar;
 
@@ -68,7 +68,7 @@ impl Service {
         self.authorize(&op::PUT_CALENDAR, by, Some(&namespace)).await?;
         check_calendar(&name, &spec)?;
         self.barrier(Consistency::Linearizable).await?;
-        if self.replica.levels().current() < Level::V17 {
+        if !self.replica.levels().current().has(Rule::CalendarTitles) {
             spec.titles.clear();
         }
         let mut written = {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use campanile_model::api::{EndedRun, JobRequest, RescheduleRequest, RunView, Triggered};
 use campanile_model::{
-    Code, Command, Idempotency, JobOptions, Level, Millis, Rejection, Right, RunContext, RunId, RunSource, RunState,
+    Code, Command, Idempotency, JobOptions, Millis, Rejection, Right, Rule, RunContext, RunId, RunSource, RunState,
     StartRun, TaskName, Timestamp, TriggerTask, limits,
 };
 use campanile_seam as seam;
@@ -102,7 +102,7 @@ impl Service {
             async |fingerprint| self.write(by, context.command(&job.request, fingerprint, self.clock.now())?).await;
         // A key may have been stored with either fingerprint: before the upgrade, or after it.
         let mut fingerprints = [context.fingerprint(&job.request), job.released_fingerprint];
-        if self.replica.levels().current() < Level::V17 {
+        if !self.replica.levels().current().has(Rule::Jobs) {
             fingerprints.reverse();
         }
         let reply = match submit(fingerprints[0]).await {

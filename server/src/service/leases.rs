@@ -8,7 +8,7 @@ use campanile_model::api::{
 };
 use campanile_model::{
     Beat, Code, Command, Complete, CompleteItem, CompleteReply, Completion, HeartbeatItem, HeartbeatReply, Json, Level,
-    Millis, Ratio, Reply, Run, RunId, RunState, Token, WorkerName, limits, parse_node_worker, text,
+    Millis, Ratio, Reply, Rule, Run, RunId, RunState, Token, WorkerName, limits, parse_node_worker, text,
 };
 use campanile_seam::planted;
 use campanile_store::View;
@@ -352,8 +352,9 @@ fn completed_run(run: RunId, reply: CompleteReply) -> CompletedRun {
 
 /// Converts a report to what the log can hold at this level.
 fn completion_item(run: RunReport, level: Level) -> CompleteItem {
-    let stack = run.stack.filter(|_| level >= Level::V17).map(|stack| text::shorten(stack, limits::STACK_BYTES));
-    let tail = run.output_tail.filter(|_| level >= Level::V17);
+    let stack =
+        run.stack.filter(|_| level.has(Rule::WorkerDetails)).map(|stack| text::shorten(stack, limits::STACK_BYTES));
+    let tail = run.output_tail.filter(|_| level.has(Rule::WorkerDetails));
     let output_tail = tail.map(|tail| text::plain_tail(&tail, limits::OUTPUT_TAIL_BYTES));
     let result = match run.result {
         WorkResult::Succeed => Completion::Succeeded { output: run.output },
@@ -362,8 +363,10 @@ fn completion_item(run: RunReport, level: Level) -> CompleteItem {
             retry: run.retry.unwrap_or_default(),
             prepared: None,
         },
-        WorkResult::Decline if run.unhandled && level >= Level::V17 => Completion::Unhandled,
-        WorkResult::Decline if run.unhandled && level >= Level::V16 => Completion::Postponed(limits::UNHANDLED_DELAY),
+        WorkResult::Decline if run.unhandled && level.has(Rule::WorkerDetails) => Completion::Unhandled,
+        WorkResult::Decline if run.unhandled && level.has(Rule::PostponedRuns) => {
+            Completion::Postponed(limits::UNHANDLED_DELAY)
+        }
         WorkResult::Decline => Completion::Declined,
         WorkResult::Release => match run.retry {
             Some(RetryAsked::After(delay)) if delay > Millis(0) => Completion::Postponed(delay),

@@ -2,7 +2,7 @@
 //! there. For workers' logs, see [`super::worker_logs`].
 
 use campanile_model::api::{LogLine, RunLog};
-use campanile_model::{Code, EXEC_QUEUE, HANDLER_QUEUE, Level, Millis, NodeId, Run, RunId, limits, text};
+use campanile_model::{Code, EXEC_QUEUE, HANDLER_QUEUE, Millis, NodeId, Rule, Run, RunId, limits, text};
 use campanile_raft::RunQuery;
 use campanile_runner::Stream;
 
@@ -94,7 +94,7 @@ impl Service {
         if node == self.node {
             return Ok(read_local_output(node, &self.logs, run, Some(attempt), from, wait).await);
         }
-        let query = if self.view().level() >= Level::V16 {
+        let query = if self.view().level().has(Rule::AttemptLogs) {
             RunQuery::AttemptOutput { attempt, from, wait }
         } else {
             RunQuery::Output { from, wait }

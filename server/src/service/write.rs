@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use campanile_model::api::{Change, Written};
-use campanile_model::{Authenticated, Code, Command, EventAction, EventStep, Level, Rejection, Reply, Stored};
+use campanile_model::{Authenticated, Code, Command, EventAction, EventStep, Level, Rejection, Reply, Rule, Stored};
 use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
@@ -77,7 +77,7 @@ impl Service {
             return Err(ServiceError::new(Code::NoLeader, message));
         }
         commands.iter_mut().for_each(|command| self.vault.seal_command(command, level));
-        commands.iter_mut().filter(|_| level >= Level::V16).for_each(|command| set_author(command, by));
+        commands.iter_mut().filter(|_| level.has(Rule::TaskHistory)).for_each(|command| set_author(command, by));
         if !self.auth.is_enabled() {
             return Ok(self.replica.propose(lane, commands).await?);
         }

@@ -217,3 +217,14 @@ fn modules_have_no_dependency_cycle() {
     }
     assert!(checked > 200, "only {checked} modules have imports");
 }
+
+#[test]
+fn level_gates_name_their_rules() {
+    let comparison = regex::Regex::new(" (<|<=|>|>=) [a-z_:]*Level::V[0-9]").unwrap();
+    for name in members() {
+        let (root, mut all) = (Path::new("..").join(&name).join("src"), BTreeMap::new());
+        modules(&root, &root, &mut all);
+        let found = all.iter().find(|(_, text)| comparison.is_match(text)).map(|(module, _)| module);
+        assert_eq!(found, None, "in {name}: write `level.has(Rule::…)`");
+    }
+}

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    FINISHED_KEPT, Level, Millis, OnFinish, RunId, RunState, TaskId, TaskSpec, TaskStatus, Timestamp,
+    FINISHED_KEPT, Millis, OnFinish, Rule, RunId, RunState, TaskId, TaskSpec, TaskStatus, Timestamp,
 };
 use campanile_seam::sim::Bound;
 
@@ -36,7 +36,7 @@ pub fn check(facts: &Facts) -> Finding {
     for timed in &facts.history.events {
         match &timed.event {
             Event::Entry { .. } => replay.finish_entry(&mut report),
-            Event::LevelRaised { level } => replay.keeps_count |= *level >= Level::V17,
+            Event::LevelRaised { level } => replay.keeps_count |= level.has(Rule::RemainingSurvivesUpdates),
             Event::Run(row) => replay.on_run_row(timed.t, row),
             Event::Task(row) => replay.on_task_row(timed.t, row, &mut report),
             _ => {}

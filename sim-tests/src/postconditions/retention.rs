@@ -2,7 +2,7 @@
 //! and no earlier.
 
 use campanile_model::{
-    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, Level, OnFinish, Origin, Reply, Run, RunId,
+    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Origin, Reply, Rule, Run, RunId,
     RunSource, RunState, TaskId, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::knob;
@@ -55,7 +55,7 @@ fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
             || !step.written.stored.removed(NAMES, &prefix_of(Subspace::DeadLetter)).is_empty()
             || !step.written.stored.removed(LEDGER, &[]).is_empty()
             || step.new_runs().any(|run| run.retry_of.is_some());
-        let may_announce = is_workflow || (step.level >= Level::V17 && has_freed_run);
+        let may_announce = is_workflow || (step.level.has(Rule::KeptFailures) && has_freed_run);
         step.require(is_announced == is_due || (is_announced && may_announce), || {
             format!(
                 "task {} retains {retained} of {} ledger entries; trim announced: {is_announced}",
@@ -120,7 +120,7 @@ fn is_needed(step: &Step, task: &TaskState, run: RunId) -> bool {
 }
 
 fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
-    let has_default_age = step.level >= Level::V17 && !matches!(step.command, Command::TrimLedger { .. });
+    let has_default_age = step.level.has(Rule::KeptFailures) && !matches!(step.command, Command::TrimLedger { .. });
     let retention = step.old_rows().queue(&task.namespace, queue_of(run)).and_then(|row| row.settings.retention);
     let retention = retention.or(has_default_age.then_some(knob!(DeadLetterAge, limits::DEAD_LETTER_AGE)));
     let is_young = retention.zip(run.finished_at).is_some_and(|(period, ended)| step.time.since(ended) < period);
@@ -130,7 +130,7 @@ fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
 /// Returns whether a run is a workflow run or a fan-out that may have to stay: until its steps are removed, or as
 /// failed work. The rows that decide this are not tracked here.
 fn may_be_kept(step: &Step, run: RunId) -> bool {
-    let is_failed_parent = |run: &Run| run.is_parent() && has_failed(step, run) && step.level >= Level::V17;
+    let is_failed_parent = |run: &Run| run.is_parent() && has_failed(step, run) && step.level.has(Rule::KeptFailures);
     step.old_rows().ended_run(run).is_some_and(|run| run.is_workflow() || is_failed_parent(&run))
 }
 
@@ -138,7 +138,7 @@ fn may_be_kept(step: &Step, run: RunId) -> bool {
 fn has_failed(step: &Step, run: &Run) -> bool {
     let is_made_up_for = run.origin == Origin::Schedule && run.details.is_counted;
     matches!(run.state, RunState::Failed | RunState::TimedOut)
-        || (run.state == RunState::Missed && step.level >= Level::V17 && !is_made_up_for)
+        || (run.state == RunState::Missed && step.level.has(Rule::KeptFailures) && !is_made_up_for)
 }
 
 fn ends_before(key: &[u8], row: &LedgerRow, before: Timestamp) -> bool {
@@ -173,7 +173,7 @@ fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) 
     let runs = || entries.iter().filter_map(|(_, row)| step.old_rows().ended_run(row.run()?));
     let removed = step.written.stored.removed(LEDGER, &[]);
     // Where level 16's rule applies, too many dead letters evict the oldest, which is not checked here.
-    let may_evict = step.level < Level::V17 || matches!(step.command, Command::TrimLedger { .. });
+    let may_evict = !step.level.has(Rule::KeptFailures) || matches!(step.command, Command::TrimLedger { .. });
     if may_evict
         && runs().filter(|run| is_retained_dead_letter(step, task, run)).nth(limits::DEAD_KEPT as usize).is_some()
     {
@@ -241,7 +241,8 @@ fn check_dead_letters(step: &Step) {
         && let Some(old) = new.retry_of.and_then(|run| old_rows.ended_run(run))
     {
         let was_dead_letter = is_dead_letter(old_rows, namespace(&old), &old);
-        let was_cancelled = (old.state == RunState::Cancelled || old.is_workflow()) && step.level >= Level::V17;
+        let was_cancelled =
+            (old.state == RunState::Cancelled || old.is_workflow()) && step.level.has(Rule::RetryChains);
         let is_replayed =
             matches!(step.command, Command::StartRun(start) if matches!(start.what, RunSource::Letter(_)));
         let links_to_retry =

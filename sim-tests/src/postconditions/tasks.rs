@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Command, Decision, FireItem, Part, Reply, TaskChange, TaskId, TaskSpec, TaskState, TaskStatus};
+use campanile_model::{
+    Command, Decision, FireItem, Part, Reply, Rule, TaskChange, TaskId, TaskSpec, TaskState, TaskStatus,
+};
 
 use super::Step;
 
@@ -72,7 +74,8 @@ fn check_new_version(step: &Step, before: Option<&TaskState>, task: &TaskState) 
             (task.remaining, task.overlap, task.pause_on_failure, task.retention, task.on_finish, task.grace);
         let grace = spec.catch_up.grace;
         // The `task_ends` checker judges when a version keeps the count.
-        let is_kept = step.level >= campanile_model::Level::V17 && before.is_some() && task.remaining < spec.remaining;
+        let is_kept =
+            step.level.has(Rule::RemainingSurvivesUpdates) && before.is_some() && task.remaining < spec.remaining;
         let remaining = if is_kept && task.remaining.is_some() { task.remaining } else { spec.remaining };
         policies == (remaining, spec.overlap, spec.pause_on_failure, spec.retention, spec.on_finish, grace)
     });

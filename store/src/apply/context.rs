@@ -2,7 +2,7 @@
 //! rejections.
 
 use campanile_model::{
-    Code, Gap, Level, LogPosition, NodeId, OccurrenceId, Partition, Rejection, Reply, Restored, Run, ShardId,
+    Code, Gap, Level, LogPosition, NodeId, OccurrenceId, Partition, Rejection, Reply, Restored, Rule, Run, ShardId,
     ShardOwner, TaskChange, TaskId, TaskName, TaskReply, TaskState, TaskStatus, Timestamp, Token, WorkCause,
 };
 use campanile_seam::{planted, probe_row, sometimes};
@@ -98,7 +98,7 @@ impl<'a> Apply<'a> {
 
     /// Returns the id of a task's work for a cause. Below level 17 it has none.
     pub fn derived_id(&self, task: TaskId, cause: WorkCause<'_>) -> Option<OccurrenceId> {
-        (self.level() >= Level::V17).then(|| cause.id(task))
+        (self.level().has(Rule::WorkIds)).then(|| cause.id(task))
     }
 
     /// Returns the gap of the latest restore.
@@ -194,7 +194,7 @@ impl<'a> Apply<'a> {
 
     /// Builds the reply to a task change that cancelled `cancelled` buffered runs.
     pub fn task_reply(&self, task: &TaskState, change: TaskChange, cancelled: u32) -> Reply {
-        let cancelled = if self.level() >= Level::V16 { cancelled } else { 0 };
+        let cancelled = if self.level().has(Rule::CancelledCount) { cancelled } else { 0 };
         let TaskState { id, version, status, next, .. } = *task;
         Reply::Task(TaskReply { id, version, change, status, next, cancelled })
     }

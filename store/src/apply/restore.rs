@@ -6,7 +6,7 @@
 use std::ops::Bound;
 
 use campanile_model::{
-    CatchUpPolicy, Gap, Leftover, Level, NodeState, RESTORED_INCARNATION, RESUME_STEP, Reply, Restored, Run, RunId,
+    CatchUpPolicy, Gap, Leftover, NodeState, RESTORED_INCARNATION, RESUME_STEP, Reply, Restored, Rule, Run, RunId,
     RunState, TaskSpec,
 };
 use campanile_seam::knob;
@@ -21,10 +21,10 @@ use crate::{lookups, schema};
 impl Apply<'_> {
     pub fn begin_restore(&mut self, hold: bool, catch_up: Option<CatchUpPolicy>) {
         let earlier = self.gap();
-        let is_level_17 = self.level() >= Level::V17;
+        let has_gap = self.level().has(Rule::RestoreGap);
         let restored = Restored { hold, catch_up, resumed_at: None, gap: None };
-        self.cached.globals.restored.0 = (hold || catch_up.is_some() || is_level_17).then_some(restored);
-        if is_level_17 {
+        self.cached.globals.restored.0 = (hold || catch_up.is_some() || has_gap).then_some(restored);
+        if has_gap {
             self.open_gap(earlier);
             for node in self.cached.nodes.values().cloned().collect::<Vec<_>>() {
                 self.set_node(NodeState { incarnation: RESTORED_INCARNATION, ..node });

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use campanile_model::{
-    DELETED_KEPT, FINISHED_KEPT, LedgerRow, Level, OnFinish, Origin, Reply, Run, RunState, TaskId, TaskState,
+    DELETED_KEPT, FINISHED_KEPT, LedgerRow, OnFinish, Origin, Reply, Rule, Run, RunState, TaskId, TaskState,
     TaskStatus, Timestamp, limits,
 };
 use campanile_seam::{knob, sometimes};
@@ -145,7 +145,7 @@ impl Apply<'_> {
             task.folded.fired += 1;
             task.folded.not_started += u64::from(run.state == RunState::Missed);
             task.folded.add_origin(key.origin);
-            if self.level() >= Level::V16 {
+            if self.level().has(Rule::TaskHistory) {
                 task.history.compacted_until = task.history.compacted_until.max(Some(key.scheduled_at));
             }
         }
@@ -177,7 +177,7 @@ impl Apply<'_> {
             self.arm_expiry(id, knob!(FinishedKept, FINISHED_KEPT));
             return Ok(Reply::Done);
         }
-        let kept = if self.level() >= Level::V17 { KeptFailures::All } else { KeptFailures::ByQueue };
+        let kept = if self.level().has(Rule::KeptFailures) { KeptFailures::All } else { KeptFailures::ByQueue };
         let rows = self.oldest_entries(&task, max_entries)?;
         let compacted = self.compact(&mut task, rows, None, max_entries, kept)?;
         if task.lines > 0 && compacted == max_entries {

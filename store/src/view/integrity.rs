@@ -16,7 +16,7 @@ use std::ops::Bound;
 
 use campanile_model::codec;
 use campanile_model::{
-    AuditRow, Counts, DelayedJob, IdempotencyRow, LedgerRow, Level, LogPosition, NodeId, Origin, Overlap, Run, RunId,
+    AuditRow, Counts, DelayedJob, IdempotencyRow, LedgerRow, LogPosition, NodeId, Origin, Overlap, Rule, Run, RunId,
     RunState, ShardId, TaskId, TaskSpec, TaskState, TaskStatus, Timer, Timestamp, Token, limits,
 };
 use campanile_seam::knob;
@@ -250,7 +250,7 @@ impl View {
             || (run.state == RunState::Pending && run.flow.as_ref().is_some_and(|flow| flow.is_paced));
         let came_back = run.returns() > 0 || run.work.as_ref().is_some_and(|work| work.released.is_some());
         // From level 17 on, so does a run that has left its buffer or is kept apart from another.
-        let may_wait = came_back || (self.level() >= Level::V17 && (run.attempt == 0 || run.may_kill_workers()));
+        let may_wait = came_back || (self.level().has(Rule::Jobs) && (run.attempt == 0 || run.may_kill_workers()));
         let may_have_retry_at = may_have_retry_at || (run.state == RunState::Pending && may_wait);
         let has_retry_at = run.retry_at.is_some();
         violations.require(

@@ -21,6 +21,7 @@ pub(crate) mod level;
 pub(crate) mod namespace;
 pub(crate) mod own_event;
 pub(crate) mod plugin;
+pub(crate) mod rule;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod source;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::codec;
 use super::codec::{CodecError, Trailing, Versioned, decode_extended, encode_extended};
 use crate::{
-    Level, LogPosition, Millis, NodeId, OnFinish, Overlap, QueueBinding, Retention, RunId, RunPolicy, TaskId,
+    Level, LogPosition, Millis, NodeId, OnFinish, Overlap, QueueBinding, Retention, Rule, RunId, RunPolicy, TaskId,
     Timestamp, Token,
 };
 
@@ -129,7 +129,7 @@ impl TaskState {
     /// Returns whether this is a paused one-shot. Its occurrence is held: no timer decides it until the task is
     /// resumed.
     pub fn is_held(&self, level: Level) -> bool {
-        self.one_shot && self.status == TaskStatus::Paused && level >= Level::V16
+        self.one_shot && self.status == TaskStatus::Paused && level.has(Rule::HeldOneShots)
     }
 
     /// Returns the held occurrence, if it is overdue at `now`.

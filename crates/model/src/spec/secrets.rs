@@ -11,13 +11,13 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::Level;
+use crate::{Level, Rule};
 
 /// Suffixes of header names that carry credentials.
 const CREDENTIAL_SUFFIXES: [&str; 10] =
     ["authorization", "cookie", "token", "secret", "signature", "password", "credential", "auth", "apikey", "-key"];
 /// Further such suffixes, from [`Level::V16`] on.
-const CREDENTIAL_SUFFIXES_V16: [&str; 14] = [
+const MORE_CREDENTIAL_SUFFIXES: [&str; 14] = [
     "credentials",
     "jwt",
     "tokens",
@@ -53,7 +53,7 @@ pub fn is_secret_variable(name: &str) -> bool {
 /// Returns whether a header's name indicates that it holds a secret.
 pub fn is_secret_header(name: &str, level: Level) -> bool {
     let name = name.to_ascii_lowercase().replace('_', "-");
-    let extra = CREDENTIAL_SUFFIXES_V16.iter().filter(|_| level >= Level::V16);
+    let extra = MORE_CREDENTIAL_SUFFIXES.iter().filter(|_| level.has(Rule::MoreSecretHeaders));
     CREDENTIAL_SUFFIXES.iter().chain(extra).any(|suffix| name.ends_with(suffix))
         && !name.ends_with(NON_CREDENTIAL_SUFFIX)
 }

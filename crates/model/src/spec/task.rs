@@ -211,7 +211,7 @@ impl TaskSpec {
             || limits.any(Concurrency::is_ordered)
             || self.webhooks().any(is_new_webhook)
             || self.targets().any(is_new_target)
-            || self.target.workflow().is_some_and(Workflow::needs_level_17)
+            || self.target.workflow().is_some_and(Workflow::has_extended_steps)
         {
             return Level::V17;
         }

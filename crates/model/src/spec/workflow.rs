@@ -71,7 +71,7 @@ impl Workflow {
     }
 
     /// Returns whether the workflow has a field that needs [`crate::Level::V17`].
-    pub(crate) fn needs_level_17(&self) -> bool {
+    pub(crate) fn has_extended_steps(&self) -> bool {
         let is_new = |step: &Step| {
             let retries_task = |task: &Option<String>, retry: Option<Retry>| task.is_some() && retry.is_some();
             step.repeat.is_some()

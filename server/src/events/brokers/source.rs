@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use campanile_model::{
-    BrokerKind, BrokerSpec, Code, KeptMessage, Level, LogPosition, Millis, RejectStreak, ShardOwner, SourceGap,
+    BrokerKind, BrokerSpec, Code, KeptMessage, LogPosition, Millis, RejectStreak, Rule, ShardOwner, SourceGap,
     SourceRead, SourceRow, SourceSeek, SourceStart, Timestamp, limits,
 };
 use campanile_seam::broker::{Connector, Message, Reader, Subscription};
@@ -98,7 +98,7 @@ impl Source {
                 Stop::Rejecting(error) => {
                     self.report(error.clone()).await;
                     // Below level 17, the row does not remember the rejections.
-                    while !self.has_level_17() && self.unless_stopped(clock.sleep(MAX_RETRY_DELAY)).await.is_ok() {
+                    while !self.records_progress() && self.unless_stopped(clock.sleep(MAX_RETRY_DELAY)).await.is_ok() {
                         self.report(error.clone()).await;
                     }
                 }
@@ -124,8 +124,8 @@ impl Source {
         }
     }
 
-    fn has_level_17(&self) -> bool {
-        self.service.view().level() >= Level::V17
+    fn records_progress(&self) -> bool {
+        self.service.view().level().has(Rule::SourceProgress)
     }
 
     fn row(&self) -> Result<SourceRow, Stop> {
@@ -239,7 +239,7 @@ impl Source {
             tracing::warn!(namespace = self.namespace, source = self.name, messages, detail, "a source has a gap");
         }
         let before = (read.caught_up_in, read.warning.clone(), read.client_id.is_some());
-        if self.has_level_17() {
+        if self.records_progress() {
             let current_term = self.service.replica.status().term;
             if term.0 != current_term {
                 (*term, read.caught_up_in) = ((current_term, clock.instant()), None);

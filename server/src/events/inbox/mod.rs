@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use campanile_model::{Command, EventStep, Inbox, Level, MatchId, Millis, Reply, SourceRow, Timestamp, limits};
+use campanile_model::{Command, EventStep, Inbox, MatchId, Millis, Reply, Rule, SourceRow, Timestamp, limits};
 use campanile_raft::{EffectEvent, Lane, Replica};
 use campanile_seam::{self as seam, Clock};
 use campanile_store::{Effect, StoreResult, View};
@@ -178,7 +178,7 @@ impl Worker {
         let Some(due_at) = inbox.next_due.filter(|at| *at <= now) else { return Ok(None) };
         let term = Some(self.replica.status().term);
         let is_behind = |(.., source): &(_, _, SourceRow)| !source.spec.paused && source.details.caught_up_in != term;
-        if view.level() < Level::V17 || !view.all_named(Some(namespace))?.iter().any(is_behind) {
+        if !view.level().has(Rule::SourceProgress) || !view.all_named(Some(namespace))?.iter().any(is_behind) {
             return Ok(Some(EventStep::FireDelayed));
         }
         let after =

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use campanile_model::{Command, Level, Millis, Reply, TaskId, Timer, Timestamp, limits};
+use campanile_model::{Command, Millis, Reply, Rule, TaskId, Timer, Timestamp, limits};
 use campanile_raft::Lane;
 use campanile_seam::{self as seam, knob, planted, probe_fill, sometimes};
 use campanile_store::{LedgerExcess, StoreResult, TimerKey, TrimCursor, View};
@@ -101,7 +101,7 @@ async fn collect_garbage(
 ) -> StoreResult<()> {
     let max_removed = knob!(RemovedPerEntry, REMOVED_PER_ENTRY);
     for task in tasks {
-        if context.replica.store().view().level() >= Level::V17 {
+        if context.replica.store().view().level().has(Rule::KeptFailures) {
             trim_ledger(context, task, cursors).await?;
             continue;
         }

@@ -11,7 +11,7 @@ use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, Claimed, Cl
 use campanile_model::codec::encoded_len;
 use campanile_model::{
     AboutWorker, BUSY_LABEL, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey,
-    GRACE_LABEL, HANDLERS_LABEL, Json, Labels, Level, Millis, Rejection, Reply, Run, RunId, TaskId, Timestamp,
+    GRACE_LABEL, HANDLERS_LABEL, Json, Labels, Millis, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp,
     WorkerName, WorkerOrder, limits, private_queue,
 };
 use campanile_seam::{self as seam, knob};
@@ -91,7 +91,7 @@ impl Service {
         mut request: ClaimRequest,
         effort: Effort,
     ) -> ServiceResult<ClaimResponse> {
-        let is_current = self.replica.levels().current() >= Level::V17;
+        let is_current = self.replica.levels().current().has(Rule::WorkerDetails);
         let grace = request.grace.filter(|_| is_current);
         let internal_labels = [
             (HANDLERS_LABEL, request.handlers.take().filter(|_| is_current)),

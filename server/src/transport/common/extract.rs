@@ -12,7 +12,7 @@ use bytes::Bytes;
 use campanile_model::api::{Change, Settled, Written};
 use campanile_model::json::{MAX_DEPTH, check, object};
 use campanile_model::text::percent_decode;
-use campanile_model::{Code, Idempotency, Level, PutMode, Rejection, TaskName, limits};
+use campanile_model::{Code, Idempotency, Level, PutMode, Rejection, Rule, TaskName, limits};
 use campanile_seam::{self as seam, knob};
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
@@ -321,7 +321,7 @@ pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
     let entries =
         headers.get_all("tracestate").iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
     let mut trace = parent.to_owned();
-    for entry in entries.map(str::trim).filter(|entry| level >= Level::V16 && entry.contains('=')) {
+    for entry in entries.map(str::trim).filter(|entry| level.has(Rule::TraceState) && entry.contains('=')) {
         if trace.len() - parent.len() + entry.len() > limits::TRACESTATE_BYTES {
             break;
         }

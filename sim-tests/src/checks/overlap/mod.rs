@@ -15,7 +15,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::Change;
-use campanile_model::{Level, Overlap, Reason, RunId, RunState, TaskId, TaskSpec, TaskStatus, limits};
+use campanile_model::{Overlap, Reason, Rule, RunId, RunState, TaskId, TaskSpec, TaskStatus, limits};
 use campanile_seam::sim::Bound;
 
 use super::index::Facts;
@@ -90,7 +90,7 @@ impl<'h> Replay<'h> {
             Event::Run(row) => (row.index, row.occurrence.task),
             Event::Task(row) => (row.index, row.task),
             Event::Skipped { index, task, .. } => (*index, *task),
-            Event::LevelRaised { level } => return self.keeps_jobs |= *level >= Level::V17,
+            Event::LevelRaised { level } => return self.keeps_jobs |= level.has(Rule::Jobs),
             _ => return,
         };
         if index != self.index {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, DeleteTask, Error, RunQuery, RunsOnDelete};
 use campanile_model::api::{RunView, SignalRequest, StepView, TriggerRequest};
-use campanile_model::{Level, NodeId, QueueSettings, RunId, Workflow};
+use campanile_model::{NodeId, QueueSettings, Rule, RunId, Workflow};
 use futures::future::try_join_all;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -54,8 +54,8 @@ impl Driver {
         let start = Instant::now();
         loop {
             let level = self.nodes.call_with_retry(|client| async move { client.cluster().await }).await?.level;
-            if level >= Level::V16 {
-                self.comment = if level >= Level::V17 { "checked" } else { "" };
+            if level.has(Rule::Workflows) {
+                self.comment = if level.has(Rule::Approvals) { "checked" } else { "" };
                 break;
             }
             // A lost voter with the old build keeps the level down for good.

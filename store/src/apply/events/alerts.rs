@@ -7,8 +7,8 @@ use std::mem::discriminant;
 
 use campanile_model::api::AlertMessage;
 use campanile_model::{
-    Alert, AlertFinding, AlertFormat, AlertRule, AlertSpec, AlertSubject, Code, Level, Millis, Notification,
-    OwnEventData, OwnEventType, Reply, RunState, Stored, TaskName, limits,
+    Alert, AlertFinding, AlertFormat, AlertRule, AlertSpec, AlertSubject, Code, Millis, Notification, OwnEventData,
+    OwnEventType, Reply, Rule, RunState, Stored, TaskName, limits,
 };
 
 use crate::apply::context::{Apply, ApplyResult, reject};
@@ -37,7 +37,9 @@ impl Apply<'_> {
         };
         self.check_namespace_open(namespace)?;
         let is_other_condition = |rule: AlertRule| discriminant(&rule.spec.when) != discriminant(&spec.when);
-        if self.level() >= Level::V17 && self.named_row::<AlertRule>(namespace, name)?.is_some_and(is_other_condition) {
+        if self.level().has(Rule::AlertEvidence)
+            && self.named_row::<AlertRule>(namespace, name)?.is_some_and(is_other_condition)
+        {
             // The new condition may never have evidence about the subjects of the old one.
             let alerts = schema::alerts(&self.read(), self.partition, (namespace, name), usize::MAX)?;
             let ended: Vec<AlertFinding> = alerts.into_iter().map(|alert| (alert.subject, None)).collect();
@@ -50,7 +52,7 @@ impl Apply<'_> {
                     self.drop_notifications(namespace, name, &mut rule, u64::MAX);
                 }
                 let to_alertmanager = spec.notify.as_ref().is_some_and(|to| to.format == AlertFormat::Alertmanager);
-                if to_alertmanager && spec.labels != rule.spec.labels && self.level() >= Level::V17 {
+                if to_alertmanager && spec.labels != rule.spec.labels && self.level().has(Rule::AlertEvidence) {
                     self.relabel_alerts(namespace, name, &mut rule)?;
                 }
                 (AlertRule { spec, error: None, ..rule }, Stored::Updated)

@@ -6,7 +6,7 @@
 
 use campanile_model::api::MatchState;
 use campanile_model::{
-    Delay, DelayedMatch, EVENT_STEP, Level, ListenerId, MatchId, Reason, StoredEvent, TaskState, TaskStatus, Timestamp,
+    Delay, DelayedMatch, EVENT_STEP, ListenerId, MatchId, Reason, Rule, StoredEvent, TaskState, TaskStatus, Timestamp,
     limits,
 };
 use campanile_seam::{knob, sometimes};
@@ -49,7 +49,7 @@ impl Apply<'_> {
         }
         let latest = delay.max_wait.map(|max| delay.first_at.unwrap_or(stored.accepted_at).saturating_add(max));
         let due_at = stored.accepted_at.saturating_add(delay.wait).min(latest.unwrap_or(Timestamp::LAST));
-        if self.level() >= Level::V17 {
+        if self.level().has(Rule::KeptMatches) {
             delay.waits = self.event_waits_of(task)?;
             task.details.matches.pending += 1;
         }

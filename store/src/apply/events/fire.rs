@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use campanile_model::{
-    Cause, CloudEvent, Delay, EVENT_DATA_ENCODING, LedgerRow, Level, Match, Origin, Reason, RunContext, StoredEvent,
+    Cause, CloudEvent, Delay, EVENT_DATA_ENCODING, LedgerRow, Match, Origin, Reason, Rule, RunContext, StoredEvent,
     TaskId, TaskState, TaskStatus, Timestamp, UnfiredEvent, limits, text,
 };
 
@@ -36,7 +36,7 @@ impl Apply<'_> {
             }
             (Match::Withdrawn(by), _) => self.record_unfired(&mut task, stored, Reason::Withdrawn, by),
             // A replay must know whether a later event has withdrawn the match.
-            (Match::Delay(delay), Ok(stored)) if !is_paused || self.level() >= Level::V17 => {
+            (Match::Delay(delay), Ok(stored)) if !is_paused || self.level().has(Rule::KeptMatches) => {
                 self.delay_match(
                     &mut task,
                     (number, &stored),
@@ -62,7 +62,7 @@ impl Apply<'_> {
         stored: &'e StoredEvent,
         tasks: &[TaskId],
     ) -> Result<Cow<'e, StoredEvent>, String> {
-        if self.level() < Level::V17 || stored.depth == 0 {
+        if !self.level().has(Rule::EventChains) || stored.depth == 0 {
             return if stored.depth > limits::EVENT_CHAIN_DEPTH {
                 Err(String::new())
             } else {
@@ -134,7 +134,7 @@ impl Apply<'_> {
             event.attribute("tracestate").filter(is_valid).map_or(parent.clone(), |state| format!("{parent} {state}"))
         });
         let mut cause = Cause { event: event.without_data(), depth: stored.depth, chain: stored.chain.clone() };
-        if event.is_base64 && self.level() >= Level::V17 {
+        if event.is_base64 && self.level().has(Rule::BinaryEventData) {
             cause.event = cause.event.with_attribute(EVENT_DATA_ENCODING, "base64");
         }
         let cause = Some(Box::new(cause));

@@ -1,7 +1,7 @@
 //! Stores hooks, accepts their events, and counts what became of their requests.
 
 use campanile_model::{
-    CloudEvent, Code, EVENT_TRIM_STEP, HookCounts, HookSpec, Level, RejectedMessage, Reply, Stored, Timestamp, limits,
+    CloudEvent, Code, EVENT_TRIM_STEP, HookCounts, HookSpec, RejectedMessage, Reply, Rule, Stored, Timestamp, limits,
 };
 use campanile_seam::knob;
 
@@ -19,7 +19,7 @@ impl Apply<'_> {
         };
         self.check_count::<HookSpec>(namespace, change, limits::HOOKS)?;
         schema::set_named_row(self.overlay, self.partition, (namespace, name), hook);
-        if hook.is_none() && self.level() >= Level::V17 {
+        if hook.is_none() && self.level().has(Rule::HookCounts) {
             schema::set_named_row::<HookCounts>(self.overlay, self.partition, (namespace, name), None);
         }
         Ok(Reply::Stored(change))

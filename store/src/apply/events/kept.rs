@@ -3,8 +3,8 @@
 
 use campanile_model::api::MatchState::{self, Delayed, Unfired, Waiting};
 use campanile_model::{
-    Code, Counts, DelayedMatch, EVENT_STEP, EventChain, EventWait, KeptMatch, Level, ListenerId, Match, MatchId,
-    Reason, Reply, StoredEvent, TaskName, TaskState, TaskStatus, Timestamp, limits, text,
+    Code, Counts, DelayedMatch, EVENT_STEP, EventChain, EventWait, KeptMatch, ListenerId, Match, MatchId, Reason,
+    Reply, Rule, StoredEvent, TaskName, TaskState, TaskStatus, Timestamp, limits, text,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -62,7 +62,7 @@ impl Apply<'_> {
         is_due: bool,
     ) -> StoreResult<()> {
         let namespace = &task.namespace.clone();
-        if self.level() < Level::V17 {
+        if !self.level().has(Rule::KeptMatches) {
             self.record_unfired(task, stored, reason, detail);
             return Ok(());
         }

@@ -4,7 +4,7 @@
 //! in its listener, and the listener keeps every event under the value of its `match`.
 
 use campanile_model::{
-    Candidate, EventKey, EventWait, IndexRow, Json, Level, Listener, ListenerId, Reason, StoredEvent, Timestamp, limits,
+    Candidate, EventKey, EventWait, IndexRow, Json, Listener, ListenerId, Reason, Rule, StoredEvent, Timestamp, limits,
 };
 use campanile_seam::sometimes;
 
@@ -121,7 +121,7 @@ impl Apply<'_> {
         }
         let is_wanted = |listener: &Listener| listener.interests > 0 && listener.kept_from <= number;
         let Some(mut listener) = schema::listener(&self.read(), key)?.filter(is_wanted) else { return Ok(true) };
-        if self.level() >= Level::V17 && self.has_many_pending_events(namespace) {
+        if self.level().has(Rule::KeptMatches) && self.has_many_pending_events(namespace) {
             // Events that are kept only for a retry or a replay make room for those of live runs.
             let oldest = schema::waits(&self.read(), key, None, listener.kept_from..u64::MAX, 1)?.pop();
             match oldest {

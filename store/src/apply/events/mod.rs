@@ -20,7 +20,7 @@ mod tidy;
 
 use campanile_model::{
     Candidate, EVENT_STEP, EventAction, EventMatches, EventStep, HookCounts, HookSpec, Inbox, InboxCursor, KeptMessage,
-    Match, Reply, SourceRow, TaskId, Timestamp, limits,
+    Match, Reply, Rule, SourceRow, TaskId, Timestamp, limits,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -153,7 +153,7 @@ impl Apply<'_> {
         for (_, _, source) in schema::named_rows::<SourceRow>(&self.read(), self.partition, Some(namespace))? {
             self.abandon_session(source)?;
         }
-        if self.level() >= campanile_model::Level::V17 {
+        if self.level().has(Rule::HookCounts) {
             schema::delete_named_rows::<HookCounts>(self.overlay, self.partition, namespace, "");
             schema::delete_named_rows::<KeptMessage>(self.overlay, self.partition, namespace, "");
         }

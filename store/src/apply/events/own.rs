@@ -2,7 +2,7 @@
 
 use campanile_model::api::EndedRun;
 use campanile_model::{
-    Level, OccurrenceId, Origin, OwnEventData, OwnEventType, Reason, Run, RunState, StoredEvent, TaskChange, TaskState,
+    OccurrenceId, Origin, OwnEventData, OwnEventType, Reason, Rule, Run, RunState, StoredEvent, TaskChange, TaskState,
     Timestamp, limits,
 };
 use campanile_seam::sometimes;
@@ -25,7 +25,7 @@ impl Apply<'_> {
             return Ok(());
         }
         let task = schema::required_task(&self.read(), run.task)?;
-        if kind == OwnEventType::RunSucceeded && self.level() >= Level::V17 && self.is_callback(&task)? {
+        if kind == OwnEventType::RunSucceeded && self.level().has(Rule::EventChains) && self.is_callback(&task)? {
             return Ok(());
         }
         let task = &task.display_name();
@@ -99,9 +99,9 @@ impl Apply<'_> {
         let event = kind.event(inbox.next, self.time, name, data);
         let depth = run.and_then(Run::cause).map_or(0, |cause| cause.depth).saturating_add(1);
         let starters = run.map(|run| run.details.starters.clone()).unwrap_or_default();
-        let about = about.filter(|_| self.level() >= Level::V17);
+        let about = about.filter(|_| self.level().has(Rule::WorkIds));
         let chain = |run: &Run| run.cause().map(|cause| cause.chain.clone()).unwrap_or_default().after(run.task);
-        let chain = run.filter(|_| self.level() >= Level::V17).map(chain).unwrap_or_default();
+        let chain = run.filter(|_| self.level().has(Rule::EventChains)).map(chain).unwrap_or_default();
         self.store_event(
             namespace,
             &StoredEvent { depth, starters, about, chain, ..StoredEvent::new(event, self.time) },

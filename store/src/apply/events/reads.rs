@@ -3,7 +3,7 @@
 //! A source's messages and its position are written by one command, so neither moves without the other.
 
 use campanile_model::{
-    BrokerMessage, CloudEvent, Code, KeptMessage, Late, Level, RejectStreak, RejectedMessage, Rejection, Reply,
+    BrokerMessage, CloudEvent, Code, KeptMessage, Late, RejectStreak, RejectedMessage, Rejection, Reply, Rule,
     SourceRead, SourceRow, Timestamp, limits, text,
 };
 use campanile_seam::sometimes;
@@ -51,15 +51,15 @@ impl Apply<'_> {
     }
 
     fn record_messages(&mut self, namespace: &str, row: &mut SourceRow, read: &SourceRead) -> ApplyResult<()> {
-        let is_level_17 = self.level() >= Level::V17;
+        let records_progress = self.level().has(Rule::SourceProgress);
         let is_late = read.caught_up_in.is_none() || read.caught_up_in != row.details.caught_up_in;
         let (source, now, sent_at) =
             (Some(row.id), self.time, read.sent_at.iter().copied().chain(std::iter::repeat(None)));
         let late =
-            |at| (is_level_17 && is_late).then(|| Late { source, sent: sent_between(at, read.behind_since, now) });
+            |at| (records_progress && is_late).then(|| Late { source, sent: sent_between(at, read.behind_since, now) });
         let events =
             read.messages.iter().zip(sent_at).filter_map(|(message, at)| Some((message.as_ref().ok()?, late(at))));
-        let sender = if is_level_17 { Sender::Source } else { Sender::Caller };
+        let sender = if records_progress { Sender::Source } else { Sender::Caller };
         let mut results = self.accept_events(namespace, events, sender)?.into_iter();
         for number in &read.superseded {
             if let Some(kept) = self.named_row::<KeptMessage>(namespace, &schema::numbered_name(&read.name, *number))? {
@@ -73,7 +73,7 @@ impl Apply<'_> {
                 Ok(event) => results.next().transpose().map_err(|rejection| (event.id.clone(), rejection)),
                 Err(rejected) => Err(rejected.clone()),
             };
-            if is_level_17 {
+            if records_progress {
                 row.details.streak.add(result.is_err());
             }
             match result {
@@ -83,7 +83,7 @@ impl Apply<'_> {
                     let rejection = self.reject_message(row, id, rejection);
                     let whole =
                         message.as_ref().map_or_else(|_| unreadable.next().cloned(), |event| Some(message_of(event)));
-                    if let Some(message) = whole.filter(|_| is_level_17) {
+                    if let Some(message) = whole.filter(|_| records_progress) {
                         self.keep_message((namespace, &read.name), row, rejection, message)?;
                     }
                 }

@@ -1,7 +1,7 @@
 //! Stores brokers and sources.
 
 use campanile_model::{
-    AbandonedSession, BrokerKind, BrokerSpec, Code, KeptMessage, Level, LogPosition, RejectStreak, Reply, SourceRow,
+    AbandonedSession, BrokerKind, BrokerSpec, Code, KeptMessage, LogPosition, RejectStreak, Reply, Rule, SourceRow,
     SourceSeek, SourceSpec, Stored, Target, TaskSpec, limits,
 };
 
@@ -101,7 +101,7 @@ impl Apply<'_> {
     ) -> StoreResult<SourceRow> {
         let revision = self.next_log_position();
         let Some(mut row) = current else { return Ok(SourceRow::new(spec, revision)) };
-        if self.level() < Level::V17 {
+        if !self.level().has(Rule::SourceProgress) {
             let is_same = (&row.spec.broker, &row.spec.topic) == (&spec.broker, &spec.topic);
             return Ok(if is_same {
                 SourceRow { spec, revision, error: None, ..row }
@@ -129,7 +129,8 @@ impl Apply<'_> {
 
     /// Has a node end the session of a source that is gone, if its broker keeps one.
     pub(super) fn abandon_session(&mut self, source: SourceRow) -> StoreResult<()> {
-        let has_sessions = |broker: &BrokerSpec| broker.kind == BrokerKind::Mqtt && self.level() >= Level::V17;
+        let has_sessions =
+            |broker: &BrokerSpec| broker.kind == BrokerKind::Mqtt && self.level().has(Rule::MqttSessions);
         if let Some(broker) = self.named_row("", &source.spec.broker)?.filter(has_sessions) {
             let (name, session) = (source.id.0.to_string(), AbandonedSession { since: self.time, broker, source });
             schema::set_named_row(self.overlay, self.partition, ("", &name), Some(&session));

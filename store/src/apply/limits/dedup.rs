@@ -4,7 +4,7 @@
 //! having started frees its key.
 
 use campanile_model::{
-    Admission, Dedup, DedupMode, IdempotencyRow, Level, Millis, Origin, Overlap, Reply, Run, RunId, RunReply, RunState,
+    Admission, Dedup, DedupMode, IdempotencyRow, Millis, Origin, Overlap, Reply, Rule, Run, RunId, RunReply, RunState,
     TaskState, Timestamp,
 };
 use campanile_seam::sometimes;
@@ -40,7 +40,7 @@ impl Apply<'_> {
             sometimes!(ReplacedAtQuota, self.exceeded_quota(&task.namespace, quota_for_run(task), 0).is_some());
             let run = self.end_run_as_cancelled(run, &task.namespace)?;
             self.on_run_ended(schema::required_task(&self.read(), run.task)?, &run, false)?;
-            if self.level() >= Level::V16 {
+            if self.level().has(Rule::DedupFollowsRuns) {
                 // The cancel has freed the key, but `take_dedup_key` needs the row to find the replaced run.
                 self.put_expiring_key(key, &row)?;
             }
@@ -112,7 +112,7 @@ impl Apply<'_> {
     /// Builds the row of a dedup key. It stays for a whole `ttl` from now, because other occurrences with the key may
     /// be as late as this one. The `fingerprint` field stores the lateness.
     fn dedup_row(&self, holder: &RunReply, ttl: Millis, due_at: Timestamp) -> IdempotencyRow {
-        let lateness = if self.level() >= Level::V16 { self.time.since(due_at).0 } else { 0 };
+        let lateness = if self.level().has(Rule::DedupFollowsRuns) { self.time.since(due_at).0 } else { 0 };
         let (expires_at, reply) = (self.time.saturating_add(ttl), Reply::Run(holder.clone()));
         IdempotencyRow { fingerprint: lateness.into(), expires_at, reply }
     }

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use campanile_model::{
-    Admission, BlockedOn, Code, Concurrency, Level, Partition, Run, RunId, RunPolicy, RunPolicyState, RunState,
+    Admission, BlockedOn, Code, Concurrency, Partition, Rule, Run, RunId, RunPolicy, RunPolicyState, RunState,
     TaskSpec, TaskState, Timestamp, Token, WaitQueue, effective_wait_start, limits,
 };
 use campanile_seam::{knob, probe_fill, sometimes};
@@ -169,7 +169,8 @@ impl Apply<'_> {
     pub fn on_concurrency_changed(&mut self, task: &TaskState, before: Option<Concurrency>) -> StoreResult<()> {
         let current = task.flow.as_ref().and_then(|flow| flow.concurrency.clone());
         let limit = current.as_ref().map_or(u32::MAX, Concurrency::permits);
-        let may_have_steps = self.level() >= Level::V17 && task.flow.as_ref().is_some_and(|flow| flow.is_workflow);
+        let may_have_steps =
+            self.level().has(Rule::StepLimits) && task.flow.as_ref().is_some_and(|flow| flow.is_workflow);
         if before.as_ref().is_some_and(|before| before.permits() < limit)
             || (may_have_steps && schema::task_counts(&self.read(), task.id)?.live > 0)
         {

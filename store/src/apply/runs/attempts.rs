@@ -2,7 +2,7 @@
 //! applies `RetryNow`.
 
 use campanile_model::{
-    AttemptAction, AttemptItem, AttemptResult, Code, Level, NodeId, Outcome, Reply, Run, RunId, RunReply, RunState,
+    AttemptAction, AttemptItem, AttemptResult, Code, NodeId, Outcome, Reply, Rule, Run, RunId, RunReply, RunState,
     TaskSpec, Token,
 };
 use campanile_seam::sometimes;
@@ -114,7 +114,7 @@ impl Apply<'_> {
     }
 
     fn record_lost_attempt(&self, run: &mut Run) {
-        let lease = run.lease().filter(|_| self.level() >= Level::V17);
+        let lease = run.lease().filter(|_| self.level().has(Rule::WorkerDetails));
         let error = lease.map(|lease| format!("worker lost: {:?} sent no more heartbeats", lease.worker));
         self.record_attempt(run, AttemptResult::OutcomeUnknown, None, error.unwrap_or_default());
     }

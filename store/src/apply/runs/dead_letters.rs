@@ -3,7 +3,7 @@
 //! Each dead letter is an index row under its queue's name; the run's own row does not move. This module never starts
 //! or removes a run.
 
-use campanile_model::{Code, Level, Millis, Overlap, Reply, Run, RunId, RunReply, RunState, TaskState, TaskStatus};
+use campanile_model::{Code, Millis, Overlap, Reply, Rule, Run, RunId, RunReply, RunState, TaskState, TaskStatus};
 
 use super::RunInput;
 use crate::apply::context::{Apply, ApplyResult, reject};
@@ -24,10 +24,10 @@ impl Apply<'_> {
     /// Returns whether a replay may start from a finished run: it is a dead letter or a failed workflow run, or it was
     /// cancelled and no other run stands for it.
     pub fn is_replayable(&self, run: &Run, namespace: &str) -> StoreResult<bool> {
-        if self.level() >= Level::V17 && run.state == RunState::Cancelled {
+        if self.level().has(Rule::RetryChains) && run.state == RunState::Cancelled {
             return Ok(dead_letters::is_open_cancellation(run));
         }
-        if self.level() >= Level::V17 && run.is_workflow() {
+        if self.level().has(Rule::RetryChains) && run.is_workflow() {
             return Ok(schema::failure(&self.read(), namespace, run)?.is_some());
         }
         self.is_dead_letter(run, namespace)
@@ -36,7 +36,7 @@ impl Apply<'_> {
     /// Checks that a replay cancels no other run. Rejects it if the task's `overlap` would do so, and returns the live
     /// run that holds its dedup key, if any. In both cases the dead letter stays.
     pub fn check_replay(&self, task: &TaskState, input: &RunInput) -> ApplyResult<Option<RunReply>> {
-        if self.level() < Level::V16 {
+        if !self.level().has(Rule::CheckedReplays) {
             return Ok(None);
         }
         if let Some(dedup) = input.policy_for(task).and_then(|flow| flow.dedup)
@@ -62,7 +62,7 @@ impl Apply<'_> {
         // A replay that has failed is a dead letter itself.
         let is_failure = replay.state == RunState::Failed || dead_letters::is_failure(replay, self.level());
         // A workflow run has taken over the results of its chain, and stays the newest.
-        let has_results = replay.is_workflow() && self.level() >= Level::V17;
+        let has_results = replay.is_workflow() && self.level().has(Rule::RetryChains);
         let Some(id) = replay.retry_of.filter(|_| !is_failure && !has_results) else { return Ok(()) };
         let Some(mut failed) = schema::finished_run(&self.read(), id)? else { return Ok(()) };
         if lookups::retried_as(&self.read(), &failed)? == Some(replay.id) {
@@ -103,7 +103,7 @@ impl Apply<'_> {
 
     /// Returns whether a finished run is failed work that stays, whatever its task's retention says.
     pub fn is_kept_failure(&self, run: &Run, task: &TaskState) -> StoreResult<bool> {
-        if self.level() < Level::V17 {
+        if !self.level().has(Rule::KeptFailures) {
             return self.is_retained_dead_letter(run, task);
         }
         let retention_of = |queue: &[u8]| Ok(self.queue_settings(queue).and_then(|settings| settings.retention));

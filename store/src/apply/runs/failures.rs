@@ -3,7 +3,7 @@
 //!
 //! An eviction is a purge: the run stays until its task's retention removes it.
 
-use campanile_model::{JobCounts, Level, Run, limits};
+use campanile_model::{JobCounts, Rule, Run, limits};
 use campanile_seam::sometimes;
 
 use crate::apply::context::Apply;
@@ -19,7 +19,7 @@ const EVICTED_AT_ONCE: usize = 16;
 impl Apply<'_> {
     /// Counts a finished run if it has failed, after making room for it.
     pub(super) fn add_failure(&mut self, run: &Run, namespace: &str) -> StoreResult<()> {
-        if self.level() < Level::V17 || !is_failure(run, self.level()) {
+        if !self.level().has(Rule::KeptFailures) || !is_failure(run, self.level()) {
             return Ok(());
         }
         let bytes = self.stored_bytes(run)? as u64;
@@ -37,7 +37,7 @@ impl Apply<'_> {
 
     /// Stops counting a failed run. Returns whether it was counted.
     pub fn remove_failure(&mut self, run: &Run, namespace: &str) -> StoreResult<bool> {
-        if self.level() < Level::V17 || !is_failure(run, self.level()) {
+        if !self.level().has(Rule::KeptFailures) || !is_failure(run, self.level()) {
             return Ok(false);
         }
         let Some(FailureRow { bytes }) = schema::failure(&self.read(), namespace, run)? else { return Ok(false) };

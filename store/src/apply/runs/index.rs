@@ -3,7 +3,7 @@
 
 use std::ops::Bound;
 
-use campanile_model::{Level, Reply, Results, Run, RunId, TaskState};
+use campanile_model::{Reply, Results, Rule, Run, RunId, TaskState};
 
 use crate::apply::context::{Apply, ApplyResult};
 use crate::effect::{Effect, RunSummary};
@@ -13,7 +13,7 @@ use crate::schema;
 
 impl Apply<'_> {
     pub fn is_indexed(&self, run: &Run) -> bool {
-        self.level() >= Level::V16 && run.is_listed()
+        self.level().has(Rule::RunIndex) && run.is_listed()
     }
 
     /// Reports, indexes and counts a run that has just ended. The counts are written once, with the batch.
@@ -54,10 +54,10 @@ impl Apply<'_> {
     pub fn record_result(&self, task: &mut TaskState, run: &Run) -> bool {
         let is_only_run =
             task.one_shot_run.is_some_and(|(_, id)| id == run.id) && task.history.results == Results::default();
-        let is_recorded = self.level() >= Level::V16 && !is_only_run;
+        let is_recorded = self.level().has(Rule::TaskHistory) && !is_only_run;
         if is_recorded {
             task.history.results.record(run.id, run.state, self.time);
-            if self.level() >= Level::V17 {
+            if self.level().has(Rule::RecentResults) {
                 task.details.recent.record(run.state);
             }
         }

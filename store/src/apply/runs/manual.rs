@@ -1,7 +1,7 @@
 //! Operators' commands on runs: trigger, start, stop, prioritize and cancel.
 
 use campanile_model::{
-    Code, Counts, FanOut, JobOptions, Json, Level, Millis, Origin, Reply, Run, RunContext, RunDetails, RunId, RunReply,
+    Code, Counts, FanOut, JobOptions, Json, Millis, Origin, Reply, Rule, Run, RunContext, RunDetails, RunId, RunReply,
     RunSource, RunState, StartRun, TaskName, TaskState, TriggerTask, templates,
 };
 
@@ -104,7 +104,7 @@ impl Apply<'_> {
         }
         check_unfinished(&run)?;
         let already_requested = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
-        if already_requested && grace > Millis(0) && self.level() >= Level::V16 {
+        if already_requested && grace > Millis(0) && self.level().has(Rule::FirstGraceStays) {
             // A repeated request keeps the first request's grace period.
             return Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }));
         }
@@ -124,7 +124,7 @@ impl Apply<'_> {
             return Ok(Reply::Run(job.reply()));
         }
         let (run, _) = self.unfinished_run(namespace, id)?;
-        let has_children = run.shards().is_some() && self.level() >= Level::V16;
+        let has_children = run.shards().is_some() && self.level().has(Rule::Inheritance);
         let is_sent = run.state == RunState::Running && run.work.is_none() && !has_children;
         if is_sent {
             return reject(Code::RunLive, format!("run {id} is already running, so its priority has no effect"));

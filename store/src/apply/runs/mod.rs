@@ -21,8 +21,8 @@ pub use on_end::CALLBACK_LABEL;
 
 use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
-    AttemptRecord, AttemptResult, Author, BACKUP_QUEUE, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, Millis,
-    NodeId, OnEndState, OnFinish, Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Run, RunContext,
+    AttemptRecord, AttemptResult, Author, BACKUP_QUEUE, FINISHED_KEPT, FairnessBucket, FanOut, Json, Millis, NodeId,
+    OnEndState, OnFinish, Origin, Overlap, Parts, QueueBinding, QueueStage, QueuedRun, Reason, Rule, Run, RunContext,
     RunDetails, RunId, RunPolicy, RunPolicyState, RunReply, RunState, ShardOwner, TaskId, TaskName, TaskState,
     TaskStatus, Timestamp, Token, WorkerName, limits,
 };
@@ -139,7 +139,7 @@ impl Apply<'_> {
                         self.end_run_as_cancelled(run, &task.namespace)?;
                     }
                 }
-                let awaits_cleanup = !task.live.is_empty() && self.level() >= Level::V17;
+                let awaits_cleanup = !task.live.is_empty() && self.level().has(Rule::OverlapAwaitsCleanup);
                 if awaits_cleanup { OverlapDecision::Buffer } else { OverlapDecision::StartNow }
             }
         })
@@ -204,7 +204,7 @@ impl Apply<'_> {
         let payload = input.payload.as_ref();
         let new = NewRun { id: input.id, task: task.id, version, scheduled_at, due_at, origin, route, payload, flow };
         let run = self.new_run(new);
-        let is_counted = self.level() >= Level::V17 && !(task.one_shot && origin == Origin::Schedule);
+        let is_counted = self.level().has(Rule::Jobs) && !(task.one_shot && origin == Origin::Schedule);
         let starters = self.starters_of(input);
         let occurrence = match input.details.occurrence {
             None if origin == Origin::Schedule => task.details.occurrence.take().map(|id| *id),
@@ -259,7 +259,7 @@ impl Apply<'_> {
     fn starters_of(&self, input: &RunInput) -> Vec<String> {
         let mut starters = Vec::new();
         let all = input.details.starters.iter().chain(&input.workflow.starters).chain(&self.caller);
-        for starter in all.filter(|_| self.level() >= Level::V17) {
+        for starter in all.filter(|_| self.level().has(Rule::Approvals)) {
             if !starters.contains(starter) {
                 starters.push(starter.clone());
             }
@@ -274,7 +274,7 @@ impl Apply<'_> {
     pub fn new_run(&mut self, new: NewRun<'_>) -> Run {
         let NewRun { id, task, version, scheduled_at, due_at, origin, route, payload, flow } = new;
         let turn = RunId::at(self.next_log_position());
-        let has_tagged_id = self.level() >= Level::V17
+        let has_tagged_id = self.level().has(Rule::WorkIds)
             && route.as_ref().is_some_and(|route| route.queue == campanile_model::PUBLISH_QUEUE);
         let details = Marked(RunDetails { turn: id.map(|_| turn), has_tagged_id, ..RunDetails::default() });
         id.into_iter().for_each(|id| schema::put_turn(self.overlay, turn, id));
@@ -392,7 +392,7 @@ impl Apply<'_> {
             self.update_task_counts(run.task, |counts| counts.live -= 1)?;
         }
         run.details.turn.into_iter().for_each(|turn| schema::delete_turn(self.overlay, turn));
-        if run.never_began() && self.level() >= Level::V16 {
+        if run.never_began() && self.level().has(Rule::DedupFollowsRuns) {
             self.free_dedup_key(&run)?;
             self.restore_dead_letter(&run, namespace)?;
         }
@@ -448,7 +448,7 @@ impl Apply<'_> {
     /// Cancels the buffered runs that a schedule has fired, because their task is changed, paused or deleted. Returns
     /// their number. Jobs and the runs of events stay, because nothing would repeat them.
     pub fn cancel_buffered_occurrences(&mut self, task: &mut TaskState) -> StoreResult<u32> {
-        if self.level() < Level::V17 {
+        if !self.level().has(Rule::Jobs) {
             return self.cancel_buffered_runs(task);
         }
         let mut cancelled = 0;
@@ -510,7 +510,7 @@ impl Apply<'_> {
     /// Updates the count of consecutive failures, and pauses the task at its limit or on a 410. Ignores runs of older
     /// versions, which may have had another target, and those of backfills.
     fn count_failure(&mut self, task: &mut TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
-        if run.version != task.version || (run.is_backfill() && self.level() >= Level::V17) {
+        if run.version != task.version || (run.is_backfill() && self.level().has(Rule::SeparateBackfills)) {
             return Ok(());
         }
         match run.state {

@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 use campanile_model::api::EndedRun;
 use campanile_model::{
-    AttemptItem, Code, Counts, HttpTarget, Json, Labels, Level, Millis, Next, OnEndState, PreparedPut, PutMode,
-    PutTask, Ratio, Rejection, Reply, Retry, Run, RunContext, RunId, RunState, Schedule, Target, TaskId, TaskName,
+    AttemptItem, Code, Counts, HttpTarget, Json, Labels, Millis, Next, OnEndState, PreparedPut, PutMode, PutTask,
+    Ratio, Rejection, Reply, Retry, Rule, Run, RunContext, RunId, RunState, Schedule, Target, TaskId, TaskName,
     TaskSpec, TaskState, TaskStatus, WorkCause, limits,
 };
 use campanile_seam::sometimes;
@@ -71,7 +71,7 @@ impl Apply<'_> {
                 let name = TaskName { namespace: task.namespace.clone(), name: name.clone() };
                 let Some(successor) = schema::find_task(&self.read(), self.partition, &name)? else { continue };
                 // Two fields may name the same task.
-                if triggered.replace(successor.id) == Some(successor.id) && self.level() >= Level::V16 {
+                if triggered.replace(successor.id) == Some(successor.id) && self.level().has(Rule::OneRunPerSuccessor) {
                     continue;
                 }
                 let payload = lookups::original_payload(&self.read(), &run, &spec, self.level())?;

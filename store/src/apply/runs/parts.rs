@@ -5,9 +5,9 @@
 //! Parts are created and cancelled in batches, because the work per log entry is bounded. Nothing here executes a part.
 
 use campanile_model::{
-    AttemptItem, CatchUp, CatchUpPolicy, Counts, FanOut, Inherited, Json, Labels, Level, Millis, OnEndState, Origin,
-    Outcome, PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Run, RunContext, RunState,
-    Schedule, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkCause, WorkerOrder, WorkerState,
+    AttemptItem, CatchUp, CatchUpPolicy, Counts, FanOut, Inherited, Json, Labels, Millis, OnEndState, Origin, Outcome,
+    PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Rule, Run, RunContext, RunState, Schedule,
+    TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkCause, WorkerOrder, WorkerState,
     labels_match, limits, parse_node_worker,
 };
 use campanile_seam::{knob, sometimes};
@@ -117,9 +117,9 @@ impl Apply<'_> {
             let for_worker = workers.as_ref().and_then(|workers| workers.get(index as usize));
             let part = Part { of: run.id, index, total };
             let mut spec = part_spec(part, &run, spec.clone(), own_payload.clone(), self.time);
-            if self.level() >= Level::V16 {
+            if self.level().has(Rule::Inheritance) {
                 let mut inherited = self.inheritance(&run, &task);
-                if let Some(inherited) = inherited.as_mut().filter(|_| self.level() >= Level::V17) {
+                if let Some(inherited) = inherited.as_mut().filter(|_| self.level().has(Rule::StepParts)) {
                     inherited.step = run.step().cloned();
                 }
                 spec.carried.get_or_insert_default().inherited = inherited;
@@ -156,7 +156,7 @@ impl Apply<'_> {
     /// Returns the task name and scheduled time that a run's parts and replays inherit. `None` below level 16.
     pub fn inheritance(&self, run: &Run, task: &TaskState) -> Option<Box<Inherited>> {
         let name = run.task_name(&task.display_name()).to_owned();
-        (self.level() >= Level::V16)
+        (self.level().has(Rule::Inheritance))
             .then(|| Box::new(Inherited { task: name, scheduled_at: run.scheduled_for(), step: None }))
     }
 
@@ -195,7 +195,8 @@ impl Apply<'_> {
     pub fn refresh_part(&mut self, mut task: TaskState) -> ApplyResult<TaskState> {
         let Some(FanOut::Part(part)) = task.flow.as_ref().and_then(|flow| flow.fan) else { return Ok(task) };
         let read = self.read();
-        let parent = lookups::run(&read, part.of)?.filter(|_| self.level() >= Level::V16 && task.next.is_none());
+        let parent =
+            lookups::run(&read, part.of)?.filter(|_| self.level().has(Rule::Inheritance) && task.next.is_none());
         let parent_task = parent.map(|parent| schema::task(&read, parent.task)).transpose()?.flatten();
         let Some(parent_task) = parent_task.filter(|parent_task| parent_task.status != TaskStatus::Deleted) else {
             return Ok(task);

@@ -2,8 +2,8 @@
 //! the newest can be retried, unless the caller forces it, or the work is no workflow and has not succeeded yet.
 
 use campanile_model::{
-    Code, Json, Level, OccurrenceId, Reply, RetryRun, RetrySteps, Run, RunDetails, RunId, RunState, StepLink,
-    TaskState, TaskStatus, WorkCause,
+    Code, Json, OccurrenceId, Reply, RetryRun, RetrySteps, Rule, Run, RunDetails, RunId, RunState, StepLink, TaskState,
+    TaskStatus, WorkCause,
 };
 
 use super::RunInput;
@@ -78,7 +78,11 @@ impl Apply<'_> {
         }
         let is_early = run.details.submitted_at.is_some() && run.due_at > self.time;
         let has_steps = run.is_workflow() && task.flow.as_ref().is_some_and(|flow| flow.is_workflow) && !is_early;
-        if has_steps && run.state != RunState::Succeeded && kind != RetryKind::Forced && self.level() >= Level::V17 {
+        if has_steps
+            && run.state != RunState::Succeeded
+            && kind != RetryKind::Forced
+            && self.level().has(Rule::RetryChains)
+        {
             let retry = RetrySteps { latest: true, payload: input.payload, ..RetrySteps::default() };
             return self.retry_steps(namespace, id, &retry);
         }
@@ -104,7 +108,7 @@ impl Apply<'_> {
     /// Returns the newest retry of a run that is no workflow, if it has ended without success. Another retry of the run
     /// then repeats nothing, and takes its place.
     fn unsuccessful_retry(&self, run: &Run) -> StoreResult<Option<Run>> {
-        if self.level() < Level::V17 || run.is_workflow() || run.state == RunState::Succeeded {
+        if !self.level().has(Rule::RetryChains) || run.is_workflow() || run.state == RunState::Succeeded {
             return Ok(None);
         }
         let is_open = |next: &Run| next.state != RunState::Succeeded && !next.is_workflow();
@@ -127,7 +131,7 @@ impl Apply<'_> {
             // Remember the new run for a caller that loses the reply and asks again.
             schema::put_run_blob(self.overlay, run.id, RunBlob::Replay, &Json::from_value(&retry.to_string().into()));
         }
-        if self.level() < Level::V17 {
+        if !self.level().has(Rule::RetryChains) {
             return Ok(());
         }
         run.details.retried_as = Some(retry);
@@ -145,7 +149,7 @@ impl Apply<'_> {
 
     /// Rejects the retry of a run that is not the newest of its chain.
     pub fn check_not_retried(&self, run: &Run) -> ApplyResult<()> {
-        if self.level() < Level::V17 {
+        if !self.level().has(Rule::RetryChains) {
             return Ok(());
         }
         self.check_not_awaiting_undo(run)?;

@@ -4,7 +4,7 @@
 //! repeated or late step starts no run twice, and none too early.
 
 use campanile_model::{
-    BACKFILL_STEP, Backfill, Backfills, Code, Level, Overlap, Reply, StartBackfill, TaskId, TaskName, TaskState,
+    BACKFILL_STEP, Backfill, Backfills, Code, Overlap, Reply, Rule, StartBackfill, TaskId, TaskName, TaskState,
     WorkCause, limits,
 };
 use campanile_seam::knob;
@@ -83,7 +83,7 @@ impl Apply<'_> {
         let may_wait = matches!(task.overlap, Overlap::Skip | Overlap::BufferOne | Overlap::CancelOther)
             && task.history.backfills > 0
             && task.live.len() < knob!(TrackedRuns, limits::TRACKED_RUNS)
-            && self.level() >= Level::V17;
+            && self.level().has(Rule::SeparateBackfills);
         let Some((first, last)) = task.live.first().zip(task.live.last()).filter(|_| may_wait) else { return Ok(0) };
         // A backfill starts a run only while none is live.
         if schema::required_live_run(&self.read(), *first)?.is_backfill() {
@@ -133,7 +133,7 @@ impl Apply<'_> {
             let cause = WorkCause::Backfill { id: backfill.id, created_at: backfill.created_at, at };
             input.details.occurrence = self.derived_id(id, cause);
             // All days have the key of the live schedule, and would drop each other and its occurrences.
-            input.takes_no_dedup_key = self.level() >= Level::V17;
+            input.takes_no_dedup_key = self.level().has(Rule::SeparateBackfills);
             match self.start_manual_run(task, &input) {
                 Ok(Reply::Deduplicated(_)) => backfill.deduplicated += 1,
                 Ok(_) => backfill.started += 1,

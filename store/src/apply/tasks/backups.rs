@@ -1,6 +1,6 @@
 //! Keeps the list of the tasks that write backups.
 
-use campanile_model::{Level, TaskId, TaskState};
+use campanile_model::{Rule, TaskId, TaskState};
 
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
@@ -8,7 +8,7 @@ use crate::schema;
 
 impl Apply<'_> {
     pub fn set_backup_task(&mut self, task: TaskId, is_listed: bool) {
-        if self.level() >= Level::V17 {
+        if self.level().has(Rule::BackupTasks) {
             schema::set_backup_task(self.overlay, task, is_listed);
         }
     }

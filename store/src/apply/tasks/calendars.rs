@@ -3,7 +3,7 @@
 //! `apply` never interprets a calendar. The leader does, and names the revision that it used in its proposals.
 
 use campanile_model::{
-    CalendarChange, CalendarRow, CalendarSpec, Code, FireItem, Level, LogPosition, Reply, TaskId, TaskSpec, TaskState,
+    CalendarChange, CalendarRow, CalendarSpec, Code, FireItem, LogPosition, Reply, Rule, TaskId, TaskSpec, TaskState,
     limits,
 };
 
@@ -98,7 +98,7 @@ impl Apply<'_> {
 
     /// Records that a task no longer uses the calendars of its current version.
     pub fn release_calendars(&mut self, task: &TaskState) -> StoreResult<()> {
-        let may_use_any = self.level() >= Level::V16 && !task.one_shot && task.period.is_none();
+        let may_use_any = self.level().has(Rule::CalendarsAndEvents) && !task.one_shot && task.period.is_none();
         if may_use_any && schema::calendar_change(&self.read(), self.partition, &task.namespace)?.is_some() {
             let spec = schema::required_spec(&self.read(), task.id, task.version)?;
             self.set_calendar_user(task, &spec, false);

@@ -4,7 +4,7 @@
 use std::ops::Bound;
 
 use campanile_model::{
-    Author, Level, Millis, PutTask, StatusChange, TaskState, Timer, Timestamp, VersionRecord, limits,
+    Author, Millis, PutTask, Rule, StatusChange, TaskState, Timer, Timestamp, VersionRecord, limits,
 };
 
 use crate::apply::context::Apply;
@@ -23,7 +23,7 @@ impl Apply<'_> {
         let version = task.version + 1;
         // The first version of a one-shot gets a record only if the caller gave a reason.
         let has_reason = put.author.as_ref().is_some_and(|author| author.reason.is_some());
-        if self.level() < Level::V16 || (version == 1 && put.spec.is_one_shot() && !has_reason) {
+        if !self.level().has(Rule::TaskHistory) || (version == 1 && put.spec.is_one_shot() && !has_reason) {
             return;
         }
         if task.history.oldest_version == 0 {
@@ -63,7 +63,7 @@ impl Apply<'_> {
     }
 
     pub fn record_pause(&mut self, task: &mut TaskState, author: Option<&Author>) -> StoreResult<()> {
-        if self.level() >= Level::V16 {
+        if self.level().has(Rule::TaskHistory) {
             let mut pauses = schema::pauses(&self.read(), task.id)?;
             push_bounded(
                 &mut pauses.0,
@@ -90,7 +90,7 @@ impl Apply<'_> {
     /// Records the time since the previous entry as an outage, if a task came due in it. An idle cluster has gaps too.
     pub fn record_outage(&mut self, previous_entry: Timestamp) -> StoreResult<()> {
         let overdue = self.time.saturating_sub(OUTAGE_MIN);
-        if self.level() < Level::V16 || overdue <= previous_entry {
+        if !self.level().has(Rule::TaskHistory) || overdue <= previous_entry {
             return Ok(());
         }
         let mut outages = schema::outages(&self.read(), self.partition)?;

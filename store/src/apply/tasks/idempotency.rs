@@ -3,7 +3,7 @@
 
 use std::ops::Bound;
 
-use campanile_model::{Code, Idempotency, IdempotencyRow, Level, Millis, Partition, Reply, Timestamp, limits};
+use campanile_model::{Code, Idempotency, IdempotencyRow, Millis, Partition, Reply, Rule, Timestamp, limits};
 use campanile_seam::{knob, planted, sometimes};
 
 use crate::apply::CachedNamespace;
@@ -155,7 +155,7 @@ impl Apply<'_> {
     pub fn put_expiring_key(&mut self, row_key: Vec<u8>, row: &IdempotencyRow) -> StoreResult<()> {
         match schema::idempotency(&self.read(), &row_key)? {
             Some(before) => {
-                let may_be_long = self.level() >= Level::V17 && schema::ttl_key_kind(&row_key).is_none();
+                let may_be_long = self.level().has(Rule::Jobs) && schema::ttl_key_kind(&row_key).is_none();
                 let key = schema::expiry_key(before.expires_at, &row_key);
                 let value = if may_be_long { self.read().get(schema::IDEM_EXPIRY, &key)? } else { None };
                 self.delete_key_expiry(&row_key, before.expires_at, &value.unwrap_or_default())?;

@@ -1,7 +1,7 @@
 //! Writes the ledger. Every decided occurrence is counted, and gets its own ledger entry or joins a range.
 
 use campanile_model::{
-    Kind, LedgerRow, Level, OpenRange, Origin, Reason, Run, RunPolicy, RunPolicyState, RunState, TaskState, Timestamp,
+    Kind, LedgerRow, OpenRange, Origin, Reason, Rule, Run, RunPolicy, RunPolicyState, RunState, TaskState, Timestamp,
     limits,
 };
 use campanile_seam::{knob, probe_row};
@@ -48,7 +48,7 @@ impl Apply<'_> {
         }
         let version = task.version;
         probe_row!(Lapse, campanile_seam::sim::Lapse { task: task.id, version, first, last, count, reason });
-        if task.one_shot && count == 1 && reason.kind() == Kind::Missed && self.level() >= Level::V17 {
+        if task.one_shot && count == 1 && reason.kind() == Kind::Missed && self.level().has(Rule::KeptFailures) {
             return self.record_missed_one_shot(task, first, reason);
         }
         if let Some(open) = task.open_line

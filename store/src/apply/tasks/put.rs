@@ -2,7 +2,7 @@
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    Code, Counts, Level, Next, OnFinish, Overlap, PreparedPut, PutMode, PutTask, QueueBinding, Reason, Run, RunPolicy,
+    Code, Counts, Next, OnFinish, Overlap, PreparedPut, PutMode, PutTask, QueueBinding, Reason, Rule, Run, RunPolicy,
     Tally, TaskChange, TaskId, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::knob;
@@ -162,7 +162,7 @@ impl Apply<'_> {
             self.record_skipped(task, first.scheduled_at, last, count, reason)?;
             task.decided_until = last;
         }
-        let keeps_count = self.level() >= Level::V17
+        let keeps_count = self.level().has(Rule::RemainingSurvivesUpdates)
             && put.spec.remaining.is_some()
             && schema::required_spec(&self.read(), task.id, task.version)?.has_same_fires(&put.spec);
         let remaining = if keeps_count { task.remaining } else { put.spec.remaining };

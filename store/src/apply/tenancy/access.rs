@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use campanile_model::{
-    AccessToken, Actor, AuditRow, Authenticated, Code, Command, EventAction, Level, NamespaceChange, Replacement,
-    Reply, Right, Role, Secret, SecretHash, Stored, TaskChange, TaskId, TaskReply, TaskState, Timestamp, built_in_role,
+    AccessToken, Actor, AuditRow, Authenticated, Code, Command, EventAction, NamespaceChange, Replacement, Reply,
+    Right, Role, Rule, Secret, SecretHash, Stored, TaskChange, TaskId, TaskReply, TaskState, Timestamp, built_in_role,
     limits,
 };
 use campanile_seam::sometimes;
@@ -47,7 +47,8 @@ impl Apply<'_> {
         let needs_caller = matches!(
             request.command,
             Command::TriggerTask(_) | Command::StartRun(_) | Command::RetryRun(_) | Command::Workflow(_)
-        ) || (matches!(request.command, Command::EventAction { .. }) && self.level() >= Level::V17);
+        ) || (matches!(request.command, Command::EventAction { .. })
+            && self.level().has(Rule::Approvals));
         self.caller = (needs_caller && self.is_external).then(|| request.by.name.clone());
         let reply = self.command(&request.command);
         (self.is_external, self.caller) = (false, None);
@@ -74,7 +75,7 @@ impl Apply<'_> {
                 count: 1,
             })?;
             match (&request.command, task) {
-                (Command::PutTask(put), Some((id, version))) if self.level() >= Level::V16 => {
+                (Command::PutTask(put), Some((id, version))) if self.level().has(Rule::SecretUseAudit) => {
                     let name = if put.task.name.is_empty() { id.to_string() } else { put.task.name.clone() };
                     let secrets = put.spec.named_secrets();
                     self.audit_secrets_used(&request.by, &put.task.namespace, (&name, Some(version)), secrets)?;
@@ -82,7 +83,7 @@ impl Apply<'_> {
                 (Command::EventAction { namespace, action }, _)
                     if let EventAction::SetAlert { name, spec: Some(spec) } = &**action
                         && matches!(reply, Reply::Stored(Stored::Created | Stored::Updated))
-                        && self.level() >= Level::V17 =>
+                        && self.level().has(Rule::AlertSecretAudit) =>
                 {
                     let name = format!("alert rule {name}");
                     self.audit_secrets_used(&request.by, namespace, (&name, None), spec.named_secrets())?;

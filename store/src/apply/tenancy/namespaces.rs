@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use campanile_model::{
     Code, Counts, DEFAULT_NAMESPACE, IdempotencyRow, Json, Level, Namespace, NamespaceChange, NetworkRules, Quota,
-    Rejection, Reply, limits,
+    Rejection, Reply, Rule, limits,
 };
 use campanile_seam::sometimes;
 
@@ -164,12 +164,12 @@ impl Apply<'_> {
         self.delete_namespace_queues(name);
         self.remove_namespace_grants(name)?;
         self.delete_namespace_secrets(name)?;
-        if self.level() >= Level::V16 {
+        if self.level().has(Rule::CalendarsAndEvents) {
             schema::delete_namespace_calendars(self.overlay, self.partition, name);
             schema::delete_minute_counts(self.overlay, self.partition, name);
             self.delete_namespace_events(name)?;
         }
-        if self.level() >= Level::V17 {
+        if self.level().has(Rule::KeptFailures) {
             self.delete_namespace_failures(name)?;
         }
         self.cached.namespaces.remove(name);
@@ -207,10 +207,10 @@ impl Apply<'_> {
         }
         self.cached.globals.level = to;
         self.overlay.level = to;
-        if to == Level::V16 {
+        if to == Rule::RunIndex.since() {
             self.start_indexing()?;
         }
-        if to == Level::V17 {
+        if to == Rule::RestoreGap.since() {
             self.open_gap(None);
             self.start_indexing_approvals()?;
         }

@@ -10,8 +10,8 @@ use campanile_model::api::RetryAsked;
 use campanile_model::codec::Trailing;
 use campanile_model::{
     Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion, Delivery,
-    HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Level, Millis, NodeId, Outcome, QueueBinding, QueueStage,
-    Reply, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkerName, WorkerOrder,
+    HeartbeatItem, HeartbeatReply, Json, Lease, LeasedRun, Millis, NodeId, Outcome, QueueBinding, QueueStage, Reply,
+    Rule, Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkerName, WorkerOrder,
     limits, parse_private_queue,
 };
 use campanile_seam::{knob, planted, sometimes};
@@ -310,7 +310,7 @@ impl Apply<'_> {
                 let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
                 let has_started = !is_declined && self.has_worker_started(&run);
                 run.work.iter_mut().for_each(|work| work.begun |= has_started);
-                if has_started && self.level() >= Level::V17 {
+                if has_started && self.level().has(Rule::CrashLoopGuard) {
                     let restarts = run.details.restarts_of(run.attempt).saturating_add(1);
                     run.details.restarts = Some((run.attempt, restarts));
                 }
@@ -392,7 +392,9 @@ impl Apply<'_> {
     /// A worker has claimed a run and sent no heartbeat. The run goes back to its queue, after a delay if that keeps
     /// happening: a worker that does the work and never sends a heartbeat would otherwise repeat it without a pause.
     pub fn return_unconfirmed(&mut self, mut run: Run) -> StoreResult<()> {
-        let Some(work) = run.work.as_mut().filter(|_| self.level() >= Level::V16) else { return self.requeue(run) };
+        let Some(work) = run.work.as_mut().filter(|_| self.level().has(Rule::PostponedRuns)) else {
+            return self.requeue(run);
+        };
         work.returns = work.returns.saturating_add(1);
         let delay = work.return_delay();
         self.requeue_after(run, delay)

@@ -1,7 +1,7 @@
 //! Keeps apart the runs that were lost with their workers twice in a row. One of them may be what kills the worker, and
 //! would otherwise take the others with it until all are dead letters. So a worker holds only one such run at a time.
 
-use campanile_model::{Level, Millis, Run, RunState, WorkerName};
+use campanile_model::{Millis, Rule, Run, RunState, WorkerName};
 
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
@@ -14,7 +14,7 @@ impl Apply<'_> {
     /// Returns a dequeued run if the worker may have it. Otherwise the run waits, and then returns to its queue.
     pub(super) fn admit_suspect(&mut self, run: Run, worker: &WorkerName) -> StoreResult<Option<Run>> {
         let queue = run.work.as_ref().map(|work| &work.route.queue).filter(|queue| !queue.starts_with('@'));
-        let Some(queue) = queue.filter(|_| run.may_kill_workers() && self.level() >= Level::V17) else {
+        let Some(queue) = queue.filter(|_| run.may_kill_workers() && self.level().has(Rule::CrashLoopGuard)) else {
             return Ok(Some(run));
         };
         let holder = (worker.namespace.as_str(), worker.name.as_str());

@@ -2,8 +2,8 @@
 //! has retried them.
 
 use campanile_model::{
-    Chain, Code, Json, Millis, Phase, Reply, RetrySource, Run, RunId, RunState, StepKey, StepRow, StepSet, StepStage,
-    StepState, TaskName, TaskState, TaskStatus, WorkflowRun, limits,
+    Chain, Code, Json, Millis, Phase, Reply, RetrySource, Rule, Run, RunId, RunState, StepKey, StepRow, StepSet,
+    StepStage, StepState, TaskName, TaskState, TaskStatus, WorkflowRun, limits,
 };
 use campanile_seam::sometimes;
 
@@ -49,14 +49,14 @@ impl Driver<'_, '_> {
             input.carried.iter_mut().for_each(|context| context.concurrency = None);
             input.version = Some((task.version, Box::new(policy.clone())));
         }
-        let is_level_17 = self.is_level_17();
-        if let Some(dedup) = policy.dedup.as_ref().filter(|_| key.is_undo() && is_level_17) {
+        let has_chains = self.has(Rule::RetryChains);
+        if let Some(dedup) = policy.dedup.as_ref().filter(|_| key.is_undo() && has_chains) {
             self.free_key_of_undo(dedup)?;
         }
         let size = self.child_size(&task)?;
         match self.apply.start_manual_run(task, &input) {
             Ok(Reply::Run(started)) => {
-                if is_level_17 {
+                if has_chains {
                     // A result that stands is undone by the step's own undo, or else by the child that continues it.
                     row.record.stands &= self.definition(key.step)?.undo.is_some();
                     row.record.is_sealed &= row.record.stands;
@@ -69,7 +69,7 @@ impl Driver<'_, '_> {
             Ok(Reply::Deduplicated(holder))
                 if holder.run != self.run.id && !self.run.ancestors.contains(&holder.run) =>
             {
-                row.record.is_shared = is_level_17;
+                row.record.is_shared = has_chains;
                 Ok((StepStage::Deduplicated, holder.run))
             }
             Ok(_) => {
@@ -77,7 +77,7 @@ impl Driver<'_, '_> {
             }
             Err(error) => {
                 // The step may try again.
-                self.change_size(|total| total - if is_level_17 { size } else { 0 })?;
+                self.change_size(|total| total - if has_chains { size } else { 0 })?;
                 Err(error)
             }
         }
@@ -116,7 +116,7 @@ impl Driver<'_, '_> {
         let mut input = RunInput {
             carried: Some(self.run_context(key, task.display_name(), keys, false)?),
             retry_of: earlier.map(|run| run.id),
-            has_quota: self.is_level_17(),
+            has_quota: self.has(Rule::StepLimits),
             ..RunInput::default()
         };
         input.details.starters.clone_from(&self.run.context.starters);

@@ -1,7 +1,7 @@
 //! Clients' commands on workflow runs: pause, resume, signal, reject, and retry from steps.
 
 use campanile_model::{
-    Chain, Code, Json, Level, Phase, Rejection, Reply, RetrySource, RetrySteps, Run, RunContext, RunId, RunPolicy,
+    Chain, Code, Json, Phase, Rejection, Reply, RetrySource, RetrySteps, Rule, Run, RunContext, RunId, RunPolicy,
     RunReply, RunState, StepKey, StepSet, StepState, TaskName, WorkflowAction, WorkflowCommand, WorkflowRun, templates,
 };
 
@@ -223,7 +223,8 @@ impl Apply<'_> {
 
     /// Rejects even the forced retry of a run if its first retry may have undone results that the new run would keep.
     fn check_results_stand(&self, run: &Run, state: &WorkflowRun) -> ApplyResult<()> {
-        let is_undoable = self.level() >= Level::V17 && run.state != RunState::Succeeded && may_have_undos(state);
+        let is_undoable =
+            self.level().has(Rule::RetryChains) && run.state != RunState::Succeeded && may_have_undos(state);
         let Some(retry) = lookups::retried_as(&self.read(), run)?.filter(|_| is_undoable) else { return Ok(()) };
         if schema::finished_run(&self.read(), retry)?.is_some_and(|retry| retry.state == RunState::Succeeded) {
             return Ok(());
@@ -240,7 +241,7 @@ impl Apply<'_> {
     /// that was removed would never be undone.
     pub(super) fn check_results_fit(&self, run: &WorkflowRun, version: u32) -> ApplyResult<()> {
         let (read, graph) = (self.read(), (run.context.task, version));
-        for step in (0..run.graph.steps).take_while(|_| graph != run.version() && self.level() >= Level::V17) {
+        for step in (0..run.graph.steps).take_while(|_| graph != run.version() && self.level().has(Rule::RetryChains)) {
             let row = schema::step_row(&read, run.id, StepKey::whole(step))?;
             let has_items = row.carried_items > 0 || row.items.is_some_and(|items| items.counts.succeeded > 0);
             if !row.stands() && !has_items && !row.record.holds_latest {

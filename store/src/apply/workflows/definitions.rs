@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use campanile_model::{
-    Code, CompiledWorkflow, GraphHeader, Level, PutTask, QueueBinding, Rejection, TaskId, TaskName, TaskSpec,
+    Code, CompiledWorkflow, GraphHeader, Level, PutTask, QueueBinding, Rejection, Rule, TaskId, TaskName, TaskSpec,
     TaskState, limits,
 };
 
@@ -30,7 +30,7 @@ impl Apply<'_> {
         {
             self.check_queue_fits(namespace, &route.queue, &route.labels)?;
         }
-        if self.level() >= Level::V16 {
+        if self.level().has(Rule::Workflows) {
             let calls = compiled.iter().flat_map(|compiled| &compiled.calls).map(|name| ("target.workflow", name));
             self.check_no_call_cycle(put, current, calls.chain(put.spec.successors()))?;
         }
@@ -90,7 +90,7 @@ impl Apply<'_> {
     /// Reads the header for a new run. A version from below level 17 is compiled again first, to list its children.
     pub(super) fn current_graph_header(&mut self, graph: GraphId) -> StoreResult<GraphHeader> {
         let header = schema::graph_header(&self.read(), graph)?;
-        if header.undoes_children || self.level() < Level::V17 {
+        if header.undoes_children || !self.level().has(Rule::CompleteUndos) {
             return Ok(header);
         }
         let spec = schema::required_spec(&self.read(), graph.0, graph.1)?;

@@ -4,8 +4,8 @@
 use std::rc::Rc;
 
 use campanile_model::{
-    CompiledStep, Gap, Json, Level, LogPosition, Millis, Phase, RunId, StepKey, StepPart, StepRow, StepStage,
-    Timestamp, WorkflowRun,
+    CompiledStep, Gap, Json, LogPosition, Millis, Phase, Rule, RunId, StepKey, StepPart, StepRow, StepStage, Timestamp,
+    WorkflowRun,
 };
 use campanile_seam::sometimes;
 
@@ -40,9 +40,8 @@ impl<'d, 'a> Driver<'d, 'a> {
         Self { apply, run, is_paused: false, definition: None, list: None }
     }
 
-    /// Returns whether the rules of level 17 apply.
-    pub fn is_level_17(&self) -> bool {
-        self.apply.level() >= Level::V17
+    pub fn has(&self, rule: Rule) -> bool {
+        self.apply.level().has(rule)
     }
 
     /// Handles all notices, does up to about `max_work` units of work, and writes the run. Returns the work done.
@@ -214,7 +213,7 @@ impl<'d, 'a> Driver<'d, 'a> {
         if key.part == StepPart::Whole && key.step < self.run.graph.steps {
             self.run.counts.shift(1, row.stage.state(), stage.state());
         }
-        if [row.stage, stage].contains(&StepStage::AwaitingSignal) && self.is_level_17() {
+        if [row.stage, stage].contains(&StepStage::AwaitingSignal) && self.has(Rule::Approvals) {
             schema::set_approval(self.apply.overlay, &self.run, key.step, stage == StepStage::AwaitingSignal);
         }
         row.stage = stage;

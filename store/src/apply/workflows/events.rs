@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use campanile_model::{
-    EventKey, EventPosition, EventWait, GraphHeader, Json, Level, ListenerId, Run, RunState, StepKey, StepRow,
+    EventKey, EventPosition, EventWait, GraphHeader, Json, ListenerId, Rule, Run, RunState, StepKey, StepRow,
     StepStage, StepState, TaskName, TaskState, WorkflowRun, limits,
 };
 use campanile_seam::sometimes;
@@ -46,7 +46,7 @@ impl Apply<'_> {
     ) -> StoreResult<(u64, EventPosition)> {
         let namespace = run.flow.as_ref().map_or("", |flow| &flow.namespace);
         let next = start.events_from.unwrap_or_else(|| self.inbox(namespace).next);
-        if self.level() < Level::V17 {
+        if !self.level().has(Rule::EventStepPositions) {
             return Ok((if graph.event_steps.is_empty() { 0 } else { next }, EventPosition::default()));
         }
         let is_root = start.ancestors.is_empty() && graph.first_undo.is_some();
@@ -167,7 +167,7 @@ impl Driver<'_, '_> {
             return self.await_event(step, &row, value);
         }
         sometimes!(StepGotEvent);
-        if self.is_level_17() {
+        if self.has(Rule::EventStepPositions) {
             add_events(&mut row.events, &[number]);
             add_events(&mut self.run.events.taken, &[number]);
         }

@@ -1,7 +1,7 @@
 //! The end of a step, and the joins that it decides.
 
 use campanile_model::{
-    Join, NeedCounts, Phase, RunState, StepKey, StepPart, StepRow, StepStage, StepState, Successor, limits, text,
+    Join, NeedCounts, Phase, Rule, RunState, StepKey, StepPart, StepRow, StepStage, StepState, Successor, limits, text,
 };
 use campanile_seam::{knob, sometimes};
 
@@ -62,7 +62,7 @@ impl Driver<'_, '_> {
         (row.finished_at, row.detail) = (Some(self.apply.time), text::shorten(detail.into(), limits::ERROR_BYTES));
         self.set_stage(key, &mut row, StepStage::Ended(state));
         let step = key.step;
-        if self.is_level_17() {
+        if self.has(Rule::RetryChains) {
             self.record_end(key, &row)?;
         }
         if let StepPart::Item(item) = key.part {
@@ -130,8 +130,9 @@ impl Driver<'_, '_> {
     /// Records that the run is going to fail. The first failure stays, and so does a cancel unless a `finally` step
     /// fails.
     pub fn fail(&mut self, error: String) {
-        let fails_cleanup =
-            self.run.phase == Phase::Finally && self.run.outcome == Some(RunState::Cancelled) && self.is_level_17();
+        let fails_cleanup = self.run.phase == Phase::Finally
+            && self.run.outcome == Some(RunState::Cancelled)
+            && self.has(Rule::CompleteUndos);
         if matches!(self.run.outcome, None | Some(RunState::Succeeded)) || fails_cleanup {
             (self.run.outcome, self.run.error) = (Some(RunState::Failed), text::shorten(error, limits::ERROR_BYTES));
         }
@@ -192,7 +193,9 @@ impl Driver<'_, '_> {
                 self.stop_losers(step)?;
             }
             Verdict::Run => self.run.ready.insert(step, priority),
-            Verdict::Fail(why) if self.is_level_17() => return self.end(key, row, StepState::Failed, why),
+            Verdict::Fail(why) if self.has(Rule::ImpossibleJoinsFail) => {
+                return self.end(key, row, StepState::Failed, why);
+            }
             Verdict::Fail(_) => return self.end(key, row, StepState::Blocked, TOO_FEW),
             Verdict::Skip(why) => {
                 (row.kept, self.run.kept) = (is_keeping, self.run.kept + u32::from(is_keeping));

@@ -29,7 +29,7 @@ mod tests;
 mod undo;
 
 use campanile_model::{
-    AttemptItem, Level, Phase, Run, RunContext, RunId, StepCounts, TaskState, WorkflowContext, WorkflowRun,
+    AttemptItem, Phase, Rule, Run, RunContext, RunId, StepCounts, TaskState, WorkflowContext, WorkflowRun,
 };
 use campanile_seam::knob;
 
@@ -90,7 +90,7 @@ impl Apply<'_> {
             starters,
             cause,
             events_from,
-            occurrence: (self.level() >= Level::V17).then(|| run.occurrence()),
+            occurrence: (self.level().has(Rule::WorkIds)).then(|| run.occurrence()),
         };
         let mut workflow = WorkflowRun {
             ready: graph.roots.clone(),
@@ -106,7 +106,7 @@ impl Apply<'_> {
             (workflow.phase, workflow.changed) = (Phase::Keeping, workflow.ready.iter().collect());
             self.notify(run.id, Notice::Wake);
         }
-        if self.level() >= Level::V17 {
+        if self.level().has(Rule::RetryChains) {
             self.join_chain(&mut workflow, start.chain, retried.as_ref())?;
         }
         schema::put_workflow_run(self.overlay, &workflow);
@@ -134,7 +134,7 @@ impl Apply<'_> {
     /// Ends some of the deduplicated steps that wait for a finished run. Returns whether more may be waiting.
     pub fn notify_waiters(&mut self, holder: &Run) -> StoreResult<bool> {
         // A step also waits for a retry that a person has started.
-        let is_retry = holder.retry_of.is_some() && self.level() >= Level::V17;
+        let is_retry = holder.retry_of.is_some() && self.level().has(Rule::RetryChains);
         if !is_retry && holder.flow.as_ref().is_none_or(|flow| flow.flow.dedup.is_none()) {
             return Ok(false);
         }

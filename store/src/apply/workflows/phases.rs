@@ -1,6 +1,6 @@
 //! Moves a workflow run through its phases, and ends it.
 
-use campanile_model::{AttemptResult, Phase, RunState, limits, text};
+use campanile_model::{AttemptResult, Phase, Rule, RunState, limits, text};
 use campanile_seam::sometimes;
 
 use super::driver::Driver;
@@ -52,7 +52,8 @@ impl Driver<'_, '_> {
     /// Ends the run, unless it has been ended already.
     fn finish(&mut self) -> StoreResult<()> {
         // Force may have cut the undos short.
-        self.run.has_undos |= self.is_level_17() && self.run.forced && matches!(self.run.phase, Phase::Undo(_));
+        self.run.has_undos |=
+            self.has(Rule::CompleteUndos) && self.run.forced && matches!(self.run.phase, Phase::Undo(_));
         (self.run.phase, self.run.paused, self.run.undoing) = (Phase::Done, false, None);
         self.release_retry_source()?;
         self.apply.set_interests(&self.run, false)?;

@@ -1,6 +1,6 @@
 //! What ends a step that has started: the result of its run, a signal, or its timer.
 
-use campanile_model::{Millis, Phase, Retry, RunId, StepKey, StepRow, StepStage, StepState, Timestamp};
+use campanile_model::{Millis, Phase, Retry, Rule, RunId, StepKey, StepRow, StepStage, StepState, Timestamp};
 use campanile_seam::sometimes;
 
 use super::driver::{Driver, LIMIT_POLL};
@@ -32,7 +32,7 @@ impl Driver<'_, '_> {
             && !self.run.is_stopping()
             && let Some(holder) = self.replacement_of(result.run)?
         {
-            (row.run, row.record.is_shared) = (Some(holder), self.is_level_17());
+            (row.run, row.record.is_shared) = (Some(holder), self.has(Rule::RetryChains));
             self.set_stage(key, &mut row, StepStage::Deduplicated);
             return self.wait_for_holder(key, row, holder);
         }
@@ -63,7 +63,7 @@ impl Driver<'_, '_> {
         if !timeout.is_empty() && result.state == StepState::Cancelled {
             (result.state, result.detail) = (StepState::Failed, timeout);
         }
-        if !self.is_level_17() {
+        if !self.has(Rule::RetryChains) {
             return self.end(key, row, result.state, result.detail);
         }
         row.is_unknown = result.is_unknown;
@@ -184,7 +184,9 @@ impl Driver<'_, '_> {
                 let started_at = row.started_at.unwrap_or_default();
                 let gap = self.apply.gap().map(|gap| gap.after(started_at)).unwrap_or_default();
                 let last = started_at.saturating_add(timeout).saturating_add(gap);
-                if self.is_level_17() && self.apply.has_unmatched_event(&self.run.context.namespace, last)? {
+                if self.has(Rule::EventStepPositions)
+                    && self.apply.has_unmatched_event(&self.run.context.namespace, last)?
+                {
                     self.set_timer(key, &mut row, Some(self.apply.time.saturating_add(UNMATCHED_POLL)));
                     self.put_row(key, &row);
                     return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! A result is undone only by the last step that needs it: an owner whose run fails hands it to a step that still does.
 
-use campanile_model::{Dedup, RunId, RunState, StepKey, StepRow, StepState, WorkflowRun};
+use campanile_model::{Dedup, Rule, RunId, RunState, StepKey, StepRow, StepState, WorkflowRun};
 
 use super::driver::Driver;
 use crate::apply::notice::RunResult;
@@ -33,7 +33,9 @@ impl Driver<'_, '_> {
 
     /// Makes the starters of this run starters of a workflow run that it waits for.
     fn add_starters_to(&mut self, holder: RunId) -> StoreResult<()> {
-        if let Some(mut holder) = schema::workflow_run(&self.apply.read(), holder)?.filter(|_| self.is_level_17()) {
+        if let Some(mut holder) =
+            schema::workflow_run(&self.apply.read(), holder)?.filter(|_| self.has(Rule::Approvals))
+        {
             let starters = &mut holder.context.starters;
             for starter in &self.run.context.starters {
                 starters.extend((!starters.contains(starter)).then(|| starter.clone()));

@@ -2,7 +2,7 @@
 
 use campanile_model::{
     Action, ActionKind, Code, Concurrency, Counts, EventKey, FairnessBucket, Inherited, Json, Millis, OccurrenceId,
-    Phase, QueueBinding, Rejection, RunContext, RunId, RunPolicy, RunPolicyState, StepKey, StepLink, StepPart,
+    Phase, QueueBinding, Rejection, Rule, RunContext, RunId, RunPolicy, RunPolicyState, StepKey, StepLink, StepPart,
     StepRecord, StepRow, StepStage, StepState, TaskId, TaskName, TaskSpec, Timestamp, Token, WorkCause, limits,
     templates, text,
 };
@@ -86,7 +86,7 @@ impl Driver<'_, '_> {
         }
         let (stage, run, wait) = match self.begin(key, &mut row, action, payload) {
             Ok(begun) => begun,
-            Err(ApplyError::Rejected(rejection)) if is_temporary(&rejection) && self.is_level_17() => {
+            Err(ApplyError::Rejected(rejection)) if is_temporary(&rejection) && self.has(Rule::StepLimits) => {
                 return self.delay(key, row, LIMIT_POLL, rejection.message);
             }
             Err(ApplyError::Rejected(rejection)) => {
@@ -109,7 +109,7 @@ impl Driver<'_, '_> {
         let until = wait.map(|wait| self.apply.time.saturating_add(wait));
         self.set_timer(key, &mut row, until.into_iter().chain(self.run.cleanup_by).min());
         self.set_stage(key, &mut row, stage);
-        self.run.live_runs += u32::from(stage == StepStage::Started && self.is_level_17());
+        self.run.live_runs += u32::from(stage == StepStage::Started && self.has(Rule::StepLimits));
         match (stage, row.run) {
             (StepStage::AwaitingSignal, _) => self.accept_signal(key.step),
             (StepStage::AwaitingEvent(value), _) => self.await_event(key.step, &row, value),
@@ -139,7 +139,7 @@ impl Driver<'_, '_> {
             ActionKind::Signal(_) => (StepStage::AwaitingSignal, None, action.timeout),
             ActionKind::Event(_) => {
                 let value = EventKey::of(payload.as_ref());
-                if self.is_level_17() {
+                if self.has(Rule::EventStepPositions) {
                     row.record = StepRecord { event_key: Some(value), ..Default::default() };
                 }
                 (StepStage::AwaitingEvent(value), None, action.timeout)
@@ -167,7 +167,7 @@ impl Driver<'_, '_> {
 
     /// Deletes the payload of a step that has started, unless it is still needed.
     fn release_payload(&mut self, key: StepKey, action: &Action) {
-        if action.with.is_some() && !(action.keeps_payload() && self.is_level_17()) {
+        if action.with.is_some() && !(action.keeps_payload() && self.has(Rule::Approvals)) {
             schema::delete_step_value(self.apply.overlay, self.run.id, key, StepValue::Input);
         }
     }
@@ -219,7 +219,7 @@ impl Driver<'_, '_> {
         let namespace = &name.namespace;
         self.apply.check_namespace_open(namespace)?;
         self.apply.check_payload(namespace, payload.as_ref())?;
-        if self.run.phase == Phase::Steps && !self.is_level_17() {
+        if self.run.phase == Phase::Steps && !self.has(Rule::StepLimits) {
             self.apply.check_quota(namespace, Counts { live_runs: 1, ..Counts::default() })?;
         }
         let mut keys = RunContext::default();
@@ -267,7 +267,7 @@ impl Driver<'_, '_> {
     /// Lets a step share the permit of the nearest workflow run above it that has the same concurrency key. Waiting for
     /// another permit could last for ever.
     pub fn lend_permit(&self, policy: &mut RunPolicy) -> StoreResult<bool> {
-        let Some(limit) = policy.concurrency.as_mut().filter(|_| self.is_level_17()) else { return Ok(false) };
+        let Some(limit) = policy.concurrency.as_mut().filter(|_| self.has(Rule::StepLimits)) else { return Ok(false) };
         for id in std::iter::once(&self.run.id).chain(self.run.ancestors.iter().rev()) {
             let held = schema::live_run(&self.apply.read(), *id)?.and_then(|run| run.flow.0?.flow.concurrency);
             if held.is_some_and(|held| held.key.split(LENT_PERMIT).next() == Some(&limit.key)) {

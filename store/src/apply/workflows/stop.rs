@@ -2,7 +2,8 @@
 //! visit everything that is active, one step or item at a time.
 
 use campanile_model::{
-    Millis, Phase, ReadySteps, RunId, RunState, StepKey, StepRow, StepSet, StepStage, StepState, Timestamp, limits,
+    Millis, Phase, ReadySteps, Rule, RunId, RunState, StepKey, StepRow, StepSet, StepStage, StepState, Timestamp,
+    limits,
 };
 use campanile_seam::sometimes;
 
@@ -34,7 +35,7 @@ impl Driver<'_, '_> {
     pub fn pass_deadline(&mut self) {
         let (was_stopping, earlier) = (self.run.is_stopping(), self.run.error.clone());
         self.cancel(None, "the run's deadline passed");
-        if self.is_level_17() && !was_stopping {
+        if self.has(Rule::StepDeadlines) && !was_stopping {
             let error =
                 if earlier.is_empty() { self.run.error.clone() } else { format!("{}; {earlier}", self.run.error) };
             self.run.outcome = None;
@@ -104,7 +105,7 @@ impl Driver<'_, '_> {
         let mut is_forced = self.run.forced || self.is_out_of_time();
         let has_cleanup = graph.first_undo.is_some() || graph.all_steps > graph.steps || !self.run.ancestors.is_empty();
         if !is_forced
-            && self.is_level_17()
+            && self.has(Rule::StepDeadlines)
             && let Some(mut run) = schema::live_run(&self.apply.read(), id)?
         {
             let is_sent = run.state == RunState::Running && run.work.is_none() && !run.is_parent();

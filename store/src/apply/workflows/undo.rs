@@ -4,8 +4,8 @@
 //! further run of its chain that starts no step.
 
 use campanile_model::{
-    Chain, Code, Items, Origin, Phase, RunContext, RunId, RunPolicy, StepKey, StepPart, StepRecord, StepRow, StepStage,
-    StepState, Undoing, WorkflowRun, limits, text,
+    Chain, Code, Items, Origin, Phase, Rule, RunContext, RunId, RunPolicy, StepKey, StepPart, StepRecord, StepRow,
+    StepStage, StepState, Undoing, WorkflowRun, limits, text,
 };
 use campanile_seam::sometimes;
 
@@ -21,7 +21,7 @@ impl Driver<'_, '_> {
     pub fn undo_step(&mut self, step: u32) -> StoreResult<()> {
         let (definition, row) = (self.definition(step)?, self.row(StepKey::whole(step))?);
         self.run.phase = Phase::Undo(definition.next_undo);
-        if definition.for_each.is_none() || !self.is_level_17() {
+        if definition.for_each.is_none() || !self.has(Rule::CompleteUndos) {
             return self.undo_result(StepKey::whole(step), &row);
         }
         // A step that has succeeded over an empty list has a result all the same.

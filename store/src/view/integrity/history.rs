@@ -1,6 +1,6 @@
 //! Checks the tables that are derived from tasks and runs: the run index, the history, backfills and calendars' users.
 
-use campanile_model::{Level, TaskStatus};
+use campanile_model::{Rule, TaskStatus};
 
 use super::{Rows, Violations};
 use crate::error::StoreResult;
@@ -10,7 +10,7 @@ use crate::view::View;
 impl View {
     pub(super) fn check_history(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let is_complete = !self.has_runs_to_index()?;
-        let listed = rows.finished.values().filter(|run| run.is_listed() && self.level() >= Level::V16).count();
+        let listed = rows.finished.values().filter(|run| run.is_listed() && self.level().has(Rule::RunIndex)).count();
         let indexed = schema::count_indexed_runs(self.read(), self.partition());
         violations.require(indexed == listed || (indexed < listed && !is_complete), || {
             format!("the run index has {indexed} runs, but {listed} have finished")

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use campanile_model::{
-    Level, Phase, RunId, StepCounts, StepKey, StepRow, StepSet, StepStage, StepState, Timer, WorkflowRun,
+    Phase, Rule, RunId, StepCounts, StepKey, StepRow, StepSet, StepStage, StepState, Timer, WorkflowRun,
 };
 
 use super::{Rows, Violations};
@@ -89,7 +89,8 @@ impl View {
         let cursor = schema::approvals_cursor(self.read(), self.partition())?;
         for run in runs {
             // A run that was cancelled by force below level 17 is not live, and so is never visited.
-            let is_indexed = self.level() >= Level::V17 && cursor.is_none_or(|after| run.id <= after) && !run.forced;
+            let is_indexed =
+                self.level().has(Rule::Approvals) && cursor.is_none_or(|after| run.id <= after) && !run.forced;
             for step in run.active.iter() {
                 if self.step_row(run.id, StepKey::whole(step))?.stage == StepStage::AwaitingSignal {
                     violations.require(listed.remove(&(run.id, step)) || !is_indexed, || {

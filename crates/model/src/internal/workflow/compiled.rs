@@ -7,7 +7,8 @@ use bincode::{Decode, Encode};
 use super::step_set::ReadySteps;
 use crate::internal::codec::{Versioned, extended_layout};
 use crate::{
-    EventWait, ForEach, Graph, Join, Json, Level, Millis, Rejection, Repeat, Retry, Signal, Step, TaskSpec, Workflow,
+    EventWait, ForEach, Graph, Join, Json, Level, Millis, Rejection, Repeat, Retry, Rule, Signal, Step, TaskSpec,
+    Workflow,
 };
 
 /// The settings of a workflow, and where its runs begin. Steps are numbered as in [`Graph`].
@@ -237,8 +238,8 @@ impl CompiledWorkflow {
             finally_roots: ReadySteps::default(),
             first_undo: None,
             event_steps: (0..).zip(&steps).filter_map(|(number, (step, _))| step.event().and(Some(number))).collect(),
-            undoes_children: level >= Level::V17,
-            has_signals: level >= Level::V17 && workflow.all_steps().any(|(_, step)| step.signal.is_some()),
+            undoes_children: level.has(Rule::CompleteUndos),
+            has_signals: level.has(Rule::Approvals) && workflow.all_steps().any(|(_, step)| step.signal.is_some()),
             cleanup_timeout: workflow.cleanup_timeout,
         };
         for number in graph.order {

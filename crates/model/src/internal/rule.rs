@@ -1,0 +1,147 @@
+//! The rules that began at a feature level. Code asks `level.has(rule)`, and compares no levels itself.
+//!
+//! A released level's list never changes. The level of a command or a field is in its own `since`.
+
+use super::level::Level;
+
+macro_rules! rules {
+    ($($level:ident { $($(#[$doc:meta])* $rule:ident,)* })*) => {
+        /// Behaviour that all members of a cluster must begin at the same log entry.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Rule {
+            $($($(#[$doc])* $rule,)*)*
+        }
+
+        impl Rule {
+            /// Returns the first level that has this rule.
+            pub const fn since(self) -> Level {
+                match self {
+                    $($(Self::$rule => Level::$level,)*)*
+                }
+            }
+        }
+    };
+}
+
+rules! {
+    V16 {
+        /// A token records the tokens that made it.
+        TokenMakers,
+        /// More header names count as credentials.
+        MoreSecretHeaders,
+        /// The audit log names the secrets that a task uses.
+        SecretUseAudit,
+        /// The `webhook-id`s of a cluster that was formed at this level end in its tag.
+        TaggedWebhookIds,
+        /// The leader asks followers how far they have applied.
+        AppliedIndexCalls,
+        /// A restore writes an entry, which can hold the cluster.
+        RestoreEntry,
+        /// Nodes record their zones.
+        NodeInfo,
+        /// Finished runs are indexed by state and time.
+        RunIndex,
+        /// Authors, pauses, outages, last results and compaction are recorded.
+        TaskHistory,
+        /// Namespaces have calendars, backfills and events.
+        CalendarsAndEvents,
+        /// Tasks can be workflows, and must not trigger each other in a cycle.
+        Workflows,
+        /// A node serves the log of any attempt.
+        AttemptLogs,
+        /// A trace context keeps its `tracestate`.
+        TraceState,
+        /// A run that workers decline or never confirm returns after a delay.
+        PostponedRuns,
+        /// The reply to a task's change counts the buffered runs that it cancelled.
+        CancelledCount,
+        /// A dedup key counts from its run's due time, and is freed if that run never began.
+        DedupFollowsRuns,
+        /// A dead letter stays if its replay would not start.
+        CheckedReplays,
+        /// A repeated stop keeps the first grace period.
+        FirstGraceStays,
+        /// A task that two `on_` fields name runs once.
+        OneRunPerSuccessor,
+        /// Parts and successors take their definition, priority and payload from the original run.
+        Inheritance,
+        /// A paused one-time task waits for its resume.
+        HeldOneShots,
+        /// Stored errors have the current wording.
+        PlainErrorTexts,
+    }
+    V17 {
+        /// Jobs have delays, labels and keys of their own, are counted, and outlast a change of their task.
+        Jobs,
+        /// Failed and missed work is counted, and outlasts its task's retention.
+        KeptFailures,
+        /// A task keeps the states of its last runs.
+        RecentResults,
+        /// An update with the same fires keeps the count of `remaining`.
+        RemainingSurvivesUpdates,
+        /// Workers report grace periods, handlers, stacks and last lines, and a lost one is named.
+        WorkerDetails,
+        /// Restarts of an attempt are counted, and runs that may kill workers are kept apart.
+        CrashLoopGuard,
+        /// Work has ids that derive from its cause, and so survive a restore.
+        WorkIds,
+        /// The time between a backup and its restore does not count.
+        RestoreGap,
+        /// Backup tasks are listed, and a restore cancels their runs.
+        BackupTasks,
+        /// Nodes record which commands they may run.
+        NodeCommands,
+        /// A change of calendars repeats no occurrence that was shifted.
+        CoveredOccurrences,
+        /// Calendars keep the titles of their days.
+        CalendarTitles,
+        /// A backfill takes no dedup key, waits for live runs, and never pauses its task.
+        SeparateBackfills,
+        /// Matches without a run are counted, and kept for a replay.
+        KeptMatches,
+        /// Each trigger has its own debounce keys, and may have a `max_wait`.
+        DebouncePerTrigger,
+        /// Loops of events are found by the tasks that they have passed.
+        EventChains,
+        /// A run is told that its event's data is base64.
+        BinaryEventData,
+        /// Sources record gaps, rejected messages and whether they are behind, and keep their position.
+        SourceProgress,
+        /// MQTT sessions are named by the cluster's tag, and end with their source.
+        MqttSessions,
+        /// Hooks keep counts and the ids of deliveries.
+        HookCounts,
+        /// An alert resolves only on evidence, and follows changes of its rule.
+        AlertEvidence,
+        /// The audit log names the secrets that an alert rule uses.
+        AlertSecretAudit,
+        /// Expressions have more syntax, macros and variables.
+        ExtendedExpressions,
+        /// A run and its retries share one record of results, and only the newest is retried.
+        RetryChains,
+        /// Items and child workflows are undone, and what is left undone is recorded.
+        CompleteUndos,
+        /// A run that replaces a workflow waits for its undos.
+        OverlapAwaitsCleanup,
+        /// Steps wait for quotas, and borrow the permits of the runs above them.
+        StepLimits,
+        /// A deadline fails its workflow, and a stopped step gets time to end.
+        StepDeadlines,
+        /// The parts of a step's run know their step.
+        StepParts,
+        /// A step fails if its join can never hold.
+        ImpossibleJoinsFail,
+        /// An event step sees each event since its run's cause, also in a retry.
+        EventStepPositions,
+        /// Waiting signals are listed with their data and starters, and can be rejected.
+        Approvals,
+    }
+}
+
+impl Level {
+    #[doc(hidden)]
+    pub const fn has(self, rule: Rule) -> bool {
+        self.0 >= rule.since().0
+    }
+}
