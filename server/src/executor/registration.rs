@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use campanile_model::{
-    AboutWorker, BUSY_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Level, NodeId, WorkerName,
+    AboutWorker, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Level, NodeId, WorkerDetails, WorkerName,
     excluded_nodes, labels_match, node_labels, node_worker, parse_private_queue,
 };
 use campanile_store::StoreError;
@@ -63,7 +63,7 @@ impl Executor {
     pub(super) fn worker_info(&self, namespace: &str) -> AboutWorker {
         let queues = self.served.get(namespace).into_iter().flatten().cloned().collect();
         let mut labels = self.labels.clone();
-        labels.extend(self.command_slots.clone().err().map(|reason| (BUSY_LABEL.to_owned(), reason)));
+        WorkerDetails { busy: self.command_slots.clone().err(), ..WorkerDetails::default() }.store_in(&mut labels);
         AboutWorker { queues, labels, ..AboutWorker::default() }
     }
 

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 
 use campanile_model::api::{EndedRun, Why, WhyView};
 use campanile_model::{
-    Admission, AttemptResult, BUSY_LABEL, BlockedOn, Code, Concurrency, EXCLUDED_HANDLERS_LABEL, EXCLUDED_NODES_LABEL,
-    EXEC_QUEUE, HANDLER_QUEUE, Labels, NodeId, OnEndState, QueueBinding, QueueStage, Run, RunId, RunPolicyState,
-    RunState, TaskName, TaskSpec, Timestamp, WorkerName, WorkerOrder, effective_wait_start, excluded_nodes,
-    labels_match, limits, templates,
+    Admission, AttemptResult, BlockedOn, Code, Concurrency, EXCLUDED_HANDLERS_LABEL, EXCLUDED_NODES_LABEL, EXEC_QUEUE,
+    HANDLER_QUEUE, Labels, NodeId, OnEndState, QueueBinding, QueueStage, Run, RunId, RunPolicyState, RunState,
+    TaskName, TaskSpec, Timestamp, WorkerName, WorkerOrder, effective_wait_start, excluded_nodes, labels_match, limits,
+    templates,
 };
 use campanile_raft::RunQuery;
 use campanile_store::{RunBlob, View, WorkerQuery};
@@ -190,7 +190,7 @@ impl Service {
                     (Why::RateReached, format!("queue {name:?} is limited to {rate}"), opens_at)
                 } else if let Some(worker) = &work.route.worker {
                     let row = view.worker(&WorkerName { namespace: namespace.clone(), name: worker.clone() })?;
-                    let busy = row.and_then(|mut row| row.about.labels.remove(BUSY_LABEL));
+                    let busy = row.as_ref().and_then(|row| row.about.busy());
                     let busy = busy.map(|reason| format!(", and it has no room ({reason})")).unwrap_or_default();
                     (Why::InLine, format!("only worker {worker:?} can claim it{busy}"), None)
                 } else if let Some(detail) = describe_unrunnable(view, (namespace, name), &work.route.labels, now)? {
@@ -452,7 +452,7 @@ fn describe_no_workers(
                 continue;
             }
             // A node's load holds back only its commands.
-            match row.about.labels.get(BUSY_LABEL).filter(|_| queue == EXEC_QUEUE || !queue.starts_with('@')) {
+            match row.about.busy().filter(|_| queue == EXEC_QUEUE || !queue.starts_with('@')) {
                 _ if row.order != WorkerOrder::Work => inactive.push(name),
                 Some(reason) => busy.push(format!("{name} ({reason})")),
                 None => return Ok(None),

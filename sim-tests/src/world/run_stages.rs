@@ -52,7 +52,7 @@ impl StageTracker {
         let before = self.limits.get(&task.id).copied();
         // A limit that was removed is recorded as `u32::MAX`.
         let concurrency = task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref());
-        let limit = concurrency.map(|concurrency| concurrency.limit).or(before.map(|_| u32::MAX))?;
+        let limit = concurrency.map(|concurrency| concurrency.permits()).or(before.map(|_| u32::MAX))?;
         self.limits.insert(task.id, limit);
         (before != Some(limit)).then(|| WorkEvent::TaskLimit { task: task.id, queue: route.queue.clone(), limit })
     }

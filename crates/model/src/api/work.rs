@@ -4,8 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AboutWorker, BUSY_LABEL, Code, EXCLUDED_NODES_LABEL, GRACE_LABEL, HANDLERS_LABEL, Json, Labels, Millis,
-    OccurrenceId, Part, Ratio, RunId, RunState, Timestamp, Token, WorkerOrder,
+    AboutWorker, Code, Json, Labels, Millis, OccurrenceId, Part, Ratio, RunId, RunState, Timestamp, Token, WorkerOrder,
 };
 
 /// The body of `POST …/claims`: a worker's request for runs.
@@ -574,12 +573,9 @@ impl WorkerView {
             _ if row.is_weak(now) => WorkerLife::Weak,
             _ => WorkerLife::Alive,
         };
-        let AboutWorker { capacity, mut labels, zone, version, queues } = row.about;
-        // These labels are internal.
-        labels.remove(EXCLUDED_NODES_LABEL);
-        labels.remove(HANDLERS_LABEL);
-        labels.remove(GRACE_LABEL);
-        let busy = labels.remove(BUSY_LABEL);
+        let labels = row.about.own_labels();
+        let busy = row.about.busy().map(str::to_owned);
+        let AboutWorker { capacity, zone, version, queues, .. } = row.about;
         let crate::WorkerState { since, heard_at, order, .. } = row;
         Self { name, state, since, heard_at, order, capacity, labels, zone, version, queues, busy }
     }

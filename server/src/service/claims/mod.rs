@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, ClaimRequest, ClaimResponse, Claimed, ClaimedRun, Held, RefusedQueue};
 use campanile_model::codec::encoded_len;
 use campanile_model::{
-    AboutWorker, BUSY_LABEL, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey,
-    GRACE_LABEL, HANDLERS_LABEL, Json, Labels, Millis, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp,
-    WorkerName, WorkerOrder, limits, private_queue,
+    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, DefinitionKey, Json, Labels,
+    Millis, Rejection, Reply, Rule, Run, RunId, TaskId, Timestamp, WorkerDetails, WorkerName, WorkerOrder, limits,
+    private_queue,
 };
 use campanile_seam::{self as seam, knob};
 use campanile_store::{RunBlob, View};
@@ -93,12 +93,8 @@ impl Service {
     ) -> ServiceResult<ClaimResponse> {
         let is_current = self.replica.levels().current().has(Rule::WorkerDetails);
         let grace = request.grace.filter(|_| is_current);
-        let internal_labels = [
-            (HANDLERS_LABEL, request.handlers.take().filter(|_| is_current)),
-            (GRACE_LABEL, grace.map(|grace| grace.to_string())),
-            (BUSY_LABEL, request.busy.clone()),
-        ];
-        request.labels.extend(internal_labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
+        let handlers = request.handlers.take().filter(|_| is_current);
+        WorkerDetails { handlers, grace, busy: request.busy.clone() }.store_in(&mut request.labels);
         let started = self.clock.instant();
         let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
         let claimed = self.wait_for_runs(by, namespace, request, started, effort).await?;

@@ -29,12 +29,6 @@ pub const NODE_LABEL: &str = "node";
 /// An internal selector key. Its value lists the nodes that cannot execute a run, separated by commas. Tasks cannot set
 /// it, because label keys cannot contain `=`.
 pub const EXCLUDED_NODES_LABEL: &str = "node!=";
-/// An internal label of workers, which holds [`crate::api::ClaimRequest::handlers`].
-pub const HANDLERS_LABEL: &str = "handlers=";
-/// An internal label of workers, which holds [`crate::api::ClaimRequest::grace`].
-pub const GRACE_LABEL: &str = "grace=";
-/// An internal label of workers, which holds [`crate::api::ClaimRequest::busy`].
-pub const BUSY_LABEL: &str = "busy=";
 /// An internal selector key. Its value lists the sets of handlers that lack one for a run, separated by commas.
 pub const EXCLUDED_HANDLERS_LABEL: &str = "handlers!=";
 

@@ -8,7 +8,7 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{GRACE_LABEL, Labels, default_weak_after};
+use super::{EXCLUDED_NODES_LABEL, Labels, default_weak_after};
 use crate::base::limits;
 use crate::internal::codec::{Trailing, Versioned, decode_extended, encode_extended};
 use crate::{Millis, RunId, Timestamp, Token};
@@ -39,7 +39,47 @@ pub struct AboutWorker {
     pub queues: Vec<String>,
 }
 
+// Level 17 stores these three values among a worker's labels, so they stay there. Use the methods of `AboutWorker` for
+// them, and give any new value a field.
+pub const HANDLERS_LABEL: &str = "handlers=";
+pub const GRACE_LABEL: &str = "grace=";
+pub const BUSY_LABEL: &str = "busy=";
+
+/// The values of a [`crate::api::ClaimRequest`] that are stored among the worker's labels.
+#[derive(Default)]
+pub struct WorkerDetails {
+    pub handlers: Option<String>,
+    pub grace: Option<Millis>,
+    pub busy: Option<String>,
+}
+
+impl WorkerDetails {
+    pub fn store_in(self, labels: &mut Labels) {
+        let grace = self.grace.map(|grace| grace.to_string());
+        let values = [(HANDLERS_LABEL, self.handlers), (GRACE_LABEL, grace), (BUSY_LABEL, self.busy)];
+        labels.extend(values.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
+    }
+}
+
 impl AboutWorker {
+    /// Returns the labels that the worker has given itself.
+    pub(crate) fn own_labels(&self) -> Labels {
+        let mut labels = self.labels.clone();
+        labels
+            .retain(|key, _| ![EXCLUDED_NODES_LABEL, HANDLERS_LABEL, GRACE_LABEL, BUSY_LABEL].contains(&key.as_str()));
+        labels
+    }
+
+    /// Returns the name of the worker's set of handlers.
+    pub fn handlers(&self) -> Option<&str> {
+        self.labels.get(HANDLERS_LABEL).map(String::as_str)
+    }
+
+    /// Returns why the worker has no room for more runs, if it has none.
+    pub fn busy(&self) -> Option<&str> {
+        self.labels.get(BUSY_LABEL).map(String::as_str)
+    }
+
     /// Returns how long the worker's leases may last past a run's timeout.
     pub fn grace(&self) -> Millis {
         self.labels.get(GRACE_LABEL).and_then(|grace| grace.parse().ok()).unwrap_or_default()
