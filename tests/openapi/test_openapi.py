@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+import jsonschema
 import pytest
 
 from harness import BINARY, DEADLINE_SECONDS, environment, wait_for
@@ -130,6 +131,30 @@ def test_references_have_no_object_default(document: Json) -> None:
         and any("$ref" in part for part in [schema, *schema.get("oneOf", []), *schema.get("anyOf", [])])
     ]
     expect_none("references have an object as their default", wrong)
+
+
+QUEUE = {"queue": {"name": "forms"}}
+TIMES = ["T09:00:00.123456+00:00", "T09:00:00.123456789Z", "t09:00:00z", " 09:00:00.5-03:30"]
+DURATIONS = ["90s", "1h30m", "1.5h", "0.25s", "PT1H30M", "PT0.5S", "86400000ms", "1h90m", "1m90s", "P0DT00H05M00S"]
+RESULT = {"run": "r1", "token": 1, "result": "fail"}
+ACCEPTED = [
+    *(("tasks", {"schedules": [{"at": f"2099-06-01{time}"}], "target": QUEUE}) for time in TIMES),
+    *(("tasks", {"schedules": [{"delay": "1d"}], "jitter": span, "target": QUEUE}) for span in DURATIONS),
+    *(("tasks", {"schedules": [{"delay": span}], "target": QUEUE}) for span in DURATIONS),
+    *(
+        ("completions", {"worker": "w", "runs": [{**RESULT, "retry": retry}]})
+        for retry in ["auto", "never", "timed_out", "5s"]
+    ),
+]
+
+
+@pytest.mark.parametrize(("resource", "body"), ACCEPTED)
+def test_an_accepted_request_passes_its_schema(url: str, document: Json, resource: str, body: Json) -> None:
+    path = f"/v1/namespaces/{{ns}}/{resource}"
+    response = httpx.post(url + path.format(ns="default"), json=body, timeout=DEADLINE_SECONDS, trust_env=False)
+    assert response.is_success and "invalid_field" not in response.text, response.text
+    schema = document["paths"][path]["post"]["requestBody"]["content"]["application/json"]["schema"]
+    jsonschema.Draft202012Validator({**schema, "components": document["components"]}).validate(body)
 
 
 def test_the_client_is_generated_without_warnings(generated: subprocess.CompletedProcess[str]) -> None:

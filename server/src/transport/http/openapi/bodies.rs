@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 pub const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._:/-]*$";
 /// Names of tokens, roles and secrets.
 pub const ACCESS_NAME: &str = "^[a-z0-9][a-z0-9.-]*$";
-/// An RFC 3339 timestamp with at most millisecond precision.
-pub const INSTANT: &str = r"^\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:[0-5]\d(\.\d{1,3}0*)?([Zz]|[+-]([01]\d|2[0-3]):[0-5]\d)$";
+/// An RFC 3339 timestamp. It is rounded down to the millisecond.
+pub const INSTANT: &str = r"^\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:[0-5]\d(\.\d+)?([Zz]|[+-]([01]\d|2[0-3]):[0-5]\d)$";
 const PRINTABLE: &str = "^[^\\u0000-\\u001f\\u007f-\\u009f]*$";
 /// A duration in units from weeks to milliseconds, or in ISO 8601. Only the last number may have a fraction.
 const DURATION: &str = "^(([0-9]{1,4}w)?([0-9]{1,5}d)?(([0-9]{1,6}h)?(([0-9]{1,7}m)?(([0-9]{1,9}s)?([0-9]{1,12}ms)?|\
@@ -25,48 +25,30 @@ const NON_ZERO: &str = "[1-9]";
 const PROGRAM: &str = "^(/([^./\\u0000][^/\\u0000]*|[.][^./\\u0000][^/\\u0000]*|[.][.][^/\\u0000]+|[.])?)+$";
 const NO_ZERO_BYTE: &str = "^[^\\u0000]*$";
 
-/// Returns, for each duration unit: its suffix, its length in milliseconds, and patterns for a remainder of less than
-/// one unit in the short form and in ISO 8601. Only the last number may have a fraction.
-fn units() -> [(&'static str, u64, String, String); 5] {
-    let (sixty, hours) = ("[0-5]?[0-9]", "([01]?[0-9]|2[0-3])");
-    let below =
-        |max: &str, unit: &str, remainder: &str| format!("(({max}{unit})?{remainder}|{max}([.][0-9]{{1,3}})?{unit})");
-    let in_second = "[0-9]{1,3}ms".to_owned();
-    let in_minute = below(sixty, "s", &in_second);
-    let in_hour = below(sixty, "m", &in_minute);
-    let in_day = below(hours, "h", &in_hour);
-    let in_week = format!("(([0-6]d)?{in_day}|[0-6]d)");
-    let iso_minute = format!("{sixty}([.][0-9]{{1,3}})?S");
-    let iso_hour = below(sixty, "M", &iso_minute);
-    let iso_day = format!("T{}", below(hours, "H", &iso_hour));
-    let iso_week = format!("(([0-6]D)?{iso_day}|[0-6]D)");
-    [
-        ("w", Millis::from_days(7).0, in_week, iso_week),
-        ("d", Millis::from_days(1).0, in_day, iso_day),
-        ("h", Millis::from_hours(1).0, in_hour, iso_hour),
-        ("m", Millis::from_mins(1).0, in_minute, iso_minute),
-        ("s", Millis::from_secs(1).0, in_second, String::new()),
-    ]
+/// A duration in several units. No pattern can add them up, so only the node checks its bounds.
+const SEVERAL_UNITS: &str = "^(PT?)?([0-9.]+([wdhmsWDHMS]|ms)T?){2,}$";
+
+/// Builds a pattern that every duration from `min` to `max` matches. `min` must be zero, or a power of ten milliseconds
+/// up to a second.
+pub fn duration_pattern(min: Millis, max: Millis) -> String {
+    format!("^({})$|{SEVERAL_UNITS}", one_unit_pattern(min, max))
 }
 
-/// Builds a pattern for durations from `min` to `max`, written as a count of one unit plus a remainder in smaller
-/// units. `min` must be zero, or a power of ten milliseconds up to a second.
-pub fn duration_pattern(min: Millis, max: Millis) -> String {
-    let mut alternatives = vec![format!("{}ms", integer_pattern(min.0.max(1).to_string().len(), max.0))];
+/// Builds a pattern without anchors for the durations from `min` to `max` that have one unit.
+fn one_unit_pattern(min: Millis, max: Millis) -> String {
+    let mut alternatives = vec![format!("0{{0,3}}{}ms", integer_pattern(min.0.max(1).to_string().len(), max.0))];
     if min == Millis(0) {
-        alternatives.push("0(ms|[wdhms])|P(0[WD]|T0[HMS])".to_owned());
+        alternatives.push("0{1,3}(ms|[wd]|([.]0{1,3})?[hms])|P(0[WD]|T0{1,3}([.]0{1,3})?[HMS])".to_owned());
     }
-    for (unit, length, remainder, iso_remainder) in units() {
+    for (unit, length) in [("w", 604_800_000), ("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)] {
         let (max_count, iso) = (max.0 / length, unit.to_ascii_uppercase());
         let (prefix, fraction) = if length < Millis::from_days(1).0 { ("PT", "([.][0-9]{1,3})?") } else { ("P", "") };
-        if max_count > 0 {
-            let count = integer_pattern(1, max_count);
-            alternatives.push(format!("0?{count}{unit}|{prefix}0?{count}{iso}"));
-        }
-        if max_count > 1 {
-            let count = integer_pattern(1, max_count - 1);
-            alternatives.push(format!("0?{count}({fraction}{unit}|{unit}{remainder})"));
-            alternatives.push(format!("{prefix}0?{count}({fraction}{iso}|{iso}{iso_remainder})"));
+        for (most, fraction) in [(max_count, &*fraction.replace("[0-9]", "0")), (max_count.saturating_sub(1), fraction)]
+        {
+            if most > 0 {
+                let number = format!("0{{0,3}}{}{fraction}", integer_pattern(1, most));
+                alternatives.push(format!("{number}{unit}|{prefix}{number}{iso}"));
+            }
         }
         // Fractions below one unit, where the smallest value of that form is at least `min`.
         for (thousandths, part) in [(1, "00[1-9]"), (10, "0[1-9][0-9]?"), (100, "[1-9][0-9]{0,2}")] {
@@ -75,7 +57,7 @@ pub fn duration_pattern(min: Millis, max: Millis) -> String {
             }
         }
     }
-    format!("^({})$", alternatives.join("|"))
+    alternatives.join("|")
 }
 
 /// Builds a pattern for a rate whose period is at most one day.
@@ -175,7 +157,7 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         ("Timestamp", "", matching(INSTANT)),
         ("Millis", "", json!({"minLength": 2, "pattern": DURATION})),
         ("Rate", "", matching(&rate_pattern())),
-        ("RetryAsked", "", matching(&format!("{DURATION}|^(auto|never)$"))),
+        ("RetryAsked", "", matching(&format!("{DURATION}|^(auto|never|timed_out)$"))),
         ("Target", "", json!({ "maxProperties": 1 })),
         ("Ratio", "", at_least(0)),
         ("NodeId", "", at_least(0)),
@@ -377,12 +359,10 @@ mod tests {
     }
 
     #[test]
-    fn duration_patterns_match_only_durations_within_bounds() {
+    fn a_duration_in_one_unit_matches_only_within_its_bounds() {
         let mut runner = TestRunner::deterministic();
         for (min, max) in BOUNDS {
-            let pattern = duration_pattern(min, max);
-            // The string generator does not support anchors.
-            let texts = proptest::string::string_regex(pattern.trim_matches(['^', '$'])).unwrap();
+            let texts = proptest::string::string_regex(&one_unit_pattern(min, max)).unwrap();
             for _ in 0..500 {
                 let text = texts.new_tree(&mut runner).unwrap().current();
                 let span: Millis = text.parse().unwrap_or_else(|error| panic!("{text}: {error}"));
@@ -394,8 +374,28 @@ mod tests {
     #[test]
     fn patterns_agree_with_the_parsers() {
         for text in [
-            "PT1H30M", "PT1M30S", "PT0.5S", "P1DT12H", "P1W2DT3H", "PT1.5H", "PT90M", "0.100s", "0.5h", "05m", "1h05m",
-            "1m30.5s", "1d1.5h", "2h3s4ms", "0m", "PT0S",
+            "PT1H30M",
+            "PT1M30S",
+            "PT0.5S",
+            "P1DT12H",
+            "P1W2DT3H",
+            "PT1.5H",
+            "PT90M",
+            "0.100s",
+            "0.5h",
+            "05m",
+            "1h05m",
+            "1m30.5s",
+            "1d1.5h",
+            "2h3s4ms",
+            "0m",
+            "PT0S",
+            "1h90m",
+            "0h0m5s",
+            "P0DT00H05M00S",
+            "24.0h",
+            "0.000s",
+            "007s",
         ] {
             let span: Millis = text.parse().unwrap();
             assert!(is_match(text, DURATION), "{text}");
