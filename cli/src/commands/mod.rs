@@ -22,6 +22,7 @@ mod examples;
 mod failure;
 mod forecast;
 mod graph;
+mod groups;
 mod hook;
 mod import;
 mod init;
@@ -52,7 +53,7 @@ use std::io::{self, Write as _};
 use std::num::{IntErrorKind, ParseIntError};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use connection::Connection;
 use failure::{Exit, Failure};
@@ -192,7 +193,9 @@ enum Command {
 /// Parses the arguments, runs the command and reports its error. Clap handles usage errors (exit status 2) and `--help`
 /// (0).
 pub fn main() -> ExitCode {
-    let cli = Cli::try_parse().unwrap_or_else(|error| exit_with_usage_error(&error));
+    let matches = groups::with_grouped_help(Cli::command()).try_get_matches();
+    let parsed = matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches));
+    let cli = parsed.unwrap_or_else(|error| exit_with_usage_error(&error));
     let mut output = Output::new(cli.json);
     let result = cli.command.run(&cli.connection, &mut output).and_then(|()| output.flush());
     let exit = match result {
@@ -282,6 +285,17 @@ mod tests {
     #[test]
     fn command_tree_is_valid() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let cli = Cli::command();
+        let visible = cli.get_subcommands().filter(|command| !command.is_hide_set());
+        let mut commands: Vec<_> = visible.map(clap::Command::get_name).collect();
+        let mut grouped = groups::GROUPS.map(|(_, names)| names).concat();
+        commands.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, commands);
     }
 
     /// An option with the same id as a global option would silently receive that option's value.

@@ -1,15 +1,22 @@
-//! Generates the command line reference page from the command tree, and tests that the page is current.
+//! Generates the command line reference from the command tree, and tests that its pages are current.
+
+use std::collections::BTreeMap;
 
 use clap::{Command, CommandFactory};
 
+use super::groups::{GROUPS, about};
 use super::{Cli, failure};
+use crate::config::page::assert_page_is_current;
 
-const PAGE: &str = "../docs/reference/cli.md";
+/// The folder of the commands' pages. The index has the same name.
+const FOLDER: &str = "../docs/reference/cli";
+/// Sections of the help that are printed each time. Any other is a group of flags that commands may share.
+const OWN_SECTIONS: [&str; 4] = ["Commands", "Arguments", "Options", "Examples"];
 
-fn page() -> String {
+fn index(root: &Command) -> String {
     let mut text = format!(
         "# Command line\n\n\
-         This page is generated from the program (`UPDATE_DOCS=1 cargo test -p campanile-cli`); `campanile help` and\n\
+         These pages are generated from the program (`UPDATE_DOCS=1 cargo test -p campanile-cli`); `campanile help` and\n\
          `campanile help COMMAND` show the same text.\n\n\
          By default, commands print text. `--json` prints one JSON document on standard output instead: the API's\n\
          response, with RFC 3339 instants. A list is an object with `items`, and `next_page_token` if there are more\n\
@@ -27,23 +34,36 @@ fn page() -> String {
          ```text\n{}\n```\n",
         failure::EXIT_STATUS_HELP
     );
-    let mut root = without_env_values(Cli::command());
-    root.build();
-    append(&mut text, &mut root, "campanile");
+    let options = help(root.clone().help_template("Global options:\n{options}"));
+    text += &format!("\nEvery command takes these flags:\n\n```text\n{options}\n```\n");
+    for (title, names) in GROUPS {
+        text += &format!("\n## {title}\n\n| Command | Does |\n|---|---|\n");
+        for name in names {
+            text += &format!("| [{name}](cli/{name}.md) | {} |\n", about(root, name));
+        }
+    }
     text
 }
 
-fn append(text: &mut String, command: &mut Command, path: &str) {
-    // Global options are listed only once, under `campanile`.
-    let help = if path == "campanile" { command.render_help() } else { without_globals(command).render_help() };
-    let help: String = help.to_string().lines().map(|line| format!("{}\n", line.trim_end())).collect();
-    text.push_str(&format!("\n## `{path}`\n\n```text\n{}\n```\n", help.trim_end()));
-    let names: Vec<String> = command.get_subcommands().map(|sub| sub.get_name().to_owned()).collect();
-    for name in names.iter().filter(|name| *name != "help") {
-        if let Some(sub) = command.find_subcommand_mut(name) {
-            append(text, sub, &format!("{path} {name}"));
+fn help(mut command: Command) -> String {
+    command.render_help().to_string().trim_end().lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
+}
+
+/// Describes a command and its subcommands. `printed` has the groups of flags on the page so far, with their commands.
+fn describe(command: &Command, path: &str, printed: &mut BTreeMap<String, String>) -> String {
+    let help = help(without_globals(command));
+    let sections = help.split("\n\n").map(|section| match section.split_once(":\n") {
+        Some((title, _)) if !OWN_SECTIONS.contains(&title) => {
+            let first = printed.entry(section.to_owned()).or_insert_with(|| path.to_owned());
+            if first == path { section.to_owned() } else { format!("{title}: the flags of `{first}`") }
         }
+        _ => section.to_owned(),
+    });
+    let mut text = format!("# `{path}`\n\n```text\n{}\n```\n", sections.collect::<Vec<_>>().join("\n\n"));
+    for sub in command.get_subcommands().filter(|sub| sub.get_name() != "help") {
+        text += &format!("\n#{}", describe(sub, &format!("{path} {}", sub.get_name()), printed));
     }
+    text
 }
 
 /// Hides the current values of environment variables, which must not end up on the page.
@@ -53,12 +73,20 @@ fn without_env_values(command: Command) -> Command {
 
 fn without_globals(command: &Command) -> Command {
     command.clone().mut_args(|arg| {
-        let global = ["endpoint", "namespace", "json", "help"].contains(&arg.get_id().as_str());
+        let global = arg.is_global_set() || arg.get_id() == "help";
         if global { arg.hide(true) } else { arg }
     })
 }
 
 #[test]
 fn cli_reference_is_current() {
-    crate::config::page::assert_page_is_current(PAGE, &page());
+    let mut root = without_env_values(Cli::command());
+    root.build();
+    assert_page_is_current(&format!("{FOLDER}.md"), &index(&root));
+    std::fs::create_dir_all(FOLDER).unwrap();
+    for name in GROUPS.iter().flat_map(|(_, names)| *names) {
+        let page = describe(root.find_subcommand(name).unwrap(), &format!("campanile {name}"), &mut BTreeMap::new());
+        let footer = "The [command line](../cli.md) page has the global flags and the exit statuses.";
+        assert_page_is_current(&format!("{FOLDER}/{name}.md"), &format!("{page}\n{footer}\n"));
+    }
 }

@@ -223,6 +223,7 @@ fn help_names_every_command_and_the_exit_statuses() {
         assert!(help.contains(text), "{text} is not in:\n{help}");
     }
     assert!(help.contains("4  the outcome"), "{help}");
+    assert!(help.contains("\nControl access:\n  namespace "), "{help}");
     let task = succeeds(&["task", "--help"]);
     for verb in ["create", "get", "list", "update", "delete", "pause", "resume", "trigger", "preview", "runs", "ledger"]
     {

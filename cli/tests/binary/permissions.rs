@@ -240,8 +240,9 @@ fn table(required: &BTreeMap<&str, BTreeSet<Right>>) -> String {
 
 #[test]
 fn every_command_is_covered() {
-    let reference = include_str!("../../../docs/reference/cli.md");
-    let headings = reference.lines().filter_map(|line| line.strip_prefix("## `campanile ")?.strip_suffix('`'));
+    let pages = std::fs::read_dir("../docs/reference/cli").unwrap();
+    let reference: String = pages.map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap()).collect();
+    let headings = reference.lines().filter_map(|line| line.split_once("# `campanile ")?.1.strip_suffix('`'));
     let headings: Vec<&str> = headings.collect();
     let is_group = |name: &&&str| headings.iter().any(|other| other.starts_with(&format!("{name} ")));
     let is_online = |name: &&&str| !OFFLINE.contains(*name) && !is_group(name);
