@@ -201,10 +201,6 @@ fn modules_have_no_dependency_cycle() {
                 remaining.entry(from).or_default().insert(to);
             }
         }
-        if name == "sim-tests" {
-            // Its checkers, scenarios and workloads still name each other. Its command line must be in no cycle.
-            remaining.retain(|module, _| module.starts_with("cli") || module == "world");
-        }
         checked += remaining.len();
         // Sort topologically, as for the crates.
         while !remaining.is_empty() {

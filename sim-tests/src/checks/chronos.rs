@@ -30,9 +30,9 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use campanile_model::{Millis, Overlap, RunId, RunState, TaskId, TaskSpec, TaskStatus, Timestamp};
 use campanile_seam::sim::Bound;
 
-use super::coverage;
 use super::no_lost_fire::healed_at;
 use super::operations::operations;
+use super::support::task_timeline::coverage;
 use super::support::task_timeline::{DecisionKind, TaskTimeline, build_timelines};
 use super::{finding, violation};
 use crate::history::{Action, Event, History, Outcome};

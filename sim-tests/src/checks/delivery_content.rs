@@ -14,10 +14,10 @@ use sha2::Sha256;
 
 use super::index::{Delivered, Facts};
 use super::report::Report;
-use super::support::spans::{Span, Spans};
+use super::spans::{Span, Spans};
 use crate::history::{Action, Event, Outcome, Request, RunRow, Source};
+use crate::scenario::receiver_paths::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
 use crate::verdict::Finding;
-use crate::workload::receiver::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
 
 /// The placeholder that reads return instead of a secret.
 const REDACTED: &str = "whsec_***";

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use campanile_model::api::LedgerView;
 use campanile_model::{Kind, Reason, RunState, Tally, TaskId, Timestamp};
 
-use super::coverage::gaps;
+use super::support::task_timeline::coverage::gaps;
 use super::support::task_timeline::{Decision, DecisionKind, TaskTimeline, build_timelines};
 use super::{finding, violation};
 use crate::history::{Event, History};

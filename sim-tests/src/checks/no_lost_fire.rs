@@ -13,8 +13,8 @@ use campanile_model::api::Change;
 use campanile_model::{CatchUpPolicy, Millis, Overlap, Reason, RunId, TaskId, TaskSpec, TaskStatus, Timestamp, limits};
 use campanile_seam::sim::Bound;
 
-use super::coverage::{self, Gap, gaps};
 use super::operations::operations;
+use super::support::task_timeline::coverage::{self, Gap, gaps};
 use super::support::task_timeline::{DecisionKind, TaskTimeline, build_timelines};
 use super::{finding, violation};
 use crate::history::{Action, Event, History, Outcome};

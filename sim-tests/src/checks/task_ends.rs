@@ -15,9 +15,9 @@ use campanile_model::{
 };
 use campanile_seam::sim::Bound;
 
-use super::coverage::{keeps_one_time_schedule, keeps_schedule};
 use super::index::Facts;
 use super::report::Report;
+use super::support::task_timeline::coverage::{keeps_one_time_schedule, keeps_schedule};
 use crate::history::{Action, Event, RunRow, TaskRow};
 use crate::oracle::{self, Anchors};
 use crate::verdict::Finding;

@@ -10,8 +10,8 @@ use campanile_model::RunId;
 
 use super::index::Facts;
 use super::report::Report;
+use super::spans::Span;
 use super::support::lease_intervals::{WorkerLease, WorkerRuns};
-use super::support::spans::Span;
 use crate::history::{Claimed, Event, RunStage, StageChange, WorkEvent};
 use crate::verdict::Finding;
 use crate::workload::workers::{BURST_QUEUE, COMBINED_LIMITS_QUEUE, LIMIT_REMOVAL_QUEUE, RATE_QUEUE, REORDER_QUEUE};

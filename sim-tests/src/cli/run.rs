@@ -72,7 +72,8 @@ impl Run {
             replay: Some(self.case.replay_command(seed)),
         };
         let verdict = check_history(&simulated.history);
-        simulated.history.add_messages(simulated.messages, &verdict);
+        let violation_times: Vec<u64> = verdict.violations().map(|violation| violation.t).collect();
+        simulated.history.add_messages(simulated.messages, &violation_times);
         let summary = Summary::new(&simulated.history, &verdict, facts);
         self.files.write(&simulated.history, &summary)?;
         out.print(&summary, report::text)?;

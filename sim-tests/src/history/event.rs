@@ -8,7 +8,6 @@ use campanile_seam::sim::Bound;
 use serde::{Deserialize, Serialize};
 
 use super::access::AuthEvent;
-use super::action::{Action, Outcome};
 use super::calendar::CalendarEvent;
 use super::definition::DefinitionEvent;
 use super::inbox::InboxEvent;
@@ -18,6 +17,7 @@ use super::order::OrderEvent;
 use super::rows::{RaftState, Rows, RunRow, TaskRow};
 use super::work::WorkEvent;
 use super::workflow::WorkflowEvent;
+use super::{Action, Outcome};
 use crate::plan::{Bounds, PlannedFault};
 use crate::scenario::{Expect, Scenario, TimeScale};
 
@@ -53,7 +53,7 @@ pub struct Header {
     /// After the faults have ended, what is due fires within this time.
     pub lateness_bound_ms: i64,
     /// Product bounds that differ from their defaults. Checkers read them through [`Header::bound`].
-    #[serde(default, skip_serializing_if = "Bounds::is_empty", deserialize_with = "crate::scenario::aliases::bounds")]
+    #[serde(default, skip_serializing_if = "Bounds::is_empty", deserialize_with = "crate::plan::aliases::bounds")]
     pub bounds: Bounds,
     /// The nodes' signing secret for tasks that have none of their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -374,7 +374,7 @@ pub enum Event {
     },
     /// How often a coverage mark was hit.
     Sometimes {
-        #[serde(deserialize_with = "crate::scenario::aliases::mark")]
+        #[serde(deserialize_with = "crate::plan::aliases::mark")]
         mark: String,
         count: u64,
     },

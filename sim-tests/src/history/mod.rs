@@ -11,7 +11,6 @@
 //! A checker that needs events which a source lacks reports that instead of passing.
 
 mod access;
-mod action;
 mod calendar;
 mod definition;
 pub mod event;
@@ -20,14 +19,14 @@ mod inbox;
 mod job;
 mod operator;
 mod order;
-mod paging;
 mod restore;
 mod rows;
 mod work;
 mod workflow;
 
+pub use crate::plan::action::*;
+pub use crate::plan::paging::{LedgerFilter, Paging, TaskFilter};
 pub use access::{AuthEvent, AuthOutcome};
-pub use action::*;
 pub use calendar::{CalendarEvent, StartedBackfill};
 pub use definition::{CreatedTask, DefinitionEvent, Owner, RunCause, StartedRun};
 pub use event::*;
@@ -36,7 +35,6 @@ pub use inbox::{InboxEvent, Sample};
 pub use job::{Job, JobEvent};
 pub use operator::{ChangeOutcome, ClusterChange, Members};
 pub use order::OrderEvent;
-pub use paging::{LedgerFilter, Paging, TaskFilter};
 pub use restore::RestoreEvent;
 pub use rows::*;
 pub use work::{
@@ -44,8 +42,6 @@ pub use work::{
     WorkEvent,
 };
 pub use workflow::{RunRequest, WorkflowEvent};
-
-use crate::verdict::Verdict;
 
 /// Messages within this many microseconds of a violation are kept.
 const MESSAGE_WINDOW_US: u64 = 1_000_000;
@@ -66,8 +62,7 @@ impl History {
     }
 
     /// Adds the messages near each violation, for diagrams. Keeping all of them would dominate the history.
-    pub fn add_messages(&mut self, messages: Vec<Message>, verdict: &Verdict) {
-        let violation_times: Vec<u64> = verdict.violations().map(|violation| violation.t).collect();
+    pub fn add_messages(&mut self, messages: Vec<Message>, violation_times: &[u64]) {
         let is_near = |t: u64| violation_times.iter().any(|violated| violated.abs_diff(t) <= MESSAGE_WINDOW_US);
         let near = messages.into_iter().filter(|message| is_near(message.t)).take(MAX_MESSAGES);
         self.events.extend(near.map(Timed::from));

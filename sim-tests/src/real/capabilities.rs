@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 
 use campanile_model::Millis;
 
-use super::sandbox::Sandbox;
 use crate::history::OmittedFault;
 use crate::plan::Plan;
 use crate::scenario::{Scenario, faults};
-use crate::workload::generate;
 
 /// Faults that need a network namespace for each node.
 pub const NEED_NETWORK: [&str; 7] =
@@ -44,7 +42,7 @@ pub fn fault_kinds(scenario: &Scenario) -> Vec<String> {
 fn swarm_kinds(scenario: &Scenario) -> Vec<String> {
     match &scenario.swarm {
         None => Vec::new(),
-        Some(swarm) if swarm.kinds.is_empty() => generate::KINDS.iter().map(|kind| (*kind).to_owned()).collect(),
+        Some(swarm) if swarm.kinds.is_empty() => faults::GENERATED.iter().map(|kind| (*kind).to_owned()).collect(),
         Some(swarm) => swarm.kinds.clone(),
     }
 }
@@ -58,11 +56,11 @@ pub struct Capabilities {
 }
 
 impl Capabilities {
-    pub fn detect(sandbox: &Sandbox) -> Self {
-        let why = |reason: &str| reason.to_owned();
+    /// The arguments say why network faults and disk faults are unavailable, if they are.
+    pub fn new(no_network: Option<&str>, no_disks: Option<&str>) -> Self {
         Self {
-            no_network: sandbox.network().err().map(why),
-            no_disks: sandbox.disks().err().map(why),
+            no_network: no_network.map(str::to_owned),
+            no_disks: no_disks.map(str::to_owned),
             omitted: BTreeMap::new(),
         }
     }

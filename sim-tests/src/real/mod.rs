@@ -98,7 +98,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
         scenario.nodes = Scenario::default().nodes;
     }
     let sandbox = Sandbox::prepare(&scenario)?;
-    let mut capabilities = Capabilities::detect(&sandbox);
+    let mut capabilities = Capabilities::new(sandbox.network().err(), sandbox.disks().err());
     capabilities.restrict(&mut scenario);
     let rng = SmallRng::seed_from_u64(job.seed ^ SEED_SALT);
 

@@ -1,42 +1,19 @@
 //! Validates a parsed scenario: faults and nodes must exist, numbers must be in range, and expectations must be
 //! achievable.
 
-use campanile_model::{Code, Millis, NodeId, Rejection, Target, TaskSpec};
+use campanile_model::{Code, Millis, NodeId, Target, TaskSpec};
 use campanile_seam::sim::{Bound, Mark};
 use campanile_server::check_definition;
 
-use super::{NODES_FROM_SEED, Scenario, TimeScale, Workload, faults, nearest, workflows};
-use crate::history::{Action, UNNAMED};
+use super::validation::{ValidationError, check_task, describe, unknown_name};
+use super::{NODES_FROM_SEED, Scenario, TimeScale, Workload, faults, workflows};
+use crate::plan::action::{Action, UNNAMED};
 use crate::plan::{Fault as Kind, NodeRole, NodeSelector, PlannedFault};
-use crate::workload::generate;
-
-/// A validation error and its position in the scenario file.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ValidationError {
-    /// The keys and array indices that lead to the value from the top of the file.
-    pub path: Vec<String>,
-    pub message: String,
-}
-
-impl ValidationError {
-    pub fn new(path: impl IntoIterator<Item = impl ToString>, message: impl Into<String>) -> Self {
-        Self { path: path.into_iter().map(|step| step.to_string()).collect(), message: message.into() }
-    }
-}
 
 type Result<T = ()> = std::result::Result<T, ValidationError>;
 
 fn require(condition: bool, path: &[&str], message: impl FnOnce() -> String) -> Result {
     if condition { Ok(()) } else { Err(ValidationError::new(path, message())) }
-}
-
-pub(super) fn unknown_name<'c>(what: &str, given: &str, known: impl IntoIterator<Item = &'c str> + Clone) -> String {
-    match nearest(given, known.clone()) {
-        Some(near) => format!("unknown {what} {given:?}; did you mean {near:?}?"),
-        None => {
-            format!("unknown {what} {given:?}; expected one of {}", known.into_iter().collect::<Vec<_>>().join(", "))
-        }
-    }
 }
 
 /// Parses entry `i` of `[[faults]]`.
@@ -261,18 +238,6 @@ fn check_definitions(scenario: &Scenario) -> Result {
     Ok(())
 }
 
-/// Checks that the API would accept the task. Otherwise nothing would fire, and every checker would pass trivially.
-pub(super) fn check_task(scenario: &Scenario, name: &str, spec: &TaskSpec) -> std::result::Result<(), String> {
-    check_definition(name, spec, scenario.start).map_err(describe)
-}
-
-pub(super) fn describe(rejection: Rejection) -> String {
-    match rejection.field {
-        Some(field) => format!("{field}: {}", rejection.message),
-        None => rejection.message,
-    }
-}
-
 type FieldResult = std::result::Result<(), (&'static str, String)>;
 
 fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
@@ -389,8 +354,8 @@ fn check_swarm(scenario: &Scenario) -> Result {
     let Some(swarm) = &scenario.swarm else { return Ok(()) };
     for (i, name) in swarm.kinds.iter().enumerate() {
         let message = match faults::by_name(name) {
-            None => unknown_name("fault", name, generate::KINDS),
-            Some(_) if generate::KINDS.contains(&name.as_str()) => continue,
+            None => unknown_name("fault", name, faults::GENERATED),
+            Some(_) if faults::GENERATED.contains(&name.as_str()) => continue,
             Some(_) => format!("a swarm cannot generate {name}; list it under [[faults]]"),
         };
         return Err(ValidationError::new(["swarm", "kinds", &i.to_string()], message));

@@ -10,14 +10,17 @@ use campanile_definitions::{self as reader, Kind, Resource, Resources};
 use campanile_model::secrets::has_only_references;
 use campanile_model::{
     CalendarSpec, HttpTarget, Json, Level, Millis, QueueSettings, Rejection, Target, TaskName, TaskSpec, TaskStatus,
-    Timestamp,
+    Timestamp, Trigger,
 };
 use campanile_server::check_definition;
 use campanile_timer::{Anchors, crontab};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-use crate::workload::definitions::{NAMESPACE, SECRET};
-use crate::workload::receiver::has_scripted_path;
+use crate::scenario::receiver_paths::has_scripted_path;
+
+pub const NAMESPACE: &str = "definitions";
+/// The value of every secret. It is also a valid signing secret.
+pub const SECRET: &str = "whsec_dGhlIHNpbXVsYXRvcidzIG93biB2YWx1ZQ==";
 
 /// What an export has in place of a secret.
 const HIDDEN: &str = "whsec_***";
@@ -133,7 +136,7 @@ impl Definitions {
     /// triggers.
     pub fn plain_tasks(&self) -> BTreeSet<String> {
         let mut events = self.tasks.values().flat_map(|spec| &spec.triggers);
-        if self.resources.keys().any(|(kind, _)| *kind == Kind::Alert) || events.any(super::jobs::is_for_own_events) {
+        if self.resources.keys().any(|(kind, _)| *kind == Kind::Alert) || events.any(is_for_own_events) {
             return BTreeSet::new();
         }
         let triggered = self.triggered();
@@ -157,7 +160,7 @@ impl Definitions {
                 return fail("it would trigger itself".into());
             }
             if self.states.get(name) != Some(&TaskStatus::Finished) {
-                self.check_task(name, spec, start).or_else(|rejection| fail(super::check::describe(rejection)))?;
+                self.check_task(name, spec, start).or_else(|rejection| fail(super::validation::describe(rejection)))?;
             }
         }
         Ok(())
@@ -260,4 +263,9 @@ pub fn fits_a_scenario(spec: &TaskSpec) -> bool {
     from_toml.as_ref() == Some(spec)
         && spec.timeout.max(spec.retry.initial) <= LONGEST_PLAIN_WAIT
         && spec.receivers().into_iter().flatten().all(|http| !has_scripted_path(&http.url))
+}
+
+/// Returns whether a trigger selects the cluster's own events.
+pub fn is_for_own_events(trigger: &Trigger) -> bool {
+    trigger.event.kind.starts_with("campanile.")
 }

@@ -142,6 +142,52 @@ pub fn by_name(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == super::aliases::current(name))
 }
 
+/// All fault kinds that can be generated. Their order decides what a seed draws.
+pub const GENERATED: [&str; 42] = [
+    "partition",
+    "one_way",
+    "isolate",
+    "leader_in_minority",
+    "leader_in_majority",
+    "flap",
+    "swizzle",
+    "loss",
+    "delay",
+    "replay",
+    "clog",
+    "kill",
+    "power_cut",
+    "power_cut_all",
+    "rolling_restart",
+    "restart_storm",
+    "pause",
+    "terminate",
+    "slow_disk",
+    "fail_sync",
+    "disk_errors",
+    "disk_full",
+    "bit_flip",
+    "wipe_disk",
+    "clock_jump",
+    "clock_drift",
+    "clock_freeze",
+    "add_node",
+    "transfer_leader",
+    "receiver_hangs",
+    "receiver_answers",
+    "receiver_slow",
+    "receiver_gone",
+    "rolling_upgrade",
+    "receiver_flaky",
+    "lose_node",
+    "inbound_cut",
+    "outbound_cut",
+    "peer_port_closed",
+    "wrong_address",
+    "remove_node",
+    "panic",
+];
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

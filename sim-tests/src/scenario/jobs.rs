@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use campanile_definitions::documents::{self, to_yaml};
-use campanile_model::{Json, Millis, Step, TaskSpec, Trigger};
+use campanile_model::{Json, Millis, Step, TaskSpec};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-use super::check::unknown_name;
-use super::definitions::Definitions;
+use super::definitions::{Definitions, is_for_own_events};
+use super::validation::unknown_name;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -32,11 +32,6 @@ pub struct Job {
 /// Returns the name of a step in jobs and reports.
 pub fn step_label(workflow: &str, step: &str) -> String {
     format!("{workflow}/{step}")
-}
-
-/// Returns whether a trigger selects the cluster's own events.
-pub fn is_for_own_events(trigger: &Trigger) -> bool {
-    trigger.event.kind.starts_with("campanile.")
 }
 
 /// Returns a task's steps and `finally` steps, if it is a workflow.

@@ -6,21 +6,22 @@ use std::collections::BTreeMap;
 use campanile_model::{Millis, TaskSpec, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize};
 
-pub(crate) mod aliases;
 mod check;
 pub mod definitions;
 pub mod faults;
 pub mod jobs;
 pub(crate) mod nearest;
 mod read;
+pub mod receiver_paths;
 #[cfg(test)]
 mod stories_tests;
+mod validation;
 pub mod workflows;
 
 pub use nearest::nearest;
 pub use read::{ScenarioError, read, read_str};
 
-use crate::plan::{Bounds, Plan, PlannedFault, PlannedOperation};
+use crate::plan::{Bounds, Plan, PlannedFault, PlannedOperation, aliases};
 
 /// The scenario that is used when none is given.
 pub const DEFAULT: &str = include_str!("../../scenarios/default.toml");

@@ -11,9 +11,10 @@ use campanile_model::{Millis, TaskSpec, Timestamp};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
-use super::check::{self, ValidationError};
+use super::check;
 use super::definitions::{Definitions, fits_a_scenario};
 use super::jobs::{Job, Samples};
+use super::validation::ValidationError;
 use super::workflows::Scripts;
 use super::{Expect, Scenario, Swarm, TimeScale, Workload, aliases, nearest};
 use crate::plan::{Bounds, PlannedOperation};

@@ -7,7 +7,7 @@ use campanile_model::{Json, Millis, Step, Target, TaskSpec, Workflow};
 use serde::{Deserialize, Serialize};
 
 use super::Scenario;
-use super::check::{ValidationError, check_task, unknown_name};
+use super::validation::{ValidationError, check_task, unknown_name};
 
 /// Workflows by task name. Their `task` steps name each other.
 pub type Scripts = BTreeMap<String, Script>;

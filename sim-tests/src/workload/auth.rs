@@ -34,8 +34,6 @@ pub const NAMESPACE: &str = "lodge";
 /// A namespace in which this workload's tokens have no permissions.
 const OTHER_NAMESPACE: &str = "default";
 const QUEUE: &str = "visitors";
-/// The admin token of all simulated clients. Nodes have its hash in their token files.
-pub const MASTER_KEY: &str = "cmp_master_simulated-known-to-everybody-who-reads-this";
 /// A JWT from the test issuer, with the group `visitors`.
 const JWT: &str = "eyJhbGciOiJFZERTQSJ9.eyJpc3MiOiJkZXNrIiwiYXVkIjoic2ltIiwic3ViIjoicGFzcyIsImV4cCI6NDEwMjQ0NDgwMCwiZ3JvdXBz\
 IjpbInZpc2l0b3JzIl19.isGdFoT6TBPBGLPYrjd8FhChX42_R3kW5Ica_vMjhI3Wc69ifNkUuXqASza2C2HcpT9PeqtpzSXQJSAI1Pw7AA";

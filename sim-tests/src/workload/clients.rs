@@ -10,11 +10,13 @@ use campanile_client::{Client, Condition, DeleteTask, Error, ErrorKind, NamedTas
 use campanile_model::api::BatchLine;
 use campanile_model::{Millis, NodeId, RunId, RunState, TaskSpec, TaskStatus};
 
-use super::auth::MASTER_KEY;
 use super::pages;
 use super::recorder::Recorder;
 use crate::history::{Action, Event, LedgerFilter, Outcome, Paging, UNNAMED};
 use crate::plan::PlannedOperation;
+
+/// The admin token of all simulated clients. Nodes have its hash in their token files.
+pub const MASTER_KEY: &str = "cmp_master_simulated-known-to-everybody-who-reads-this";
 
 /// How long a client waits for a response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);

@@ -11,10 +11,11 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use rand::rngs::SmallRng;
 
-use super::receiver_responses::{Behavior, Reaction, ResponseBody};
+use super::receiver_responses::{Reaction, ResponseBody};
 use super::recorder::Recorder;
 use crate::history::{self, Delivery, Event};
 use crate::plan::Fault;
+use crate::scenario::receiver_paths::{Behavior, OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
 
 /// How a fault makes the receiver respond. Of several, the one that is last here applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,9 +28,6 @@ enum Mode {
     Down,
 }
 
-/// Path prefixes that get a redirect to the rest of the path, on the same host or on another one.
-pub const SAME_HOST_REDIRECT: &str = "/moved";
-pub const OTHER_HOST_REDIRECT: &str = "/away";
 /// The size of each header in an oversized response head.
 const LARGE_HEADER_BYTES: usize = 16 << 10;
 
@@ -176,13 +174,6 @@ impl Receiver {
             Mode::Healthy => Behavior::for_path(path).react(&mut rng, flaky_per_mille),
         }
     }
-}
-
-/// Returns whether the path of a URL makes the receiver redirect or misbehave.
-pub fn has_scripted_path(url: &str) -> bool {
-    let path = format!("/{}", url.splitn(4, '/').nth(3).unwrap_or_default());
-    [SAME_HOST_REDIRECT, OTHER_HOST_REDIRECT].iter().any(|prefix| path.starts_with(prefix))
-        || Behavior::for_path(path.split('?').next().unwrap_or_default()) != Behavior::Healthy
 }
 
 /// Builds a response with oversized headers, to expose a client that buffers them without limit.

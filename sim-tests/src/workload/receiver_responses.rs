@@ -12,6 +12,8 @@ use hyper::body::{Body, Frame};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use crate::scenario::receiver_paths::Behavior;
+
 /// How the receiver reacts to one request.
 pub enum Reaction {
     /// Never responds, and keeps the connection open.
@@ -113,49 +115,7 @@ impl Reaction {
     }
 }
 
-/// The paths of the failing and slow receivers that the final phase uses, when all other receivers are healthy.
-pub struct FinalPhasePaths {
-    pub failing: &'static str,
-    pub slow: &'static str,
-}
-
-pub const FINAL_PHASE_PATHS: FinalPhasePaths = FinalPhasePaths { failing: "/closing/failing", slow: "/closing/slow" };
-
-/// A receiver behaviour, selected by the request path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Behavior {
-    /// Responds with 200, except for injected random failures.
-    Healthy,
-    /// Reacts at random to half of the requests.
-    Flaky,
-    /// Responds to half of the requests as if overloaded, usually with `Retry-After`.
-    Busy,
-    /// Responds slowly, so that runs overlap.
-    Slow,
-    /// Fails nearly always.
-    Failing,
-    /// For the final phase: fails half of the requests with a retryable status.
-    FinalPhaseFailing,
-    /// For the final phase: takes most of a second to respond.
-    FinalPhaseSlow,
-    /// Sometimes responds with 410 Gone.
-    Gone,
-}
-
 impl Behavior {
-    pub fn for_path(path: &str) -> Self {
-        match path {
-            "/moods/flaky" => Self::Flaky,
-            "/moods/busy" => Self::Busy,
-            "/moods/slow" => Self::Slow,
-            "/moods/failing" => Self::Failing,
-            "/moods/gone" => Self::Gone,
-            path if path == FINAL_PHASE_PATHS.failing => Self::FinalPhaseFailing,
-            path if path == FINAL_PHASE_PATHS.slow => Self::FinalPhaseSlow,
-            _ => Self::Healthy,
-        }
-    }
-
     /// Returns whether this behaviour continues after all other receivers have healed.
     pub fn is_for_final_phase(self) -> bool {
         matches!(self, Self::FinalPhaseFailing | Self::FinalPhaseSlow)

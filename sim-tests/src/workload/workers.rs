@@ -11,6 +11,7 @@ mod limit_changes;
 mod limit_raising;
 mod limited_runs;
 mod queue_probes;
+mod shared_limits;
 mod worker;
 
 use std::collections::BTreeSet;

@@ -27,6 +27,7 @@ use super::keyring::Keyring;
 use super::observe::NodeIds;
 use crate::history::{AuthEvent, CATCH_UP_RATE, CONNECTIONS, CONNECTIONS_PER_HOST, Event, NodeEvent};
 use crate::scenario::TimeScale;
+use crate::workload::clients::MASTER_KEY;
 use crate::workload::recorder::Recorder;
 use crate::workload::{auth, generate, workers};
 use incarnation::run_node;
@@ -39,7 +40,7 @@ const EXEC_CONCURRENCY: usize = 2;
 
 /// Returns the token file that makes the workloads' master token an admin.
 fn master_token_file() -> FileTokens {
-    let (name, hash) = read_token(auth::MASTER_KEY).expect("the master token is well-formed");
+    let (name, hash) = read_token(MASTER_KEY).expect("the master token is well-formed");
     let grants = vec![Grant { role: "admin".into(), ..Grant::default() }];
     FileTokens::new([(name.to_owned(), FileToken { hash: Some(hash), grants, ..FileToken::default() })].into())
 }

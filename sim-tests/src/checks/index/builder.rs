@@ -7,7 +7,7 @@ use campanile_model::{NodeId, RunId};
 
 use super::{At, ClockFault, Delivered, EntryFact, Facts, FenceFact, Operation, ReplicaEvent};
 use crate::checks::operations;
-use crate::checks::support::spans::Span;
+use crate::checks::spans::Span;
 use crate::history::{Action, Event, FinalRead, NodeEvent, Outcome};
 use crate::plan::Fault;
 

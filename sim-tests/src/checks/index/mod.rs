@@ -12,7 +12,7 @@ use campanile_model::{AttemptRecord, LogPosition, NodeId, OccurrenceId, RunId, T
 use campanile_seam::sim::Bound;
 
 use super::operations;
-use super::support::spans::Spans;
+use super::spans::Spans;
 use crate::history::{Action, Delivery, FinalRead, History, Outcome, RaftState, RunRow, Source, TaskRow};
 use crate::plan::Fault;
 use builder::IndexBuilder;

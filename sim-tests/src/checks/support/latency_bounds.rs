@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use campanile_model::NodeId;
 
-use super::spans::Span;
+use crate::checks::spans::Span;
 use crate::history::{Event, History, NodeEvent, Source};
 use crate::plan::Fault;
 

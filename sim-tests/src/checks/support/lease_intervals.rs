@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use campanile_model::api::WorkResult;
 use campanile_model::{QueueSettings, RunId, RunState, TaskId, Timestamp, Token};
 
-use super::spans::Span;
 use crate::checks::index::{At, Facts};
+use crate::checks::spans::Span;
 use crate::history::{
     Claimed, CompletionOutcome, Event, FanOutResult, HeartbeatOutcome, LateCompletion, ProcessAttempt, WorkEvent,
 };

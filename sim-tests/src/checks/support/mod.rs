@@ -4,5 +4,4 @@
 pub(crate) mod fixtures;
 pub(crate) mod latency_bounds;
 pub(crate) mod lease_intervals;
-pub(crate) mod spans;
 pub(crate) mod task_timeline;

@@ -3,12 +3,13 @@
 //! The timeline comes from the log if the history has one. Otherwise it comes from the final state read through the
 //! API, and reaches back only as far as that state does.
 
+pub mod coverage;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::{Change, LedgerView, OriginView, TaskView};
 use campanile_model::{Kind, Reason, RunId, Schedule, Tally, TaskId, TaskSpec, TaskStatus, Timestamp};
 
-use crate::checks::coverage;
 use crate::checks::operations::operations;
 use crate::history::{Action, Event, History, Outcome};
 use crate::oracle::{self, Anchors};

@@ -7,7 +7,8 @@ use campanile_model::{Join, Millis, Overlap, Step, Target, TaskSpec, Timestamp};
 use campanile_timer::{Anchors, Plan};
 
 use crate::scenario::definitions::Definitions;
-use crate::scenario::jobs::{is_for_own_events, step_label, steps_of};
+use crate::scenario::definitions::is_for_own_events;
+use crate::scenario::jobs::{step_label, steps_of};
 
 /// Returns the limits that a workflow's own sleeps exceed, so that it can never succeed.
 pub fn errors(all: &Definitions) -> Vec<String> {

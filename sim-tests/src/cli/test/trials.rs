@@ -9,8 +9,9 @@ use campanile_model::{DEFAULT_NAMESPACE, Millis, TaskName, TaskStatus, Timestamp
 
 use super::windows::{self, Times};
 use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault};
+use crate::scenario::definitions::is_for_own_events;
 use crate::scenario::definitions::{Definitions, fits_a_scenario};
-use crate::scenario::jobs::{Job, Samples, is_for_own_events, step_label, steps_of};
+use crate::scenario::jobs::{Job, Samples, step_label, steps_of};
 use crate::scenario::{Expect, Scenario};
 use crate::workload::definitions::NAMESPACE;
 

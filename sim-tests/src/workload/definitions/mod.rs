@@ -21,15 +21,15 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::setup::Answer;
-pub use self::setup::{SECRET, Setup};
+pub use self::setup::Setup;
 pub use self::stand_ins::StandIns;
 use self::stand_ins::TroubleGuard;
 use super::nodes::{Nodes, unless};
 use crate::history::{DefinitionEvent, Event};
+pub use crate::scenario::definitions::{NAMESPACE, SECRET};
 use crate::scenario::jobs::{Job, step_label};
 pub use broker::Brokers;
 
-pub const NAMESPACE: &str = "definitions";
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// How long the tasks go on after the cluster has converged, so that all that was due has fired.
 const SETTLE_TIME: Duration = Duration::from_secs(16);

@@ -15,8 +15,6 @@ use super::{NAMESPACE, guess};
 use crate::scenario::definitions::Definitions;
 use crate::scenario::jobs::{Samples, step_label, steps_of};
 
-/// The value of every secret. It is also a valid signing secret.
-pub const SECRET: &str = "whsec_dGhlIHNpbXVsYXRvcidzIG93biB2YWx1ZQ==";
 /// The host of every broker, the source of events, and the queue of what nodes would execute, such as commands.
 pub const STAND_IN: &str = "stand-in";
 /// The path at which the stand-in for webhooks issues OAuth2 tokens.

@@ -7,13 +7,14 @@ use rand::{RngExt, SeedableRng};
 
 use super::{QUIET_PERCENT, world_seed};
 use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault};
+use crate::scenario::faults::GENERATED;
 use crate::scenario::{Scenario, Swarm};
 
 /// Generates a sequence of faults. It first picks a random subset of the fault kinds (swarm testing).
 pub fn swarm_faults(scenario: &Scenario, swarm: &Swarm, rng: &mut SmallRng) -> Vec<PlannedFault> {
     let nodes = scenario.nodes as usize;
     let fits = |kind: &&str| !SEPARATE_KINDS.contains(kind) && is_enabled(swarm, kind) && is_possible(kind, nodes);
-    let kinds: Vec<&str> = KINDS.into_iter().filter(fits).collect();
+    let kinds: Vec<&str> = GENERATED.into_iter().filter(fits).collect();
     let share = rng.random_range(0.15..0.9);
     let enabled: Vec<&str> = kinds.iter().copied().filter(|_| rng.random_bool(share)).collect();
     let mut faults = Vec::new();
@@ -202,52 +203,6 @@ pub fn node_losses(scenario: &Scenario, swarm: &Swarm, faults: &[PlannedFault], 
     };
     nodes.into_iter().map(lost).collect()
 }
-
-/// All fault kinds that can be generated.
-pub const KINDS: [&str; 42] = [
-    "partition",
-    "one_way",
-    "isolate",
-    "leader_in_minority",
-    "leader_in_majority",
-    "flap",
-    "swizzle",
-    "loss",
-    "delay",
-    "replay",
-    "clog",
-    "kill",
-    "power_cut",
-    "power_cut_all",
-    "rolling_restart",
-    "restart_storm",
-    "pause",
-    "terminate",
-    "slow_disk",
-    "fail_sync",
-    "disk_errors",
-    "disk_full",
-    "bit_flip",
-    "wipe_disk",
-    "clock_jump",
-    "clock_drift",
-    "clock_freeze",
-    "add_node",
-    "transfer_leader",
-    "receiver_hangs",
-    "receiver_answers",
-    "receiver_slow",
-    "receiver_gone",
-    UPGRADE,
-    FLAKY_RECEIVER,
-    LOSE_NODE,
-    ASYMMETRIC[0],
-    ASYMMETRIC[1],
-    ASYMMETRIC[2],
-    ASYMMETRIC[3],
-    REMOVE_NODE,
-    PANIC,
-];
 
 fn fault(name: &str, scenario: &Scenario, rng: &mut SmallRng) -> Fault {
     let nodes: Vec<NodeId> = (1..=u64::from(scenario.nodes)).map(NodeId).collect();

@@ -16,7 +16,7 @@ use super::staged::{has_host_backlog, host_backlog};
 use crate::history::{Action, LedgerFilter, Paging, TaskFilter};
 use crate::plan::{Bounds, PlannedOperation};
 use crate::scenario::TimeScale;
-use crate::workload::receiver_responses::FINAL_PHASE_PATHS;
+use crate::scenario::receiver_paths::FINAL_PHASE_PATHS;
 
 /// No occurrence is later than this after the start of the phase.
 const DURATION: Millis = Millis::from_secs(10);

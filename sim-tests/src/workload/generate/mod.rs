@@ -21,10 +21,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::history::Action;
-use crate::plan::{Bounds, Fault, Plan, PlannedOperation};
-use crate::scenario::{NODES_FROM_SEED, Scenario, TimeScale, aliases};
-use crate::workload::receiver::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
-pub use faults::{KINDS, clock_error_ms};
+use crate::plan::{Bounds, Fault, Plan, PlannedOperation, aliases};
+use crate::scenario::receiver_paths::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
+use crate::scenario::{NODES_FROM_SEED, Scenario, TimeScale};
+pub use faults::clock_error_ms;
 pub use final_phase::final_phase_operations;
 pub use spec::{HIDDEN_HEADER, SECRETS};
 pub use staged::{DISPATCHER_BOUNDS, has_host_backlog};
@@ -295,7 +295,8 @@ mod tests {
             .into_iter()
             .chain(asymmetric)
         {
-            let without = scenario_with_faults(KINDS.into_iter().filter(|kind| *kind != disabled));
+            let without =
+                scenario_with_faults(scenario::faults::GENERATED.into_iter().filter(|kind| *kind != disabled));
             let mut affected = 0;
             for seed in 0..100 {
                 let mut plan = plan(&full, full.start, seed);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use campanile_seam::sim::Bound;
 
-use super::KINDS;
+use crate::scenario::faults::GENERATED;
 
 /// Generated from the program, so it lists every setting.
 const CONFIGURATION_PAGE: &str = "../docs/reference/configuration.md";
@@ -79,6 +79,6 @@ fn every_setting_is_randomized_or_listed_as_fixed() {
     assert_eq!(named.collect::<BTreeSet<_>>(), settings);
     assert_eq!(BOUNDS.len() + FAULTS.len() + FIXED.len(), settings.len(), "a setting is listed twice");
     for (name, fault) in FAULTS {
-        assert!(KINDS.contains(&fault), "{name} relies on the fault {fault}, which no seed generates");
+        assert!(GENERATED.contains(&fault), "{name} relies on the fault {fault}, which no seed generates");
     }
 }

@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use serde_json::{Map, Value, json};
 
 use crate::scenario::TimeScale;
-use crate::workload::receiver::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
+use crate::scenario::receiver_paths::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
 
 /// The time scale and the workload's start time, which generated definitions depend on.
 #[derive(Clone, Copy)]

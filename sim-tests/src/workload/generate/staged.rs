@@ -12,8 +12,8 @@ use super::operations::put;
 use super::world_seed;
 use crate::history::Action;
 use crate::plan::{Bounds, Fault, PlannedFault, PlannedOperation};
+use crate::scenario::receiver_paths::FINAL_PHASE_PATHS;
 use crate::scenario::{Scenario, TimeScale};
-use crate::workload::receiver_responses::FINAL_PHASE_PATHS;
 
 /// Each situation is staged for the seeds that leave its remainder when divided by this. The remainders avoid the low
 /// seeds that are known to expose bugs, so that those plans do not change.

@@ -15,7 +15,8 @@ use campanile_model::{
 };
 use campanile_seam::knob;
 
-use super::limited_runs::{MAX_SHARED_LIMIT, SHARED_RATE_QUEUE, shared_limit_tasks};
+use super::queue_probes::PROBE_START_BY;
+use super::shared_limits::{MAX_SHARED_LIMIT, SHARED_RATE_QUEUE, shared_limit_tasks};
 use super::{ActiveWindow, Nodes, queue_probes, queue_task, retry_while_producing, runs_of};
 use crate::history::{Event, WorkEvent};
 use crate::workload::recorder::Recorder;
@@ -38,7 +39,6 @@ pub const DEDUP_START_BY: Millis = Millis::from_secs(10);
 pub const REORDER_QUEUE: &str = "counter";
 pub const REORDER_SPACING: Millis = Millis(500);
 const REORDER_TASK: &str = "franking";
-pub(super) const PROBE_START_BY: Millis = Millis::from_secs(4);
 
 /// The queue and limit key of two tasks that share a concurrency limit of 1. The second is also limited to one run a
 /// minute. No worker claims their runs.

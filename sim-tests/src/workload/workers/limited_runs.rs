@@ -12,31 +12,23 @@ use std::time::Duration;
 use campanile_client::{Client, Condition, Error, NamedTask, TaskQuery};
 use campanile_model::api::{DeadRequest, DeadRun, Page, RunView, TaskView, TriggerRequest};
 use campanile_model::{
-    Broadcast, CatchUp, Concurrency, Dedup, DedupMode, ExecTarget, HTTP_QUEUE, HandlerTarget, HttpMethod, HttpTarget,
-    Json, Labels, Millis, NodeId, QueueTarget, RateLimit, Ratio, Retry, RunId, RunState, Schedule, Target, TaskId,
-    TaskSpec, limits,
+    Broadcast, CatchUp, Dedup, DedupMode, ExecTarget, HTTP_QUEUE, HandlerTarget, HttpMethod, HttpTarget, Json, Labels,
+    Millis, NodeId, QueueTarget, RateLimit, Ratio, Retry, RunId, RunState, Schedule, Target, TaskId, TaskSpec, limits,
 };
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use super::shared_limits::{
+    MAX_SHARED_LIMIT, ON_END_TASK, SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE, START_BY_TASK, SUCCESSOR_TASK,
+    shared_limit_tasks, unreachable_target,
+};
 use super::{ActiveWindow, CONCURRENCY_QUEUE, GRACE, Nodes, queue_task};
 use crate::history::{Event, FanOutResult, WorkEvent};
 use crate::workload::recorder::Recorder;
 
-/// The queue of the tasks that share a concurrency limit. At most `MAX_SHARED_LIMIT` of their runs are in progress at
-/// once.
-pub(super) const SHARED_LIMIT_QUEUE: &str = "side";
-pub(super) const MAX_SHARED_LIMIT: u32 = if cfg!(madsim) { 2 } else { 1 };
-/// The queue of the tasks that share a rate limit.
-pub(super) const SHARED_RATE_QUEUE: &str = "post";
 /// Queues that runs enter when their limit keys admit them. The queues have no limits of their own.
 pub const KEY_LIMITED_QUEUES: [&str; 2] = [SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE];
 
-/// Every run of this task triggers `SUCCESSOR_TASK` when it ends.
-const ON_END_TASK: &str = "errand";
-pub(super) const SUCCESSOR_TASK: &str = "report";
-/// A task with a short `start_by`, a successor on failure, and a callback.
-const START_BY_TASK: &str = "hasty";
 const PAYLOAD_DEDUP_TASK: &str = "letter";
 const REPLACEABLE_TASK: &str = "draft";
 /// A task that only workers with `REQUIRED_LABEL` may claim.
@@ -221,18 +213,6 @@ pub(super) async fn set_up(nodes: &mut Nodes, locks: Option<&Path>, recorder: &R
     }
 }
 
-/// Returns the tasks that share a concurrency limit of `limit`. A successor has priority over runs that arrived shortly
-/// before it.
-pub(super) fn shared_limit_tasks(limit: u32) -> [(&'static str, TaskSpec); 3] {
-    let concurrency = || Some(Concurrency { key: "one".into(), limit });
-    let base = || TaskSpec { concurrency: concurrency(), ..queue_task(Vec::new(), SHARED_LIMIT_QUEUE, None) };
-    [
-        (ON_END_TASK, TaskSpec { on_end: Some(SUCCESSOR_TASK.into()), ..base() }),
-        (SUCCESSOR_TASK, TaskSpec { priority: 1, ..base() }),
-        (START_BY_TASK, with_start_by(base())),
-    ]
-}
-
 /// Returns a command that takes a few seconds.
 fn exec_target(locks: Option<&Path>) -> ExecTarget {
     let Some(locks) = locks else { return ExecTarget::new(vec!["/bin/sleep".into(), (EXEC_MS / 1000).to_string()]) };
@@ -253,16 +233,6 @@ case $? in
 esac
 setsid sh -c 'sleep 3; kill -0 $0 || sleep 20' $$ &
 wait"#;
-
-/// Adds a short `start_by`, a successor on failure, and a callback to an address that never responds.
-fn with_start_by(spec: TaskSpec) -> TaskSpec {
-    let (start_by, on_failure) = (Some(Millis(1500)), Some(SUCCESSOR_TASK.to_owned()));
-    TaskSpec { start_by, on_failure, callback: Some(unreachable_target()), ..spec }
-}
-
-fn unreachable_target() -> HttpTarget {
-    HttpTarget::new(if cfg!(madsim) { "http://10.0.9.1:1/" } else { "http://127.0.0.1:1/" })
-}
 
 fn node_task(target: Target) -> TaskSpec {
     TaskSpec { target, ..queue_task(Vec::new(), CONCURRENCY_QUEUE, None) }

@@ -4,10 +4,11 @@
 use campanile_model::api::{ClaimRequest, ClaimedRun, CompleteRequest, CompleteRun, RetryRequest, WorkResult};
 use campanile_model::{Millis, RunId, TaskSpec};
 
-use super::limit_changes::PROBE_START_BY;
 use super::{ActiveWindow, Nodes, queue_task, retry_while_producing};
 use crate::history::{Event, WorkEvent};
 use crate::workload::recorder::Recorder;
+
+pub(super) const PROBE_START_BY: Millis = Millis::from_secs(4);
 
 /// A queue whose rate, `BURST_RATE`, allows a small burst. Runs claimed from it are never started.
 pub const BURST_QUEUE: &str = "rack";

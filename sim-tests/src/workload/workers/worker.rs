@@ -13,7 +13,8 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
-use super::limited_runs::{SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE, SUCCESSOR_TASK, worker_labels};
+use super::limited_runs::worker_labels;
+use super::shared_limits::{SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE, SUCCESSOR_TASK};
 use super::{
     ActiveWindow, BULK_TASK, CONCURRENCY_QUEUE, EMPTY_QUEUE, GRACE, Nodes, RATE_QUEUE, RETRY_DELAY, SINGLE_TASK, cancel,
 };

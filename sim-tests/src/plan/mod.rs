@@ -1,12 +1,16 @@
 //! Faults and client operations as plain data. A plan is generated from a seed or written in a scenario, and is stored
 //! in the history.
 
+pub mod action;
+pub(crate) mod aliases;
+pub mod paging;
+
 use std::collections::BTreeMap;
 
 use campanile_model::{Millis, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::history::Action;
+use action::Action;
 
 /// All faults, operations and bounds of one run. They are explicit so that a subset can be run on its own.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -16,7 +20,7 @@ pub struct Plan {
     pub faults: Vec<PlannedFault>,
     pub operations: Vec<PlannedOperation>,
     /// The product's limits that differ from their defaults, by name.
-    #[serde(deserialize_with = "crate::scenario::aliases::bounds")]
+    #[serde(deserialize_with = "aliases::bounds")]
     pub bounds: Bounds,
 }
 
@@ -165,7 +169,7 @@ pub enum Fault {
         node: NodeSelector,
         /// The name of the component. If absent, a random component panics.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[serde(deserialize_with = "crate::scenario::aliases::component")]
+        #[serde(deserialize_with = "aliases::component")]
         part: Option<String>,
     },
     /// The node shuts down gracefully: it drains and transfers leadership.

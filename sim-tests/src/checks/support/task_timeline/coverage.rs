@@ -3,7 +3,7 @@
 
 use campanile_model::{Millis, Schedule, TaskSpec, Timestamp};
 
-use super::support::task_timeline::{Decision, Since, TaskTimeline, Version};
+use super::{Decision, Since, TaskTimeline, Version};
 use crate::oracle::{self, Anchors};
 
 /// A difference between the ledger and the definition.
