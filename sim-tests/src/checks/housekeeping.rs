@@ -111,9 +111,10 @@ struct WorkflowRows {
     step_runs: BTreeMap<RunId, Range<u64>>,
     /// For each deleted task: when it was deleted or, if that is later, when its last run ended.
     deleted: BTreeMap<TaskId, u64>,
-    /// When each run of a `target` step of the scenario's definitions started. Their removal is not recorded.
-    defined_steps: Vec<u64>,
-    are_definitions_deleted: bool,
+    /// For each run of a `target` step of the scenario's definitions: when it ended, and the entry that removed it.
+    defined_steps: BTreeMap<RunId, (u64, u64)>,
+    /// When the deletion of those definitions began.
+    definitions_deleted: Option<u64>,
 }
 
 impl WorkflowRows {
@@ -123,9 +124,15 @@ impl WorkflowRows {
             match &timed.event {
                 Event::Workflow(WorkflowEvent::WorkflowStarted { run, task, .. }) => _ = tasks.insert(run, *task),
                 Event::Definition(DefinitionEvent::Started(run)) if matches!(run.cause, RunCause::TargetStep(_)) => {
-                    rows.defined_steps.push(timed.t);
+                    rows.defined_steps.insert(run.run, (u64::MAX, u64::MAX));
                 }
-                Event::Definition(DefinitionEvent::Finished) => rows.are_definitions_deleted = true,
+                Event::Definition(DefinitionEvent::Ended { run, .. }) => {
+                    rows.defined_steps.entry(*run).and_modify(|(ended, _)| *ended = timed.t);
+                }
+                Event::Definition(DefinitionEvent::StepRemoved { index, run }) => {
+                    rows.defined_steps.entry(*run).and_modify(|(_, removed)| *removed = *index);
+                }
+                Event::Definition(DefinitionEvent::Finished) => rows.definitions_deleted = Some(timed.t),
                 Event::Workflow(WorkflowEvent::Deleted { task }) => _ = rows.deleted.insert(*task, timed.t),
                 Event::Workflow(WorkflowEvent::Ended { index, run, .. })
                 | Event::Order(OrderEvent::StepEnded { index, run })
@@ -177,7 +184,7 @@ impl<'f> Expectations<'f> {
             // The timer of leases that have all ended causes no entry, and nothing is trimmed beyond the log's time.
             let is_ahead = self.facts.entries.iter().any(|entry| entry.index == rows.index && entry.time <= first);
             // The same holds for the timers that the deletion of a scenario's definitions has left.
-            let is_left = is_ahead && self.workflows.are_definitions_deleted;
+            let is_left = is_ahead && self.workflows.definitions_deleted.is_some_and(|deleted| deleted <= t);
             let is_held = is_left || rows.is_lease_first && (is_ahead || self.may_hold_a_lease(t, every));
             // The time index shrinks only after the leader has read it, at the catch-up rate, up to the end of the
             // faults.
@@ -225,7 +232,8 @@ impl<'f> Expectations<'f> {
         }
         let fired: u64 = rows.tasks.iter().map(|task| task.fired).sum();
         let step_runs = self.workflows.step_runs.values().filter(|stored| stored.contains(&rows.index)).count();
-        let defined_steps = self.workflows.defined_steps.partition_point(|started| *started <= t);
+        let is_stored = |(ended, removed): &&(u64, u64)| *ended <= t && rows.index < *removed;
+        let defined_steps = self.workflows.defined_steps.values().filter(is_stored).count();
         let allowed = fired + (rows.tasks.len() + step_runs + defined_steps) as u64;
         report.check(rows.runs <= allowed, t, || {
             format!("{} finished runs exist at entry {}, but ledgers refer to at most {allowed}", rows.runs, rows.index)
@@ -407,6 +415,14 @@ mod tests {
     fn past_time_index_rows_are_removed() {
         accepts(NAME, counted(14_000, |rows| rows.first_timer = Some(second(5))));
         refuses(NAME, counted(14_001, |rows| rows.first_timer = Some(second(5))));
+    }
+
+    #[test]
+    fn only_deleted_definitions_leave_timers_ahead_of_the_log() {
+        let deleted = || Event::Definition(DefinitionEvent::Finished);
+        let stale = |rows: &mut Rows| rows.first_timer = Some(second(5));
+        accepts(NAME, small(Script::new()).entry(3).event(deleted()).at(20_000).rows(3, stale));
+        refuses(NAME, counted(20_000, stale).at(21_000).event(deleted()));
     }
 
     #[test]

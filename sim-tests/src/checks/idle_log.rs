@@ -23,6 +23,8 @@ const GC_INTERVAL: Millis = Millis::from_secs(10);
 const PER_GC_PASS: u64 = 6;
 /// Requests that it takes to delete a namespace with its contents; some find it already gone.
 const PER_NAMESPACE_DELETE: u64 = 10;
+/// Entries allowed for deleting a task, run or ledger entry of a scenario's definitions. They write no recorded row.
+const PER_DELETED_ROW: u64 = 2;
 /// Entries allowed for stale timers and similar causes.
 const SLACK: u64 = 20;
 /// With workers, at most one in this many requests is a duplicate or is refused.
@@ -36,8 +38,9 @@ const PER_STEP: u64 = 10;
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("idle_log");
     let (mut wrote, mut closed, mut has_workers) = (BTreeSet::new(), None, false);
-    // Removing the tasks of a scenario's definitions takes many entries that write no recorded row.
+    // When the deletion of the scenario's definitions began, and how many entries it may still take.
     let mut deleted_from = u64::MAX;
+    let mut deletion_budget = PER_NAMESPACE_DELETE;
     let (mut advanced, mut steps, mut sizes) = (0, 0, BTreeMap::new());
     for timed in &facts.history.events {
         match &timed.event {
@@ -55,11 +58,14 @@ pub fn check(facts: &Facts) -> Finding {
             }
             Event::Workflow(WorkflowEvent::WorkflowStarted { task, .. }) => steps += 1 + sizes.get(task).unwrap_or(&0),
             Event::Definition(DefinitionEvent::Created(created)) => {
+                deletion_budget += PER_DELETED_ROW;
                 sizes.insert(&created.task, crate::scenario::jobs::steps_of(&created.spec).count() as u64);
             }
             Event::Definition(DefinitionEvent::Started(run)) => {
+                deletion_budget += PER_DELETED_ROW;
                 steps += 1 + sizes.get(&run.occurrence.task).unwrap_or(&0)
             }
+            Event::Definition(DefinitionEvent::Skipped { .. }) => deletion_budget += PER_DELETED_ROW,
             // The event workload's workflow has two steps.
             Event::Inbox(InboxEvent::WorkflowEnded { .. }) => steps += 3,
             // A run of an order has at most this many steps and items, with those of its children.
@@ -91,9 +97,12 @@ pub fn check(facts: &Facts) -> Finding {
     let every = facts.history.header.time(Bound::GcInterval, GC_INTERVAL).0.max(1) * 1000;
     for (window, (idle, requests, useful)) in windows {
         let (from, to) = (window * WINDOW, (window + 1) * WINDOW);
-        if facts.is_calm(from, to) && to <= deleted_from && closed.is_none_or(|t| t >= to || t + TEARDOWN <= from) {
+        if facts.is_calm(from, to) && closed.is_none_or(|t| t >= to || t + TEARDOWN <= from) {
             let refused = if has_workers { useful / WORKER_NOOP_RATIO } else { 0 };
             let budget = (WINDOW / every + 1) * PER_GC_PASS + 2 * requests + SLACK + refused;
+            let for_deletion = if to > deleted_from { idle.saturating_sub(budget).min(deletion_budget) } else { 0 };
+            deletion_budget -= for_deletion;
+            let budget = budget + for_deletion;
             report.check(idle <= budget, to, || {
                 format!("{idle} entries changed nothing in ten seconds; at most {budget} are allowed")
             });
@@ -126,6 +135,14 @@ mod tests {
         accepts(NAME, written.task(10, 1, 0));
         not_applicable(NAME, entries(Script::new().begin(0, Fault::LeaderInMinority), most + 1));
         not_applicable(NAME, entries(Script::new(), most + 1).work(WorkEvent::Finished));
+    }
+
+    #[test]
+    fn deleting_the_definitions_has_a_budget() {
+        let deleted = || Script::new().event(Event::Definition(DefinitionEvent::Finished));
+        let most = 2 * PER_GC_PASS + SLACK + PER_NAMESPACE_DELETE;
+        accepts(NAME, entries(deleted(), most));
+        refuses(NAME, entries(deleted(), most + 1));
     }
 
     #[test]

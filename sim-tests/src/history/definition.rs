@@ -21,6 +21,11 @@ pub enum DefinitionEvent {
     },
     /// The log created a run.
     Started(Box<StartedRun>),
+    /// The entry `index` removed the finished run of a `target` step.
+    StepRemoved {
+        index: u64,
+        run: RunId,
+    },
     /// The log gave a run a time for its next attempt.
     Delayed {
         run: RunId,

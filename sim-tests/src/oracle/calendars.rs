@@ -60,6 +60,23 @@ pub fn local_time(zone: &str, at: Timestamp) -> Result<(NaiveDate, NaiveTime), P
     Ok((date(day), NaiveTime::from_num_seconds_from_midnight_opt((time / 1000) as u32, 0).unwrap_or_default()))
 }
 
+fn zone_of(schedule: &Schedule) -> Result<Zone, ParseError> {
+    Ok(match schedule.base() {
+        Schedule::Cron { expression, time_zone, .. } => {
+            Zone::find(super::cron::split_zone(expression).0.unwrap_or(time_zone))?
+        }
+        Schedule::Repeat(text) => super::repeat::zone(text)?,
+        Schedule::Every(_) => Zone::find("UTC")?,
+        other => return Err(ParseError(format!("{other:?} with calendars"))),
+    })
+}
+
+/// Returns a function that gives an instant's day in the zone of a schedule.
+pub fn days_of(schedule: &Schedule) -> Result<impl Fn(Timestamp) -> i64, ParseError> {
+    let zone = zone_of(schedule)?;
+    Ok(move |at: Timestamp| local(&zone, at.as_millis()).0)
+}
+
 /// One schedule without its calendars.
 struct OwnTimes {
     spec: TaskSpec,
@@ -97,14 +114,7 @@ struct Rules<'a> {
 
 impl<'a> Rules<'a> {
     fn new(schedule: &Schedule, calendars: &Calendars<'a>) -> Result<Self, ParseError> {
-        let zone = match schedule.base() {
-            Schedule::Cron { expression, time_zone, .. } => {
-                Zone::find(super::cron::split_zone(expression).0.unwrap_or(time_zone))?
-            }
-            Schedule::Repeat(text) => super::repeat::zone(text)?,
-            Schedule::Every(_) => Zone::find("UTC")?,
-            other => return Err(ParseError(format!("{other:?} with calendars"))),
-        };
+        let zone = zone_of(schedule)?;
         let find = |name: &String| match calendars.get(name.as_str()).copied() {
             Some(spec) => Calendar::new(spec, &zone),
             None => Err(ParseError(format!("the missing calendar {name:?}"))),

@@ -93,7 +93,7 @@ fn check_task_effects(step: &Step, before: Option<&TaskState>, task: &TaskState)
     });
     let is_announced = match (task.status, task.next.map(|next| next.due_at.max(step.time))) {
         // A task with triggers stays active after its last occurrence. A timer that is left finds nothing to do.
-        (TaskStatus::Active, None) => true,
+        (TaskStatus::Active, None) if task.has_triggers() => true,
         (TaskStatus::Active, due) => armed == due,
         (TaskStatus::Paused, Some(_)) if task.is_held(step.level) => armed.is_none(),
         (TaskStatus::Paused, due) => {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{Origin, Run, RunId, TaskId, TaskState, TaskStatus};
 use campanile_seam::sim::{Applied, Detail, Row};
+use campanile_store::schema::{RUNS, run_key};
 
 use crate::history::{CreatedTask, DefinitionEvent, Event, Owner, RunCause, StartedRun};
 use crate::scenario::Scenario;
@@ -24,6 +25,8 @@ pub struct DefinitionLog {
     callbacks: BTreeMap<TaskId, RunId>,
     started: BTreeSet<RunId>,
     ended: BTreeSet<RunId>,
+    /// The stored, finished runs of `target` steps, by the keys of their rows.
+    step_runs: BTreeMap<Vec<u8>, RunId>,
 }
 
 impl DefinitionLog {
@@ -35,8 +38,8 @@ impl DefinitionLog {
             .chain(workload.definitions.tasks.keys().map(|name| own(definitions::NAMESPACE, name, Owner::Definitions)))
             .chain(workload.workflows.keys().map(|name| own(workflows::NAMESPACE, name, Owner::Workflows)))
             .collect();
-        let (tasks, callbacks, started, ended) = Default::default();
-        (!owners.is_empty()).then_some(Self { owners, stand_ins, tasks, callbacks, started, ended })
+        let (tasks, callbacks, started, ended, step_runs) = Default::default();
+        (!owners.is_empty()).then_some(Self { owners, stand_ins, tasks, callbacks, started, ended, step_runs })
     }
 
     pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {
@@ -52,6 +55,10 @@ impl DefinitionLog {
                     let (task, first, last, count, reason) =
                         (lapse.task, lapse.first, lapse.last, lapse.count, lapse.reason);
                     events.push(DefinitionEvent::Skipped { task, first, last, count, reason });
+                }
+                Row::Detail(Detail::Stored(family, key, None)) if *family == RUNS.name => {
+                    let index = applied.index;
+                    events.extend(self.step_runs.remove(key).map(|run| DefinitionEvent::StepRemoved { index, run }));
                 }
                 _ => {}
             }
@@ -93,6 +100,7 @@ impl DefinitionLog {
             events.push(DefinitionEvent::Started(Box::new(started)));
         }
         if row.state.is_finished() && self.ended.insert(run) {
+            self.step_runs.extend(row.owned_step().map(|_| (run_key(run).to_vec(), run)));
             let error = row.details.error.as_ref().or(row.attempts.last().map(|last| &last.error));
             events.push(DefinitionEvent::Ended { run, state: row.state, error: error.cloned().unwrap_or_default() });
         } else if row.retry_at.is_some() {

@@ -1,8 +1,9 @@
 //! Checks backfills.
 //!
 //! - A backfill selects the occurrences in its range that the oracle lets fire. Without `again`, it leaves out those
-//!   that have fired, and at most one more for each fire at a time that the task no longer has. It leaves out no others
-//!   unless retention has compacted that part of the ledger.
+//!   that have fired. A fire at a time that the task no longer has stands for one more: the nearest of its day, or one
+//!   that `shift` has moved to another day. It leaves out no others unless retention has compacted that part of the
+//!   ledger.
 //! - It starts each selected time exactly once, in order and no faster than its rate, and none after its cancel.
 //! - Unless `overlap` is `allow`, it starts no run beside a live one.
 //! - The API reports what it did.
@@ -10,13 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::{BackfillRequest, BackfillState};
-use campanile_model::{Millis, Overlap, TaskId, Timestamp};
+use campanile_model::{Millis, Overlap, Schedule, TaskId, Timestamp};
 
 use super::tasks::{Definition, Task, Tasks, events};
 use crate::checks::index::Facts;
 use crate::checks::report::Report;
 use crate::history::{CalendarEvent, StartedBackfill};
-use crate::oracle::calendars::Reach;
+use crate::oracle::calendars::{Reach, days_of};
 use crate::verdict::Finding;
 
 /// How far a backfill may fall behind its rate and still catch up, in microseconds.
@@ -138,8 +139,12 @@ impl<'h> Progress<'h> {
             Some(at) <= selected.compacted_until && (by_backfill || at >= definition.created_at)
         };
         let is_required = |at: &&Timestamp| **at <= certain_until && (again || !may_have_fired(**at));
-        let left_out =
-            expected.keys().filter(is_required).filter(|at| selected.times.binary_search(at).is_err()).count();
+        let left_out: Vec<_> = expected
+            .keys()
+            .filter(is_required)
+            .filter(|at| selected.times.binary_search(at).is_err())
+            .copied()
+            .collect();
         let is_at_other_time = |at: &&Timestamp| {
             let own = definition.reaching(Reach::Past, at.saturating_sub(Millis(1)), **at);
             !again && own.is_ok_and(|own| own.values().all(|occurrence| !occurrence.is_allowed))
@@ -147,7 +152,10 @@ impl<'h> Progress<'h> {
         rate.is_none_or(|rate| rate == selected.rate)
             && selected.times.is_sorted_by(|earlier, later| earlier < later)
             && selected.times.iter().all(|at| expected.contains_key(at))
-            && self.fired.iter().filter(is_at_other_time).take(left_out).count() == left_out
+            && (left_out.is_empty() || {
+                let fires: Vec<_> = self.fired.iter().filter(is_at_other_time).copied().collect();
+                each_has_a_fire(&definition.spec.schedules, &left_out, &fires, &selected.times)
+            })
     }
 
     fn run(&mut self, t: u64, task: TaskId, at: Timestamp, scheduled_at: Timestamp, report: &mut Report) {
@@ -166,4 +174,41 @@ impl<'h> Progress<'h> {
         backfill.started += 1;
         backfill.next_slot = backfill.next_slot.max(now - SLACK) + (rate.per.0 * 1000 / u64::from(rate.count)) as i64;
     }
+}
+
+/// Returns whether each occurrence that is left out has a fire of its own that stands for it.
+fn each_has_a_fire(
+    schedules: &[Schedule],
+    left_out: &[Timestamp],
+    fires: &[Timestamp],
+    selected: &[Timestamp],
+) -> bool {
+    let Some(Ok(day)) = schedules.first().map(days_of) else { return false };
+    let shifts = schedules.iter().any(|schedule| schedule.calendars().is_some_and(|rules| rules.shift.is_some()));
+    let stands_for = |fire: Timestamp, at: Timestamp| {
+        let distance = |other: Timestamp| other.millis_from(fire).abs();
+        let is_nearer = |other: &Timestamp| distance(*other) < distance(at) && day(*other) == day(fire);
+        if day(at) == day(fire) { !selected.iter().any(is_nearer) } else { shifts }
+    };
+    let candidates = |at: &Timestamp| fires.iter().copied().filter(|fire| stands_for(*fire, *at)).collect();
+    let candidates: Vec<Vec<_>> = left_out.iter().map(candidates).collect();
+    let mut owners = BTreeMap::new();
+    (0..left_out.len()).all(|occurrence| assign(occurrence, &candidates, &mut owners, &mut BTreeSet::new()))
+}
+
+/// Gives an occurrence one of its candidate fires, whose owner may then need another (bipartite matching).
+fn assign(
+    occurrence: usize,
+    candidates: &[Vec<Timestamp>],
+    owners: &mut BTreeMap<Timestamp, usize>,
+    tried: &mut BTreeSet<Timestamp>,
+) -> bool {
+    for &fire in &candidates[occurrence] {
+        if tried.insert(fire) && owners.get(&fire).copied().is_none_or(|owner| assign(owner, candidates, owners, tried))
+        {
+            owners.insert(fire, occurrence);
+            return true;
+        }
+    }
+    false
 }

@@ -101,6 +101,28 @@ fn a_backfill_selects_the_times_that_have_not_fired() {
 }
 
 #[test]
+fn a_fire_at_another_time_stands_only_for_the_nearest_occurrence() {
+    let selects = |times: &[i64]| {
+        let (from, to, rate) = (second(1), second(9), Rate { count: 1, per: Millis::from_secs(1) });
+        let times = times.iter().copied().map(second).collect();
+        let started =
+            StartedBackfill { at: second(30), task: TASK, id: 1, from, to, times, rate, compacted_until: None };
+        let request = CalendarEvent::BackfillRequested { task: TASK, request: BackfillRequest::new(from, Some(to)) };
+        after_creation([
+            decided(7, None),
+            defined(2, "3s"),
+            decided(21, None),
+            request,
+            CalendarEvent::BackfillStarted(started),
+        ])
+    };
+    accepts("backfills", selects(&[3, 9]));
+    refuses("backfills", selects(&[6, 9]));
+    refuses("backfills", selects(&[3, 6]));
+    refuses("backfills", selects(&[3]));
+}
+
+#[test]
 fn a_backfill_starts_each_time_once_at_its_rate_until_it_is_cancelled() {
     let run = |at_ms, of_s| CalendarEvent::BackfillRun {
         at: millis(at_ms),
