@@ -23,6 +23,9 @@ pub enum InboxEvent {
         is_duplicate: Option<bool>,
         #[serde(default)]
         is_from_source: bool,
+        /// For an event from a source. Histories of release 0.4 lack it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        timing: Option<SourceTiming>,
     },
     /// The log recorded a broker's message as rejected.
     Rejected { id: String },
@@ -64,4 +67,15 @@ pub struct Sample {
     pub key: u64,
     /// The value of every `if`. Without one, the filter raises an error.
     pub passes: Option<bool>,
+}
+
+/// When the event of a source was sent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SourceTiming {
+    pub source: String,
+    /// Whether the source was catching up.
+    pub is_late: bool,
+    /// The two are equal if the broker has a time for the message.
+    pub earliest: Timestamp,
+    pub latest: Timestamp,
 }

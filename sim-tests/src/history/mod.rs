@@ -31,7 +31,7 @@ pub use calendar::{CalendarEvent, StartedBackfill};
 pub use definition::{CreatedTask, DefinitionEvent, Owner, RunCause, StartedRun};
 pub use event::*;
 pub use file::{FileError, read, write};
-pub use inbox::{InboxEvent, Sample};
+pub use inbox::{InboxEvent, Sample, SourceTiming};
 pub use job::{Job, JobEvent};
 pub use operator::{ChangeOutcome, ClusterChange, Members};
 pub use order::OrderEvent;

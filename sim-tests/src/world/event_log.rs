@@ -10,7 +10,7 @@ use campanile_seam::sim::{Applied, Detail, Row};
 
 use campanile_store::schema::{self, EVENTS, LEDGER, NamedRow, RUNS, SOURCES};
 
-use crate::history::{Event, InboxEvent, Sample};
+use crate::history::{Event, InboxEvent, Sample, SourceTiming};
 use crate::workload::events::NAMESPACE;
 use crate::workload::generate::events::{LOG_TOPIC, PING_TASK, RELAY_TASK, sample_of};
 use crate::workload::recorder::Recorder;
@@ -128,11 +128,12 @@ fn accepted(at: Timestamp, command: &Command, reply: &Reply, rows: &[Row]) -> Ve
                     event: sample_of(event),
                     is_duplicate: Some(intake.duplicate),
                     is_from_source: false,
+                    timing: None,
                 })
                 .collect()
         }
         (Command::EventStep { step, .. }, Reply::Revision(_)) if let EventStep::Read(read) = &**step => {
-            messages(at, read)
+            messages(at, read, rows)
         }
         (Command::PutTask(put), _) if put.task.namespace == NAMESPACE => {
             let defined = |row: &Row| {
@@ -146,11 +147,20 @@ fn accepted(at: Timestamp, command: &Command, reply: &Reply, rows: &[Row]) -> Ve
     }
 }
 
-fn messages(at: Timestamp, read: &SourceRead) -> Vec<InboxEvent> {
+fn messages(at: Timestamp, read: &SourceRead, rows: &[Row]) -> Vec<InboxEvent> {
     // A source that reads by position must not read a message again.
     let is_duplicate = (read.name == LOG_TOPIC).then_some(false);
-    let messages = read.messages.iter().map(|message| match message {
-        Ok(event) => InboxEvent::Offered { at, event: sample_of(event), is_duplicate, is_from_source: true },
+    let is_late = rows.iter().any(|row| {
+        matches!(row, Row::Detail(Detail::Stored(family, _, Some(value)))
+            if *family == EVENTS.name && codec::decode::<StoredEvent>(value).is_ok_and(|stored| stored.late.is_some()))
+    });
+    let messages = read.messages.iter().enumerate().map(|(position, message)| match message {
+        Ok(event) => {
+            let sent_at = read.sent_at.get(position).copied().flatten().map(|sent_at| sent_at.min(at));
+            let (earliest, latest) = sent_at.map_or((read.behind_since, at), |sent_at| (sent_at, sent_at));
+            let timing = Some(SourceTiming { source: read.name.clone(), is_late, earliest, latest });
+            InboxEvent::Offered { at, event: sample_of(event), is_duplicate, is_from_source: true, timing }
+        }
         Err((id, _)) => InboxEvent::Rejected { id: id.clone() },
     });
     messages.collect()

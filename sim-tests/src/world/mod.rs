@@ -197,7 +197,7 @@ impl World {
         cluster.preferred_zone.clone_from(&scenario.preferred_zone);
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
         cluster.auth_enabled = auth_rng.is_some();
-        let broker = Broker::new(seed, recorder.clone());
+        let broker = Broker::new(seed, scenario.start, recorder.clone());
         cluster.connector = Some(Arc::new(Brokers::new(Arc::new(broker.clone()), stand_ins.clone())));
         let receiver = start_receiver(recorder.clone());
         for id in 1..=u64::from(scenario.nodes) {

@@ -3,11 +3,13 @@
 //! - Every event that was acknowledged, and every message of the broker, reaches the log.
 //! - An event is a duplicate exactly if its identity was accepted within the window.
 //! - An accepted event fires each task that it matches exactly once, or stands in its ledger with the right reason.
+//! - The event of an `unless` withdraws a match exactly if it comes in time, or was sent later and read late.
 //! - A replay fires an event that a pause or a filter's error has left unfired once, and none that has fired.
 //! - A step that waits for an event ends with it, and not without it.
 //! - A run that publishes succeeds only after the broker has its message.
 //! - An alert fires and resolves in turns, with one event each time.
 
+mod arrival;
 #[cfg(test)]
 mod tests;
 
@@ -15,11 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{Millis, Reason, TaskId, Timestamp, Trigger};
 
+use self::arrival::Arrival;
 use super::index::Facts;
 use super::report::Report;
 use crate::history::{Event, InboxEvent, Sample};
 use crate::verdict::Finding;
 use crate::workload::generate::events::{ORDER, PAYMENT, PING};
+
+/// For this long after a match is due, its fire may be on its way to the log beside a late event.
+const FIRE_IN_FLIGHT: Millis = Millis(500);
 
 pub fn check(facts: &Facts) -> Finding {
     let (mut report, mut model) = (Report::new("triggers"), Model::default());
@@ -47,6 +53,8 @@ struct Model<'h> {
     unfired: Vec<Match<'h>>,
     /// The accepted events in order, and whether the cluster is known to have matched each.
     accepted: Vec<(Timestamp, &'h Sample, bool)>,
+    /// How each of them arrived.
+    arrivals: Vec<Arrival<'h>>,
     alert_is_firing: bool,
     /// What the last event about the alert has said.
     alert_is_announced: bool,
@@ -77,7 +85,10 @@ struct Match<'h> {
     may_be_paused: bool,
     /// Whether it is from a source, and so fires later if the quota of runs is full.
     may_wait: bool,
-    /// Whether a source has brought it after the event of its `unless`, or that event after it was due.
+    /// When the last event of its `unless` was accepted that was sent after it, but came first. That event withdraws it,
+    /// unless it has left the window.
+    overtaken_at: Option<Timestamp>,
+    /// Whether the history lacks the times that decide on its `unless`, or a late event has raced with its fire.
     may_be_withdrawn: bool,
     /// Whether it was accepted before the client began to wait for an empty inbox.
     is_awaited: bool,
@@ -108,9 +119,9 @@ impl<'h> Model<'h> {
             InboxEvent::Sent { id } => _ = self.sent.insert(id),
             InboxEvent::Rejected { id } => _ = self.logged.insert(id),
             InboxEvent::Published { id } => _ = self.published.insert(id),
-            InboxEvent::Made { at, event } => self.accept(*at, event, false),
-            InboxEvent::Offered { at, event, is_duplicate, is_from_source } => {
-                return self.offer(*at, event, *is_duplicate, *is_from_source);
+            InboxEvent::Made { at, event } => self.accept(*at, event, Arrival::Direct),
+            InboxEvent::Offered { at, event, is_duplicate, is_from_source, timing } => {
+                return self.offer(*at, event, *is_duplicate, Arrival::new(*is_from_source, timing.as_ref()));
             }
             InboxEvent::Decided { at, task, id, scheduled_at, reason } => {
                 return self.decide(*at, (*task, id, *scheduled_at), *reason);
@@ -155,14 +166,14 @@ impl<'h> Model<'h> {
         at: Timestamp,
         event: &'h Sample,
         claim: Option<bool>,
-        is_from_source: bool,
+        arrival: Arrival<'h>,
     ) -> Result<(), String> {
         let identity = (event.source.as_str(), event.id.as_str());
         let is_duplicate = self.accepted_at.get(&identity).is_some_and(|first| at.since(*first) < self.window);
         self.logged.insert(&event.id);
         if !is_duplicate {
             self.accepted_at.insert(identity, at);
-            self.accept(at, event, is_from_source);
+            self.accept(at, event, arrival);
         }
         require(claim.is_none_or(|claim| claim == is_duplicate), || {
             format!(
@@ -173,13 +184,16 @@ impl<'h> Model<'h> {
         })
     }
 
-    fn accept(&mut self, at: Timestamp, event: &'h Sample, is_from_source: bool) {
+    fn accept(&mut self, at: Timestamp, event: &'h Sample, arrival: Arrival<'h>) {
         self.accepted.push((at, event, false));
+        self.arrivals.push(arrival);
+        let is_unknown = matches!(arrival, Arrival::Unknown);
         let can_cancel = |open: &&mut Match| open.reason.is_none() && at < open.due_at && open.event.key == event.key;
         for open in &mut self.open {
             if open.trigger.unless.as_ref().is_some_and(|unless| selects(&unless.kind, event)) {
-                open.may_be_withdrawn |= is_from_source && open.event.key == event.key;
-                if can_cancel(&open) {
+                let is_late = matches!(arrival, Arrival::Late(_)) && open.event.key == event.key;
+                open.may_be_withdrawn |= is_late || (is_unknown && open.event.key == event.key);
+                if can_cancel(&open) || (is_late && open.reason.is_none() && at.since(open.due_at) > FIRE_IN_FLIGHT) {
                     open.reason = Some(Reason::Withdrawn);
                 }
             }
@@ -198,7 +212,9 @@ impl<'h> Model<'h> {
             let withdraws = |other: &Sample| {
                 other.key == event.key && trigger.unless.iter().any(|unless| selects(&unless.kind, other))
             };
-            let may_be_withdrawn = is_from_source && self.accepted.iter().any(|(_, other, _)| withdraws(other));
+            let mut earlier = self.accepted.iter().zip(&self.arrivals).filter(|((_, other, _), _)| withdraws(other));
+            let may_be_withdrawn = is_unknown && earlier.next().is_some();
+            let overtaking = earlier.rfind(|((at, ..), other)| arrival.was_overtaken_by(**other, *at));
             let (task, may_be_paused) = (*id, task.is_paused);
             self.open.push(Match {
                 task,
@@ -209,7 +225,8 @@ impl<'h> Model<'h> {
                 first_at,
                 reason,
                 may_be_paused,
-                may_wait: is_from_source && trigger.wait().is_none(),
+                may_wait: !matches!(arrival, Arrival::Direct) && trigger.wait().is_none(),
+                overtaken_at: overtaking.map(|((at, ..), _)| *at),
                 may_be_withdrawn,
                 is_awaited: false,
             });
@@ -240,10 +257,11 @@ impl<'h> Model<'h> {
         let accepted = self.accepted.iter_mut().rfind(|(at, event, _)| (*at, *event) == (open.accepted_at, open.event));
         accepted.into_iter().for_each(|(_, _, is_matched)| *is_matched = true);
         let is_right = match (reason, open.reason) {
+            (None, None) if open.overtaken_at.is_some_and(|overtaken| at.since(overtaken) < self.window) => false,
             (None, None) => at >= open.due_at && !task.is_paused,
             (Some(Reason::Paused), None) => open.may_be_paused,
             (Some(Reason::Overlap), None) => task.may_skip,
-            (Some(Reason::Withdrawn), None) => open.may_be_withdrawn,
+            (Some(Reason::Withdrawn), None) => open.may_be_withdrawn || open.overtaken_at.is_some(),
             (reason, expected) => reason == expected,
         };
         require(is_right, || format!("a match was decided at {at} with the reason {reason:?}: {open:?}"))?;

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 
 use crate::checks::testing::{Script, TASK, accepts, refuses, second};
 use crate::history::InboxEvent::{self, Drained, Draining};
-use crate::history::{Event, Sample};
+use crate::history::{Event, Sample, SourceTiming};
 use crate::workload::generate::events::{ORDER, PAYMENT, PING};
 
 const NAME: &str = "triggers";
@@ -20,7 +20,7 @@ fn history(trigger: &Value, events: impl IntoIterator<Item = InboxEvent>) -> Scr
 
 fn offered(at_s: i64, id: &str, kind: &str, passes: Option<bool>) -> InboxEvent {
     let event = Sample { id: id.into(), kind: kind.into(), passes, ..Sample::default() };
-    InboxEvent::Offered { at: second(at_s), event, is_duplicate: None, is_from_source: false }
+    InboxEvent::Offered { at: second(at_s), event, is_duplicate: None, is_from_source: false, timing: None }
 }
 
 fn order(at_s: i64, id: &str) -> InboxEvent {
@@ -79,6 +79,35 @@ fn a_later_event_cancels_a_match_only_until_it_is_due() {
     let twice = |last| history(debounce, [order(1, "a"), order(2, "b"), last]);
     accepts(NAME, twice(decided(1, "a", Some(Reason::Debounced))));
     refuses(NAME, twice(decided(4, "a", None)));
+}
+
+#[test]
+fn the_order_of_sending_decides_for_a_source_that_catches_up() {
+    let read = |mut event, sent_s, is_late| {
+        if let InboxEvent::Offered { is_from_source, timing, .. } = &mut event {
+            *is_from_source = true;
+            *timing =
+                Some(SourceTiming { source: "log".into(), is_late, earliest: second(sent_s), latest: second(sent_s) });
+        }
+        event
+    };
+    let paid = |at_s| offered(at_s, "b", PAYMENT, None);
+    let unless = &json!({"event": {"type": ORDER}, "delay": "3s", "unless": {"type": PAYMENT}});
+    for (events, is_withdrawn) in [
+        ([paid(3), read(order(5, "a"), 2, true)], true),
+        ([paid(3), read(order(5, "a"), 4, true)], false),
+        ([paid(3), read(order(5, "a"), 5, false)], false),
+        ([read(paid(5), 1, true), read(order(5, "a"), 2, true)], false),
+        ([order(5, "a"), read(paid(9), 6, true)], true),
+        ([order(5, "a"), read(paid(8), 8, false)], false),
+    ] {
+        let ends = |is_withdrawn| {
+            let last = if is_withdrawn { decided(5, "a", Some(Reason::Withdrawn)) } else { decided(8, "a", None) };
+            history(unless, events.iter().cloned().chain([last]))
+        };
+        accepts(NAME, ends(is_withdrawn));
+        refuses(NAME, ends(!is_withdrawn));
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use campanile_model::{BrokerSpec, CloudEvent, PublishTarget, SourcePartition, SourcePosition};
+use campanile_model::{BrokerSpec, CloudEvent, Millis, PublishTarget, SourcePartition, SourcePosition, Timestamp};
 use campanile_seam::broker::{Call, Connector, Message, Publisher, Reader, Subscription};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Broker {
     state: Arc<Mutex<State>>,
     recorder: Recorder,
+    /// The wall time at which the simulation began.
+    start: Timestamp,
 }
 
 struct State {
@@ -42,10 +44,10 @@ struct State {
 }
 
 impl Broker {
-    pub fn new(seed: u64, recorder: Recorder) -> Self {
+    pub fn new(seed: u64, start: Timestamp, recorder: Recorder) -> Self {
         let (rng, log, queue) = (SmallRng::seed_from_u64(seed), Vec::new(), Vec::new());
         let state = State { rng, log, early: Some(Vec::new()), committed: 0, queue, unacknowledged: 0 };
-        Self { state: Arc::new(Mutex::new(state)), recorder }
+        Self { state: Arc::new(Mutex::new(state)), recorder, start }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -55,7 +57,10 @@ impl Broker {
     /// Adds an event to a topic, or a message with its id that is no event.
     pub fn add(&self, topic: &str, event: &CloudEvent, is_poison: bool) {
         let body = if is_poison { vec![0xff] } else { serde_json::to_vec(event).expect("an event is JSON") };
-        let message = Message { id: Some(event.id.clone()), topic: topic.to_owned(), body, ..Message::default() };
+        // Only the log has times for its messages, as Kafka and NATS do.
+        let sent_at = (topic == LOG_TOPIC).then(|| self.start.saturating_add(Millis(self.recorder.now() / 1000)));
+        let message =
+            Message { id: Some(event.id.clone()), topic: topic.to_owned(), body, sent_at, ..Message::default() };
         let State { log, early, queue, .. } = &mut *self.state();
         if topic == LOG_TOPIC { early.as_mut().unwrap_or(log).push(message) } else { queue.push(message) }
     }
