@@ -44,5 +44,6 @@ pub enum RunRequest {
     Cancel,
     ForceCancel,
     Signal { step: String, output: Option<Json> },
+    Reject { step: String },
     Retry { from: Vec<String> },
 }

@@ -342,13 +342,13 @@ impl Step<'_> {
     }
 }
 
-/// Returns the workflow run and the step that accepted a command's signal.
+/// Returns the workflow run and the step that accepted a command's signal or rejection.
 fn accepted_signal(command: &Command, reply: &Reply) -> Option<(RunId, String)> {
     let (Command::Workflow(command), Reply::Done) = (command, reply) else { return None };
     match &command.action {
-        WorkflowAction::Signal { step, .. } | WorkflowAction::SignalWithComment { step, .. } => {
-            Some((command.run, step.clone()))
-        }
+        WorkflowAction::Signal { step, .. }
+        | WorkflowAction::SignalWithComment { step, .. }
+        | WorkflowAction::Reject { step, .. } => Some((command.run, step.clone())),
         _ => None,
     }
 }

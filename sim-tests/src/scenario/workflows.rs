@@ -58,6 +58,11 @@ pub enum RunAction {
         step: String,
         output: Option<Json>,
     },
+    /// Rejects a step of the run or, with `workflow`, of the live runs of that child workflow.
+    Reject {
+        step: String,
+        workflow: Option<String>,
+    },
     /// Writes a new version of the workflow.
     Update(Box<Workflow>),
 }
@@ -79,10 +84,11 @@ impl Script {
         TaskSpec { deadline: self.deadline, ..TaskSpec::new(Vec::new(), target) }
     }
 
-    /// Returns the signals of the script, each with its step.
-    pub fn signals(&self) -> impl Iterator<Item = (&String, &Option<Json>)> {
-        self.actions.iter().filter_map(|timed| match &timed.action {
-            RunAction::Signal { step, output } => Some((step, output)),
+    /// Returns the workflows and steps that the script signals or rejects. `own` is the name of its own workflow.
+    fn answered<'s>(&'s self, own: &'s str) -> impl Iterator<Item = (&'s str, &'s str)> {
+        self.actions.iter().filter_map(move |timed| match &timed.action {
+            RunAction::Signal { step, .. } => Some((own, step.as_str())),
+            RunAction::Reject { step, workflow } => Some((workflow.as_deref().unwrap_or(own), step.as_str())),
             _ => None,
         })
     }
@@ -159,7 +165,9 @@ fn check_script(scenario: &Scenario, name: &str, script: &Script) -> Result<(), 
     if !script.actions.is_sorted_by_key(|timed| timed.after) {
         return Err(("actions", "the actions must be in the order of `after`".into()));
     }
-    for (step, _) in script.signals() {
+    for (workflow, step) in script.answered(name) {
+        let unknown = || ("actions", unknown_name("workflow", workflow, scripts.keys().map(String::as_str)));
+        let script = scripts.get(workflow).ok_or_else(unknown)?;
         if script.step(step).map_err(of("actions"))?.signal.is_none() {
             return Err(("actions", format!("step {step:?} does not wait for a signal")));
         }
@@ -170,8 +178,10 @@ fn check_script(scenario: &Scenario, name: &str, script: &Script) -> Result<(), 
         steps.iter().try_for_each(|step| retried.step(step).map(drop)).map_err(of("retry"))?;
     }
     // The cluster converges only when every run has ended.
+    let answered = scripts.iter().flat_map(|(own, script)| script.answered(own));
+    let answered: Vec<_> = answered.filter(|(workflow, _)| *workflow == name).map(|(_, step)| step).collect();
     for (name, step) in script.steps() {
-        let is_unsignalled = step.signal.is_some() && !script.signals().any(|(signalled, _)| signalled == name);
+        let is_unsignalled = step.signal.is_some() && !answered.contains(&name.as_str());
         if is_unsignalled && step.timeout.is_none_or(|timeout| timeout >= span) {
             return Err(("definition", format!("step {name:?} needs a signal action, or a timeout below {span}")));
         }

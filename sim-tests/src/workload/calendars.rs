@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, DeleteTask, Error, RunsOnDelete};
 use campanile_model::api::BackfillState;
-use campanile_model::{Millis, NodeId, QueueSettings, TaskId, Timestamp};
+use campanile_model::{Millis, NodeId, QueueSettings, Rule, TaskId, Timestamp};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
@@ -59,7 +59,7 @@ struct KnownTask {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for_newest_level(stop).await? {
+        if !self.nodes.wait_for(Rule::CalendarsAndEvents, stop).await? {
             return Ok(());
         }
         self.set_up().await?;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, Error, ErrorKind};
-use campanile_model::Level;
+use campanile_model::{Level, Rule};
 
 use super::clients::connect;
 
@@ -17,11 +17,13 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(400);
 pub struct Nodes {
     addresses: VecDeque<String>,
     namespace: &'static str,
+    /// The feature level that was last read.
+    level: Level,
 }
 
 impl Nodes {
     pub fn new(addresses: Vec<String>, namespace: &'static str) -> Self {
-        Self { addresses: addresses.into(), namespace }
+        Self { addresses: addresses.into(), namespace, level: Level::FIRST }
     }
 
     pub fn rotate(&mut self) {
@@ -43,10 +45,18 @@ impl Nodes {
         result
     }
 
-    /// Returns whether the cluster reaches the newest feature level before `stop` is set. A lost voter with the old
-    /// build keeps the level down for good.
-    pub async fn wait_for_newest_level(&mut self, stop: &AtomicBool) -> Result<bool, Error> {
-        while self.call_with_retry(|client| async move { client.cluster().await }).await?.level < Level::NEWEST {
+    /// Returns whether the cluster's feature level has a rule.
+    pub async fn has(&mut self, rule: Rule) -> Result<bool, Error> {
+        if !self.level.has(rule) {
+            self.level = self.call_with_retry(|client| async move { client.cluster().await }).await?.level;
+        }
+        Ok(self.level.has(rule))
+    }
+
+    /// Returns whether the cluster gets a rule before `stop` is set. A lost voter with the old build keeps the level
+    /// down for good.
+    pub async fn wait_for(&mut self, rule: Rule, stop: &AtomicBool) -> Result<bool, Error> {
+        while !self.has(rule).await? {
             if stop.load(Ordering::Relaxed) {
                 return Ok(false);
             }

@@ -113,7 +113,8 @@ fn accepted_request(command: &Command, reply: &Reply) -> Option<WorkflowEvent> {
                 (command.run, RunRequest::Signal { step, output })
             }
             (WorkflowAction::Retry(retry), Reply::Run(new)) => (new.run, RunRequest::Retry { from: retry.from }),
-            (WorkflowAction::Retry(_) | WorkflowAction::Reject { .. }, _) => return None,
+            (WorkflowAction::Reject { step, .. }, _) => (command.run, RunRequest::Reject { step }),
+            (WorkflowAction::Retry(_), _) => return None,
         },
         _ => return None,
     };

@@ -1,8 +1,8 @@
 //! A naive interpreter of workflows. For each step of a finished run, it derives the state and the output from the
 //! definition, the final states of the step's needs, and the committed result of the step's own run.
 //!
-//! A cancel and `fail_fast` race with the steps. In a run that was stopped, a step may therefore also be cancelled or
-//! blocked. Whatever did start must still have been allowed to.
+//! A cancel, a rejection and `fail_fast` race with the steps. In a run that was stopped, a step may therefore also be
+//! cancelled or blocked. Whatever did start must still have been allowed to.
 
 use std::collections::BTreeSet;
 
@@ -86,7 +86,16 @@ impl<'l> Finished<'l> {
     /// Returns a step's state as joins and the run count it.
     fn counted(&self, view: &StepView) -> StepState {
         let is_optional = self.definition(&view.step).is_some_and(|step| step.optional);
-        if view.state == Failed && is_optional { Succeeded } else { view.state }
+        if view.state == Failed && is_optional && !self.is_veto(view) { Succeeded } else { view.state }
+    }
+
+    /// Returns whether a step has failed by a rejection, its own or one in a child workflow.
+    fn is_veto(&self, view: &StepView) -> bool {
+        let failed = self.views.iter().filter(|part| part.step == view.step && part.state == Failed);
+        let mut children = failed.filter_map(|part| Self::new(self.log, part.run?));
+        view.state == Failed
+            && (self.log.is_rejected(self.view.id, &view.step)
+                || children.any(|child| child.views.iter().any(|step| child.is_veto(step))))
     }
 
     fn is_forced(&self) -> bool {
@@ -95,7 +104,8 @@ impl<'l> Finished<'l> {
     }
 
     fn has_failed_fast(&self) -> bool {
-        self.facts.definition.fail_fast && self.main_steps().any(|view| self.counted(view) == Failed)
+        self.main_steps()
+            .any(|view| self.is_veto(view) || (self.facts.definition.fail_fast && self.counted(view) == Failed))
     }
 
     /// Returns whether the run may have failed after it was stopped: by its deadline, or by a cancel whose undos or
@@ -134,6 +144,10 @@ impl<'l> Finished<'l> {
         let needs: Vec<&StepView> = step.needs.iter().filter_map(|need| self.step(need)).collect();
         if !has_started && matches!(view.state, Cancelled | Blocked) && self.may_be_stopped(view, false) {
             return Ok(());
+        }
+        if self.log.is_rejected(self.view.id, &view.step) {
+            let was_stopped = view.state == Cancelled && self.may_be_stopped(view, false);
+            return require(view.state == Failed || was_stopped, "it was rejected");
         }
         let count = |states: &[StepState]| needs.iter().filter(|need| states.contains(&self.counted(need))).count();
         let (succeeded, skipped) = (count(&[Succeeded]), count(&[Skipped]));

@@ -40,6 +40,8 @@ pub(super) struct WorkflowFacts<'h> {
     pub was_interrupted: bool,
     /// Whether the run of one of the `steps` has failed that is not optional.
     has_failure: bool,
+    /// Whether one of the `steps` was rejected after they had begun.
+    has_rejection: bool,
     /// The first read of the finished run: its time, the run and the steps.
     pub read: Option<(u64, &'h RunView, &'h [StepView])>,
 }
@@ -80,6 +82,7 @@ impl<'h> Log<'h> {
                         runs,
                         was_interrupted,
                         has_failure,
+                        has_rejection: false,
                         read: None,
                     };
                     log.workflows.insert(*run, facts);
@@ -123,6 +126,10 @@ impl<'h> Log<'h> {
         self.requests(run).any(|request| matches!(request, RunRequest::Cancel | RunRequest::ForceCancel))
     }
 
+    pub fn is_rejected(&self, run: RunId, name: &str) -> bool {
+        self.requests(run).any(|request| matches!(request, RunRequest::Reject { step } if step == name))
+    }
+
     /// Returns whether a run is certainly paused. A cancel or a deadline lifts a pause.
     fn is_paused(&self, run: RunId) -> bool {
         let last = self.requests(run).rfind(|request| matches!(request, RunRequest::Pause | RunRequest::Resume));
@@ -153,6 +160,7 @@ impl<'h> Log<'h> {
             (self.runs.get(&id).is_some_and(|run| run.end.is_none()), "after the run has ended"),
             (!self.ancestry(id).any(|run| self.is_paused(run)), "during a pause"),
             (!is_main || !self.is_cancelled(id), "after a cancel"),
+            (!is_main || !workflow.has_rejection, "after a rejection"),
             (!is_main || !workflow.definition.fail_fast || !workflow.has_failure, "after a failure, with fail_fast"),
             (has_room(live.len(), workflow.definition.parallel), "beyond the workflow's `parallel`"),
             (has_room(items, step.and_then(|step| step.for_each.as_ref()?.parallel)), "beyond the step's `parallel`"),
@@ -174,6 +182,10 @@ impl<'h> Log<'h> {
 
     fn accept(&mut self, run: RunId, request: &'h RunRequest) {
         self.requests.entry(run).or_default().push(request);
+        if let (RunRequest::Reject { step }, Some(workflow)) = (request, self.workflows.get_mut(&run)) {
+            let is_main = workflow.definition.steps.iter().any(|(name, _)| name == step);
+            workflow.has_rejection |= is_main && !workflow.runs.is_empty();
+        }
         let is_busy =
             |workflow| self.live(workflow).iter().any(|step| WorkflowFacts::main_step(workflow, step).is_some());
         if *request == RunRequest::Cancel && self.workflows.get(&run).is_some_and(is_busy) {

@@ -125,6 +125,20 @@ fn a_step_starts_once_and_after_its_needs() {
 }
 
 #[test]
+fn a_rejection_stops_and_fails_the_run() {
+    let steps =
+        json!({"a": step(json!({})), "b": step(json!({"needs": ["a"]})), "ask": {"signal": {}, "optional": true}});
+    let rejected = |state| {
+        let begun = Case::new(json!({"steps": steps})).ran("a", 11, Succeeded);
+        begun.request(RunRequest::Reject { step: "ask".into() }).not_run("ask", state)
+    };
+    accepts(NAME, rejected(Failed).not_run("b", Blocked).ends(RunState::Failed));
+    refuses(NAME, rejected(Failed).not_run("b", Blocked).ends(RunState::Succeeded));
+    refuses(NAME, rejected(Failed).ran("b", 12, Succeeded).ends(RunState::Failed));
+    refuses(NAME, rejected(Skipped).not_run("b", Blocked).ends(RunState::Failed));
+}
+
+#[test]
 fn every_run_ends() {
     accepts(NAME, chain().script);
     refuses(NAME, chain().script.healed());

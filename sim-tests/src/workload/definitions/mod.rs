@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Error, RunFilter, SubmitOptions};
 use campanile_model::api::{JobRequest, PutSecret, RetryRequest, RunView, StepView};
-use campanile_model::{NodeId, RunId, RunState, StepState, TaskStatus, limits};
+use campanile_model::{NodeId, Rule, RunId, RunState, StepState, TaskStatus, limits};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -56,7 +56,7 @@ struct Driver {
 impl Driver {
     async fn run(mut self, jobs: &[Job], stop: &AtomicBool) -> Result<(), Error> {
         let start = Instant::now();
-        if !self.nodes.wait_for_newest_level(stop).await? {
+        if !self.nodes.wait_for(Rule::Jobs, stop).await? {
             return Ok(());
         }
         self.create().await?;

@@ -13,8 +13,8 @@ use std::time::Duration;
 use campanile_client::{Client, CloudEventQuery, Condition, Error};
 use campanile_model::api::{MatchSelection, MatchState, PutNamespace, RunSelection};
 use campanile_model::{
-    AlertCondition, AlertSpec, BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, RunState,
-    SourceSpec, SourceStart, TaskSpec,
+    AlertCondition, AlertSpec, BrokerKind, BrokerSpec, CloudEvent, Millis, NodeId, QueueSettings, Quota, Rule,
+    RunState, SourceSpec, SourceStart, TaskSpec,
 };
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -56,7 +56,7 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for_newest_level(stop).await? {
+        if !self.nodes.wait_for(Rule::CalendarsAndEvents, stop).await? {
             return Ok(());
         }
         self.set_up().await?;

@@ -113,7 +113,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 119] = [
     ("get /v1/namespaces/{ns}/approvals", "the integrity check compares its table with the steps"),
     ("get /v1/namespaces/{ns}/runs/{id}/steps", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/signal", "workflow workload"),
-    ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/reject", "it takes the path of a signal that fails its check"),
+    ("post /v1/namespaces/{ns}/runs/{id}/steps/{step}/reject", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/pause", "workflow workload"),
     ("post /v1/namespaces/{ns}/runs/{id}/resume", "workflow workload"),
     ("get /v1/namespaces/{ns}/tasks/{name}/versions", "tested with real processes"),

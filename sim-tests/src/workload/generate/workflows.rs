@@ -28,9 +28,23 @@ pub fn workflow_scripts(name: &str, rng: &mut SmallRng) -> Scripts {
     script.payload = Some(Json::from_value(&json!({"n": rng.random_range(0..4), "list": list})));
     script.at = Some(Millis(rng.random_range(0..500)));
     script.deadline = rng.random_bool(0.08).then(|| Millis(rng.random_range(1000..2000)));
+    add_rejections(&mut script, &scripts, rng);
     add_actions(&mut script, rng);
     scripts.insert(name.to_owned(), script);
     scripts
+}
+
+/// Rejects some of the steps that wait for a signal. A rejection races with the step's signal and its timeout.
+fn add_rejections(script: &mut Script, children: &Scripts, rng: &mut SmallRng) {
+    let children = children.iter().map(|(name, child)| (Some(name), &child.definition));
+    for (workflow, definition) in children.chain([(None, &script.definition)]) {
+        for (step, _) in definition.all_steps().filter(|(_, step)| step.signal.is_some()) {
+            if rng.random_bool(0.6) {
+                let action = RunAction::Reject { step: step.clone(), workflow: workflow.cloned() };
+                script.actions.push(TimedAction { after: Millis(rng.random_range(0..ACTIONS_WITHIN_MS / 2)), action });
+            }
+        }
+    }
 }
 
 fn add_actions(script: &mut Script, rng: &mut SmallRng) {

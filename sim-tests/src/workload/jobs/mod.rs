@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
 use campanile_model::api::{JobLine, JobRequest, PutNamespace, RescheduleRequest, RunSelection, RunView};
-use campanile_model::{Json, Millis, NodeId, QueueSettings, Quota, RunId, TaskSpec, TaskStatus, limits};
+use campanile_model::{Json, Millis, NodeId, QueueSettings, Quota, Rule, RunId, TaskSpec, TaskStatus, limits};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -70,7 +70,7 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for_newest_level(stop).await? {
+        if !self.nodes.wait_for(Rule::Jobs, stop).await? {
             return Ok(());
         }
         self.set_up().await?;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
 use campanile_model::api::{JobRequest, PutNamespace, RetryFrom, RetryRequest, RunView};
-use campanile_model::{Json, Millis, NodeId, Quota, RunId, RunState, StepState, limits};
+use campanile_model::{Json, Millis, NodeId, Quota, Rule, RunId, RunState, StepState, limits};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -47,7 +47,7 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for_newest_level(stop).await? {
+        if !self.nodes.wait_for(Rule::RetryChains, stop).await? {
             return Ok(());
         }
         let quota = Some(Quota { live_runs: self.rng.random_bool(0.5).then_some(3), ..Quota::default() });

@@ -33,7 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Follows the scenario's scripts and, with `rng`, generated ones until `stop` is set.
 pub async fn run(nodes: Vec<String>, scripts: Scripts, rng: Option<SmallRng>, targets: Targets, stop: Arc<AtomicBool>) {
     let recorder = targets.recorder.clone();
-    let driver = Driver { nodes: Nodes::new(nodes, NAMESPACE), targets, recorder: recorder.clone(), comment: "" };
+    let driver =
+        Driver { nodes: Nodes::new(nodes, NAMESPACE), targets, recorder: recorder.clone(), rejected: BTreeSet::new() };
     if let Err(error) = driver.run(scripts, rng, &stop).await {
         let (what, error) = ("the result of the workflow workload".to_owned(), error.to_string());
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
@@ -45,24 +46,15 @@ struct Driver {
     nodes: Nodes,
     targets: Targets,
     recorder: Recorder,
-    /// What is said with a signal, if the feature level allows it.
-    comment: &'static str,
+    /// The steps that have been sent a rejection.
+    rejected: BTreeSet<(RunId, String)>,
 }
 
 impl Driver {
     async fn run(mut self, scripts: Scripts, rng: Option<SmallRng>, stop: &AtomicBool) -> Result<(), Error> {
         let start = Instant::now();
-        loop {
-            let level = self.nodes.call_with_retry(|client| async move { client.cluster().await }).await?.level;
-            if level.has(Rule::Workflows) {
-                self.comment = if level.has(Rule::Approvals) { "checked" } else { "" };
-                break;
-            }
-            // A lost voter with the old build keeps the level down for good.
-            if stop.load(Ordering::Relaxed) {
-                return Ok(());
-            }
-            sleep(POLL_INTERVAL).await;
+        if !self.nodes.wait_for(Rule::Workflows, stop).await? {
+            return Ok(());
         }
         self.nodes.call_with_retry(|client| async move { client.create_namespace(NAMESPACE).await }).await?;
         let put_queue =
@@ -136,10 +128,28 @@ impl Driver {
     }
 
     async fn act(&mut self, name: &str, script: &Script, run: RunId, action: &RunAction) -> Result<(), Error> {
-        if let RunAction::Update(definition) = action {
-            return self.put(name, script, definition).await;
+        match action {
+            RunAction::Update(definition) => self.put(name, script, definition).await,
+            RunAction::Reject { .. } if !self.nodes.has(Rule::Approvals).await? => Ok(()),
+            RunAction::Reject { workflow: Some(child), .. } => {
+                let runs = self.nodes.call_with_retry(|client| list_runs(client, child)).await?;
+                for run in runs.iter().filter(|run| !run.state.is_finished()) {
+                    self.send(child, run.id, action).await?;
+                }
+                Ok(())
+            }
+            _ => self.send(name, run, action).await,
         }
-        let comment = if name.len().is_multiple_of(2) { self.comment } else { "" };
+    }
+
+    async fn send(&mut self, name: &str, run: RunId, action: &RunAction) -> Result<(), Error> {
+        if let RunAction::Reject { step, .. } = action
+            && !self.rejected.insert((run, step.clone()))
+        {
+            return Ok(());
+        }
+        let comment =
+            if name.len().is_multiple_of(2) && self.nodes.has(Rule::Approvals).await? { "checked" } else { "" };
         let send = |client: Client| async move {
             match action {
                 RunAction::Pause => client.pause_run(run).await.map(drop),
@@ -150,6 +160,7 @@ impl Driver {
                     .signal_step_with(run, step, &SignalRequest::new(output.clone()).comment(comment))
                     .await
                     .map(drop),
+                RunAction::Reject { step, .. } => client.reject_step(run, step, "no").await.map(drop),
                 RunAction::Update(_) => Ok(()),
             }
         };
@@ -162,7 +173,7 @@ impl Driver {
     }
 
     /// Waits until all runs of a workflow have finished, and returns them. Resumes them and sends them the script's
-    /// signals, so that they can finish.
+    /// signals and rejections, so that they can finish.
     async fn finished_runs(&mut self, name: &str, script: &Script) -> Result<Vec<RunId>, Error> {
         let mut signalled = BTreeSet::new();
         loop {
@@ -179,6 +190,10 @@ impl Driver {
                     {
                         self.act(name, script, run.id, &timed.action).await?;
                     }
+                }
+                // A child workflow may start at any time.
+                for timed in script.actions.iter().filter(|timed| matches!(timed.action, RunAction::Reject { .. })) {
+                    self.act(name, script, run.id, &timed.action).await?;
                 }
             }
             sleep(POLL_INTERVAL).await;
