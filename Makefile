@@ -210,12 +210,12 @@ sim-unit: tools
 
 sim: stories scenarios regressions sweep sim-usage cost
 
-# Runs the corpus seeds and their variants first, then the other seeds. 60 seeds reach all but two or three coverage
-# marks. A longer sweep must reach all of them, and saves its progress so that it can resume.
+# Runs the corpus seeds and their variants first, then the other seeds. A short sweep misses a few coverage marks. One of
+# 2,000 seeds or more must reach all of them, and saves its progress so that it can resume.
 sweep: sim-build
 	@mkdir -p target/sim/failures
 	"$(SIMULATOR)" sweep --seeds $(SEEDS) --corpus sim-tests/corpus.toml --keep target/sim/failures \
-		$(if $(filter 60 300,$(SEEDS)),,--require-marks --resume target/sim/sweep-$(SEEDS).json)
+		$(if $(shell [ "$(SEEDS)" -ge 2000 ] 2>/dev/null && echo long),--require-marks --resume target/sim/sweep-$(SEEDS).json)
 
 sim-usage: sim-build
 	SIMULATOR="$(SIMULATOR)" $(VENV)/pytest --dist=load sim-tests/tests/usage

@@ -12,11 +12,13 @@ use crate::report::tasks::TaskLine;
 use crate::report::{FindingLine, Judgement};
 
 /// Commands that no seed is expected to write to the log, each with the reason.
-const NEVER_WRITTEN: [(&str, &str); 4] = [
+const NEVER_WRITTEN: [(&str, &str); 6] = [
     ("By", "the command that it wraps is counted instead"),
     ("PostponeTimer", "no simulated node meets a definition that it cannot use"),
     ("DeleteSecret", "secrets are deleted only with their namespace"),
     ("NodeRemoved", "the log already knows every node that a simulation removes"),
+    ("ReplaceFileToken", "the workloads share the one token of the nodes' file; tests with real nodes replace it"),
+    ("ResumeCluster", "only the second cluster of `restore.toml` gets it, and its log is not counted"),
 ];
 
 /// Coverage marks that no seed is expected to hit, each with the reason. A story hits each of them.
