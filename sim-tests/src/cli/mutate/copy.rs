@@ -57,7 +57,7 @@ pub fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<()> {
     std::fs::write(path, bytes).with_context(context)
 }
 
-/// Collects all files under `relative`, except hidden ones and `target` directories.
+/// Collects all files under `relative`, except hidden ones, `target` and `node_modules`.
 fn list(root: &Path, relative: &str, files: &mut BTreeSet<String>) -> Result<()> {
     let folder = root.join(relative);
     let context = || format!("cannot read {}", folder.display());
@@ -66,11 +66,12 @@ fn list(root: &Path, relative: &str, files: &mut BTreeSet<String>) -> Result<()>
         let name = entry.file_name();
         let name =
             name.to_str().with_context(|| format!("{} contains a file name that is not UTF-8", folder.display()))?;
-        if name.starts_with('.') || name == "target" {
+        if name.starts_with('.') || name == "target" || name == "node_modules" {
             continue;
         }
         let path = if relative.is_empty() { name.to_owned() } else { format!("{relative}/{name}") };
-        let kind = entry.file_type().with_context(context)?;
+        // The server compiles in its error pages through a symbolic link.
+        let kind = std::fs::metadata(entry.path()).with_context(context)?;
         if kind.is_dir() {
             list(root, &path, files)?;
         } else if kind.is_file() {
