@@ -48,9 +48,10 @@ pub const KINDS: &[Kind] = &[
     kind(
         "process",
         "rolling_upgrade",
-        &["every", "back"],
+        &["every", "back", "level"],
         "the cluster starts on an older build, and the nodes restart on the current build one by one; with \
-         `back = true`, half of them are first upgraded and rolled back",
+         `back = true`, half of them are first upgraded and rolled back. `level` is the older build's feature level; \
+         without it, the seed draws a released one",
     ),
     kind("process", "restart_storm", &["node", "every"], "one node is killed repeatedly"),
     kind("process", "pause", &["node"], "the process is suspended until the fault ends"),
@@ -136,7 +137,7 @@ pub const COMPONENTS: [&str; 40] = [
 pub const COMMON_FIELDS: [&str; 3] = ["fault", "at", "for"];
 
 /// Fields that may be omitted: `back` defaults to false, and `part` to a random component.
-pub const OPTIONAL_FIELDS: [&str; 2] = ["back", "part"];
+pub const OPTIONAL_FIELDS: [&str; 3] = ["back", "level", "part"];
 
 pub fn by_name(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == super::aliases::current(name))
@@ -224,7 +225,7 @@ mod tests {
             Fault::PowerCut { node },
             Fault::PowerCutAll,
             Fault::RollingRestart { every },
-            Fault::RollingUpgrade { every, back: true },
+            Fault::RollingUpgrade { every, back: true, level: Some(campanile_model::Level::V16) },
             Fault::RestartStorm { node, every },
             Fault::Pause { node },
             Fault::Panic { node, part: Some("heartbeats".into()) },

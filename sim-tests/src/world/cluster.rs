@@ -168,6 +168,8 @@ pub struct Cluster {
     wall_shift_ms: i64,
     /// The highest feature level of the build that new machines get.
     newest_level: Level,
+    /// That of the build that the cluster started on.
+    first_level: Level,
     /// Whether nodes authenticate clients and peers.
     pub auth_enabled: bool,
     /// Whether nodes have keys to encrypt secrets with, even without authentication.
@@ -217,6 +219,7 @@ impl Cluster {
                 summaries,
                 wall_shift_ms,
                 newest_level,
+                first_level: newest_level,
                 auth_enabled: false,
                 has_secrets: false,
                 connector: None,
@@ -291,7 +294,7 @@ impl Cluster {
         self.kill(node);
         if let Some(host) = self.hosts.get(&node) {
             let has_newest = host.build.load(Ordering::Relaxed) == self.newest_level.0;
-            host.build.store(if has_newest { Level::BASELINE.0 } else { self.newest_level.0 }, Ordering::Relaxed);
+            host.build.store(if has_newest { self.first_level.0 } else { self.newest_level.0 }, Ordering::Relaxed);
         }
         was_running
     }

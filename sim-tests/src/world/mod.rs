@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use campanile_model::{DEFAULT_NAMESPACE, Level, Millis, NodeId};
+use campanile_model::{DEFAULT_NAMESPACE, Millis, NodeId};
 use campanile_seam::sim::{self, Bound, Bug};
 use campanile_store::engine::mem::DiskStats;
 use madsim::runtime::{Handle, NodeHandle, Runtime};
@@ -39,7 +39,7 @@ use tokio::task::JoinHandle;
 
 use crate::history::{Asked, Event, FORMAT, Header, History, Message, NamespaceDeletion, OmittedFault, Source, Timed};
 use crate::job::{SimJob, SimResult, WorkCounts};
-use crate::plan::{Fault, Plan, PlannedOperation};
+use crate::plan::{Plan, PlannedOperation};
 use crate::scenario::{Scenario, TimeScale};
 use crate::workload::auth;
 use crate::workload::clients::{self, Clients};
@@ -188,11 +188,9 @@ impl World {
         let definition_log = DefinitionLog::new(&scenario, namespace, stand_ins.clone());
         let gauges = observe::start(recorder.clone(), names.clone(), definition_log);
         let shift = scenario.start.as_millis() - wall_ms();
-        let starts_on_old_build =
-            plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
-        let newest = if starts_on_old_build { Level::BASELINE } else { Level::NEWEST };
+        let level = generate::first_level(&plan, seed);
         let (mut cluster, exits) =
-            Cluster::new(scenario.nodes, newest, scenario.time_scale, recorder.clone(), names, shift);
+            Cluster::new(scenario.nodes, level, scenario.time_scale, recorder.clone(), names, shift);
         (cluster.webhook_secret, cluster.has_secrets) = (webhook_secret, has_secrets);
         cluster.preferred_zone.clone_from(&scenario.preferred_zone);
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
@@ -215,7 +213,6 @@ impl World {
         }
         let clients = ClientMachine::start(&recorder, namespace);
         let operations = generate::all_operations(&scenario, plan.operations, receiver::ADDRESS);
-        let operations = if starts_on_old_build { generate::strip_newer_features(operations) } else { operations };
         let founders: Vec<NodeId> = (1..=u64::from(scenario.nodes)).map(NodeId).collect();
         let churn = (namespace != DEFAULT_NAMESPACE).then(|| ChurnMachine::start(scenario.nodes, &recorder));
         let workers_rng = generate::worker_workload_rng(&scenario, namespace, seed);
@@ -277,8 +274,6 @@ impl World {
                 seed,
                 &plan.bounds,
             );
-            // A lost voter with the old build keeps the feature level down.
-            let operations = if starts_on_old_build { generate::strip_newer_features(operations) } else { operations };
             clients.perform(generate::redirect_webhooks(operations, receiver::ADDRESS), members)
         });
         // Wait long enough for every due fire to appear and for the final phase to finish. After this, a missing fire

@@ -15,7 +15,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Millis, Reason, TaskId, Timestamp, Trigger};
+use campanile_model::{Millis, Reason, Rule, TaskId, Timestamp, Trigger};
 
 use self::arrival::Arrival;
 use super::index::Facts;
@@ -30,6 +30,9 @@ const FIRE_IN_FLIGHT: Millis = Millis(500);
 pub fn check(facts: &Facts) -> Finding {
     let (mut report, mut model) = (Report::new("triggers"), Model::default());
     for timed in &facts.history.events {
+        if let Event::LevelRaised { level } = &timed.event {
+            model.drops_unfired = !level.has(Rule::KeptMatches);
+        }
         if let Event::Inbox(event) = &timed.event {
             let fault = model.apply(event).err();
             report.check(fault.is_none(), timed.t, || fault.unwrap_or_default());
@@ -51,6 +54,8 @@ struct Model<'h> {
     open: Vec<Match<'h>>,
     /// The matches that did not fire, and may be replayed.
     unfired: Vec<Match<'h>>,
+    /// Whether the feature level is too low to keep them.
+    drops_unfired: bool,
     /// The accepted events in order, and whether the cluster is known to have matched each.
     accepted: Vec<(Timestamp, &'h Sample, bool)>,
     /// How each of them arrived.
@@ -265,7 +270,8 @@ impl<'h> Model<'h> {
             (reason, expected) => reason == expected,
         };
         require(is_right, || format!("a match was decided at {at} with the reason {reason:?}: {open:?}"))?;
-        self.unfired.extend(matches!(reason, Some(Reason::Paused | Reason::FilterError)).then_some(open));
+        let is_kept = matches!(reason, Some(Reason::Paused | Reason::FilterError)) && !self.drops_unfired;
+        self.unfired.extend(is_kept.then_some(open));
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use campanile_model::StepState::{self, Blocked, Cancelled, Failed, Skipped, Succeeded};
 use campanile_model::api::{RunView, StepView};
-use campanile_model::{Join, RunId, RunState, Step};
+use campanile_model::{Join, Rule, RunId, RunState, Step};
 use serde_json::{Value, json};
 
 use super::expression::{self, Evaluated, NoValue};
@@ -154,7 +154,8 @@ impl<'l> Finished<'l> {
         let decided = match step.join {
             // If a need has failed too, the order of their ends decides.
             Join::Count(needed) if needs.len() - skipped < needed as usize => {
-                Some(if view.state == Blocked && succeeded + skipped < needs.len() { Blocked } else { Failed })
+                let may_block = succeeded + skipped < needs.len() || !self.facts.level.has(Rule::ImpossibleJoinsFail);
+                Some(if view.state == Blocked && may_block { Blocked } else { Failed })
             }
             Join::Count(needed) => (succeeded < needed as usize).then_some(Blocked),
             Join::Always => None,
@@ -223,11 +224,14 @@ impl<'l> Finished<'l> {
 
     fn must_keep(&self, step: &Step, view: &StepView) -> bool {
         let earlier = self.retried().and_then(|retried| retried.step(&view.step));
+        // Before there were chains, a retry also repeated whatever followed a step that ran again.
+        let is_kept = |need: &String| self.step(need).is_some_and(|need| need.kept);
         earlier.is_some_and(|earlier| earlier.state == Succeeded && earlier.undo.is_none())
             && step.target.is_some()
             && self.retried_from().is_some()
             && !self.is_repeated(&view.step)
             && !view.finally
+            && (self.facts.level.has(Rule::RetryChains) || step.needs.iter().all(is_kept))
     }
 
     /// Checks a step or an item whose result was taken from an earlier run of the chain.
@@ -360,6 +364,7 @@ impl<'l> Finished<'l> {
             require(self.runs(&view.step, true).is_empty(), "it has a run that is not listed")?;
             // A result that is kept may be that of a run that succeeded.
             let has_result = step.undo.is_some() && results().any(|view| !view.kept && view.items.is_none());
+            let has_result = has_result && (view.state == Succeeded || self.facts.level.has(Rule::CompleteUndos));
             return require(!has_result || !is_undone || self.is_forced(), "the step was not undone");
         };
         // A retry also undoes the results of earlier runs, and a child workflow undoes its own.
@@ -400,8 +405,12 @@ impl<'l> Finished<'l> {
         let ended_last = step_runs.all(|run| run.end.is_some_and(|(position, _)| position < end));
         require(ended_last || self.is_forced(), "it ended before the runs of its steps")?;
         if state == RunState::Cancelled {
+            let deadline_cancels = self.facts.has_deadline && !self.facts.level.has(Rule::StepDeadlines);
             // The step that started a child workflow is checked for the cause of its cancel.
-            return require(self.log.is_cancelled(id) || run.step.is_some(), "nothing cancelled it");
+            return require(
+                deadline_cancels || self.log.is_cancelled(id) || run.step.is_some(),
+                "nothing cancelled it",
+            );
         }
         if self.may_have_failed_after_stop() {
             return Ok(());

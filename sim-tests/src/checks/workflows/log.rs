@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::{RunView, StepContext, StepView};
-use campanile_model::{RunId, RunState, Step, Workflow};
+use campanile_model::{Level, RunId, RunState, Step, Workflow};
 use serde_json::Value;
 
 use super::value;
@@ -32,6 +32,8 @@ pub(super) struct RunFacts<'h> {
 
 pub(super) struct WorkflowFacts<'h> {
     pub definition: &'h Workflow,
+    /// The feature level at which the run began.
+    pub level: Level,
     pub has_deadline: bool,
     pub only_undoes: bool,
     /// The runs that its steps, items and undos started, by label.
@@ -56,7 +58,11 @@ impl WorkflowFacts<'_> {
 impl<'h> Log<'h> {
     pub fn follow(history: &'h History, report: &mut Report) -> Self {
         let (mut log, mut definitions) = (Self::default(), BTreeMap::new());
+        let mut level = Level::NEWEST;
         for (position, timed) in history.events.iter().enumerate() {
+            if let Event::LevelRaised { level: raised } = timed.event {
+                level = raised;
+            }
             let (t, Event::Workflow(event)) = (timed.t, &timed.event) else { continue };
             match event {
                 WorkflowEvent::Defined { task, version, workflow, has_deadline } => {
@@ -77,6 +83,7 @@ impl<'h> Log<'h> {
                     let (runs, was_interrupted, has_failure) = Default::default();
                     let facts = WorkflowFacts {
                         definition,
+                        level,
                         has_deadline,
                         only_undoes: undoes_child,
                         runs,

@@ -73,7 +73,8 @@ impl Driver {
 
     async fn set_up(&mut self) -> Result<(), Error> {
         let window = Millis::from_secs(self.generator.pick([10, 3600]));
-        let live_runs = self.generator.pick([None, None, Some(4)]);
+        let keeps_matches = self.nodes.has(Rule::KeptMatches).await?;
+        let live_runs = self.generator.pick([None, None, Some(4)]).filter(|_| keeps_matches);
         let quota = Some(Quota { event_window: Some(window), live_runs, ..Quota::default() });
         let put = &PutNamespace { quota, networks: None };
         self.nodes.call_with_retry(|client| async move { client.put_namespace(NAMESPACE, put).await }).await?;
@@ -85,7 +86,13 @@ impl Driver {
         broker.namespaces = vec![NAMESPACE.to_owned()];
         let broker = &broker;
         self.nodes.call_with_retry(|client| async move { client.put_broker(BROKER, broker).await }).await?;
-        for (name, spec) in fixed_tasks() {
+        for (name, mut spec) in fixed_tasks() {
+            if !self.nodes.has(Rule::DebouncePerTrigger).await? {
+                for debounce in spec.triggers.iter_mut().filter_map(|trigger| trigger.debounce.as_mut()) {
+                    debounce.max_wait = None;
+                    debounce.shared = false;
+                }
+            }
             self.put_task(name, &spec).await?;
         }
         for name in CHANGING_TASKS {
@@ -184,6 +191,9 @@ impl Driver {
 
     /// Replays a task's unfired events, and returns whether that has left none. A paused task refuses.
     async fn replay(&mut self, task: &str) -> Result<bool, Error> {
+        if !self.nodes.has(Rule::KeptMatches).await? {
+            return Ok(true);
+        }
         let (mut selection, mut is_complete) = (MatchSelection::default(), true);
         loop {
             let asked = &selection;
@@ -246,7 +256,10 @@ impl Driver {
                 break;
             }
             // A match that waits for room would run the version that needs no payment.
-            if page.inbox.backlog == 0 && !self.has_waiting_workflow().await? {
+            if page.inbox.backlog == 0
+                && self.nodes.has(Rule::KeptMatches).await?
+                && !self.has_waiting_workflow().await?
+            {
                 self.retry_workflows().await?;
                 self.cancel_unfired().await?;
             }

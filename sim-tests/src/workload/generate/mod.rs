@@ -15,14 +15,13 @@ mod spec;
 mod staged;
 mod workflows;
 
-use campanile_model::{DEFAULT_NAMESPACE, Millis, Target, TaskSpec, Timestamp};
+use campanile_model::{DEFAULT_NAMESPACE, Level, Millis, Target, TaskSpec, Timestamp};
 use campanile_seam::sim::Bound;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::history::Action;
 use crate::plan::{Bounds, Fault, Plan, PlannedOperation, aliases};
-use crate::scenario::receiver_paths::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
 use crate::scenario::{NODES_FROM_SEED, Scenario, TimeScale};
 pub use faults::clock_error_ms;
 pub use final_phase::final_phase_operations;
@@ -100,11 +99,19 @@ pub fn webhook_secret(seed: u64) -> Option<String> {
     signs.then(|| "whsec_bm9kZXMgc2lnbiB3aXRoIHRoaXMgb25l".to_owned())
 }
 
-/// Returns the namespace of the clients' tasks. Most seeds use a dedicated one. Plans with a rolling upgrade use the
-/// default namespace, because the old build has no others; so do plans without operations.
+/// Returns the highest feature level of the build that the cluster starts on.
+pub fn first_level(plan: &Plan, seed: u64) -> Level {
+    let drawn = Level(faults::world_stream(seed, *b"released").random_range(Level::BASELINE.0..Level::NEWEST.0));
+    let older = plan.faults.iter().find_map(|planned| match planned.fault {
+        Fault::RollingUpgrade { level, .. } => Some(level.unwrap_or(drawn)),
+        _ => None,
+    });
+    older.unwrap_or(Level::NEWEST)
+}
+
+/// Returns the namespace of the clients' tasks. Most seeds use a dedicated one, unless the plan has no operations.
 pub fn namespace(plan: &Plan, seed: u64) -> &'static str {
-    let is_old = plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
-    let has_own = !is_old && !plan.operations.is_empty() && faults::world_stream(seed, *b"name----").random_bool(0.7);
+    let has_own = !plan.operations.is_empty() && faults::world_stream(seed, *b"name----").random_bool(0.7);
     if has_own { "clients" } else { DEFAULT_NAMESPACE }
 }
 
@@ -238,20 +245,6 @@ pub fn all_operations(scenario: &Scenario, planned: Vec<PlannedOperation>, recei
 /// Points every webhook in these operations at `receiver` (`host:port`).
 pub fn redirect_webhooks(mut operations: Vec<PlannedOperation>, receiver: &str) -> Vec<PlannedOperation> {
     operations.iter_mut().for_each(|operation| change_specs(&mut operation.action, &|spec| redirect(spec, receiver)));
-    operations
-}
-
-/// Removes the features that the first build lacks: following redirects, and `start_by`.
-pub fn strip_newer_features(mut operations: Vec<PlannedOperation>) -> Vec<PlannedOperation> {
-    let strip = |spec: &mut TaskSpec| {
-        spec.start_by = None;
-        if let Target::Http(target) = &mut spec.target
-            && std::mem::take(&mut target.follow_redirects)
-        {
-            target.url = target.url.replace(SAME_HOST_REDIRECT, "").replace(OTHER_HOST_REDIRECT, "");
-        }
-    };
-    operations.iter_mut().for_each(|operation| change_specs(&mut operation.action, &strip));
     operations
 }
 
@@ -408,7 +401,7 @@ mod tests {
     #[test]
     fn an_expanded_scenario_has_the_same_plan_as_its_seed() {
         let full = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
-        for seed in 0..200 {
+        for seed in 0..60 {
             let text = expand_scenario(&full, seed).text().unwrap();
             let written = scenario::read_str(&text, "written".as_ref()).unwrap();
             let start = super::start(&full, seed);

@@ -11,7 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use campanile_client::{Client, Condition, Error, SubmitOptions};
-use campanile_model::api::{JobLine, JobRequest, PutNamespace, RescheduleRequest, RunSelection, RunView};
+use campanile_model::api::{
+    JobLine, JobRequest, PutNamespace, RescheduleRequest, RunSelection, RunView, TriggerRequest,
+};
 use campanile_model::{Json, Millis, NodeId, QueueSettings, Quota, Rule, RunId, TaskSpec, TaskStatus, limits};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -28,6 +30,8 @@ use crate::history::{Event, Job, JobEvent};
 pub const NAMESPACE: &str = "jobs";
 /// Tasks whose jobs run in any order, in order for each key, and all in order.
 const TASKS: [&str; 3] = ["plain", "ordered", "serial"];
+/// The task of the jobs from before an upgrade.
+const EARLY_TASK: &str = "early";
 const MAX_ATTEMPTS: u32 = 3;
 /// A delay that outlasts the simulation and its clock faults.
 const FAR: Millis = Millis::from_days(300);
@@ -70,10 +74,12 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, stop: &AtomicBool) -> Result<(), Error> {
-        if !self.nodes.wait_for(Rule::Jobs, stop).await? {
-            return Ok(());
+        let is_upgraded = self.nodes.has(Rule::Jobs).await?;
+        self.nodes.call_with_retry(|client| async move { client.create_namespace(NAMESPACE).await }).await?;
+        self.start_workers().await?;
+        if is_upgraded || self.trigger_until_upgraded(stop).await? {
+            self.set_up().await?;
         }
-        self.set_up().await?;
         while !stop.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(self.rng.random_range(0..900))).await;
             self.act().await?;
@@ -89,12 +95,38 @@ impl Driver {
         let quota = Some(Quota { dead_letters: self.rng.random_bool(0.5).then_some(3), ..Quota::default() });
         let put = &PutNamespace { quota, networks: None };
         self.nodes.call_with_retry(|client| async move { client.put_namespace(NAMESPACE, put).await }).await?;
-        let retention = self.rng.random_bool(0.3).then_some(Millis::from_secs(10));
-        let settings = &QueueSettings { retention, ..QueueSettings::default() };
-        self.nodes.call_with_retry(|client| async move { client.put_queue(QUEUE, settings).await }).await?;
         for name in TASKS {
             self.put_task(name, json!({})).await?;
         }
+        Ok(())
+    }
+
+    /// Submits what the older levels have of jobs: plain triggers, which here wait in line and for retries. Those levels
+    /// promise nothing for failed work, so all succeed in the end. Returns whether the level rose before `stop` was set.
+    async fn trigger_until_upgraded(&mut self, stop: &AtomicBool) -> Result<bool, Error> {
+        let retry = json!({"max_attempts": 100, "initial": "2s", "max": "2s"});
+        self.put_task(EARLY_TASK, json!({"retry": retry, "concurrency": {"key": EARLY_TASK, "limit": 2}})).await?;
+        while !self.nodes.has(Rule::Jobs).await? {
+            if stop.load(Ordering::Relaxed) {
+                return Ok(false);
+            }
+            let job = self.next_job(EARLY_TASK, false);
+            let request = &TriggerRequest { payload: Json::of(&job).ok() };
+            let trigger = |client: Client| async move { client.trigger_task_with(EARLY_TASK, request, None).await };
+            match self.nodes.call_once(trigger).await {
+                Ok(started) => self.record(JobEvent::Accepted { job: job.number, run: Some(started.run) }),
+                Err(error) if is_transient(&error) => {}
+                Err(error) => return Err(error),
+            }
+            sleep(Duration::from_millis(self.rng.random_range(0..900))).await;
+        }
+        Ok(true)
+    }
+
+    async fn start_workers(&mut self) -> Result<(), Error> {
+        let retention = self.rng.random_bool(0.3).then_some(Millis::from_secs(10));
+        let settings = &QueueSettings { retention, ..QueueSettings::default() };
+        self.nodes.call_with_retry(|client| async move { client.put_queue(QUEUE, settings).await }).await?;
         for (name, unknown_task) in [("old", Some("ordered")), ("new", None)] {
             let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
             campanile_seam::spawn(Worker { name, unknown_task, rng, recorder }.run(self.nodes.clone()));
