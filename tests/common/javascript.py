@@ -28,9 +28,18 @@ def titles(file: Path) -> list[str]:
     return [title for _, title in re.findall(r"""^ *test\((['"])(.*?)\1,""", file.read_text(), re.MULTILINE)]
 
 
+def marks(file: Path) -> list[pytest.MarkDecorator]:
+    """A file that draws inputs imports the module that reads the seed."""
+    return [pytest.mark.property] if "/support/seed." in file.read_text() else []
+
+
 def each_test(files: Iterable[Path]) -> pytest.MarkDecorator:
     """Gives a test the parameters `file` and `title`."""
-    tests = [pytest.param(file, title, id=f"{file.name}: {title}") for file in sorted(files) for title in titles(file)]
+    tests = [
+        pytest.param(file, title, id=f"{file.name}: {title}", marks=marks(file))
+        for file in sorted(files)
+        for title in titles(file)
+    ]
     assert tests, "found no tests"
     return pytest.mark.parametrize(("file", "title"), tests)
 

@@ -2,6 +2,7 @@
 
 import functools
 import json
+import os
 import subprocess
 import tempfile
 from pathlib import Path
@@ -16,6 +17,7 @@ from javascript import FileRun, each_test, typescript_sdk
 def run(file: Path) -> FileRun:
     sdk = typescript_sdk()
     variables = environment() | {"CAMPANILE_BINARY": str(BINARY)}
+    variables |= {name: value for name, value in os.environ.items() if name.startswith("CAMPANILE_TEST_")}
     with tempfile.NamedTemporaryFile("r") as report:
         command = ["node", "--test", "--test-timeout=600000"]
         command += ["--test-reporter=spec", "--test-reporter-destination=stdout"]

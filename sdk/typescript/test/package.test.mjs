@@ -1,7 +1,7 @@
 // Installs the tarball outside the checkout, and runs the guide's examples with it.
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
-import { createHmac, randomBytes } from 'node:crypto';
+import { createHmac } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,6 +12,7 @@ import { promisify } from 'node:util';
 import { Client } from 'campanile';
 
 import { BINARY, freePort, startNode, stopProcess, waitFor } from './support/node.mjs';
+import { seededKey } from './support/seed.mjs';
 
 const SDK = fileURLToPath(new URL('..', import.meta.url));
 const pages = ['typescript.md', 'typescript-worker.md', 'typescript-client.md'];
@@ -94,7 +95,7 @@ test("the guide's typed examples compile and work", async (t) => {
 });
 
 test("the guide's Express example accepts a node's webhook, and rejects stale and unsigned ones", async (t) => {
-  const [key, port] = [randomBytes(32), await freePort()];
+  const [key, port] = [seededKey('invoices'), await freePort()];
   const [secret, url] = [`whsec_${key.toString('base64')}`, `http://127.0.0.1:${port}/invoices`];
   start(t, examples[4], { WEBHOOK_SECRET: secret, PORT: port });
   const unsigned = await waitFor('the receiver', () => fetch(url, { method: 'POST', body: '{}' }).catch(() => false));

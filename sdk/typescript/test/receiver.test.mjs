@@ -1,10 +1,12 @@
 import assert from 'node:assert/strict';
-import { createHmac, randomBytes } from 'node:crypto';
+import { createHmac } from 'node:crypto';
 import { test } from 'node:test';
 
 import { FencingGuard, SignatureError, StaleTokenError, verifyWebhook } from 'campanile';
 
-const [key, otherKey] = [randomBytes(32), randomBytes(32)];
+import { seededKey } from './support/seed.mjs';
+
+const [key, otherKey] = [seededKey('current'), seededKey('other')];
 const [secret, otherSecret] = [key, otherKey].map((bytes) => `whsec_${bytes.toString('base64')}`);
 const BODY = '{"name":"ü"}';
 

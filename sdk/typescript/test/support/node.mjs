@@ -12,7 +12,7 @@ import { setTimeout } from 'node:timers/promises';
 export const BINARY = process.env.CAMPANILE_BINARY;
 // These would configure the nodes and clients of the tests.
 for (const name of Object.keys(process.env))
-  if (name.startsWith('CAMPANILE_')) Reflect.deleteProperty(process.env, name);
+  if (/^CAMPANILE_(?!TEST_)/.test(name)) Reflect.deleteProperty(process.env, name);
 
 /** Polls until `probe` returns a truthy value, and returns that. */
 export async function waitFor(what, probe) {
