@@ -1,13 +1,14 @@
 """Writes some of everything that a cluster can store, for `record.py`.
 
 A recorded answer must stay true for decades. So schedules begin in 2099 or later, and retention is a century. What the
-cluster removes or changes with time lives in the namespaces `expiring` and `delayed`, of which little is recorded.
+cluster removes or changes with time lives in namespaces of its own, of which little is recorded.
 """
 
 from urllib.parse import urlsplit
 
 from harness import DEFAULT, Json, Node, expect, wait_for
 from unfinished import CENTURY, Delayed, Namespace, Waiting, event, queue, step
+from unfinished_17 import DelayedJobs, DerivedIds, Jobs, ShortLived, Workflows
 
 BILLING = "/v1/namespaces/billing"
 EXPIRING = "/v1/namespaces/expiring"
@@ -15,8 +16,10 @@ FUTURE = "2100-01-01T00:00:00Z"
 SIGNING_SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 ELSEWHERE = "http://receiver.invalid/"
 """The URL of what is sent later. Unlike one on loopback, it goes through a proxy that a test sets up."""
-DELAY = "2m"
-"""Longer than the rest of a recording takes. This work is overdue when the data is opened."""
+DELAY = "12s"
+"""Just longer than the rest of a recording takes. This work is overdue when the data is opened, but after a restore
+the tests wait for the time that `unless` and `debounce` had left.
+"""
 
 
 class Filler:
@@ -66,7 +69,15 @@ class Filler:
         self.events()
         self.brokers()
         self.alerts()
-        Waiting(self.node, "flushed").start()
+        self.options_of_level_17()
+        self.unfinished("flushed")
+        DerivedIds(self.node, "ids").start()
+
+    def unfinished(self, name: str) -> None:
+        Waiting(self.node, name).start()
+        Jobs(self.node, f"{name}-jobs").start()
+        Workflows(self.node, f"{name}-workflows").start()
+        ShortLived(self.node, f"{name}-short-lived").start()
 
     def tenants(self) -> None:
         call = self.node.call
@@ -275,6 +286,41 @@ class Filler:
             call("PUT", f"{BILLING}/alerts/{name}", {"match": {"queue": "unused"}, "when": {name: value}})
         call("PUT", f"{DEFAULT}/alerts/node_down", {"when": {"node_down": "1m"}})
 
+    def options_of_level_17(self) -> None:
+        """Only the command runs, and no rule fires."""
+        call = self.node.call
+        quota = {"delayed_runs": 10, "long_idempotency_keys": 20, "dead_letters": 30, "dead_letter_bytes": 1 << 20}
+        call("PUT", "/v1/namespaces/limited", {"quota": quota})
+        login = {"client_id": "shop", "client_secret": {"secret": "api-key"}, "client_auth": "post"}
+        oauth2 = {"token_url": ELSEWHERE, "scope": "refunds", "params": {"audience": "pay"}, **login}
+        request = {"url": ELSEWHERE + "{{ payload.id }}", "templates": True, "body": "form", "oauth2": oauth2}
+        text = {"capture": True, "capture_text": True}
+        self.put(BILLING, "refund", {"http": {**request, **text}})
+        self.put(BILLING, "topic", {"publish": {"broker": "nats", "topic": "to.{{ payload.id }}", "templates": True}})
+        command = {"argv": ["/usr/bin/printenv", "ID"], "vars": {"ID": "{{ payload.id }}"}, "templates": True}
+        self.put(DEFAULT, "template", {"exec": {**command, **text}})
+        self.run(DEFAULT, "template", "succeeded", {"id": 7})
+        self.put(DEFAULT, "backup-by-age", {"backup": {"to": "/var/backups/monthly", "keep_for": "30d"}})
+        call("PUT", f"{BILLING}/calendars/holidays", {"dates": ["12-25"], "titles": {"12-25": "Christmas Day"}})
+        call("POST", f"{BILLING}/sources/orders/seek", {"next": 1500})
+
+        signing = {"header": "x-signature", "algorithm": "sha512", "prefix": "v1=", "timestamp_header": "x-time"}
+        custom = {"hmac": {**signing, "signed": "{id}:{timestamp}:{body}"}, "id_header": "x-id"}
+        for scheme, fields in (("stripe", {}), ("slack", {}), ("hmac", custom)):
+            call(
+                "PUT", f"{BILLING}/hooks/{scheme}", {"type": "hook.sent", "scheme": scheme, "secret": "hook", **fields}
+            )
+
+        mail = {"from": "a@example.org", "to": ["b@example.org"], "username": "a", "password": "{{ secrets.api-key }}"}
+        receivers = {
+            "unfired_events": {"url": "smtp://mail.invalid", "mail": mail},
+            "source_faults": {"url": ELSEWHERE, "body": {"title": "{{ summary }}"}, "group": "30s", "rate": "10/m"},
+            "hook_refusals": {"url": ELSEWHERE, "format": "alertmanager", "other_urls": ["http://other.invalid/"]},
+        }
+        for name, notify in receivers.items():
+            rule = {"match": {"labels": {"team": "none"}}, "when": {name: "1h"}, "for": "5m", "notify": notify}
+            call("PUT", f"{BILLING}/alerts/{name}", rule)
+
     def wait_for_alert(self, path: str, unsent: int) -> None:
         def is_firing() -> bool:
             rule = self.node.get(path)
@@ -285,7 +331,7 @@ class Filler:
     def after_restart(self) -> None:
         """Changes flushed rows and adds new ones. After a kill, only the Raft log has these writes."""
         call = self.node.call
-        Waiting(self.node, "logged").start()
+        self.unfinished("logged")
         self.expiring()
         self.put(BILLING, "versions", self.webhook(204), payload={"version": 4})
         self.run(BILLING, "versions", "succeeded")
@@ -344,3 +390,4 @@ class Filler:
         expiring.call("PUT", "queues/abandoned", {"lost_after": "10m"})
         expiring.claim("abandoned")
         Delayed(self.node, "delayed").start(DELAY)
+        DelayedJobs(self.node, "delayed-jobs").start(DELAY)

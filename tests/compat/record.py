@@ -9,9 +9,12 @@ import sys
 import tarfile
 import tempfile
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
+from clients import npm_tarball, wheel
+from deployed import Imported, Synced, python_shop, typescript_shop
 from filler import BILLING, EXPIRING, FUTURE, Filler
 from harness import (
     DEFAULT,
@@ -28,7 +31,11 @@ from harness import (
     wait_for,
 )
 from inbox import inbox
+from programs import require
+from servers import Nats
 from unfinished import CENTURY
+from unfinished_17 import DerivedIds
+from unfinished_source import Source
 
 SERVE = [
     "--node",
@@ -44,6 +51,20 @@ SERVE = [
 
 VOLATILE = frozenset({"idempotency_keys", "detail", "summary"})
 """Fields that change with time, or are prose that a later release may reword."""
+COUNTS = ("delayed_runs", "long_idempotency_keys", "dead_letters", "dead_letter_bytes")
+"""In some namespaces, time changes these."""
+STABLE = (
+    "default",
+    "billing",
+    "late",
+    "flushed",
+    "flushed-jobs",
+    "flushed-workflows",
+    "source",
+    "python",
+    "typescript",
+)
+"""The namespaces that time does not change."""
 
 
 def without(value: Json, fields: frozenset[str]) -> Json:
@@ -65,7 +86,7 @@ def record_answers(node: Node) -> list[Json]:
         answers[path] = {"path": path, "status": status, "body": stable}
         return body
 
-    record("/v1/namespaces", "tasks", "live_runs")
+    record("/v1/namespaces", "tasks", "live_runs", *COUNTS)
     record("/v1/whoami", "rights")
     record("/v1/roles")
     for role in answers["/v1/roles"]["body"]["items"]:
@@ -81,9 +102,18 @@ def record_answers(node: Node) -> list[Json]:
     record("/v1/brokers")
 
     # `logged` has the same kinds of rows as `flushed`. The tests check it by finishing its work.
-    for namespace in (DEFAULT, BILLING, "/v1/namespaces/late", "/v1/namespaces/flushed"):
+    for namespace in (f"/v1/namespaces/{name}" for name in STABLE):
         record(namespace)
-        for resource in ("secrets", "calendars", "hooks", "sources", "alerts", "plugins", "runs?limit=1000"):
+        for resource in (
+            "secrets",
+            "calendars",
+            "hooks",
+            "sources",
+            "alerts",
+            "plugins",
+            "approvals",
+            "runs?limit=1000",
+        ):
             record(f"{namespace}/{resource}")
         record(f"{namespace}/queues/@http/dead")
         for one in record(f"{namespace}/queues")["items"]:
@@ -116,6 +146,13 @@ def record_answers(node: Node) -> list[Json]:
         record(f"{DEFAULT}/tasks?{query}")
     record(f"{BILLING}/tasks?include=status&failing=true")
     record(f"{BILLING}/runs?state=failed")
+    record(f"{BILLING}/calendars/holidays?include=titles")
+    record("/v1/namespaces/limited")
+    record("/v1/namespaces/source/tasks/pack/matches")
+    record("/v1/namespaces/source/sources/orders/rejected")
+    for one in record("/v1/namespaces/flushed-jobs/runs?run_label=report=7")["items"]:
+        record(f"/v1/namespaces/flushed-jobs/runs/{one['id']}/logs")
+    record("/v1/namespaces/imported/tasks", "next", "decided_until", "tally")
 
     record("/v1/namespaces/delayed/tasks", "tally")
     record(f"{EXPIRING}/tasks/deleted", status=404)
@@ -162,29 +199,60 @@ def save_answers(header: Mapping[str, Json], answers: list[Json], out: Path) -> 
     print(f"{out.name}: {len(answers)} answers")
 
 
-def record_release(binary: Path, out: Path, scratch: Path) -> None:
-    directory = scratch / "node"
+def new_node(binary: Path, directory: Path) -> tuple[Node, dict[str, Json]]:
+    """Returns a node that is not started yet, and what a test needs to start it again."""
     directory.mkdir()
     token = create_keys(binary, directory)
     ports = free_ports(2)
     serve = [*SERVE, "--cluster", f"1={HOST}:{ports[1]}"]
-    header = {"serve": serve, "token": token}
-    node = Node(directory, serve, ports, token, scratch / "node.log")
+    return Node(directory, serve, ports, token, directory.with_suffix(".log")), {"serve": serve, "token": token}
 
-    def start() -> None:
-        node.start(binary)
-        node.wait_until_ready()
 
+def start(node: Node, binary: Path) -> None:
+    node.start(binary)
+    node.wait_until_ready()
+    wait_for("the highest feature level", lambda: node.get("/v1/cluster")["level"] == highest_level(binary))
+
+
+def stop_flushed(node: Node, binary: Path) -> None:
+    """A clean stop does not always flush the state. Then no row of the release's own encoding would be recorded."""
+    state = node.directory / "data/state"
+    before = set(state.glob("*/*.sst"))
+
+    def stop() -> bool:
+        if node.process is None:
+            print("the node has stopped without a flush, and starts again")
+            start(node, binary)
+        node.stop()
+        return set(state.glob("*/*.sst")) != before
+
+    wait_for("the state to be flushed", stop)
+
+
+def fill_with_programs(binary: Path, node: Node, out: Path) -> None:
+    """Lets the release's command line and SDKs write their tasks, and a source read from a real broker."""
+    Imported(node, "imported").start(binary)
+    Synced(node, "python").start(python_shop, wheel(out))
+    Synced(node, "typescript").start(typescript_shop, npm_tarball(out))
+    require("nats-server")
+    with Nats() as server:
+        Source(node, "source").start(server)
+        server.stop()
+        save_archive(server.directory / "data", out / "nats.tar.gz")
+
+
+def record_release(binary: Path, out: Path, scratch: Path) -> None:
+    directory = scratch / "node"
+    node, header = new_node(binary, directory)
     try:
         with inbox(proxy_status=503) as receiver:
             node.arguments += ["--webhook-proxy", receiver.url]
             filler = Filler(node, receiver.url)
-            start()
-            level = highest_level(binary)
-            wait_for("the highest feature level", lambda: node.get("/v1/cluster")["level"] == level)
+            start(node, binary)
+            fill_with_programs(binary, node, out)
             filler.before_restart()
-            node.stop()
-            start()
+            stop_flushed(node, binary)
+            start(node, binary)
             flushed = node.metric("campanile_snapshot_index")
             filler.after_restart()
             # The audit log has the backup, so the answers come after it.
@@ -194,12 +262,16 @@ def record_release(binary: Path, out: Path, scratch: Path) -> None:
             node.kill()
             save_archive(directory, out / "killed.tar.gz")
 
-            start()
+            start(node, binary)
             expect(record_answers(node) == answers, "the release answers differently after a restart")
             pending = node.get("/v1/namespaces/delayed/cloudevents")["inbox"]["pending"]
             expect(pending == 2, "the delayed events came due during the recording")
-            node.stop()
+            stop_flushed(node, binary)
             save_archive(directory, out / "stopped.tar.gz")
+
+            start(node, binary)
+            header["recorded_at"] = datetime.now(UTC).isoformat(timespec="seconds")
+            header["occurrence_ids"] = DerivedIds(node, "ids").finish()
             save_answers(header, answers, out / "answers.json")
     finally:
         node.kill()
@@ -208,12 +280,11 @@ def record_release(binary: Path, out: Path, scratch: Path) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="the released campanile binary")
-    parser.add_argument("out", type=Path, help="the directory for the archives and answers")
+    parser.add_argument("out", type=Path, help="the release's directory, which has its packages already")
     arguments = parser.parse_args()
-    arguments.out.mkdir(parents=True, exist_ok=True)
     try:
         with tempfile.TemporaryDirectory() as scratch:
-            record_release(arguments.binary.resolve(), arguments.out, Path(scratch))
+            record_release(arguments.binary.resolve(), arguments.out.resolve(), Path(scratch))
     except Failure as failure:
         print(f"error: {failure}", file=sys.stderr)
         return 1

@@ -5,8 +5,6 @@ The answers stay true only in a cluster that is restored with `--hold`: it neith
 """
 
 import argparse
-import os
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,21 +14,11 @@ from pathlib import Path
 from filler import FUTURE, SIGNING_SECRET, Filler
 from harness import DEFAULT, HOST, Json, Node, expect, free_ports, wait_for, webhook_receiver
 from record import save_answers, save_archive
+from shifted_clock import shifted_clock
 
 TASKS = f"{DEFAULT}/tasks"
 ELSEWHERE = {"http": {"url": "http://receiver.invalid/"}}
 """The target of tasks that can fire later. Unlike one on loopback, it is sent through a proxy that a test sets up."""
-CLOCK_AHEAD = """
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-int clock_gettime(clockid_t clock, struct timespec *time) {
-    int status = syscall(SYS_clock_gettime, clock, time);
-    if (clock == CLOCK_REALTIME) time->tv_sec += 70L * 365 * 86400;
-    return status;
-}
-"""
-"""A library to preload. The release's allocator crashes under libfaketime."""
 
 
 def from_now(seconds: int) -> str:
@@ -190,10 +178,7 @@ def record_history(binary: Path, out: Path) -> None:
 
 def record_idempotency_key(binary: Path, out: Path, scratch: Path) -> None:
     """A key expires after ten minutes of the log's time, so this node's clock is decades ahead."""
-    library = str(scratch / "clock.so")
-    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=CLOCK_AHEAD, text=True, check=True)
-    os.environ["LD_PRELOAD"] = library
-    with new_node(binary) as node:
+    with shifted_clock(timedelta(days=70 * 365), scratch), new_node(binary) as node:
         body = {"target": ELSEWHERE}
         request = {"method": "POST", "path": TASKS, "body": body, "headers": {"idempotency-key": "order-1"}}
         header = {"request": request, "answer": node.call(**request)}

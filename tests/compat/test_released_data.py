@@ -2,12 +2,14 @@
 
 import json
 import shutil
-import tarfile
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
+from clients import COMPAT, unpack
+from deployed import Imported, Synced, python_shop, typescript_shop
 from harness import (
     BINARY,
     DEADLINE_SECONDS,
@@ -15,6 +17,7 @@ from harness import (
     ENDED,
     HOST,
     KEY_ARGUMENTS,
+    ROOT,
     Json,
     Node,
     create_keys,
@@ -24,9 +27,12 @@ from harness import (
     wait_for,
 )
 from inbox import Inbox, inbox
+from javascript import typescript_sdk
+from servers import Nats
+from shifted_clock import shifted_clock
 from unfinished import Delayed, Namespace, Waiting
-
-COMPAT = Path(__file__).parent
+from unfinished_17 import DelayedJobs, DerivedIds, Jobs, ShortLived, Workflows
+from unfinished_source import Source
 
 
 def restricted(answer: Json, recorded: Json) -> Json:
@@ -49,8 +55,7 @@ class Recording:
         self.nodes: list[Node] = []
 
     def unpack(self, archive: str, answers: str) -> None:
-        with tarfile.open(COMPAT / f"{archive}.tar.gz") as files:
-            files.extractall(self.directory, filter="data")
+        unpack(COMPAT / f"{archive}.tar.gz", self.directory)
         self.recorded = json.loads((COMPAT / f"{answers}.json").read_text())
         # The first release had no keys or tokens.
         self.token = self.recorded.get("token") or create_keys(BINARY, self.directory)
@@ -83,10 +88,15 @@ class Recording:
         node.wait_until_ready()
         return node
 
-    def open(self, *, has_logs: bool = True) -> Node:
-        """Starts a node, lets it raise the level, and compares its responses with the recorded ones."""
+    def upgrade(self) -> Node:
+        """Starts a node, and lets it raise the level."""
         node = self.serve()
         wait_for("the newest level", lambda: node.get("/v1/cluster")["level"] == highest_level(BINARY))
+        return node
+
+    def open(self, *, has_logs: bool = True) -> Node:
+        """Upgrades the data, and compares the node's responses with the recorded ones."""
+        node = self.upgrade()
         self.compare(node, [one for one in self.recorded["answers"] if has_logs or not one["path"].endswith("/logs")])
         printed = node.trigger(DEFAULT, "print-secret")
         node.wait_for_run(DEFAULT, printed, "succeeded")
@@ -109,28 +119,89 @@ def recording(tmp_path: Path) -> Iterator[Recording]:
             node.kill()
 
 
+each_archive = pytest.mark.parametrize(
+    ("archive", "source"), [("stopped", None), ("killed", None), ("killed", "data"), ("backup", "backup")]
+)
+
+
+def finish_level_16(recording: Recording, node: Node) -> None:
+    approvals = "/v1/namespaces/flushed/approvals"
+    wait_for("the approvals to be indexed", lambda: node.send("GET", approvals)[0] == 200)
+    assert [(one["task"], one["step"]) for one in node.items(approvals)] == [("approval", "approve")]
+    Waiting(node, "flushed").finish()
+    Waiting(node, "logged").finish()
+    Delayed(node, "delayed").finish()
+
+    expiring = Namespace(node, "expiring")
+    # The worker that held this step never came back.
+    assert expiring.work("abandoned", 1)["attempt"] == 2
+    expiring.expect_end(expiring.only_run("abandoned"), 1)
+    wait_for("the notification to be sent", lambda: not expiring.get("alerts/unsent").get("unsent"))
+    assert [(one.body["alert"], one.body["status"]) for one in recording.proxy.requests] == [("unsent", "firing")]
+
+
+class Test2f2ea2f:
+    @each_archive
+    def test_the_answers_stay_and_the_work_ends(self, recording: Recording, archive: str, source: str | None) -> None:
+        recording.unpack(f"2f2ea2f/{archive}", "2f2ea2f/answers")
+        if source:
+            recording.restore(source)
+        node = recording.open(has_logs=archive != "backup")
+        for name in ("flushed", "logged"):
+            Jobs(node, f"{name}-jobs").finish()
+            Workflows(node, f"{name}-workflows").finish()
+        Source(node, "source").finish()
+        assert DerivedIds(node, "ids").finish() == recording.recorded["occurrence_ids"]
+        finish_level_16(recording, node)
+        DelayedJobs(node, "delayed-jobs").finish()
+
+    @pytest.mark.requires("cc")
+    @each_archive
+    def test_short_lived_rows_hold_a_day_later(self, recording: Recording, archive: str, source: str | None) -> None:
+        recording.unpack(f"2f2ea2f/{archive}", "2f2ea2f/answers")
+        next_day = datetime.fromisoformat(recording.recorded["recorded_at"]) + timedelta(days=1)
+        with shifted_clock(next_day - datetime.now(UTC), recording.directory):
+            if source:
+                recording.restore(source)
+            node = recording.upgrade()
+        for name in ("flushed", "logged"):
+            work = ShortLived(node, f"{name}-short-lived")
+            # From then on, only the hook knows its ids, and only the matches have their event.
+            work.wait_until_events_expire()
+            work.finish()
+
+    @pytest.fixture
+    def node(self, recording: Recording) -> Node:
+        recording.unpack("2f2ea2f/stopped", "2f2ea2f/answers")
+        return recording.upgrade()
+
+    def test_a_second_import_finds_its_tasks(self, node: Node) -> None:
+        Imported(node, "imported").finish(BINARY)
+
+    def test_a_python_app_finds_its_tasks(self, node: Node) -> None:
+        Synced(node, "python").finish(python_shop, ROOT / "sdk/python/src")
+
+    @pytest.mark.requires("node", "npm")
+    def test_a_typescript_app_finds_its_tasks(self, node: Node) -> None:
+        Synced(node, "typescript").finish(typescript_shop, typescript_sdk())
+
+    @pytest.mark.requires("nats-server", "openssl")
+    def test_a_source_goes_on_from_its_position(self, node: Node) -> None:
+        source = Source(node, "source")
+        source.finish()
+        server = Nats()
+        unpack(COMPAT / "2f2ea2f/nats.tar.gz", server.directory / "data")
+        with server:
+            source.resume(server)
+
+
 class Test330acc1:
-    @pytest.mark.parametrize(
-        ("archive", "source"), [("stopped", None), ("killed", None), ("killed", "data"), ("backup", "backup")]
-    )
+    @each_archive
     def test_the_answers_stay_and_the_work_ends(self, recording: Recording, archive: str, source: str | None) -> None:
         recording.unpack(f"330acc1/{archive}", "330acc1/answers")
         if source:
             recording.restore(source)
-        node = recording.open(has_logs=archive != "backup")
-        approvals = "/v1/namespaces/flushed/approvals"
-        wait_for("the approvals to be indexed", lambda: node.send("GET", approvals)[0] == 200)
-        assert [(one["task"], one["step"]) for one in node.items(approvals)] == [("approval", "approve")]
-        Waiting(node, "flushed").finish()
-        Waiting(node, "logged").finish()
-        Delayed(node, "delayed").finish()
-
-        expiring = Namespace(node, "expiring")
-        # The worker that held this step never came back.
-        assert expiring.work("abandoned", 1)["attempt"] == 2
-        expiring.expect_end(expiring.only_run("abandoned"), 1)
-        wait_for("the notification to be sent", lambda: not expiring.get("alerts/unsent").get("unsent"))
-        assert [(one.body["alert"], one.body["status"]) for one in recording.proxy.requests] == [("unsent", "firing")]
+        finish_level_16(recording, recording.open(has_logs=archive != "backup"))
 
 
 class TestA1c7896:

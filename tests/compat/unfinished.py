@@ -60,6 +60,15 @@ class Namespace:
         self.put(name, {"workflow": {"steps": steps, **fields}})
         return self.node.trigger(self.path, name, payload)
 
+    def submit(self, task: str, payload: Json, **options: Json) -> str:
+        """Submits a job, and returns the id of its run."""
+        path = f"{self.path}/tasks/{task}/trigger"
+        return str(self.node.call("POST", path, {"payload": payload, **options}, {"idempotency-key": unique()})["run"])
+
+    def retry(self, run: str, options: Json = None) -> str:
+        path = f"{self.path}/runs/{run}/retry"
+        return str(self.node.call("POST", path, options, {"idempotency-key": unique()})["run"])
+
     def runs(self, task: str) -> list[Json]:
         return self.node.items(f"{self.path}/tasks/{task}/runs")
 
@@ -77,6 +86,9 @@ class Namespace:
 
     def wait_until_queued(self, name: str, count: int = 1) -> None:
         wait_for(f"{count} runs in {name}", lambda: self.get(f"queues/{name}")["waiting"] == count)
+
+    def wait_until_matched(self) -> None:
+        wait_for("all events to be matched", lambda: self.get("cloudevents")["inbox"]["backlog"] == 0)
 
     def claim(self, name: str) -> list[Json]:
         return wait_for(f"a run in {name}", lambda: self.node.claim(self.path, name, WORKER))
@@ -100,7 +112,7 @@ class Namespace:
 
     def expect_idle(self) -> None:
         """Work that was started a second time would still wait in its queue."""
-        wait_for("all events to be matched", lambda: self.get("cloudevents")["inbox"]["backlog"] == 0)
+        self.wait_until_matched()
         expect_equal(self.get("runs?state=pending,running,retrying")["items"], [], f"the live runs of {self.name}")
         expect_equal(self.node.get(self.path)["live_runs"], 0, f"the number of live runs of {self.name}")
 
@@ -260,10 +272,9 @@ class Waiting(Namespace):
         self.expect_end(run, None, "failed")
 
     def finish_failed(self) -> None:
-        path = f"{self.path}/runs/{self.only_run('failed')}/retry"
-        retry = self.node.call("POST", path, {"from": "failed"}, {"idempotency-key": unique()})
+        retry = self.retry(self.only_run("failed"), {"from": "failed"})
         self.work("failed", 2)
-        self.expect_end(retry["run"], 2)
+        self.expect_end(retry, 2)
 
     def start_event_steps(self) -> None:
         steps = {
@@ -275,7 +286,7 @@ class Waiting(Namespace):
         self.send(event("order.placed", {"id": 7}))
         self.wait_for_step(self.only_run("fulfil"), "paid", "running")
         self.send(event("order.packed", {"parcels": 2}))
-        wait_for("the event to be kept", lambda: self.get("cloudevents")["inbox"]["backlog"] == 0)
+        self.wait_until_matched()
 
     def finish_event_steps(self) -> None:
         self.send(event("order.paid", {"order": 8}), event("order.paid", {"order": 7}))
@@ -376,7 +387,7 @@ class Delayed(Namespace):
             *(event("doc.edited", {"doc": "a", "edit": edit}) for edit in (1, 2, 3)),
         )
         self.launch("nap", {"sleep": {"sleep": delay}, "wake": step("nap", "'awake'", "sleep")})
-        wait_for("the events to be matched", lambda: self.get("cloudevents")["inbox"]["backlog"] == 0)
+        self.wait_until_matched()
 
     def finish(self) -> None:
         self.work("remind", {"id": 2})

@@ -1,0 +1,94 @@
+"""Tasks that a release's imports and `App.sync` wrote. A later build must take them as its own, and add no copies."""
+
+import shlex
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+from clients import COMPAT, agent, execute, install_npm_package, variables_for
+from harness import Json
+from unfinished import Namespace, expect_equal
+
+RELEASE = COMPAT / "2f2ea2f"
+IMPORTS = (
+    "import crontab nodes.cron --exec",
+    "import crontab system.cron --exec --system --source system --tz UTC",
+    "import crontab agents.cron --tz UTC --queue web-1 --programs programs.yaml --force",
+    "import crontab files.cron --tz UTC --output tasks --force",
+    "import cronjob cronjobs.yaml --output tasks --force",
+    "apply -f tasks",
+)
+
+
+class Deployed(Namespace):
+    def tasks(self) -> dict[str, Json]:
+        """What a second deploy must not change. It may add labels, and so versions."""
+        fields = ("id", "state", "schedules", "target", "priority")
+        return {task["name"]: [task.get(field) for field in fields] for task in self.node.items(f"{self.path}/tasks")}
+
+
+class Imported(Deployed):
+    """The files are in `imports/` of the node's directory, so an archive also has those that the release wrote."""
+
+    @property
+    def directory(self) -> Path:
+        return self.node.directory / "imports"
+
+    def cli(self, binary: Path, *lines: str) -> None:
+        for line in lines:
+            execute(binary, *shlex.split(line), cwd=self.directory, **variables_for(self.node, self.name))
+
+    def start(self, binary: Path) -> None:
+        self.node.call("PUT", self.path)
+        shutil.copytree(RELEASE / "imports", self.directory)
+        self.cli(binary, *IMPORTS, "task update report --priority 7")
+        # A crontab cannot name a year, so these would come due.
+        for task in self.node.items(f"{self.path}/tasks"):
+            self.call("POST", f"tasks/{task['id']}/pause")
+            if task.get("labels", {}).get("crontab") == "agents.cron":
+                self.submit(task["name"], None)
+
+    def finish(self, binary: Path) -> None:
+        [job] = self.get("runs?state=pending")["items"]
+        programs = self.directory / "programs.yaml"
+        with agent(binary, "--queue", "web-1", "--programs", programs, **variables_for(self.node, self.name)):
+            self.expect_end(job["id"], None)
+
+        tasks = self.tasks()
+        self.cli(binary, *IMPORTS)
+        expect_equal(self.tasks(), tasks, "the tasks after a second import")
+
+        crontab = self.directory / "nodes.cron"
+        crontab.write_text(crontab.read_text().partition("# name: report")[0])
+        self.cli(binary, f"{IMPORTS[0]} --prune")
+        del tasks["report"]
+        expect_equal(self.tasks(), tasks, "the tasks after a line was removed")
+        self.expect_idle()
+
+
+def python_shop(package: Path, command: str, **variables: str) -> str:
+    return execute(sys.executable, RELEASE / "python/shop.py", command, PYTHONPATH=str(package), **variables)
+
+
+def typescript_shop(package: Path, command: str, **variables: str) -> str:
+    with tempfile.TemporaryDirectory() as project:
+        install_npm_package(package, Path(project))
+        return execute("node", shutil.copy(RELEASE / "typescript/shop.mjs", project), command, **variables)
+
+
+class Synced(Deployed):
+    """The tasks of two apps, and jobs of one. `shop` is `python_shop` or `typescript_shop`."""
+
+    def start(self, shop: Callable[..., str], package: Path) -> None:
+        self.node.call("PUT", self.path)
+        shop(package, "deploy", **variables_for(self.node, self.name))
+        self.call("POST", "tasks/cleanup/pause")
+
+    def finish(self, shop: Callable[..., str], package: Path) -> None:
+        tasks = self.tasks()
+        shop(package, "redeploy", **variables_for(self.node, self.name))
+        expect_equal(self.tasks(), tasks, "the tasks after a second sync")
+        expect_equal(self.get("tasks/mail")["retry"]["max_attempts"], 5, "the setting that the new code changed")
+        self.expect_idle()
