@@ -7,7 +7,11 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from clients import COMPAT, agent, variables_for
+from deployed import Imported
 from harness import DEFAULT, HOST, Node, expect, run, wait_for
+from inbox import inbox
+from unfinished import Namespace, expect_equal, queue
 
 WORKFLOW = """
 name: release
@@ -17,6 +21,38 @@ target:
       approve: {signal: {fail_unless: output.ok}}
       echo: {needs: [approve], for_each: {items: [1, 2]}, target: {plugin: {name: echo}}, with: item}
 """
+REFUND = """
+name: refund
+target:
+  workflow:
+    steps:
+      hold: {target: {queue: {name: refund}}, undo: {target: {queue: {name: refund}}}}
+      approve: {needs: [hold], signal: {prompt: "Refund this?"}}
+"""
+AGENT_FLAGS = (
+    "--queue urgent --queue programs --concurrency 2 --name agent-1 --label zone=eu --lease 1m --grace 5s "
+    "--drain-timeout 1m --capture -- cat"
+)
+
+
+def use_agent(binary: Path, namespace: Namespace) -> None:
+    """Runs an agent with the file and all flags of 2f2ea2f."""
+    outputs = {"list": None, "fields": "first 7 env vars 0027 100 agent fields programs", "text": "1234e5", "other": 7}
+    runs = {}
+    for task in (*outputs, "final"):
+        namespace.put(task, queue("programs", labels={"zone": "eu"}))
+        runs[task] = namespace.submit(task, 7)
+    arguments = ["--programs", str(COMPAT / "2f2ea2f/agent/programs.yaml"), *AGENT_FLAGS.split()]
+    with agent(binary, *arguments, **variables_for(namespace.node, namespace.name)):
+        for task, output in outputs.items():
+            namespace.expect_end(runs[task], output)
+        namespace.expect_end(runs["final"], None, "failed")
+    expect_equal(namespace.get(f"runs/{runs['final']}")["attempt"], 1, "the attempts after a final exit code")
+
+    # On a busy machine, this agent would claim nothing.
+    arguments = shlex.split("--queue programs --name careful --max-cpu 80 --max-memory 85 -- cat")
+    with agent(binary, *arguments, **variables_for(namespace.node, namespace.name)):
+        wait_for("the agent to be listed", lambda: "careful" in str(namespace.get("workers")))
 
 
 class OldCommandLine:
@@ -207,3 +243,97 @@ class OldCommandLine:
         cli("source list", "orders")
         cli("source delete orders")
         cli("broker delete bus")
+
+    def use_level_17(self) -> None:
+        """The commands and flags that 2f2ea2f added."""
+        default = Namespace(self.node, "default")
+        self.use_jobs(default)
+        self.use_approvals(default)
+        self.use_matches_and_sources(default)
+        self.use_options()
+        use_agent(self.binary, default)
+        imported = Imported(self.node, "imported")
+        imported.start(self.binary)
+        imported.finish(self.binary)
+
+    def use_jobs(self, default: Namespace) -> None:
+        cli = self.cli
+        cli("task create receipt --queue receipts --description Thanks --concurrency receipts=ordered", "receipt")
+        trigger = "task trigger receipt --payload 1 --delay 1h --priority 5 --run-label order=1"
+        cli(f"{trigger} --idempotency-key order-1 --idempotency-ttl 1d")
+        [job] = (one["id"] for one in default.get("runs?run_label=order=1")["items"])
+        cli("run list --task receipt --delayed --run-label order=1", job)
+        cli(f"run why {job} --json", "in_line")
+        cli(f"run reschedule {job} --at now", job)
+        default.work("receipts", 1, fail=True)
+        cli("run retry --task receipt --since 2h --dry-run", job)
+        cli("run retry --task receipt --yes")
+        default.work("receipts", 1)
+        cli(f"run retry {job}", "already_retried", status=1)
+        cli(f"run retry {job} --force")
+        cli(f"run get {default.work('receipts', 1)['id']} --wait 1m", "succeeded")
+        cli("task trigger receipt --file -", stdin='{"payload": 2, "delay": "1h"}\n{"payload": 3, "key": "order-3"}\n')
+        cli("run cancel --task receipt --yes")
+        expect_equal(len(default.get("runs?task=receipt&state=cancelled")["items"]), 2, "the cancelled jobs")
+        cli("task create greet --exec /bin/echo --arg 'to {{ payload.to }}' --templates", "greet")
+        cli(f"task trigger greet --payload '{json.dumps({'to': 'ann'})}' --wait 1m")
+        cli("task logs greet", "to ann")
+
+    def use_approvals(self, default: Namespace) -> None:
+        cli = self.cli
+        cli("apply --strict -f -", "refund", stdin=REFUND)
+        first = default.submit("refund", 1)
+        default.work("refund", 1)
+        default.wait_for_step(first, "approve", "running")
+        cli("workflow approvals --task refund", first, "Refund this?")
+        cli(f"workflow reject {first} approve --reason 'over budget'", "approve")
+        default.work("refund", 1, fail=True)
+        default.expect_end(first, None, "failed")
+        cli(f"workflow show {first}", "over budget")
+        cli(f"workflow retry {first} --undo")
+        default.work("refund", 1)
+        cli(f"workflow retry {self.newest_run('refund', 'cancelled')}")
+        default.work("refund", 1)
+        last = self.newest_run("refund", "running")
+        cli(f"workflow signal {last} approve --output true --comment checked", "approve")
+        default.expect_end(last, None)
+
+    def use_matches_and_sources(self, default: Namespace) -> None:
+        cli = self.cli
+        cli("task create pack --on order.placed --queue pack", "pack")
+        cli("task pause pack", "paused")
+        for order in (1, 2):
+            cli(f"event send order.placed --id order-{order} --data {order}")
+        default.wait_until_matched()
+        cli("task resume pack", "resumed")
+        cli("event pending pack", "order-1", "order-2", "paused")
+        cli("event cancel pack --id order-1")
+        cli("event replay pack --because paused")
+        default.work("pack", 2)
+
+        # Nothing connects to this broker, because its source is paused.
+        cli(f"broker put bus --url nats://{urlsplit(self.receiver_url).netloc}", "bus")
+        default.call("PUT", "sources/orders", {"broker": "bus", "topic": "orders", "stream": "shop", "paused": True})
+        cli("source seek orders --to 1500", "orders")
+        cli("source get orders --json", "1500")
+        for verb in ("rejected", "replay", "purge", "delete"):
+            cli(f"source {verb} orders")
+        cli("broker delete bus")
+
+    def use_options(self) -> None:
+        cli = self.cli
+        signing = "--signature-header x-signature --signature-prefix v1= --algorithm sha512 --timestamp-header x-time"
+        cli(f"hook put shop --type shop.delivery --secret key --scheme hmac --id-header x-id {signing}", "shop")
+        cli("hook show shop --json", "x-signature")
+        with inbox() as receiver:
+            pacing = "--for 5m --group 30s --rate 10/m"
+            cli(f"alert put hooks --when hook_refusals=1h --notify {receiver.url}/200 {pacing}", "hooks")
+            cli("alert test hooks")
+            expect_equal(len(receiver.requests), 1, "the number of test notifications")
+            cli("alert delete hooks")
+        cli("namespace create limited", "limited")
+        cli("namespace quota limited --delayed-runs 123 --long-idempotency-keys 5 --dead-letters 456", "123", "456")
+        cli("task backfill yearly --from 2020-01-01 --to 2021-01-01 --failed --preview")
+        cli("cluster resume --dry-run")
+        with tempfile.TemporaryDirectory() as name:
+            cli(f"backup create {shlex.quote(name)}/backups --keep 2 --keep-for 30d")
