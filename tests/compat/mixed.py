@@ -35,11 +35,14 @@ from harness import (
 )
 from old_command_line import OldCommandLine
 from unfinished import Delayed, Waiting
+from unfinished_17 import DelayedJobs, Jobs, ShortLived, Workflows
 
 PERIOD = timedelta(seconds=1)
 SECRET = "open-sesame"
 HISTORY_LEVEL = 16
 """The feature level of workflows, events, plug-ins, history, calendars, backfills and the run index."""
+JOBS_LEVEL = 17
+"""The feature level of jobs, retry chains, approvals and unfired matches."""
 PAST = {"from": "2020-01-01T00:00:00Z", "to": "2022-01-01T00:00:00Z"}
 YEARLY = {"schedules": [{"cron": "0 0 1 1 *"}], "target": {"queue": {"name": "yearly"}}}
 SETTINGS = (
@@ -86,7 +89,7 @@ class Cluster:
         self.new = new
         self.receiver = receiver
         self.completed: list[str] = []
-        self.unfinished: str | None = None
+        self.unfinished: list[Callable[[], None]] = []
         directory.mkdir()
         self.token = create_keys(old, directory)
         free = free_ports(6)
@@ -192,23 +195,25 @@ class Cluster:
         level = highest_level(level_of)
         if level >= HISTORY_LEVEL:
             self.finish_work()
-            self.start_work(self.nodes[leader])
+            self.start_work(self.nodes[leader], level)
         self.compare_digests()
         levels = self.levels()
         expect(levels == {level}, f"the nodes are at levels {levels}, expected {level}")
 
-    def start_work(self, node: Node) -> None:
-        """Leaves workflows, events, backfills and alerts halfway, for the next mix of builds to finish."""
-        self.unfinished = unique()
-        Waiting(node, f"waiting-{self.unfinished}").start()
-        Delayed(node, f"delayed-{self.unfinished}").start("3s")
+    def start_work(self, node: Node, level: int) -> None:
+        """Leaves all kinds of work that the level has halfway, for the next mix of builds to finish."""
+        # Each kind is finished through node 3 or node 1, which are upgraded first and last.
+        kinds: list[tuple[type, list[str], int]] = [(Waiting, [], 3), (Delayed, ["3s"], 1)]
+        if level >= JOBS_LEVEL:
+            kinds += [(DelayedJobs, ["3s"], 3), (ShortLived, [], 1), (Jobs, [], 1), (Workflows, [], 3)]
+        for kind, arguments, finisher in kinds:
+            name = f"{kind.__name__.lower()}-{unique()}"
+            kind(node, name).start(*arguments)
+            self.unfinished.append(kind(self.nodes[finisher], name).finish)
 
     def finish_work(self) -> None:
-        if self.unfinished:
-            # These two nodes are upgraded first and last.
-            Waiting(self.nodes[3], f"waiting-{self.unfinished}").finish()
-            Delayed(self.nodes[1], f"delayed-{self.unfinished}").finish()
-            self.unfinished = None
+        while self.unfinished:
+            self.unfinished.pop(0)()
 
     def write_through(self, node: Node) -> None:
         name = f"write-{unique()}"
@@ -373,7 +378,9 @@ def upgrade_and_use(cluster: Cluster, report: Report) -> None:
         report.check("the old command line ran to its end", commands.use_level_15)
         if highest_level(cluster.old) >= HISTORY_LEVEL:
             report.check("the old command line of level 16 ran to its end", commands.use_level_16)
-        report.check("the last workflows, events and backfills end exactly once", cluster.finish_work)
+        if highest_level(cluster.old) >= JOBS_LEVEL:
+            report.check("the old command line of level 17 ran to its end", commands.use_level_17)
+        report.check("the last jobs, workflows, events and backfills end exactly once", cluster.finish_work)
         report.check("every webhook occurrence fired exactly once", cluster.check_webhooks)
         report.check("every queue occurrence fired and completed exactly once", cluster.check_queue)
         report.check("the final states are equal", cluster.compare_digests)
