@@ -61,23 +61,23 @@ class Run(Generic[R]):
 
     def result(self, timeout: Duration | None = None) -> R:
         """Waits for the run's end. Raises `RunFailedError`, or `TimeoutError`, after which the run continues."""
-        return self._output(self.task.app.client.wait_for_run(self.id, timeout))
+        return self._output(self.task._clients.client.wait_for_run(self.id, timeout))
 
     async def result_async(self, timeout: Duration | None = None) -> R:
-        return self._output(await self.task.app.async_client.wait_for_run(self.id, timeout))
+        return self._output(await self.task._clients.async_client.wait_for_run(self.id, timeout))
 
     def cancel(self) -> types.RunView:
-        return self.task.app.client.cancel_run(self.id)
+        return self.task._clients.client.cancel_run(self.id)
 
     async def cancel_async(self) -> types.RunView:
-        return await self.task.app.async_client.cancel_run(self.id)
+        return await self.task._clients.async_client.cancel_run(self.id)
 
     def reschedule(self, *, delay: Duration | None = None, at: Time | None = None) -> types.RunView:
         """Moves a job that is still delayed."""
-        return self.task.app.client.reschedule_run(self.id, {"delay": delay, "at": at})
+        return self.task._clients.client.reschedule_run(self.id, {"delay": delay, "at": at})
 
     async def reschedule_async(self, *, delay: Duration | None = None, at: Time | None = None) -> types.RunView:
-        return await self.task.app.async_client.reschedule_run(self.id, {"delay": delay, "at": at})
+        return await self.task._clients.async_client.reschedule_run(self.id, {"delay": delay, "at": at})
 
     def _output(self, run: types.RunView) -> R:
         if run["state"] != "succeeded":
@@ -89,7 +89,8 @@ class Task(Generic[P, R]):
     """What `@app.task` makes of a function, whose payload is a `P` and whose result is an `R`."""
 
     def __init__(self, app: AppClients, name: str, function: Callable[..., Any], definition: Any) -> None:
-        self.app = app
+        self.app: Any = app
+        """The `App`. Its module imports this one, so the type cannot be named here."""
         self.name = name
         self.function = function
         self.definition: types.TaskSpecSentBack = definition
@@ -107,14 +108,14 @@ class Task(Generic[P, R]):
     def enqueue(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     def enqueue(self, payload: Any = None, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
         """Stores one job. The options are those of `Client.trigger`."""
-        return self._run(self.app.client.trigger(self.name, self._checked(payload), **options))
+        return self._run(self._clients.client.trigger(self.name, self._checked(payload), **options))
 
     @overload
     async def enqueue_async(self: "Task[None, R]", /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     @overload
     async def enqueue_async(self, payload: P, /, **options: Unpack[EnqueueOptions]) -> Run[R]: ...
     async def enqueue_async(self, payload: Any = None, /, **options: Unpack[EnqueueOptions]) -> Run[R]:
-        return self._run(await self.app.async_client.trigger(self.name, self._checked(payload), **options))
+        return self._run(await self._clients.async_client.trigger(self.name, self._checked(payload), **options))
 
     def enqueue_many(
         self, payloads: Iterable[P], /, *, key: Callable[[P], str] | None = None, **options: Unpack[EnqueueOptions]
@@ -122,14 +123,14 @@ class Task(Generic[P, R]):
         """Stores a job for each payload, as `Client.trigger_many` does. `key` returns a payload's idempotency key."""
         jobs, batch_options = self._batch(payloads, key, options)
         with self._runs_in_errors():
-            return list(map(self._run, self.app.client.trigger_many(self.name, jobs, **batch_options)))
+            return list(map(self._run, self._clients.client.trigger_many(self.name, jobs, **batch_options)))
 
     async def enqueue_many_async(
         self, payloads: Iterable[P], /, *, key: Callable[[P], str] | None = None, **options: Unpack[EnqueueOptions]
     ) -> list[Run[R]]:
         jobs, batch_options = self._batch(payloads, key, options)
         with self._runs_in_errors():
-            return list(map(self._run, await self.app.async_client.trigger_many(self.name, jobs, **batch_options)))
+            return list(map(self._run, await self._clients.async_client.trigger_many(self.name, jobs, **batch_options)))
 
     def run(self, id: str) -> Run[R]:
         """Returns the job with this id, which another process may have enqueued."""
@@ -185,6 +186,11 @@ class Task(Generic[P, R]):
             return fields
 
         return map(job, payloads), batch_options
+
+    @property
+    def _clients(self) -> AppClients:
+        clients: AppClients = self.app
+        return clients
 
     def _run(self, job: types.Triggered) -> Run[R]:
         return Run(self, job["run"], job.get("deduplicated", False))
