@@ -25,6 +25,8 @@ const CONCURRENT_NAMESPACES: usize = 4;
 const RETRY_DELAY: Millis = Millis(50);
 /// How often to look whether a source has caught up, or whether a run has made room.
 const POLL_INTERVAL: Millis = Millis(100);
+/// The longest backlog that is searched for late events. A longer one is taken to have some.
+const SEARCHED_BACKLOG: u64 = 1000;
 /// How long the leader remembers what it has read in search of withdrawals.
 const WITHDRAWALS_KEPT: Millis = Millis::from_mins(1);
 /// Expired events are removed together, at most this often.
@@ -176,9 +178,8 @@ impl Worker {
     ) -> StoreResult<Option<EventStep>> {
         let now = self.now();
         let Some(due_at) = inbox.next_due.filter(|at| *at <= now) else { return Ok(None) };
-        let term = Some(self.replica.status().term);
-        let is_behind = |(.., source): &(_, _, SourceRow)| !source.spec.paused && source.details.caught_up_in != term;
-        if !view.level().has(Rule::SourceProgress) || !view.all_named(Some(namespace))?.iter().any(is_behind) {
+        let term = self.replica.status().term;
+        if !view.level().has(Rule::SourceProgress) || !is_catching_up(view, namespace, inbox, term)? {
             return Ok(Some(EventStep::FireDelayed));
         }
         let after =
@@ -187,6 +188,25 @@ impl Worker {
         let is_held = first.is_some_and(|(id, first)| id.at <= now && id.at > after && first.delay.unless.is_some());
         Ok((!is_held).then_some(EventStep::FireDelayedHolding { after }))
     }
+}
+
+/// Returns whether a source is behind, or whether events that it read while it was may still be unmatched. A source
+/// reads faster than the leader matches.
+fn is_catching_up(view: &View, namespace: &str, inbox: Inbox, term: u64) -> StoreResult<bool> {
+    let sources: Vec<(_, _, SourceRow)> = view.all_named(Some(namespace))?;
+    if sources.is_empty() {
+        return Ok(false);
+    }
+    let is_behind = |source: &SourceRow| !source.spec.paused && source.details.caught_up_in != Some(term);
+    if sources.iter().any(|(.., source)| is_behind(source)) || inbox.backlog() > SEARCHED_BACKLOG {
+        return Ok(true);
+    }
+    for row in view.events(namespace, inbox.cursor.event..inbox.next, false) {
+        if row?.1.late.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the step that fires the matches that wait for room, if there is some.
