@@ -190,3 +190,9 @@ pub(crate) fn has_waiters(read: &dyn Read, inbox: InboxKey<'_>) -> StoreResult<b
     }
     Ok(false)
 }
+
+/// Returns the key under which an overdue match waits, from level 18 on. Only late events look there, so others do not
+/// visit the match again.
+pub fn overdue_key(key: EventKey) -> EventKey {
+    EventKey(!key.0)
+}

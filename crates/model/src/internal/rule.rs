@@ -137,6 +137,10 @@ rules! {
         /// Waiting signals are listed with their data and starters, and can be rejected.
         Approvals,
     }
+    V18 {
+        /// An event that comes too late to withdraw a match does not hide one that a source reads after it.
+        OverdueMatchesListen,
+    }
 }
 
 impl Level {

@@ -15,7 +15,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Millis, Reason, Rule, TaskId, Timestamp, Trigger};
+use campanile_model::{Level, Millis, Reason, Rule, TaskId, Timestamp, Trigger};
 
 use self::arrival::Arrival;
 use super::index::Facts;
@@ -31,7 +31,7 @@ pub fn check(facts: &Facts) -> Finding {
     let (mut report, mut model) = (Report::new("triggers"), Model::default());
     for timed in &facts.history.events {
         if let Event::LevelRaised { level } = &timed.event {
-            model.drops_unfired = !level.has(Rule::KeptMatches);
+            model.level = Some(*level);
         }
         if let Event::Inbox(event) = &timed.event {
             let fault = model.apply(event).err();
@@ -43,6 +43,7 @@ pub fn check(facts: &Facts) -> Finding {
 
 #[derive(Default)]
 struct Model<'h> {
+    level: Option<Level>,
     window: Millis,
     tasks: BTreeMap<TaskId, Task<'h>>,
     /// When each identity was last accepted.
@@ -54,8 +55,6 @@ struct Model<'h> {
     open: Vec<Match<'h>>,
     /// The matches that did not fire, and may be replayed.
     unfired: Vec<Match<'h>>,
-    /// Whether the feature level is too low to keep them.
-    drops_unfired: bool,
     /// The accepted events in order, and whether the cluster is known to have matched each.
     accepted: Vec<(Timestamp, &'h Sample, bool)>,
     /// How each of them arrived.
@@ -95,6 +94,8 @@ struct Match<'h> {
     overtaken_at: Option<Timestamp>,
     /// Whether the history lacks the times that decide on its `unless`, or a late event has raced with its fire.
     may_be_withdrawn: bool,
+    /// Below level 18, only the first event of its `unless` reaches it.
+    is_listening: bool,
     /// Whether it was accepted before the client began to wait for an empty inbox.
     is_awaited: bool,
 }
@@ -109,6 +110,10 @@ fn selects(pattern: &str, event: &Sample) -> bool {
 }
 
 impl<'h> Model<'h> {
+    fn has(&self, rule: Rule) -> bool {
+        self.level.is_none_or(|level| level.has(rule))
+    }
+
     fn apply(&mut self, event: &'h InboxEvent) -> Result<(), String> {
         match event {
             InboxEvent::Window { window } => self.window = *window,
@@ -194,11 +199,14 @@ impl<'h> Model<'h> {
         self.arrivals.push(arrival);
         let is_unknown = matches!(arrival, Arrival::Unknown);
         let can_cancel = |open: &&mut Match| open.reason.is_none() && at < open.due_at && open.event.key == event.key;
+        let listens_when_overdue = self.has(Rule::OverdueMatchesListen);
         for open in &mut self.open {
             if open.trigger.unless.as_ref().is_some_and(|unless| selects(&unless.kind, event)) {
                 let is_late = matches!(arrival, Arrival::Late(_)) && open.event.key == event.key;
                 open.may_be_withdrawn |= is_late || (is_unknown && open.event.key == event.key);
-                if can_cancel(&open) || (is_late && open.reason.is_none() && at.since(open.due_at) > FIRE_IN_FLIGHT) {
+                let is_held = open.reason.is_none() && open.is_listening && at.since(open.due_at) > FIRE_IN_FLIGHT;
+                open.is_listening &= listens_when_overdue || open.event.key != event.key;
+                if can_cancel(&open) || (is_late && is_held) {
                     open.reason = Some(Reason::Withdrawn);
                 }
             }
@@ -233,6 +241,7 @@ impl<'h> Model<'h> {
                 may_wait: !matches!(arrival, Arrival::Direct) && trigger.wait().is_none(),
                 overtaken_at: overtaking.map(|((at, ..), _)| *at),
                 may_be_withdrawn,
+                is_listening: true,
                 is_awaited: false,
             });
         }
@@ -270,7 +279,7 @@ impl<'h> Model<'h> {
             (reason, expected) => reason == expected,
         };
         require(is_right, || format!("a match was decided at {at} with the reason {reason:?}: {open:?}"))?;
-        let is_kept = matches!(reason, Some(Reason::Paused | Reason::FilterError)) && !self.drops_unfired;
+        let is_kept = matches!(reason, Some(Reason::Paused | Reason::FilterError)) && self.has(Rule::KeptMatches);
         self.unfired.extend(is_kept.then_some(open));
         Ok(())
     }

@@ -124,7 +124,9 @@ impl Apply<'_> {
         self.set_match_interests(namespace, (MatchState::Delayed, id), &delay.waits, false)?;
         let Some((unless, value)) = &delay.unless else { return Ok(()) };
         let wait = Wait { key: Some(*value), from: id.event + 1, waiter: Waiter::Delayed(id) };
-        self.remove_wait(namespace, ListenerId::of(unless), wait)
+        let listener = ListenerId::of(unless);
+        self.remove_wait(namespace, listener, wait)?;
+        self.remove_wait(namespace, listener, Wait { key: Some(schema::overdue_key(*value)), ..wait })
     }
 
     /// Fires matches that are due, and that no unmatched event can still cancel. Stops at a match with `unless` that was

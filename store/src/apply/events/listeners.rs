@@ -4,14 +4,15 @@
 //! in its listener, and the listener keeps every event under the value of its `match`.
 
 use campanile_model::{
-    Candidate, EventKey, EventWait, IndexRow, Json, Listener, ListenerId, Reason, Rule, StoredEvent, Timestamp, limits,
+    Candidate, DelayedMatch, EventKey, EventWait, IndexRow, Json, Listener, ListenerId, MatchId, Reason, Rule,
+    StoredEvent, Timestamp, limits,
 };
 use campanile_seam::sometimes;
 
 use crate::apply::context::Apply;
 use crate::apply::notice::Notice;
 use crate::error::StoreResult;
-use crate::schema::{self, IndexKey, ListenerKey, Wait, Waiter};
+use crate::schema::{self, IndexKey, ListenerKey, Wait, Waiter, overdue_key};
 
 /// Passing this many bytes to a step counts as waking one more waiter.
 const BYTES_PER_WAKE: usize = 4 << 10;
@@ -102,7 +103,11 @@ impl Apply<'_> {
     ) -> StoreResult<bool> {
         let key = self.listener_key(namespace, id);
         let data = stored.event.data.clone().unwrap_or_else(Json::null);
-        for wait in schema::waits(&self.read(), key, Some(value), 0..number + 1, *wakes_left + 1)? {
+        let mut waits = schema::waits(&self.read(), key, Some(value), 0..number + 1, *wakes_left + 1)?;
+        if stored.late.is_some() {
+            waits.extend(schema::waits(&self.read(), key, Some(overdue_key(value)), 0..number + 1, *wakes_left + 1)?);
+        }
+        for wait in waits {
             if *wakes_left == 0 {
                 return Ok(false);
             }
@@ -112,7 +117,9 @@ impl Apply<'_> {
                 Waiter::Step(run, step) => self.notify(run, Notice::Event { step, number, data: data.clone() }),
                 Waiter::Delayed(delayed) => {
                     if let Some(mut task) = self.undeleted_task(delayed.task)? {
-                        self.cancel_delayed(&mut task, delayed, stored, Reason::Withdrawn)?;
+                        if self.cancel_delayed(&mut task, delayed, stored, Reason::Withdrawn)?.is_none() {
+                            self.wait_for_late_event(namespace, delayed, wait)?;
+                        }
                         self.save_task(&task);
                     }
                 }
@@ -143,6 +150,17 @@ impl Apply<'_> {
         schema::set_listener(self.overlay, key, Some(&listener));
         self.inbox_mut(namespace).pending += 1;
         Ok(true)
+    }
+
+    /// Lets a match that is overdue still be withdrawn by an event that a source reads late.
+    fn wait_for_late_event(&mut self, namespace: &str, id: MatchId, wait: Wait) -> StoreResult<()> {
+        let delayed: Option<DelayedMatch> = self.delayed_matches(namespace).get(&self.read(), id)?;
+        match delayed.and_then(|delayed| delayed.delay.unless) {
+            Some((unless, value)) if self.level().has(Rule::OverdueMatchesListen) => {
+                self.add_wait(namespace, &unless, Wait { key: Some(overdue_key(value)), ..wait })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Removes the kept events that no step can still see, as far as `rows_left` allows, and then the listener if it is

@@ -147,3 +147,33 @@ fn only_the_holder_moves_a_source_and_only_from_its_position() {
     assert_eq!(code(&step(&mut m, EventStep::Read(second.clone()))), Some(Code::QuotaExceeded));
     assert_eq!((read(&m, 2).revision, inbox(&m).sent), (second.revision, 1));
 }
+
+#[test]
+fn a_payment_that_is_too_late_does_not_hide_one_that_is_read_late() {
+    for (level, is_read, fired) in [(Level::V18, true, 0), (Level::V18, false, 1), (Level::V17, true, 1)] {
+        let mut m = Machine::at_level(level).with_node();
+        let mut broker = BrokerSpec::new(BrokerKind::Nats, "nats://bus");
+        broker.namespaces = vec!["default".into()];
+        m.run(Command::SetBroker { name: "bus".into(), broker: Some(broker.into()) });
+        act(&mut m, EventAction::SetSource { name: "s".into(), source: Some(SourceSpec::new("bus", "payments")) });
+        let task = filtered(&mut m);
+        let payment = EventWait::on("payment").matching("event.data", "event.data");
+        let paid = || vec![(Candidate::Listener(ListenerId::of(&payment)), Match::Key(EventKey(7)))];
+        let delay = Delay { wait: Millis(1000), unless: Some((payment.clone(), EventKey(7))), ..Delay::default() };
+        send(&mut m, "order", "1");
+        match_next(&mut m, vec![(Candidate::Task(task), Match::Delay(Box::new(delay)))]);
+
+        m.now = at(2);
+        send(&mut m, "payment", "2");
+        match_next(&mut m, paid());
+        if is_read {
+            let late = SourceRead { messages: vec![Ok(CloudEvent::new("payment", "/bank", "3"))], ..read(&m, 1) };
+            step(&mut m, EventStep::Read(late));
+            match_next(&mut m, paid());
+        }
+        step(&mut m, EventStep::FireDelayed);
+        step(&mut m, EventStep::Tidy);
+        assert_eq!((m.task(task).tally.fired, m.task(task).tally.total()), (fired, 1), "at level {level}");
+        assert_eq!(inbox(&m).indexed, 1, "nothing listens for payments any more");
+    }
+}
