@@ -23,5 +23,5 @@ pub use net::{Listener, Stream, connect, max_open_files, resolve};
 pub use supervisor::{Failure, Supervisor, panic_message};
 pub use tasks::{
     Dedicated, ThreadPool, Threads, rng, run_blocking, secure_rng, simulate_list_latency, spawn, spawn_dedicated,
-    timeout,
+    timeout, with_large_stack,
 };

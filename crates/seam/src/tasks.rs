@@ -201,6 +201,18 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     Ok(work())
 }
 
+/// Runs work whose recursion fits a thread's default stack only in an optimised build. A development build runs it on a
+/// thread with a larger stack, and waits. The simulator's stack is large already.
+pub fn with_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    if cfg!(any(madsim, not(debug_assertions))) {
+        return work();
+    }
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(16 << 20).spawn_scoped(scope, work);
+        thread.expect("a thread starts").join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 /// Simulates the time that a list request takes, so that list requests overlap. Every list calls this before it reads.
 /// Sleeps for the `list_latency_ms` bound in simulation, and does nothing in a real build.
 pub async fn simulate_list_latency() {

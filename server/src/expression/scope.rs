@@ -125,7 +125,7 @@ impl Scope {
         }
         let result = match &expression.path {
             Some(path) => self.follow(path),
-            None => self.compute(expression),
+            None => campanile_seam::with_large_stack(|| self.compute(expression)),
         };
         if self.meter.is_exhausted() {
             return Err(format!("it is too costly: the limit on cost is {}", limits::EXPRESSION_COST));
