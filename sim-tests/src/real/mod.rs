@@ -140,10 +140,14 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
         (tokio::spawn(workload), tokio::spawn(pool))
     });
     nemesis.run(scenario.span.to_std(), progress).await?;
-    window.stop_producing();
 
     let healed = nemesis.end_all()?;
     recorder.record(Event::Healed { nodes: healed.clone() });
+    // On a busy machine, setting up the workload can outlast the faults.
+    for _ in (0..CONVERGE_TIMEOUT.as_secs()).take_while(|_| workload.is_some() && !window.has_produced()) {
+        nemesis.wait(Duration::from_secs(1), progress).await?;
+    }
+    window.stop_producing();
     if nemesis.converge(&healed, CONVERGE_TIMEOUT, progress).await? {
         if let Some((workload, pool)) = workload {
             progress("waiting for the workers");

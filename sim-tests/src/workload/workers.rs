@@ -86,6 +86,7 @@ const OUTPUTS_READ: usize = 2;
 /// The phase of the worker workload: producing, draining, or over.
 #[derive(Default)]
 pub struct ActiveWindow {
+    has_produced: AtomicBool,
     draining: AtomicBool,
     over: AtomicBool,
 }
@@ -98,6 +99,11 @@ impl ActiveWindow {
 
     fn end(&self) {
         self.over.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the producers have triggered their first round of runs.
+    pub fn has_produced(&self) -> bool {
+        self.has_produced.load(Ordering::Relaxed)
     }
 
     pub fn is_producing(&self) -> bool {
@@ -144,6 +150,7 @@ pub async fn run(
         dead_letters::step(&mut nodes, &names, last_run, &mut rng, &recorder).await;
         last_run = trigger_batch(&mut nodes, &window, &mut rng, &recorder).await.or(last_run);
         limited_runs::trigger_batch(&mut nodes, &window, &mut last_replaceable, &mut rng, &recorder).await;
+        window.has_produced.store(true, Ordering::Relaxed);
         one_shots.extend(limited_runs::create_failing_one_shot(&mut nodes, &window, &mut rng).await);
         probes.step(&mut nodes, &window, &recorder).await;
         if cfg!(madsim) {
