@@ -262,7 +262,7 @@ impl Issuers {
                 caller,
                 sub,
                 "an unverified address names this caller, so the audit log may name the wrong person: in --issuers, \
-                 require `email_verified = true`, or set `name = \"sub\"`"
+                 require `email_verified = [true, \"true\"]`, or set `name = \"sub\"`"
             );
         }
     }

@@ -6,6 +6,9 @@ use serde_json::{Map, Value};
 /// Claims whose single string is a list separated by spaces (RFC 8693, section 4.2).
 const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
 
+/// The claims that say whether `email` is verified: the standard one, and those of some issuers.
+const ADDRESS_MARKS: [&str; 4] = ["email_verified", "emailVerified", "verified_email", "xms_edov"];
+
 /// Finds a claim by its literal name, such as `https://corp.example/groups`, or else by a path into objects, such as
 /// `realm_access.roles`. Names along a path may contain dots too: `kubernetes.io.namespace`.
 pub fn find<'c>(claims: &'c Map<String, Value>, name: &str) -> Option<&'c Value> {
@@ -28,17 +31,35 @@ pub fn strings<'c>(claims: &'c Map<String, Value>, name: &str) -> Vec<&'c str> {
 /// Returns whether the issuer marks a claim as unverified, as `email_verified: false` marks `email` (OpenID Connect Core,
 /// section 5.1). That also holds for a claim that repeats such an address, as `preferred_username` often does.
 pub fn is_unverified(claims: &Map<String, Value>, name: &str) -> bool {
-    let is_marked = |name: &str| match find(claims, &format!("{name}_verified")) {
-        None | Some(Value::Null) => false,
-        // Some issuers send a string or a number.
-        Some(Value::String(text)) => !text.eq_ignore_ascii_case("true") && text != "1",
-        Some(other) => other != true && other != 1,
+    let values = strings(claims, name);
+    // A list may have groups whose names look like addresses, and the issuer chooses `sub`.
+    let may_be_address = name.contains("mail") || (name != "sub" && find(claims, name).is_some_and(Value::is_string));
+    let is_repeated = |address: Option<&str>| match address {
+        Some(address) => values.iter().any(|value| value.eq_ignore_ascii_case(address)),
+        None => may_be_address && values.iter().any(|value| value.contains('@')),
     };
-    let is_address = |text: &&str| match claims.get("email").and_then(Value::as_str) {
-        Some(address) => text.eq_ignore_ascii_case(address),
-        None => text.contains('@') && name.contains("mail"),
-    };
-    is_marked(name) || (is_marked("email") && strings(claims, name).iter().any(is_address))
+    find(claims, &format!("{name}_verified")).is_some_and(is_false)
+        || unverified_addresses(claims).into_iter().any(is_repeated)
+}
+
+/// Returns the address beside each mark that says "unverified", at any depth, or `None` for a mark without one.
+fn unverified_addresses(claims: &Map<String, Value>) -> Vec<Option<&str>> {
+    let mut addresses: Vec<_> = claims.values().filter_map(Value::as_object).flat_map(unverified_addresses).collect();
+    for (name, _) in claims.iter().filter(|(_, value)| is_false(value)) {
+        if let Some(prefix) = ADDRESS_MARKS.iter().find_map(|mark| name.strip_suffix(mark)) {
+            addresses.push(claims.get(&format!("{prefix}email")).and_then(Value::as_str));
+        }
+    }
+    addresses
+}
+
+/// Reads a mark, which some issuers send as a string or a number. `null` is no mark.
+fn is_false(mark: &Value) -> bool {
+    match mark {
+        Value::Null => false,
+        Value::String(text) => !text.eq_ignore_ascii_case("true") && text != "1",
+        other => other != true && other != 1,
+    }
 }
 
 /// The value that a required claim must have, or a list of such values.
@@ -98,6 +119,24 @@ mod tests {
             ("realm.other", &[]),
         ] {
             assert_eq!(strings(&claims(), name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_mark_applies_to_its_address_wherever_that_stands() {
+        for (mut claims, expected) in [
+            (json!({"email_verified": false}), true),
+            (json!({"email": "A@corp.test", "xms_edov": false}), true),
+            (json!({"user": {"email": "a@corp.test", "emailVerified": false}}), true),
+            (json!({"https://corp.test/email": "a@corp.test", "https://corp.test/email_verified": false}), true),
+            (json!({"email": "b@home.test", "email_verified": false}), false),
+            (json!({"second_email": "b@home.test", "second_email_verified": false, "email_verified": true}), false),
+            (json!({"phone_number_verified": false}), false),
+        ] {
+            claims["upn"] = json!("a@corp.test");
+            claims["groups"] = json!(["staff@corp.test"]);
+            let found = ["upn", "groups"].map(|name| is_unverified(claims.as_object().unwrap(), name));
+            assert_eq!(found, [expected, false], "{claims}");
         }
     }
 
