@@ -20,7 +20,7 @@ run-tests = cargo $(if $(shell command -v cargo-nextest),nextest run --test-thre
 DENY = $(if $(or $(filter true,$(CI)),$(filter 1.95.%,$(shell rustc --version))),-D warnings)
 
 export CAMPANILE_BINARY := $(abspath $(TARGET))/debug/campanile
-VENV = $$(scripts/venv.sh)/bin
+VENV = "$$(scripts/venv.sh)"/bin
 # Prints the directory of a program, which it installs if necessary.
 find-program = PYTHONPATH=tests/compat $(VENV)/python tests/common/programs.py
 
@@ -103,7 +103,7 @@ properties: test-build
 	scripts/properties.sh $(SEED)
 
 format: tools
-	cargo fmt --all --check
+	@if cargo fmt --version >/dev/null 2>&1; then cargo fmt --all --check; else echo "rustfmt is not installed"; fi
 	$(VENV)/ruff check --no-cache
 	$(VENV)/ruff format --check --no-cache
 
@@ -133,7 +133,6 @@ doc-tests: test-build
 	cargo test --workspace --doc --locked
 
 # The tests with real nodes, and the linters of everything but Rust. The targets below run parts of them.
-ARGS :=
 pytest: test-build
 	$(VENV)/pytest $(ARGS)
 

@@ -9,6 +9,7 @@ echo "seed $first; to repeat this run: make properties SEED=$first"
 # The functions in `proptest!` blocks. Each runs with several seeds, so that one failure is quick to repeat.
 mapfile -t names < <(git grep -l 'proptest! {' -- '*.rs' |
     xargs sed -n '/^proptest! {/,/^}/p; /^    proptest! {/,/^    }/p' | grep -oP '^ *fn \K\w+')
+((${#names[@]})) || { echo "no property tests were found: this needs a git checkout" >&2; exit 1; }
 status=0
 for ((seed = first; seed < first + 20; seed++)); do
     echo "PROPTEST_RNG_SEED=$seed"

@@ -37,6 +37,7 @@ has_clang_headers() {
 packages=()
 command -v g++ >/dev/null || command -v c++ >/dev/null || packages+=(g++)
 command -v make >/dev/null || packages+=(make)
+command -v flock >/dev/null || packages+=(util-linux)
 pkg-config --exists openssl 2>/dev/null || packages+=(libssl-dev pkg-config)
 has_libclang || packages+=(libclang-dev)
 has_clang_headers || packages+=(clang)
