@@ -64,7 +64,8 @@ class Cleanup(EventCase):
     def test_a_deadline_is_a_failure_for_all_that_listen(self):
         self.put("after")
         self.listen("watch", on("campanile.run.failed", "event.subject == 'w'"))
-        steps = {"a": step(given="payload.missing"), "wait": SIGNAL}
+        # The step fails in the entry that starts the run, and so before the deadline on any machine.
+        steps = {"a": step(task="missing"), "wait": SIGNAL}
         self.put("w", workflow(steps), deadline="500ms", on_failure="after", pause_on_failure=1)
         run = self.trigger("w", {})
         self.finished(run, "failed")
