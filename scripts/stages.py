@@ -66,7 +66,7 @@ def run_stage(stage: str, built: list[str], beside: bool) -> Result:
         skips = Path(scratch, "skips")
         skips.touch()
         with subprocess.Popen(
-            ["nice", *command] if beside else command,
+            ["nice", "-n", "19", *command] if beside else command,
             # Flags such as `--ignore-errors` would hide a failure.
             env={**os.environ, "CAMPANILE_TEST_SKIPS": str(skips), "MAKEFLAGS": ""},
             stdout=subprocess.PIPE,

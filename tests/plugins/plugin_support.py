@@ -81,7 +81,8 @@ class PluginCase(WorkflowCase):
 
     def add(self, name, wasm, **limits):
         """Installs a plug-in, and writes a task of the same name that calls it once."""
-        self.install(name, wasm, limits=limits)
+        # Plug-ins run at a low priority, so a busy machine can use up the default timeout.
+        self.install(name, wasm, limits={"timeout": "10m", **limits})
         self.put(name, plugin(name), retry=ONCE)
 
     def versions(self, name="p"):

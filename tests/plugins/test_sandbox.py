@@ -44,7 +44,7 @@ class Calls(PluginCase):
     def test_memory_grows_up_to_its_limit(self):
         at_once = "(drop (memory.grow (i32.const 1280)))"
         by_pages = "(loop $again (br_if $again (i32.lt_u (memory.grow (i32.const 1)) (i32.const 3000))))"
-        self.add("grows", module(at_once + by_pages + PRINT, text="grown"), memory_mib=256, timeout="1m")
+        self.add("grows", module(at_once + by_pages + PRINT, text="grown"), memory_mib=256)
         self.assertEqual(self.output("grows"), "grown")
 
     def test_the_default_fuel_lasts_for_billions_of_instructions(self):
@@ -98,14 +98,14 @@ class FailedRuns(WithGoodPlugin):
 
     def test_growing_memory(self):
         grows = module("(loop $again (drop (memory.grow (i32.const 16))) (br $again))")
-        self.assertIn("memory limit of 8 MiB", self.fails(grows, memory_mib=8, timeout="1m"))
+        self.assertIn("memory limit of 8 MiB", self.fails(grows, memory_mib=8))
 
     def test_growing_a_table(self):
         body = "(loop $again (drop (table.grow 0 (ref.null func) (i32.const 500_000))) (br $again))"
-        self.assertIn("memory limit", self.fails(module(body, fields="(table 1 funcref)"), timeout="1m"))
+        self.assertIn("memory limit", self.fails(module(body, fields="(table 1 funcref)")))
 
     def test_endless_recursion(self):
-        self.assertIn("call stack exhausted", self.fails(module("(call $start)"), timeout="1m"))
+        self.assertIn("call stack exhausted", self.fails(module("(call $start)")))
 
     def test_a_trap(self):
         self.assertRegex(self.fails(module("unreachable")), "trapped: .*unreachable")
@@ -177,7 +177,7 @@ class StoppedCalls(WithGoodPlugin):
         if not Path("/proc/self/status").exists():
             self.skipTest("there is no /proc to measure the node's memory")
         fill = f"(memory.fill {numbers(0, 1, 250 << 20)})"
-        self.add("loops", module(fill + LOOP, pages=4000), fuel=MOST_FUEL, memory_mib=256, timeout="10m")
+        self.add("loops", module(fill + LOOP, pages=4000), fuel=MOST_FUEL, memory_mib=256)
         threshold = self.resident_mib() + 200
         run = self.running("loops")
         wait_for("the call to fill its memory", lambda: self.resident_mib() > threshold)
@@ -187,7 +187,7 @@ class StoppedCalls(WithGoodPlugin):
         wait_for("the call to free its memory", lambda: self.output("good") and self.resident_mib() < threshold)
 
     def test_cancelling_a_call_frees_its_slot(self):
-        self.add("sleeps", module(SLEEP), timeout="10m")
+        self.add("sleeps", module(SLEEP))
         first, *others = [self.running("sleeps") for _ in range(CALLS_AT_ONCE)]
         waiting = self.trigger("good")
         self.assertEqual(self.get(f"runs/{waiting}")["state"], "pending")

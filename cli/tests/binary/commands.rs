@@ -64,7 +64,7 @@ fn start(commands: &Commands, program: Program, lease: Duration) -> (Running, Ca
 
 async fn run_to_end(exec: ExecTarget, mark: u64, timeout: Millis, lease: Duration) -> (End, String, String) {
     let (mut running, printed) = start(&commands(), program(exec, mark, timeout), lease);
-    let end = tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("the program ends");
+    let end = tokio::time::timeout(PATIENCE, running.ended()).await.expect("the program ends");
     let (output, errors) = printed.lock().unwrap().clone();
     (end, output, errors)
 }
@@ -82,6 +82,8 @@ fn count_marked(mark: u64) -> usize {
 
 const MINUTE: Duration = Duration::from_secs(60);
 const LONG: Millis = Millis::from_mins(1);
+/// Programs run at a low priority, so on a busy machine a second of their processor time can take half a minute.
+const PATIENCE: Duration = Duration::from_secs(300);
 
 #[tokio::test]
 async fn a_program_reads_prints_and_exits() {
@@ -126,7 +128,7 @@ async fn failure_names_why_a_program_cannot_run() {
             "limits.files",
         ),
     ] {
-        match run_to_end(exec, 1002, LONG, MINUTE).await.0 {
+        match run_to_end(exec, 1002, Millis::from_mins(5), PATIENCE).await.0 {
             End::Failed(why) => assert!(why.contains(expected), "{why}"),
             other => panic!("got {other:?}, expected a failure with {expected}"),
         }
