@@ -25,6 +25,7 @@ fn history(events: Vec<(u64, Event)>) -> History {
             nodes: vec![NodeId(1), NodeId(2), NodeId(3)],
             clock_error_ms: 0,
             lateness_bound_ms: 5000,
+            world: Default::default(),
             bounds: Default::default(),
             webhook_secret: None,
             namespace: campanile_model::DEFAULT_NAMESPACE.to_owned(),

@@ -8,6 +8,8 @@
 
 pub mod broker;
 pub mod clock;
+#[cfg(madsim)]
+pub mod delay;
 mod hyper_io;
 #[cfg(madsim)]
 pub mod links;

@@ -84,9 +84,12 @@ pub fn replay() -> Option<Duration> {
     twice.then(|| Duration::from_millis(rng.random_range(1..5000)))
 }
 
-/// Waits until messages pass in both directions between this machine and `address`.
+/// Waits for one round trip, and until messages pass in both directions between this machine and `address`.
 pub async fn wait_until_reachable(address: &str) {
     let Some((local, remote)) = endpoints(address) else { return };
+    if let Some(round_trip) = crate::delay::round_trip(local, remote) {
+        tokio::time::sleep(round_trip).await;
+    }
     while is_cut(local, remote) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -31,6 +31,8 @@ pub struct Stream {
     unflushed: bool,
     #[cfg(madsim)]
     link: links::LinkState,
+    #[cfg(madsim)]
+    in_transit: Option<crate::delay::InTransit>,
 }
 
 /// The transport under a [`Stream`].
@@ -47,6 +49,8 @@ impl Stream {
         #[cfg(madsim)]
         let link = links::LinkState::new(&inner)?;
         Ok(Self {
+            #[cfg(madsim)]
+            in_transit: crate::delay::InTransit::of(&inner)?,
             inner: Transport::Plain(inner),
             unflushed: false,
             #[cfg(madsim)]
@@ -156,6 +160,14 @@ impl AsyncRead for Stream {
         self.link.check()?;
         #[cfg(madsim)]
         let before = buf.filled().len();
+        #[cfg(madsim)]
+        let read = match &mut *self {
+            Self { inner: Transport::Plain(inner), in_transit: Some(in_transit), .. } => {
+                in_transit.poll_read(inner, cx, buf)
+            }
+            Self { inner: Transport::Plain(inner), .. } => Pin::new(inner).poll_read(cx, buf),
+        };
+        #[cfg(not(madsim))]
         let read = on_wire!(&mut self.inner, inner => Pin::new(inner).poll_read(cx, buf));
         #[cfg(madsim)]
         if matches!(read, Poll::Ready(Ok(()))) && buf.filled().len() == before && buf.remaining() > 0 {

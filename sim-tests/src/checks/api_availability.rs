@@ -19,6 +19,7 @@ const CAPACITY_CODES: [&str; 2] = ["quota_exceeded", "overloaded"];
 pub fn check(facts: &Facts) -> Finding {
     let Some(final_phase) = facts.final_phase else { return Finding::NotApplicable { needs: "a final phase" } };
     let mut report = Report::new(NAME);
+    let timeout = RESPONSE_TIMEOUT + facts.commits(12);
     let end = facts.history.end();
     let remaining_nodes = facts.history.events.iter().find_map(|timed| match &timed.event {
         Event::Healed { nodes } => Some(nodes),
@@ -28,11 +29,11 @@ pub fn check(facts: &Facts) -> Finding {
     for operation in
         facts.operations.iter().filter(|operation| operation.invoked >= final_phase && is_remaining(operation.node))
     {
-        let deadline = operation.invoked + RESPONSE_TIMEOUT;
+        let deadline = operation.invoked + timeout;
         let subject = || operation.action.task_name().unwrap_or("a run or a batch").to_owned();
         let answered = operation.returned.map(|(t, _)| t);
         report.check(answered.unwrap_or(end) <= deadline, deadline, || {
-            format!("a request about {} was not answered within {} ms", subject(), RESPONSE_TIMEOUT / 1000)
+            format!("a request about {} was not answered within {} ms", subject(), timeout / 1000)
         });
         match operation.returned {
             Some((t, Outcome::Unknown { reason })) => {

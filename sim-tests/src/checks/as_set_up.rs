@@ -54,7 +54,7 @@ pub fn check(facts: &Facts) -> Finding {
                 let is_early = next.is_some_and(|next| next.t + facts.clock_error() < asked + wait_ms * 1000);
                 // `retry-now` ends only the wait during which it is committed.
                 let ends_this_wait = |&(hurried, sent): &(RunId, u64)| {
-                    let may_be_pending = sent + CALM_LATENCY >= asked || !facts.is_calm(sent, asked);
+                    let may_be_pending = sent + CALM_LATENCY + facts.commits(6) >= asked || !facts.is_calm(sent, asked);
                     hurried == run && may_be_pending && next.is_some_and(|next| sent <= next.t)
                 };
                 report.check(!is_early || retried_now.iter().any(ends_this_wait), timed.t, || {

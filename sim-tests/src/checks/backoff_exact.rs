@@ -137,7 +137,7 @@ fn range(retry: &Retry, attempt: u32) -> (u64, u64) {
 fn check_retries_on_time(facts: &Facts, waiting: &At<&RunRow>, next: Option<&At<&RunRow>>, report: &mut Report) {
     let Some(retry_at) = waiting.value.retry_at else { return };
     let due = facts.since_start(retry_at).max(waiting.t).saturating_add(facts.clock_error());
-    let calm_until = due.saturating_add(CALM_LATENESS);
+    let calm_until = due.saturating_add(CALM_LATENESS + facts.commits(4));
     let until = if facts.is_calm(waiting.t, calm_until) { calm_until } else { facts.deadline(due) };
     let seen = next.map_or_else(|| facts.history.end(), |next| next.t);
     report.check(seen <= until, seen, || {

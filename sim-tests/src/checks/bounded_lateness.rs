@@ -36,12 +36,11 @@ fn caught_up_at(facts: &Facts, task: TaskId) -> Option<u64> {
 /// Returns the latest time at which an occurrence of `task` that is due at `due` may fire.
 fn deadline(facts: &Facts, task: TaskId, due: u64) -> u64 {
     let usual = facts.deadline(due);
+    let calm = due + CALM_LATENESS + facts.commits(3);
     let is_caught_up = caught_up_at(facts, task).is_some_and(|since| due >= since);
     match facts.history.header.source {
-        Source::Simulated if is_caught_up => usual.min(due + CALM_LATENESS),
-        Source::Simulated if facts.is_calm(due, due + CALM_LATENESS) => {
-            usual.min(due + CALM_LATENESS + facts.clock_error())
-        }
+        Source::Simulated if is_caught_up => usual.min(calm),
+        Source::Simulated if facts.is_calm(due, calm) => usual.min(calm + facts.clock_error()),
         _ => usual,
     }
 }
@@ -58,7 +57,8 @@ pub fn check(facts: &Facts) -> Finding {
         // A manual run is due when it is written, so it cannot be late.
         if occurrence.origin == Origin::Schedule {
             let before = same_due.entry((occurrence.task, due_at)).or_insert(0);
-            let deadline = deadline(facts, occurrence.task, facts.since_start(due_at)) + *before * PER_EXTRA_FIRE;
+            let deadline = deadline(facts, occurrence.task, facts.since_start(due_at))
+                + *before * (PER_EXTRA_FIRE + facts.commits(1));
             *before += 1;
             report.check(fired <= deadline, fired, || {
                 format!(

@@ -79,7 +79,7 @@ fn open_until<'h>(
     let began = &run.rows[position];
     let spec = facts.spec(began.value.occurrence.task, began.value.version)?;
     let (node, from) = (delivered.event.node, delivered.t);
-    let timed_out = facts.timeout_range(spec, began.value, from).0.saturating_sub(MAX_TRANSIT);
+    let timed_out = facts.timeout_range(spec, began.value, from).0.saturating_sub(MAX_TRANSIT + 2 * facts.throttle());
     let fenced = facts.fences.get(&node).and_then(|rows| rows.iter().find(|row| row.index > began.value.index));
     let ends = [
         Some(timed_out),

@@ -30,6 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
     let final_phase = facts.final_phase.unwrap_or(u64::MAX);
     let mut report = Report::new(NAME);
     let (mut arrivals, mut commits) = (Vec::new(), Vec::new());
+    let max_latency = MAX_LATENCY + facts.commits(6);
     let has_connections = facts.connection_wait() == 0;
     let answers_always = !facts.history.events.iter().any(|timed| is_flaky_receiver(&timed.event));
     for (id, run) in &facts.runs {
@@ -42,7 +43,7 @@ pub fn check(facts: &Facts) -> Finding {
             // An attempt that never arrives may have no receiver; other checkers cover it.
             if let Some(first) = run.delivery(row.value.token).filter(|_| is_checked) {
                 let took = first.t.saturating_sub(row.t);
-                let limit = if in_final_phase { MAX_LATENCY } else { facts.lateness_bound() / BOUND_DIVISOR };
+                let limit = if in_final_phase { max_latency } else { facts.lateness_bound() / BOUND_DIVISOR };
                 report.check(took <= limit, row.t, || {
                     format!("attempt {} of run {id} took {} ms to arrive", row.value.attempt, took / 1000)
                 });
@@ -56,7 +57,7 @@ pub fn check(facts: &Facts) -> Finding {
             if let Some((answered, _)) = last.and_then(|last| last.answer) {
                 let next = run.rows.get(position + 1).map_or(facts.history.end(), |next| next.t);
                 let took = next.saturating_sub(answered);
-                report.check(took <= MAX_LATENCY, answered, || {
+                report.check(took <= max_latency, answered, || {
                     format!(
                         "the response to attempt {} of run {id} was committed only after {} ms",
                         row.value.attempt,
@@ -67,9 +68,10 @@ pub fn check(facts: &Facts) -> Finding {
             }
         }
     }
-    for (mut took, limit, what) in
-        [(arrivals, MEDIAN_ARRIVAL, "attempts arrived"), (commits, MEDIAN_COMMIT, "responses were committed")]
-    {
+    for (mut took, limit, what) in [
+        (arrivals, MEDIAN_ARRIVAL + facts.commits(1), "attempts arrived"),
+        (commits, MEDIAN_COMMIT + facts.commits(3), "responses were committed"),
+    ] {
         if took.len() >= MIN_SAMPLES {
             took.sort_unstable();
             let median = took[took.len() / 2];

@@ -48,7 +48,8 @@ pub fn check(facts: &Facts) -> Finding {
     };
     for (node, began, ended) in failing {
         let until = began + STOPS_WITHIN;
-        let missed = facts.entries.iter().find(|entry| entry.t > began + WRITTEN_BEFORE && entry.t < ended);
+        let missed =
+            facts.entries.iter().find(|entry| entry.t > began + WRITTEN_BEFORE + facts.commits(2) && entry.t < ended);
         let Some(missed) =
             missed.filter(|_| until <= end && !outages.overlaps(node, began, until) && is_member(node, began, until))
         else {

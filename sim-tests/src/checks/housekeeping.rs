@@ -171,7 +171,7 @@ impl<'f> Expectations<'f> {
         let quiet = self.facts.disruptions.quiet_since(t);
         // Whether data that expired at `due` must be gone by now.
         let is_overdue = |due: u64, extra: Millis| {
-            let allowed = (REMOVED_WITHIN.0 + extra.0) * 1000 + self.facts.clock_error();
+            let allowed = (REMOVED_WITHIN.0 + extra.0) * 1000 + self.facts.commits(20) + self.facts.clock_error();
             quiet.is_some_and(|quiet| due.max(quiet).saturating_add(allowed) < t)
         };
         let every = self.facts.history.header.time(Bound::GcInterval, GC_INTERVAL);

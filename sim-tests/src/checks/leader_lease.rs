@@ -30,7 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
     for (term, (t, leader)) in elections {
         for lease in leases.own().filter(|lease| lease.term < term && lease.node != leader) {
             let until = leases.until(lease, LEASE_MARGIN);
-            report.check(until <= t + SAMPLING_DELAY, t, || {
+            report.check(until <= t + SAMPLING_DELAY + facts.throttle(), t, || {
                 format!(
                     "node {leader} leads term {term}, but the lease that node {} granted itself in term {} \
                      lasts another {} us",

@@ -63,6 +63,8 @@ struct Monitor<'h> {
     now: u64,
     /// The lateness bound, in microseconds.
     lateness: u64,
+    /// How much longer the world can make a commit, in microseconds.
+    commit: u64,
     up: BTreeSet<NodeId>,
     /// Nodes that are shutting down. They may still lead, but count towards no majority.
     draining: BTreeSet<NodeId>,
@@ -105,6 +107,7 @@ impl<'h> Monitor<'h> {
         Self {
             now: 0,
             lateness: u64::try_from(history.header.lateness_bound_ms).unwrap_or(0).saturating_mul(1000),
+            commit: history.header.world.commits(1).0 * 1000,
             up: BTreeSet::new(),
             draining: BTreeSet::new(),
             paused: BTreeSet::new(),
@@ -227,7 +230,7 @@ impl<'h> Monitor<'h> {
                 self.leaders.insert(node, self.now);
                 if let Some(died) = died {
                     let leaderless = self.now - died;
-                    self.report.check(leaderless <= MAX_FAILOVER, died, || {
+                    self.report.check(leaderless <= MAX_FAILOVER + 8 * self.commit, died, || {
                         format!(
                             "the leader of a healthy cluster died, and there was no leader for {} ms",
                             leaderless / 1000
@@ -236,14 +239,21 @@ impl<'h> Monitor<'h> {
                 }
                 if let Some(stopped_at) = self.leader_stopped_at.take() {
                     let leaderless = self.now - stopped_at;
-                    self.report.check(leaderless <= self.lateness / HANDOVER_DIVISOR, stopped_at, || {
-                        format!("a leader shut down gracefully, and there was no leader for {} ms", leaderless / 1000)
-                    });
+                    self.report.check(
+                        leaderless <= self.lateness / HANDOVER_DIVISOR + 4 * self.commit,
+                        stopped_at,
+                        || {
+                            format!(
+                                "a leader shut down gracefully, and there was no leader for {} ms",
+                                leaderless / 1000
+                            )
+                        },
+                    );
                 }
                 let others = self.voters.iter().filter(|other| **other != node);
                 let since = others.map(|other| self.cut_links.get(&(*other, node)).copied().unwrap_or(u64::MAX)).max();
                 let unreachable_for = since.map_or(0, |since| self.now.saturating_sub(since));
-                self.report.check(unreachable_for < MAX_UNREACHABLE, self.now, || {
+                self.report.check(unreachable_for < MAX_UNREACHABLE + 4 * self.commit, self.now, || {
                     let ms = unreachable_for / 1000;
                     format!("node {node} was elected in term {term}, although no other node had reached it for {ms} ms")
                 });

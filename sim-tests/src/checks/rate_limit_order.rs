@@ -95,9 +95,11 @@ impl WaitQueue {
                         format!("run {run} was released only {interval} after the previous run")
                     });
                     let eligible_at = since.max(released_at + REORDER_SPACING.0 * 1000);
-                    report.check(t <= eligible_at + RELEASE_TIMEOUT || !facts.is_calm(eligible_at, t), t, || {
-                        format!("run {run} waited {} µs beyond its rate slot", t - eligible_at)
-                    });
+                    report.check(
+                        t <= eligible_at + RELEASE_TIMEOUT + facts.commits(4) || !facts.is_calm(eligible_at, t),
+                        t,
+                        || format!("run {run} waited {} µs beyond its rate slot", t - eligible_at),
+                    );
                 }
                 self.last_release = (!self.reserved.contains(&run)).then_some((t, moved.at));
             }

@@ -119,7 +119,7 @@ fn was_reset(facts: &Facts, run: &RunFacts, spec: Option<&TaskSpec>, record: &At
     let Some(reset) = delivered.reset else { return false };
     let Some(began) = run.row_for_token(record.token) else { return false };
     let until = facts.timeout_range(spec, began.value, delivered.t).0;
-    reset.saturating_add(RESET_LATENCY) < until && facts.is_link_healthy(delivered.t, until)
+    reset.saturating_add(RESET_LATENCY + facts.throttle()) < until && facts.is_link_healthy(delivered.t, until)
 }
 
 #[cfg(test)]

@@ -316,7 +316,7 @@ fn check_no_ignored_response(
     if !facts.is_link_healthy(before.t, after.t) {
         return;
     }
-    let until = facts.timeout_range(spec, before.value, before.t).0.saturating_sub(RESPONSE_LATENCY);
+    let until = facts.timeout_range(spec, before.value, before.t).0.saturating_sub(RESPONSE_LATENCY + facts.throttle());
     let response = responses(run, before.value.token).find(|(at, _)| *at < until && *at + RESPONSE_LATENCY < after.t);
     report.check(response.is_none(), after.t, || {
         let (attempt, id) = (before.value.attempt, before.value.run);
@@ -352,7 +352,7 @@ fn check_attempt_duration(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, en
         (turn, None) => facts.healed.map_or(u64::MAX, |healed| healed.max(began.t).saturating_add(turn)),
     };
     let timeout_at = facts.timeout_range(spec, began.value, since).1;
-    let calm_until = timeout_at.saturating_add(CALM_SLACK);
+    let calm_until = timeout_at.saturating_add(CALM_SLACK + facts.commits(6));
     let until = if facts.is_calm(began.t, calm_until) { calm_until } else { facts.deadline(timeout_at) };
     let last_seen = ended.unwrap_or_else(|| facts.history.end());
     report.check(last_seen <= until, last_seen, || {
@@ -381,8 +381,11 @@ fn check_connection_wait(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, end
     let sent_or_ended = sent.or(ended).unwrap_or_else(|| facts.history.end());
     for (until, seen) in [(ends_by, Some(sent_or_ended)), (starts_by, sent)] {
         let (Some(until), Some(seen)) = (until, seen) else { continue };
-        let latest =
-            facts.since_start(until).saturating_add(facts.clock_error()).max(began.t).saturating_add(CALM_SLACK);
+        let latest = facts
+            .since_start(until)
+            .saturating_add(facts.clock_error())
+            .max(began.t)
+            .saturating_add(CALM_SLACK + facts.commits(6));
         if facts.is_calm(began.t, latest) {
             report.check(seen <= latest, seen, || {
                 format!(

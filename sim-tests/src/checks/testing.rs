@@ -229,6 +229,7 @@ impl Script {
             nodes: vec![NodeId(1), NodeId(2), NodeId(3)],
             clock_error_ms: 0,
             lateness_bound_ms: 2000,
+            world: Default::default(),
             bounds: Default::default(),
             webhook_secret: None,
             namespace: campanile_model::DEFAULT_NAMESPACE.to_owned(),

@@ -68,8 +68,8 @@ pub fn check(facts: &Facts) -> Finding {
                     && pause.from <= claim.to + CLAIM_TIMEOUT
                     && claim.from <= pause.to + facts.lateness_bound()
             });
-            let is_late =
-                to >= from + CLAIM_TIMEOUT || to >= from + TRUSTED_CLAIM_TIMEOUT && is_trusted(worker, *claim);
+            let is_late = to >= from + CLAIM_TIMEOUT + facts.commits(12)
+                || to >= from + TRUSTED_CLAIM_TIMEOUT + facts.commits(8) && is_trusted(worker, *claim);
             if is_late && !is_paused && facts.is_calm(from, to) {
                 report.violated(
                     to,

@@ -19,6 +19,7 @@ use super::work::WorkEvent;
 use super::workflow::WorkflowEvent;
 use super::{Action, Outcome};
 use crate::plan::{Bounds, PlannedFault};
+use crate::scenario::world::World;
 use crate::scenario::{Expect, Scenario, TimeScale};
 
 /// The version of the file format. A reader rejects any other.
@@ -52,6 +53,8 @@ pub struct Header {
     pub clock_error_ms: i64,
     /// After the faults have ended, what is due fires within this time.
     pub lateness_bound_ms: i64,
+    #[serde(default, skip_serializing_if = "World::is_default")]
+    pub world: World,
     /// Product bounds that differ from their defaults. Checkers read them through [`Header::bound`].
     #[serde(default, skip_serializing_if = "Bounds::is_empty", deserialize_with = "crate::plan::aliases::bounds")]
     pub bounds: Bounds,

@@ -90,6 +90,9 @@ impl Capabilities {
 
     /// Restricts the swarm to supported fault kinds, so that a seed still generates faults at the intended rate.
     pub fn restrict(&mut self, scenario: &mut Scenario) {
+        if !scenario.world.is_default() {
+            self.record_omitted("world", "not implemented for real processes".into());
+        }
         let kinds = swarm_kinds(scenario);
         let Some(swarm) = &mut scenario.swarm else { return };
         swarm.kinds = Vec::new();

@@ -186,6 +186,7 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
         nodes: all,
         clock_error_ms: clock_error_ms(&recorder, epoch),
         lateness_bound_ms: LATENESS_BOUND.0.cast_signed(),
+        world: Default::default(),
         bounds: Default::default(),
         webhook_secret: None,
         namespace: DEFAULT_NAMESPACE.to_owned(),

@@ -19,6 +19,7 @@ fn history() -> History {
         nodes: vec![NodeId(1)],
         clock_error_ms: 0,
         lateness_bound_ms: 5000,
+        world: Default::default(),
         bounds: Default::default(),
         webhook_secret: None,
         namespace: campanile_model::DEFAULT_NAMESPACE.to_owned(),

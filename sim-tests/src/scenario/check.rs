@@ -88,6 +88,14 @@ pub fn validate(scenario: &Scenario) -> Result {
     require(!scenario.final_phase || scenario.time_scale == TimeScale::Normal, &["final_phase"], || {
         "`final_phase` cannot be combined with `time_scale = \"coarse\"`".into()
     })?;
+    require(scenario.random_worlds <= 100, &["random_worlds"], || {
+        "`random_worlds` is a percentage; use 0 to 100".into()
+    })?;
+    let may_be_throttled = scenario.random_worlds > 0 || scenario.world.throttle.0 > 0;
+    require(!may_be_throttled || scenario.time_scale == TimeScale::Normal, &["time_scale"], || {
+        "`throttle` and `random_worlds` cannot be combined with `time_scale = \"coarse\"`".into()
+    })?;
+    scenario.world.check(*nodes)?;
     check_workload(scenario)?;
     check_definitions(scenario)?;
     workflows::check(scenario)?;

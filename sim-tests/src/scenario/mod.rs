@@ -17,6 +17,7 @@ pub mod receiver_paths;
 mod stories_tests;
 mod validation;
 pub mod workflows;
+pub mod world;
 
 pub use nearest::nearest;
 pub use read::{ScenarioError, read, read_str};
@@ -53,6 +54,10 @@ pub struct Scenario {
     /// The seed that is used when none is given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
+    /// The percentage of seeds that draw a slow world in place of `world`.
+    pub random_worlds: u32,
+    #[serde(skip_serializing_if = "world::World::is_default")]
+    pub world: world::World,
     pub workload: Workload,
     /// Explicitly listed faults.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -192,6 +197,8 @@ impl Default for Scenario {
             span: Millis::from_secs(60),
             time_scale: TimeScale::Normal,
             seed: None,
+            random_worlds: 0,
+            world: world::World::default(),
             workload: Workload::default(),
             faults: Vec::new(),
             swarm: None,

@@ -101,6 +101,8 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
         span: parsed.span.unwrap_or(default.span),
         time_scale: parsed.time_scale,
         seed: parsed.seed,
+        random_worlds: parsed.random_worlds,
+        world: parsed.world,
         workload: Workload {
             tasks,
             definitions: all,
@@ -145,6 +147,10 @@ struct File {
     #[serde(default, alias = "pace")]
     time_scale: TimeScale,
     seed: Option<u64>,
+    #[serde(default)]
+    random_worlds: u32,
+    #[serde(default)]
+    world: super::world::World,
     #[serde(default)]
     workload: FileWorkload,
     /// Parsed separately, because a flattened enum would lose the position of an error.

@@ -6,7 +6,6 @@
 mod incarnation;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -27,9 +26,11 @@ use super::keyring::Keyring;
 use super::observe::NodeIds;
 use crate::history::{AuthEvent, CATCH_UP_RATE, CONNECTIONS, CONNECTIONS_PER_HOST, Event, NodeEvent};
 use crate::scenario::TimeScale;
+use crate::scenario::world::World;
 use crate::workload::clients::MASTER_KEY;
 use crate::workload::recorder::Recorder;
 use crate::workload::{auth, generate, workers};
+use crate::world::steady;
 use incarnation::run_node;
 
 /// How often a node's Raft state is polled. At the coarse time scale it is polled once a minute.
@@ -122,7 +123,8 @@ pub struct NodeSummary {
     pub ready: bool,
     pub leader: Option<NodeId>,
     pub applied: u64,
-    pub live_runs: u64,
+    /// The index of the entry that created the oldest live run.
+    pub oldest_run: Option<u64>,
     /// The membership as this node sees it.
     pub members: Vec<NodeId>,
 }
@@ -147,6 +149,8 @@ pub struct Host {
     /// The highest feature level that the installed build supports.
     build: Arc<AtomicU16>,
     pub up: bool,
+    /// A fault has suspended the process.
+    is_paused: Arc<AtomicBool>,
     /// The process was asked to shut down and has not exited yet.
     stopping: bool,
 }
@@ -159,6 +163,7 @@ pub struct Cluster {
     /// The secret with which nodes sign the webhooks of tasks that have none of their own.
     pub webhook_secret: Option<String>,
     pub preferred_zone: Option<String>,
+    pub world: World,
     time_scale: TimeScale,
     recorder: Recorder,
     names: NodeIds,
@@ -212,6 +217,7 @@ impl Cluster {
                 founders,
                 webhook_secret: None,
                 preferred_zone: None,
+                world: World::default(),
                 time_scale,
                 recorder,
                 names,
@@ -231,9 +237,9 @@ impl Cluster {
 
     /// Creates a machine with an empty disk and starts a node on it.
     pub fn add(&mut self, id: NodeId) {
-        let machine_ip = IpAddr::V4(Ipv4Addr::new(10, 0, 0, id.0 as u8));
+        let machine_ip = super::network::address(id);
         let disk = MemDisk::new();
-        set_normal_sync_delay(&disk);
+        steady::set_sync_delay(&disk, self.world.sync);
         let clock = Clock::system();
         clock.shift(self.wall_shift_ms);
         let (terminate, terminated) = watch::channel(0);
@@ -260,6 +266,14 @@ impl Cluster {
             .build();
         self.names.set(handle.id(), id);
         campanile_seam::links::set_address(handle.id(), machine_ip);
+        for other in self.hosts.keys() {
+            let round_trip = self.world.round_trip_between(id, *other).to_std();
+            campanile_seam::delay::set_round_trip(machine_ip, super::network::address(*other), round_trip);
+        }
+        let is_paused = Arc::default();
+        if self.world.throttle.0 > 0 {
+            tokio::spawn(steady::throttle(handle.id(), self.world.throttle, Arc::downgrade(&is_paused)));
+        }
         self.hosts.insert(
             id,
             Host {
@@ -271,6 +285,7 @@ impl Cluster {
                 wrong_peer_port,
                 build,
                 up: true,
+                is_paused,
                 stopping: false,
             },
         );
@@ -460,6 +475,7 @@ impl Cluster {
     pub fn start(&mut self, node: NodeId) {
         if let Some(host) = self.hosts.get_mut(&node).filter(|host| !host.up) {
             host.up = true;
+            host.is_paused.store(false, Ordering::Relaxed);
             Handle::current().restart(host.machine);
         }
     }
@@ -490,6 +506,7 @@ impl Cluster {
     /// Suspends the process.
     pub fn pause(&mut self, node: NodeId) {
         if let Some(host) = self.hosts.get(&node).filter(|host| host.up) {
+            host.is_paused.store(true, Ordering::Relaxed);
             Handle::current().pause(host.machine);
             self.recorder.record(Event::Node { node, what: NodeEvent::Paused });
         }
@@ -497,6 +514,7 @@ impl Cluster {
 
     pub fn resume(&mut self, node: NodeId) {
         if let Some(host) = self.hosts.get(&node).filter(|host| host.up) {
+            host.is_paused.store(false, Ordering::Relaxed);
             Handle::current().resume(host.machine);
             self.recorder.record(Event::Node { node, what: NodeEvent::Resumed });
         }
@@ -527,12 +545,4 @@ impl Cluster {
         let last = self.hosts.keys().map(|id| id.0).max().unwrap_or(0);
         NodeId(last.max(u64::from(self.founders)) + 1)
     }
-}
-
-/// Gives a disk the sync latency of a healthy disk.
-pub fn set_normal_sync_delay(disk: &MemDisk) {
-    disk.set_sync_delay(|| {
-        let micros = campanile_seam::rng().random_range(200..2000);
-        Box::pin(tokio::time::sleep(Duration::from_micros(micros)))
-    });
 }

@@ -15,8 +15,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// timeout.
 pub async fn wait(nemesis: &mut Nemesis, nodes: &[NodeId], timeout: Duration, recorder: &Recorder) -> bool {
     let end = recorder.now() + u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
+    // In a slow world a schedule's next run begins before the last has ended. There, the runs must end that were created
+    // until the nodes agreed.
+    let mut created_until = nemesis.cluster.world.is_default().then_some(u64::MAX);
     while recorder.now() < end {
-        if has_converged(nemesis, nodes) {
+        if created_until.is_none() && has_converged(nemesis, nodes, 0) {
+            created_until = nemesis.cluster.summaries().values().map(|summary| summary.applied).max();
+        }
+        if created_until.is_some_and(|index| has_converged(nemesis, nodes, index)) {
             recorder.record(Event::Converged);
             return true;
         }
@@ -25,7 +31,7 @@ pub async fn wait(nemesis: &mut Nemesis, nodes: &[NodeId], timeout: Duration, re
     false
 }
 
-fn has_converged(nemesis: &Nemesis, nodes: &[NodeId]) -> bool {
+fn has_converged(nemesis: &Nemesis, nodes: &[NodeId], created_until: u64) -> bool {
     let Some(leader) = nemesis.cluster.leader() else { return false };
     let summaries = nemesis.cluster.summaries();
     let Some(members) = summaries.get(&leader).filter(|summary| summary.ready).map(|summary| summary.members.clone())
@@ -36,7 +42,9 @@ fn has_converged(nemesis: &Nemesis, nodes: &[NodeId]) -> bool {
     nodes.iter().filter(|node| members.contains(node)).all(|node| {
         // Allow a small lag, because a busy log advances between the polls of two nodes.
         summaries.get(node).is_some_and(|summary| {
-            summary.leader == Some(leader) && summary.applied + 20 >= applied && summary.live_runs == 0
+            summary.leader == Some(leader)
+                && summary.applied + 20 >= applied
+                && summary.oldest_run.is_none_or(|index| index > created_until)
         })
     })
 }

@@ -18,6 +18,7 @@ mod observe;
 mod receiver;
 mod restore_site;
 mod run_stages;
+mod steady;
 mod trace;
 mod workflow_log;
 mod workflow_machine;
@@ -101,7 +102,7 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
     let setup = Setup::new(&scenario.workload.definitions, &scenario.workload.samples, receiver::STAND_IN_ADDRESS);
     let allocated = allocator::allocations();
     let Outcome { events, messages, network_messages, elapsed, disks, omitted } =
-        runtime.block_on(World::run(scenario.clone(), plan, setup, webhook_secret.clone(), namespace, job.seed));
+        runtime.block_on(Simulation::run(scenario.clone(), plan, setup, webhook_secret.clone(), namespace, job.seed));
     let work = WorkCounts {
         entries: events.iter().filter(|timed| matches!(timed.event, Event::Entry { .. })).count() as u64,
         calls: messages.len() as u64,
@@ -120,6 +121,7 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
         nodes: (1..=u64::from(scenario.nodes)).map(NodeId).collect(),
         clock_error_ms,
         lateness_bound_ms: lateness_bound(&scenario).0 as i64,
+        world: scenario.world.clone(),
         bounds,
         webhook_secret,
         namespace: namespace.to_owned(),
@@ -133,7 +135,7 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
 /// Returns the time within which a due occurrence must fire after the faults end.
 fn lateness_bound(scenario: &Scenario) -> Millis {
     match scenario.time_scale {
-        TimeScale::Normal => Millis::from_secs(15),
+        TimeScale::Normal => Millis(15_000 + scenario.world.commits(30).0),
         TimeScale::Coarse => Millis::from_secs(6000),
     }
 }
@@ -155,7 +157,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// The longer wait that is needed when checkers that apply only to fault-free periods must cover the final phase.
 const LONG_SETTLE_TIME: Duration = Duration::from_secs(9);
 
-struct World;
+struct Simulation;
 
 /// The raw results of a simulation.
 struct Outcome {
@@ -171,7 +173,7 @@ struct Outcome {
     omitted: Vec<OmittedFault>,
 }
 
-impl World {
+impl Simulation {
     async fn run(
         scenario: Scenario,
         plan: Plan,
@@ -193,6 +195,7 @@ impl World {
             Cluster::new(scenario.nodes, level, scenario.time_scale, recorder.clone(), names, shift);
         (cluster.webhook_secret, cluster.has_secrets) = (webhook_secret, has_secrets);
         cluster.preferred_zone.clone_from(&scenario.preferred_zone);
+        cluster.world.clone_from(&scenario.world);
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
         cluster.auth_enabled = auth_rng.is_some();
         let broker = Broker::new(seed, scenario.start, recorder.clone());
@@ -262,7 +265,8 @@ impl World {
         let has_final_phase = converged && scenario.final_phase && nemesis.wait_for_operators(bound * 4).await;
         // There is a leader, but a clock that was just corrected needs time to be trusted again.
         if has_final_phase {
-            nemesis.wait(if generate::has_host_backlog(&plan.bounds) { LONG_SETTLE_TIME } else { SETTLE_TIME }).await;
+            let settle_time = if generate::has_host_backlog(&plan.bounds) { LONG_SETTLE_TIME } else { SETTLE_TIME };
+            nemesis.wait(settle_time + scenario.world.commits(20).to_std()).await;
         }
         let final_phase = has_final_phase.then(|| {
             recorder.record(Event::FinalPhase);

@@ -97,7 +97,7 @@ fn set_cut(cluster: &Cluster, from: NodeId, to: NodeId, cut: bool) {
     campanile_seam::links::set_cut(address(from), address(to), cut);
 }
 
-fn address(node: NodeId) -> std::net::IpAddr {
+pub fn address(node: NodeId) -> std::net::IpAddr {
     std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, node.0 as u8))
 }
 

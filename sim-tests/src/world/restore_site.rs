@@ -17,8 +17,8 @@ use hyper::body::Incoming;
 use madsim::runtime::Handle;
 use rand::rngs::SmallRng;
 
-use super::cluster::set_normal_sync_delay;
 use super::receiver;
+use super::steady::set_sync_delay;
 use crate::history::Event;
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
@@ -70,7 +70,7 @@ impl Site for &mut RestoreSite {
         if let Some(backup) = restored_from {
             load(&disk, backup, members.clone()).map_err(|error| error.to_string())?;
         }
-        set_normal_sync_delay(&disk);
+        set_sync_delay(&disk, campanile_model::Millis(0));
         let replica = ReplicaConfig::new(NODE, members, peer, api.clone());
         let config =
             NodeConfig { listen: Some(api.clone()), replica, access: None, connector: None, ..self.config.clone() };

@@ -30,9 +30,11 @@ pub fn check(facts: &Facts) -> Finding {
         if let CalendarEvent::Decided { at, task, first, reason: None, .. } = event {
             let late = at.since(*first);
             let is_excused = || !facts.is_calm(t.saturating_sub(late.0 * 1000), t);
-            report.check(at >= first && (late <= CALM_LATENESS || is_excused()), t, || {
-                format!("task {task} fired its occurrence {first} at {at}")
-            });
+            report.check(
+                at >= first && (late.0 <= CALM_LATENESS.0 + facts.commits(12) / 1000 || is_excused()),
+                t,
+                || format!("task {task} fired its occurrence {first} at {at}"),
+            );
         }
         tasks.apply(event);
     }

@@ -389,6 +389,16 @@ impl<'h> Facts<'h> {
         u64::try_from(self.history.header.lateness_bound_ms).unwrap_or(0).saturating_mul(1000)
     }
 
+    /// Returns how much longer the history's world can make `count` commits in a row, in microseconds.
+    pub fn commits(&self, count: u64) -> u64 {
+        self.history.header.world.commits(count).0 * 1000
+    }
+
+    /// Returns how long the history's world can stop a node, in microseconds.
+    pub fn throttle(&self) -> u64 {
+        self.history.header.world.throttle.0 * 1000
+    }
+
     pub fn clock_error(&self) -> u64 {
         u64::try_from(self.history.header.clock_error_ms).unwrap_or(0).saturating_mul(1000)
     }

@@ -36,6 +36,7 @@ pub fn empty() -> History {
         nodes: vec![NodeId(1)],
         clock_error_ms: 0,
         lateness_bound_ms: 10_000,
+        world: Default::default(),
         bounds: Default::default(),
         webhook_secret: None,
         namespace: campanile_model::DEFAULT_NAMESPACE.to_owned(),

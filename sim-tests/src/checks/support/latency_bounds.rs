@@ -42,6 +42,8 @@ impl LatencyBounds {
         let mut paused = BTreeMap::new();
         let end = history.end();
         let simulated = history.header.source == Source::Simulated;
+        // A throttled node may be stopped before each of its messages.
+        bounds.slow.push((Span { from: 0, to: end }, 2 * history.header.world.throttle.0 * 1000));
         for timed in &history.events {
             let t = timed.t;
             match &timed.event {

@@ -14,6 +14,7 @@ mod settings_tests;
 mod spec;
 mod staged;
 mod workflows;
+mod world;
 
 use campanile_model::{DEFAULT_NAMESPACE, Level, Millis, Target, TaskSpec, Timestamp};
 use campanile_seam::sim::Bound;
@@ -82,9 +83,12 @@ pub fn nodes(scenario: &Scenario, seed: u64) -> u32 {
     }
 }
 
-/// Returns the scenario with the cluster size, start time and definitions that the seed selects.
+/// Returns the scenario with the cluster size, start time, world and definitions that the seed selects.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Scenario {
     let mut resolved = Scenario { start: start(scenario, seed), nodes: nodes(scenario, seed), ..scenario.clone() };
+    if let Some(world) = world::draw(std::mem::take(&mut resolved.random_worlds), resolved.nodes, seed) {
+        resolved.world = world;
+    }
     let Scenario { start, span, workload, .. } = &mut resolved;
     let mut rng = faults::variant_stream(seed, *b"defined-");
     if rng.random_range(0..100) < std::mem::take(&mut workload.random_definitions) {

@@ -131,7 +131,7 @@ async fn poll(
             ready: leadership.ready,
             leader: leadership.leader,
             applied: status.applied,
-            live_runs,
+            oldest_run: (live_runs > 0).then(|| oldest_run(&view, defined)).flatten(),
             members: status.nodes.iter().map(|member| member.id).collect(),
         };
         summaries.lock().unwrap_or_else(PoisonError::into_inner).insert(node, summary);
@@ -181,4 +181,11 @@ async fn poll(
         // never.
         tokio::time::sleep(interval + Duration::from_millis(u64::from(round % 7))).await;
     }
+}
+
+/// Returns the index of the entry that created the oldest live run, apart from the `defined` runs of the definitions.
+fn oldest_run(view: &View, defined: u64) -> Option<u64> {
+    let is_defined = |task| view.task(task).ok().flatten().is_some_and(|task| task.namespace == definitions::NAMESPACE);
+    let runs = view.live_runs(None, defined as usize + 1).ok()?;
+    runs.iter().find(|run| !is_defined(run.task)).map(|run| campanile_model::LogPosition(run.id.0).index())
 }

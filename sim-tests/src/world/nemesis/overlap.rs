@@ -8,7 +8,7 @@ use campanile_seam as seam;
 
 use super::Nemesis;
 use crate::plan::Fault;
-use crate::world::cluster::set_normal_sync_delay;
+use crate::world::steady::set_sync_delay;
 
 impl Nemesis {
     /// Applies the strongest active fault that is like `fault` and affects `nodes`. Returns whether there is one.
@@ -39,7 +39,7 @@ impl Nemesis {
             (Fault::Replay { .. }, _) => seam::links::set_replay(0),
             (Fault::WrongAddress { .. }, Some(host)) => self.cluster.move_peer_port(host.id, false),
             (Fault::Pause { .. }, Some(host)) => self.cluster.resume(host.id),
-            (Fault::SlowDisk { .. }, Some(host)) => set_normal_sync_delay(&host.disk),
+            (Fault::SlowDisk { .. }, Some(host)) => set_sync_delay(&host.disk, self.cluster.world.sync),
             (Fault::DiskErrors { .. }, Some(host)) => host.disk.set_failing(false),
             (Fault::DiskFull { .. }, Some(host)) => host.disk.set_full(false),
             (Fault::ClockJump { .. }, Some(host)) => self.cluster.shift_clock(host.id, 0),

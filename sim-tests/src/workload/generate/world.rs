@@ -1,0 +1,34 @@
+//! Draws a steady world from the range in which default settings must serve.
+
+use campanile_model::{Millis, NodeId};
+use rand::RngExt;
+use rand::rngs::SmallRng;
+
+use super::{faults, world_seed};
+use crate::scenario::world::{Link, World};
+
+/// With the 2 to 8 ms of every simulated link, this makes about 200 ms.
+const MAX_ROUND_TRIP_MS: u64 = 195;
+const MAX_SYNC_MS: u64 = 300;
+const MAX_THROTTLE_MS: u64 = 85;
+
+/// Returns a slow world for `percent` of the seeds.
+pub fn draw(percent: u32, nodes: u32, seed: u64) -> Option<World> {
+    // This factor spreads the seeds evenly, and leaves out those of the corpus.
+    if (world_seed(seed) * 91 + 70) % 100 >= u64::from(percent) {
+        return None;
+    }
+    let mut rng = faults::world_stream(seed, *b"steady--");
+    let throttle = Millis(if rng.random_bool(0.25) { up_to(MAX_THROTTLE_MS, &mut rng) } else { 0 });
+    let sync = Millis(if rng.random_bool(0.4) { up_to(MAX_SYNC_MS, &mut rng) } else { 0 });
+    // The pauses at both ends are part of the round trip.
+    let round_trip = Millis(up_to(MAX_ROUND_TRIP_MS - 2 * throttle.0, &mut rng));
+    let pairs = (1..=u64::from(nodes)).flat_map(|second| (1..second).map(move |first| [first, second].map(NodeId)));
+    let links = pairs.map(|between| Link { between, round_trip: Millis(up_to(round_trip.0, &mut rng)) }).collect();
+    Some(World { round_trip, links, sync, throttle })
+}
+
+/// Draws a value, and often the limit itself.
+fn up_to(limit: u64, rng: &mut SmallRng) -> u64 {
+    if rng.random_bool(0.3) { limit } else { rng.random_range(1..=limit) }
+}
