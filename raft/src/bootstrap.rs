@@ -25,8 +25,6 @@ use crate::state_machine::Raft;
 use crate::types::PeerNode;
 use campanile_seam::{Clock, Supervisor, run_blocking};
 
-/// The timeout of a hello or bootstrap call.
-const HELLO_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The interval between rounds of hello calls.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A waiting node logs once in this many rounds.
@@ -164,7 +162,7 @@ impl Inner {
         let others = self.config.cluster.iter().filter(|(node, _)| **node != self.config.node);
         join_all(others.map(|(node, address)| async {
             let channel = self.peers.channel(*node, address, Traffic::Control);
-            (*node, channel.call_empty(wire::HELLO, HELLO_TIMEOUT).await.ok())
+            (*node, channel.call_empty(wire::HELLO, self.peers.timing().probe_timeout()).await.ok())
         }))
         .await
     }
@@ -255,7 +253,7 @@ impl Inner {
             }
             let request = BootstrapRequest { cluster: cluster.0, nodes: nodes.clone() };
             let channel = self.peers.channel(*node, address, Traffic::Control);
-            match channel.call(wire::BOOTSTRAP, &request, HELLO_TIMEOUT).await {
+            match channel.call(wire::BOOTSTRAP, &request, self.peers.timing().call_timeout()).await {
                 Ok(BootstrapResponse::Accepted) => {}
                 Ok(BootstrapResponse::Refused(reason)) => {
                     tracing::error!(%node, %reason, "a node refused to bootstrap the cluster");

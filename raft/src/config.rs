@@ -77,6 +77,30 @@ pub struct Timing {
     pub keep_alive: Duration,
 }
 
+impl Timing {
+    /// Returns the longest round trip at which a leader works without pauses. It needs an answer to a heartbeat that it
+    /// sent within `election_max`, and it sends the next heartbeat only after that answer.
+    pub fn max_round_trip(&self) -> Duration {
+        self.election_max / 2
+    }
+
+    /// Returns the longest sync of the log at which a new leader keeps its followers.
+    pub fn max_sync(&self) -> Duration {
+        self.election_max * 3 / 4
+    }
+
+    /// Returns how long to wait for a node that may well be down, as at a start: a connection, TLS and one call.
+    pub(crate) fn probe_timeout(&self) -> Duration {
+        (self.max_round_trip() * 5).clamp(Duration::from_secs(1), Duration::from_secs(5))
+    }
+
+    /// Returns how long a small call may take, with its connection and the TLS handshake. An answer counts from the
+    /// sending of its request, so a late one does no harm.
+    pub(crate) fn call_timeout(&self) -> Duration {
+        (self.max_round_trip() * 8).max(Duration::from_millis(1600))
+    }
+}
+
 impl Default for Timing {
     fn default() -> Self {
         Self {

@@ -11,7 +11,8 @@
 //!    once. A leader that is the only voter is its own quorum, and is always confirmed.
 //! 4. A leader that receives no heartbeats from a quorum of the voters for some time steps down. Otherwise a one-way
 //!    partition could block the cluster: its appends would prevent elections while no proposal reaches it. Nodes that
-//!    cannot reach it do not vote for it either ([`crate::peer_server`]).
+//!    cannot reach it do not vote for it either ([`crate::peer_server`]). A leader also steps down if no quorum
+//!    acknowledges its appends in time.
 //! 5. A node that is about to stop reports that it is draining, and the leader moves its shards to other nodes. A node
 //!    that starts far behind reports the same until it has caught up, and gets no shards until then.
 //! 6. From the response, a node measures the offset of its wall clock from the leader's (assuming half a round trip, as
@@ -70,6 +71,8 @@ struct State {
     /// The term that this node leads, or led last.
     term: u64,
     leading_since: Option<Instant>,
+    /// When this leader last found a confirmation that was recent enough to append.
+    confirmed_at: Option<Instant>,
     /// The term in which this node stepped down for lack of a quorum.
     stepped_down: Option<u64>,
     liveness: Liveness,
@@ -377,19 +380,27 @@ impl Heartbeats {
         let (mut draining, mut is_behind) = (inner.draining.subscribe(), inner.is_behind.subscribe());
         loop {
             let leadership = *changes.borrow_and_update();
-            let heartbeat = async {
+            let exchange = async {
                 match leadership.leader {
                     Some(_) if leadership.is_leader => inner.tick_as_leader(&leadership).await,
                     Some(leader) if !inner.removed.load(Ordering::Relaxed) => inner.send_heartbeat(leader).await,
                     _ => {}
                 }
-                inner.leaderless.update(self.reachable_leader().is_some());
-                inner.clock.sleep(inner.timing.beat).await;
             };
+            let watched = async {
+                let mut exchange = std::pin::pin!(exchange);
+                let mut has_ended = false;
+                while !has_ended {
+                    has_ended = campanile_seam::timeout(inner.timing.beat, &mut exchange).await.is_some();
+                    inner.leaderless.update(self.reachable_leader().is_some());
+                }
+            };
+            // The interval counts from the request, so a slow link does not add to it.
+            let heartbeat = futures::future::join(watched, inner.clock.sleep(inner.timing.beat));
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stopping| *stopping) => return,
-                () = heartbeat => {}
+                _ = heartbeat => {}
                 // Send a heartbeat to a new leader at once.
                 changed = changes.changed() => if changed.is_err() { return },
                 // Also when this node starts to drain or has caught up. `inner` owns these senders, so they never
@@ -491,7 +502,7 @@ impl Inner {
         };
         let channel = self.peers.channel(leader, &address, Traffic::Control);
         let (sent, sent_us) = (self.clock.instant(), self.clock.now_us());
-        let response = channel.call(wire::HEARTBEAT, &message, self.timing.election_min).await;
+        let response = channel.call(wire::HEARTBEAT, &message, self.timing.call_timeout()).await;
         let Ok(HeartbeatResponse::Leader { term, clock, lease }) = response else {
             self.state().liveness.measured = None;
             return;

@@ -1,13 +1,20 @@
 //! The current leader as one value to watch: openraft's view, and whether the leader has applied enough to act.
 
+use std::time::Duration;
+
 use campanile_model::NodeId;
+use campanile_seam::clock;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::vote::RaftLeaderId;
 use tokio::sync::watch;
 
+use crate::config::Timing;
 use crate::state_machine::{Position, Raft};
 use crate::types::term_of;
+
+/// How often to ask [`awaits_confirmation`] again.
+pub const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The current leader and term, as this node sees them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,4 +64,19 @@ pub async fn run(raft: Raft, mut position: watch::Receiver<Position>, leadership
             changed = position.changed(), if getting_ready => if changed.is_err() { return },
         }
     }
+}
+
+/// Returns how long ago this leader sent the last append that a quorum has acknowledged. Returns `None` before the
+/// first, and on other nodes.
+fn confirmation_age(raft: &Raft) -> Option<Duration> {
+    let confirmed = raft.data_metrics().borrow_watched().last_quorum_acked?;
+    Some(clock::instant().saturating_duration_since(confirmed.0))
+}
+
+/// Whether this leader should wait before it appends. openraft refuses entries once the last confirmation is
+/// `election_max` old, which on a slow link happens shortly before each next one arrives.
+pub fn awaits_confirmation(raft: &Raft, timing: &Timing) -> bool {
+    let gap = timing.election_max.saturating_sub(CONFIRMATION_POLL_INTERVAL)..timing.election_max * 2;
+    let has_other_voters = || raft.server_metrics().borrow_watched().membership_config.voter_ids().count() > 1;
+    confirmation_age(raft).is_some_and(|age| gap.contains(&age)) && has_other_voters()
 }

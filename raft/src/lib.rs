@@ -24,6 +24,7 @@ mod error;
 mod formats_tests;
 mod heartbeat;
 mod identity;
+mod latency;
 mod leaderless;
 mod leadership;
 mod leases;

@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, watch};
 use crate::error::{MembershipError, ProposeError};
 use crate::heartbeat::Heartbeats;
 use crate::identity::Identity;
-use crate::leadership::{Leadership, address_of};
+use crate::leadership::{CONFIRMATION_POLL_INTERVAL, Leadership, address_of, awaits_confirmation};
 use crate::network::channel::CallError;
 use crate::network::client::{Peers, Traffic};
 use crate::network::wire::{self, HelloResponse, MembersRequest, MembersResponse};
@@ -24,8 +24,6 @@ use crate::proposer::{Lane, Proposer};
 use crate::state_machine::Raft;
 use crate::types::{Membership, PeerNode, StoredMembership, TypeConfig, members};
 
-/// The timeout of a hello call.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_TRIES: u32 = 8;
 const HELLO_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a new node may take to catch up, snapshot included.
@@ -141,6 +139,12 @@ impl Inner {
         self.raft.server_metrics().borrow_watched().membership_config.clone()
     }
 
+    async fn wait_for_confirmation(&self) {
+        while awaits_confirmation(&self.raft, self.peers.timing()) {
+            clock::sleep(CONFIRMATION_POLL_INTERVAL).await;
+        }
+    }
+
     fn is_voter(&self, node: NodeId) -> bool {
         self.membership().voter_ids().any(|voter| voter == node.0)
     }
@@ -185,6 +189,7 @@ impl Inner {
         }
         let member = PeerNode { peer, api: hello.api };
         let catch_up = async {
+            self.wait_for_confirmation().await;
             let added = self.raft.add_learner(node.0, member, true).await;
             if as_voter && added.is_ok() {
                 self.wait_for_learner(node).await;
@@ -224,8 +229,10 @@ impl Inner {
             // openraft would skip the joint step. Every release makes it, so all leaders follow the same rules.
             if let Some(joint) = joint_membership(before.membership(), &change) {
                 let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
+                self.wait_for_confirmation().await;
                 self.raft.append_membership(joint, EntryPayload::Blank, [unchanged]).await?;
             }
+            self.wait_for_confirmation().await;
             self.raft.change_membership(change, retain).await
         };
         let result = change_result(seam::timeout(CHANGE_TIMEOUT, steps).await);
@@ -287,7 +294,8 @@ impl Inner {
         let mut tries = 0;
         loop {
             tries += 1;
-            let result: Result<HelloResponse, CallError> = channel.call_empty(wire::HELLO, HELLO_TIMEOUT).await;
+            let result: Result<HelloResponse, CallError> =
+                channel.call_empty(wire::HELLO, self.peers.timing().probe_timeout()).await;
             let is_starting = match &result {
                 Ok(hello) => hello.cluster.is_none(),
                 Err(error) => matches!(error, CallError::Unreachable(_)),
@@ -397,7 +405,7 @@ impl Inner {
         let address = address_of(&self.raft, node);
         let address = address.ok_or_else(|| CallError::Unreachable("it is no longer a member".into()))?;
         let channel = self.peers.channel(node, &address, Traffic::Control);
-        channel.call_empty(wire::HELLO, HELLO_TIMEOUT).await
+        channel.call_empty(wire::HELLO, self.peers.timing().probe_timeout()).await
     }
 }
 

@@ -57,6 +57,8 @@ macro_rules! metrics {
             /// The round-trip times of this leader's Raft heartbeats. An abandoned heartbeat counts until the next one
             /// is sent.
             pub heartbeats: Histogram,
+            /// How long synced writes of the log take.
+            pub syncs: crate::latency::Latency,
         }
 
         impl Metrics {

@@ -44,8 +44,6 @@ use startup::{check, open, raft_config};
 
 /// The timeout of a run query to another node, in addition to the query's own wait.
 const RUN_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node has to report its load.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long shutdown waits for the components. Only a hanging disk takes that long, and acknowledged writes are already
 /// durable.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -263,7 +261,6 @@ impl Replica {
             auth_enabled: config.asks_callers,
             keep_alive: config.timing.keep_alive,
             peers,
-            candidate_timeout: config.timing.election_min,
             metrics,
             supervisor,
             receiving: Semaphore::new(1),
@@ -384,7 +381,7 @@ impl Replica {
             load = self.node.load.borrow().clone();
         } else if let Some(address) = leadership::address_of(&self.node.raft, node) {
             let channel = self.node.peers.channel(node, &address, Traffic::Output);
-            match channel.call(wire::LOAD, &wire::LoadRequest, LOAD_TIMEOUT).await {
+            match channel.call(wire::LOAD, &wire::LoadRequest, self.timing().probe_timeout()).await {
                 Ok(wire::LoadResponse(reported)) => load = reported,
                 Err(error) => load.error = Some(error.to_string()),
             }
@@ -486,6 +483,20 @@ impl Replica {
     /// Returns the earliest end of the distrust that followed the last jump of this node's clock.
     pub fn clock_distrusted_until(&self) -> Option<Instant> {
         self.node.heartbeats.clock_distrusted_until()
+    }
+
+    pub fn timing(&self) -> &crate::Timing {
+        self.node.peers.timing()
+    }
+
+    /// Returns the typical round trip to a member. Between two followers it may be from their last election.
+    pub fn round_trip(&self, node: NodeId) -> Duration {
+        self.node.peers.round_trip(node)
+    }
+
+    /// Returns about how long a commit takes, by recent round trips and syncs.
+    pub fn commit_latency(&self) -> Duration {
+        self.node.peers.longest_round_trip() + self.metrics().syncs.typical()
     }
 
     pub fn clock(&self) -> &Clock {

@@ -43,8 +43,6 @@ pub struct Components {
     /// A connection is pinged after being idle for this long.
     pub keep_alive: Duration,
     pub peers: Peers,
-    /// How long a candidate may take to respond to the reachability check before a pre-vote.
-    pub candidate_timeout: Duration,
     pub metrics: Arc<Metrics>,
     pub supervisor: Supervisor,
     /// Held while a snapshot is being received.

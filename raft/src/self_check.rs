@@ -37,8 +37,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const DRAINING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between requests to a leader that responds.
 const LEADER_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a member may take to respond.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// Sends and serves self-check requests. Clones share the state.
 #[derive(Clone)]
@@ -209,7 +207,7 @@ impl Inner {
         let channel = self.deps.peers.channel(node, address, Traffic::Control);
         let request = SelfCheckRequest { node: self.deps.node };
         let response: Result<SelfCheckResponse, CallError> =
-            channel.call(wire::SELF_CHECK, &request, REQUEST_TIMEOUT).await;
+            channel.call(wire::SELF_CHECK, &request, self.deps.peers.timing().probe_timeout()).await;
         let is_reachable = matches!(response, Ok(_) | Err(CallError::Refused { .. }));
         self.state().reachable.insert(node, is_reachable);
         Some((node, response.ok()?))

@@ -45,21 +45,25 @@ impl Inner {
         }
     }
 
-    /// Steps down if a quorum of the voters has sent no heartbeats for too long.
+    /// Steps down if a quorum of the voters has sent no heartbeats, or no timely acknowledgements, for too long.
     async fn check_quorum(&self, term: u64, now: Instant) {
         let others = self.other_voters();
         let timeout = self.timing.beat * STEP_DOWN_INTERVALS;
+        let is_confirmed = self.confirmed_until(self.timing.election_max, now) > now;
         {
             let mut state = self.state();
+            state.confirmed_at = if is_confirmed { Some(now) } else { state.confirmed_at.max(state.leading_since) };
+            // This is only sampled, so it gets more time.
+            let could_append = state.confirmed_at.is_none_or(|at| now < at + timeout * 2);
             let live = state.liveness.count_live(&others, timeout, now);
-            if is_quorum(1 + live, 1 + others.len()) || state.stepped_down == Some(term) {
+            if could_append && is_quorum(1 + live, 1 + others.len()) || state.stepped_down == Some(term) {
                 return;
             }
             state.stepped_down = Some(term);
         }
         sometimes!(LeaderGaveUp);
         let furthest = self.most_up_to_date(&others);
-        tracing::warn!(term, to = ?furthest, "no heartbeats from a majority of the voters; stepping down as leader");
+        tracing::warn!(term, to = ?furthest, "a majority of the voters does not answer in time; stepping down as leader");
         // After the transfer request this node sends no Raft heartbeats and accepts no writes in this term. The target,
         // or any other node that reaches a quorum, can then be elected. The request fails only if openraft has stopped.
         if let Some(to) = furthest {

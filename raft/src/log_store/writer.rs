@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use campanile_model::codec::{self, Versioned};
 use campanile_model::{Level, Partition};
+use campanile_seam::clock::instant;
 use campanile_seam::{knob, planted, sometimes};
 use campanile_store::engine::Batch;
 use openraft::storage::IOFlushed;
@@ -173,7 +174,9 @@ async fn write(shared: &Shared, group: &mut Group) -> io::Result<()> {
     }
     let batch = std::mem::take(&mut group.batch);
     if group.sync && !planted!(AckBeforeFsync) {
+        let began = instant();
         shared.engine.write_synced(batch).await?;
+        shared.metrics.syncs.add(instant().saturating_duration_since(began));
         shared.metrics.log_syncs.add(1);
         if let Some(end) = group.end {
             shared.synced.store(end, Ordering::Release);

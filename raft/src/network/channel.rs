@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, Notify};
 
 use super::wire::{Call, HEADER_AUTH_ENABLED, HEADER_CLUSTER, HEADER_FROM, HEADER_LEVELS, HEADER_PARTITION, HEADER_TO};
 use crate::identity::Identity;
+use crate::latency::Latency;
 use crate::metrics::Metrics;
 use campanile_seam::{self as seam, clock::instant, tls::node_name};
 
@@ -74,6 +75,7 @@ struct Inner {
     link: Mutex<Link>,
     /// Notified when the connection is abandoned.
     abandoned: Notify,
+    round_trip: Latency,
     /// When the peer last responded on the current connection.
     last_response: std::sync::Mutex<Instant>,
     /// The time and text of the last TLS trust error, unless a handshake has succeeded since.
@@ -106,6 +108,7 @@ impl Channel {
             keep_alive,
             link,
             abandoned,
+            round_trip: Latency::default(),
             last_response,
             last_tls_error,
             may_be_rejected,
@@ -120,6 +123,11 @@ impl Channel {
 
     pub fn metrics(&self) -> &Metrics {
         &self.inner.metrics
+    }
+
+    /// The times of calls that the peer answers at once.
+    pub fn round_trip(&self) -> &Latency {
+        &self.inner.round_trip
     }
 
     /// The feature level that messages are written at.
@@ -187,6 +195,7 @@ impl Channel {
         if call != super::wire::APPEND {
             seam::links::record_call(&self.inner.address, call.path);
         }
+        let sent = instant();
         let response = sender.send_request(request).await.map_err(|error| {
             // hyper reports a request that it never started to send as canceled.
             if error.is_canceled() {
@@ -197,6 +206,9 @@ impl Channel {
         });
         guard.disarm();
         let response = response?;
+        if super::wire::ANSWERED_AT_ONCE.contains(&call) {
+            self.round_trip().add(instant().saturating_duration_since(sent));
+        }
         self.inner.may_be_rejected.store(false, Ordering::Relaxed);
         if response.status() == StatusCode::OK {
             *self.lock_auth_enabled() =
@@ -236,6 +248,7 @@ impl Channel {
                 self.inner.address, link.last_error
             )));
         }
+        let began = instant();
         match self.connect().await {
             Ok(sender) => {
                 *link = Link { sender: Some(sender.clone()), ..Link::default() };
@@ -245,7 +258,7 @@ impl Channel {
                 let backoff = BACKOFF_MIN.saturating_mul(1 << link.failures.min(8)).min(BACKOFF_MAX);
                 let (failures, last_error) = (link.failures + 1, error.to_string());
                 let message = format!("{}: {last_error}", self.inner.address);
-                *link = Link { sender: None, failures, not_before: Some(instant() + backoff), last_error };
+                *link = Link { sender: None, failures, not_before: Some(began + backoff), last_error };
                 Err(CallError::Unreachable(message))
             }
         }
@@ -346,6 +359,13 @@ impl Channel {
         }
     }
 
+    /// Abandons the connection after an unanswered call, unless other calls show that it works.
+    pub fn reconnect_if_silent(&self) {
+        if instant().saturating_duration_since(*self.last_response()) >= SILENCE_TIMEOUT {
+            self.reconnect();
+        }
+    }
+
     /// Completes when the connection is next abandoned. Calls made on it may still get a response, much later.
     pub fn abandoned(&self) -> impl Future<Output = ()> {
         self.inner.abandoned.notified()
@@ -371,10 +391,9 @@ impl SilenceGuard<'_> {
 
 impl Drop for SilenceGuard<'_> {
     fn drop(&mut self) {
-        if self.responded || instant().saturating_duration_since(*self.channel.last_response()) < SILENCE_TIMEOUT {
-            return;
+        if !self.responded {
+            self.channel.reconnect_if_silent();
         }
-        self.channel.reconnect();
     }
 }
 

@@ -96,6 +96,26 @@ impl Peers {
         self.channels().get(&(node, Traffic::Control))?.auth_enabled()
     }
 
+    pub fn timing(&self) -> &Timing {
+        &self.inner.timing
+    }
+
+    /// Returns the typical round trip to a node, as last measured.
+    pub fn round_trip(&self, node: NodeId) -> Duration {
+        self.channels().get(&(node, Traffic::Control)).map_or(Duration::ZERO, |channel| channel.round_trip().typical())
+    }
+
+    pub fn longest_round_trip(&self) -> Duration {
+        self.channels().values().map(|channel| channel.round_trip().typical()).max().unwrap_or_default()
+    }
+
+    /// Returns how much longer this node must let the last election go on.
+    fn election_time_left(&self) -> Duration {
+        let inner = &self.inner;
+        let expected = self.longest_round_trip() * 2 + inner.metrics.syncs.last() * 4;
+        inner.election_timeout.time_left(inner.timing.election_max, expected, clock::instant())
+    }
+
     /// Drops the channels to nodes that are no longer members.
     pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         self.channels().retain(|(node, _), _| is_member(*node));
@@ -129,9 +149,7 @@ impl Peers {
             channel: self.channel(NodeId(target), &node.peer, traffic),
             control: self.channel(NodeId(target), &node.peer, Traffic::Control),
             heartbeats: None,
-            election_timeout: self.inner.election_timeout.clone(),
-            base_timeout: self.inner.timing.election_max,
-            metrics: self.inner.metrics.clone(),
+            peers: self.clone(),
         }
     }
 }
@@ -143,10 +161,7 @@ pub struct Peer {
     control: Channel,
     /// Set if this client sends Raft heartbeats. openraft sends each as a stream of one append request.
     heartbeats: Option<EmptyAppends>,
-    election_timeout: ElectionTimeout,
-    /// The timeout of the first of several consecutive elections.
-    base_timeout: Duration,
-    metrics: Arc<Metrics>,
+    peers: Peers,
 }
 
 fn rpc_error(error: CallError) -> Rpc {
@@ -190,17 +205,22 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, Rpc>>, Rpc>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
         if let Some(heartbeats) = &mut self.heartbeats {
-            // openraft sends no further heartbeat to this node until this one has ended.
-            let timeout = option.hard_ttl();
+            // openraft sends no further heartbeat to this node until this one has ended. It counts a late response from
+            // the time of the request.
+            let timeout = self.peers.timing().call_timeout();
+            let channel = &self.channel;
             let responses = stream::unfold((heartbeats, input), move |(heartbeats, mut input)| async move {
                 let request = input.next().await?;
                 let response = seam::timeout(timeout, heartbeats.send(&request)).await;
+                if response.is_none() {
+                    channel.reconnect_if_silent();
+                }
                 let response = response.unwrap_or(Err(CallError::TimedOut(timeout))).map_err(rpc_error);
                 Some((response, (heartbeats, input)))
             });
@@ -255,23 +275,28 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        let timeout = self.election_timeout.time_left(self.base_timeout, clock::instant()).max(option.hard_ttl());
+        let timeout = self.peers.election_time_left().max(self.peers.timing().call_timeout());
         self.request_vote(wire::VOTE, request, timeout).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        if self.election_timeout.must_wait(self.base_timeout, clock::instant()) {
-            // Reject the pre-vote locally, with a response that carries no vote or log position.
-            let none = Vote::from(StoredVote { term: 0, node: 0, committed: false });
-            return Ok(VoteResponse::new(none, None, false));
+        let Inner { timing, election_timeout, .. } = &*self.peers.inner;
+        let sent = clock::instant();
+        if self.peers.election_time_left().is_zero() {
+            // The voter makes a call of its own before it responds.
+            let response = self.request_vote(wire::PRE_VOTE, request, timing.call_timeout() * 2).await?;
+            if !response.vote_granted || !election_timeout.gives_way(timing.election_max, sent, clock::instant()) {
+                return Ok(response);
+            }
         }
-        self.request_vote(wire::PRE_VOTE, request, option.soft_ttl()).await
+        // Reject the pre-vote locally, with a response that carries no vote or log position.
+        Ok(VoteResponse::new(Vote::from(StoredVote { term: 0, node: 0, committed: false }), None, false))
     }
 
     async fn full_snapshot(
@@ -285,7 +310,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         match futures::future::select(std::pin::pin!(sending), std::pin::pin!(cancel)).await {
             futures::future::Either::Left((result, _)) => {
                 let vote = result.map_err(|error| StreamingError::from(rpc_error(error)))?;
-                self.metrics.snapshots_sent.add(1);
+                self.peers.inner.metrics.snapshots_sent.add(1);
                 Ok(SnapshotResponse::new(vote))
             }
             futures::future::Either::Right((closed, _)) => Err(closed.into()),
@@ -295,14 +320,16 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Rpc> {
         let message = TransferRequest {
             from_leader: StoredVote::from(request.from_leader()),
             to: *request.to_node_id(),
             last: request.last_log_id().copied().map(Into::into),
         };
-        let response = self.control.call(wire::TRANSFER, &message, option.soft_ttl()).await.map_err(rpc_error)?;
+        self.peers.inner.election_timeout.record_transfer(clock::instant());
+        let response =
+            self.control.call(wire::TRANSFER, &message, self.peers.timing().call_timeout()).await.map_err(rpc_error)?;
         Ok(match response {
             TransferResponse::Accepted => Ok(()),
             TransferResponse::VoteChanged { expected, actual } => {

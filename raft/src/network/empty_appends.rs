@@ -54,17 +54,23 @@ impl EmptyAppends {
         #[cfg(madsim)]
         campanile_seam::links::record_call(self.channel.address(), wire::APPEND.path);
         if let Some(call) = self.open.take()
-            && let Ok(response) = self.exchange(call, request.clone()).await
+            && call.requests.try_send(request.clone()).is_ok()
         {
-            return Ok(response);
+            let sent = instant();
+            if let Ok(response) = self.receive(call).await {
+                self.channel.round_trip().add(instant().saturating_duration_since(sent));
+                return Ok(response);
+            }
         }
         // No call is open, or the follower has ended it. Sending a heartbeat twice is harmless.
-        let call = self.open_call().await?;
-        self.exchange(call, request).await.map_err(|error| CallError::Lost(error.to_string()))
+        let call = self.open_call(request).await?;
+        self.receive(call).await.map_err(|error| CallError::Lost(error.to_string()))
     }
 
-    async fn open_call(&self) -> Result<OpenCall, CallError> {
+    /// Sends the first heartbeat with the headers, which saves a new leader a round trip.
+    async fn open_call(&self, first: Bytes) -> Result<OpenCall, CallError> {
         let (requests, receiver) = mpsc::channel(1);
+        requests.try_send(first).expect("a new channel has room");
         let body = stream::unfold(receiver, async |mut requests: mpsc::Receiver<Bytes>| {
             let request = requests.recv().await?;
             Some((Ok(request), requests))
@@ -73,8 +79,7 @@ impl EmptyAppends {
         Ok(OpenCall { requests, responses: FrameReader::new(response.into_body()) })
     }
 
-    async fn exchange(&mut self, mut call: OpenCall, request: Bytes) -> io::Result<AppendResult> {
-        call.requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+    async fn receive(&mut self, mut call: OpenCall) -> io::Result<AppendResult> {
         let response = call.responses.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
         let response = frames::decode_response(&response)?;
         self.channel.record_response();

@@ -63,6 +63,9 @@ pub const LOAD: Call = call("/peer/load", SMALL, PROPOSAL);
 /// Waits briefly until the node has applied an entry. Made only from level 16.
 pub const APPLIED: Call = call("/peer/applied", SMALL, SMALL);
 
+/// The calls whose time is that of the link.
+pub const ANSWERED_AT_ONCE: [Call; 3] = [HEARTBEAT, HELLO, SELF_CHECK];
+
 pub const CALLS: [Call; 15] = [
     VOTE, PRE_VOTE, TRANSFER, APPEND, SNAPSHOT, PROPOSE, READ_INDEX, HEARTBEAT, MEMBERS, HELLO, BOOTSTRAP, SELF_CHECK,
     RUN_QUERY, LOAD, APPLIED,

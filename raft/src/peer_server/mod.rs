@@ -8,6 +8,7 @@ mod connections;
 use campanile_model::{Level, NodeId};
 use campanile_seam::tls::{PeerCertificate, node_name};
 use campanile_seam::{self as seam, planted, sometimes};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
@@ -370,6 +371,11 @@ impl Server {
         }
         let response = if pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
         let response = response.map_err(|error| stopped(&error))?;
+        let own_rank = (response.last_log_id, Reverse(self.node.identity.node().0));
+        if pre_vote && response.vote_granted && (message.last.map(Into::into), Reverse(message.vote.node)) > own_rank {
+            let base = self.node.peers.timing().election_max;
+            self.node.log.election_timeout().record_rival(base, self.node.clock.instant());
+        }
         let always = planted!(VoteAlwaysGranted);
         Ok(wire::PeerVoteResponse {
             // A candidate counts only responses that carry its own vote.
@@ -386,7 +392,7 @@ impl Server {
         let node = &self.node;
         let Some(address) = address_of(&node.raft, candidate) else { return Ok(()) };
         let channel = node.peers.channel(candidate, &address, Traffic::Control);
-        match channel.call_empty::<wire::HelloResponse>(wire::HELLO, node.candidate_timeout).await {
+        match channel.call_empty::<wire::HelloResponse>(wire::HELLO, node.peers.timing().call_timeout()).await {
             Ok(_) => Ok(()),
             Err(error) => {
                 sometimes!(CandidateNotReached);
@@ -399,7 +405,17 @@ impl Server {
     async fn transfer(&self, message: wire::TransferRequest) -> Result<wire::TransferResponse, PeerError> {
         let last = message.last.map(Into::into);
         let request = TransferLeaderRequest::new(message.from_leader.into(), message.to, last);
-        let response = self.node.raft.handle_transfer_leader(request).await.map_err(|error| stopped(&error))?;
+        let node = &self.node;
+        let began = node.clock.instant();
+        node.log.election_timeout().record_transfer(began);
+        let response = loop {
+            let response = node.raft.handle_transfer_leader(request.clone()).await.map_err(|error| stopped(&error))?;
+            // openraft waits only `election_min` for the leader's last entries to be synced here.
+            let is_syncing = matches!(response, Err(TransferLeaderError::LogNotFlushed { .. }));
+            if !is_syncing || node.clock.instant() >= began + node.peers.timing().call_timeout() {
+                break response;
+            }
+        };
         Ok(match response {
             Ok(()) => wire::TransferResponse::Accepted,
             Err(TransferLeaderError::VoteChanged { expected, actual }) => wire::TransferResponse::VoteChanged {

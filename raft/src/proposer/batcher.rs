@@ -23,6 +23,7 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use super::lanes::{Job, Lane, Lanes, ProposeResponse};
 use super::write_window::{LARGE_ENTRY_WRITES, WriteWindow, applied_by_followers};
 use super::{Deps, Prepared};
+use crate::leadership::{CONFIRMATION_POLL_INTERVAL, awaits_confirmation};
 use crate::types::{Content, TypeConfig};
 
 /// The approximate maximum size of an entry that combines proposals.
@@ -165,6 +166,9 @@ impl Batcher {
             let waiting = self.lanes.waiting_bytes(SMALL_QUEUE_BYTES, LARGE_PROPOSAL_BYTES);
             if let Some(pause) = self.linger_time(waiting) {
                 return Some(pause);
+            }
+            if waiting > 0 && awaits_confirmation(&self.deps.raft, self.deps.peers.timing()) {
+                return Some(CONFIRMATION_POLL_INTERVAL);
             }
             let jobs = self.take(waiting);
             if jobs.is_empty() {
