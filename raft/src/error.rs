@@ -48,8 +48,8 @@ pub enum StartError {
     LogReverted { by: NodeId, until: u64, found: u64 },
     #[error(
         "this data directory's state ends at entry {found}, but its log begins after entry {purged}, so the \
-         entries between are lost; restore the whole directory, or delete it, start with --join under an unused \
-         node id, and remove the old id from the cluster"
+         entries between are lost; to replace the state with another node's, run `campanile data repair DIR` and \
+         start the node"
     )]
     StateLost { found: u64, purged: u64 },
     #[error(transparent)]
@@ -61,6 +61,13 @@ pub enum StartError {
          unused node id, then remove the old id from the cluster"
     )]
     IdInUse(NodeId),
+    #[error(transparent)]
+    Damaged(#[from] crate::damage::Damage),
+    #[error(
+        "cannot repair the state, because no node has sent a copy ({0}); start again when one is up, or restore the \
+         cluster from a backup"
+    )]
+    Repair(String),
     #[error("raft: {0}")]
     Raft(String),
 }

@@ -152,15 +152,15 @@ impl Identity {
             if disk_has_data {
                 return Err(StartError::NoIdentity);
             }
-            let (persisted, writing) = (Arc::default(), Arc::default());
-            let identity = Self { node, build, persisted, writing, disk };
-            identity.change(|_| Some(Persisted::default()))?;
-            return Ok(identity);
+            return Self::assign(disk, node, build);
         };
         let file: File =
             serde_json::from_slice(&content).map_err(|error| StartError::BadIdentity(error.to_string()))?;
         if file.version != 1 {
             return Err(StartError::BadIdentity(format!("this build does not support version {}", file.version)));
+        }
+        if file.node != node.0 && file.cluster.is_none() && !disk_has_data {
+            return Self::assign(disk, node, build);
         }
         if file.node != node.0 {
             return Err(StartError::OtherNode { found: NodeId(file.node), configured: node });
@@ -179,6 +179,13 @@ impl Identity {
         }
         let persisted = Persisted { cluster, log_until: file.log_until };
         Ok(Self { node, build, persisted: Arc::new(Mutex::new(persisted)), writing: Arc::default(), disk })
+    }
+
+    /// Gives a disk that has never belonged to a cluster to `node`.
+    fn assign(disk: Arc<dyn Disk>, node: NodeId, build: Build) -> Result<Self, StartError> {
+        let identity = Self { node, build, persisted: Arc::default(), writing: Arc::default(), disk };
+        identity.change(|_| Some(Persisted::default()))?;
+        Ok(identity)
     }
 
     pub fn node(&self) -> NodeId {

@@ -16,6 +16,7 @@ mod bootstrap;
 mod clock_guard;
 mod compaction;
 mod config;
+pub mod damage;
 mod effects;
 mod election_timeout;
 mod encoding;

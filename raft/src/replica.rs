@@ -92,6 +92,7 @@ impl Replica {
 
         let build =
             Build { partition: config.partition, levels: Levels::new(config.max_level), tls: config.tls.clone() };
+        crate::damage::before_start(&disk, &config, &build, &supervisor).await?;
         let opened = {
             let (disk, metrics, supervisor) = (disk.clone(), metrics.clone(), supervisor.clone());
             let build = build.clone();

@@ -31,6 +31,8 @@ pub enum RestoreError {
     NoCluster,
     #[error("its log lacks entry {0}, so it is damaged; use another node's directory or a backup")]
     MissingEntry(u64),
+    #[error("its state is damaged ({0}); use another node's directory or a backup")]
+    Damaged(StoreError),
 
     #[error("it has feature level {0}, and this build supports only {newest}; use a newer build", newest = Level::NEWEST)]
     TooNew(Level),
@@ -78,6 +80,7 @@ pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>) -> Result<Source, Rest
         loader.finish(index)?;
     }
     let store = open_state(target)?;
+    store.verify().map_err(RestoreError::Damaged)?;
     let (applied, meta) = store.last_applied()?;
     let (mut applier, first) = (store.applier(), applied + u64::from(meta.is_some()));
     let (mut next, mut entries) = (first, log.entries(PARTITION, first).peekable());

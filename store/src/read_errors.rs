@@ -21,7 +21,7 @@ impl ReadErrorReporter {
         drop(self.0.set(Box::new(listener)));
     }
 
-    fn report<T>(&self, result: io::Result<T>) -> io::Result<T> {
+    pub fn report<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| {
             if let Some(listener) = self.0.get() {
                 listener(error);

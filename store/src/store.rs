@@ -55,6 +55,16 @@ impl Store {
         self.shared.current().view()
     }
 
+    /// Reads every row, and fails if one is damaged. Blocks.
+    pub fn verify(&self) -> StoreResult<()> {
+        Ok(self.shared.database().engine().verify(&schema::FAMILIES)?)
+    }
+
+    /// Starts receiving a snapshot onto a disk whose state is not open, and may be unreadable.
+    pub fn receive_replacement(disk: Arc<dyn Disk>, manifest: Manifest) -> StoreResult<IncomingSnapshot> {
+        Snapshots::receive_replacement(disk, &schema::FAMILIES, manifest)
+    }
+
     /// Returns the statistics of the open database.
     pub fn statistics(&self) -> Vec<Statistic> {
         self.shared.database().engine().statistics()
@@ -95,6 +105,8 @@ impl Store {
         }
         let database = self.shared.database();
         self.shared.snapshots.take(database.engine(), database.partition, |copy| {
+            // The manifest's checksums are of the files as they are now, damaged or not.
+            database.read_errors.report(copy.verify(&schema::FAMILIES))?;
             let position = schema::applied_position(copy, database.partition)?.unwrap_or_default();
             Ok((position.index, position.applied_meta))
         })

@@ -8,7 +8,7 @@ pub const GROUPS: [(&str, &[&str]); 8] = [
     ("Keep definitions in files", &["apply", "diff", "validate", "export", "import", "schema"]),
     ("React to events", &["event", "hook", "broker", "source", "plugin"]),
     ("Set up a cluster", &["init", "serve", "cluster", "bench"]),
-    ("Keep it healthy", &["doctor", "alert", "backup", "restore"]),
+    ("Keep it healthy", &["doctor", "alert", "backup", "restore", "data"]),
     ("Control access", &["namespace", "token", "role", "secret", "audit", "whoami"]),
     ("Set up your shell", &["completions"]),
 ];

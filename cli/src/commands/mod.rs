@@ -13,6 +13,7 @@ mod broker;
 mod calendar;
 mod cluster;
 mod connection;
+mod data;
 mod definition;
 mod demo;
 mod dev;
@@ -154,6 +155,9 @@ enum Command {
     /// Make a node of a new cluster from a backup, or from a stopped node's data directory
     #[command(after_help = examples::RESTORE)]
     Restore(restore::Restore),
+    /// Check or repair the data directory of a node that is not running
+    #[command(subcommand)]
+    Data(data::DataCommand),
     /// Check the cluster and its nodes for problems
     #[command(after_help = examples::DOCTOR)]
     Doctor,
@@ -233,6 +237,7 @@ impl Command {
             Self::Alert(alert) => connection.block_on(async |client| alert.run(client, output).await),
             Self::Backup(backup) => backup.run(connection, output),
             Self::Restore(restore) => restore.run(output),
+            Self::Data(command) => command.run(output),
             Self::Completions { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Cli::command(), "campanile", &mut script);

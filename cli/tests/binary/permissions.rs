@@ -157,11 +157,13 @@ const RESOURCES: [(&str, &str); 4] = [
 ];
 
 /// The commands that call no cluster.
-const OFFLINE: [&str; 16] = [
+const OFFLINE: [&str; 18] = [
     "manual",
     "backup list",
     "backup verify",
     "restore",
+    "data check",
+    "data repair",
     "validate",
     "schema",
     "import cronjob",

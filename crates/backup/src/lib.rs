@@ -3,6 +3,7 @@
 //! A location has a folder for each backup, with the pages of a dump in parts, and a manifest. The manifest is written
 //! last, so a backup without one is incomplete. Every call blocks. Errors are sentences for users.
 
+mod check;
 mod credentials;
 mod directory;
 mod http;
@@ -14,6 +15,7 @@ mod restore;
 mod s3;
 mod storage;
 
+pub use check::{Verdict, check, request_repair};
 pub use http::http_agent;
 pub use location::{Backup, Location};
 pub use manifest::Manifest;

@@ -63,7 +63,7 @@ pub fn restore(
     restored.and_then(|restored| removed.map(|()| restored).map_err(cannot("remove", &staging)))
 }
 
-fn open_disk(path: &Path) -> Result<Arc<dyn Disk>> {
+pub(crate) fn open_disk(path: &Path) -> Result<Arc<dyn Disk>> {
     Ok(Arc::new(FsDisk::open(path).map_err(|error| error.to_string())?))
 }
 
@@ -77,8 +77,9 @@ fn restore_in(
     let (mut built, mut name, mut warnings) = (data.join(STAGING).join("new"), name.to_owned(), Vec::new());
     let source = if Path::new(&name).join("node.json").exists() {
         let copy = data.join(STAGING).join("copy");
-        copy_node(Path::new(&name), &copy)?;
-        let unusable = |error| format!("cannot restore from {name}: {error}");
+        copy_node(Path::new(&name), &copy, Tables::Copy)?;
+        let copy_name = copy.display().to_string();
+        let unusable = |error| format!("cannot restore from {name}: {error}").replace(&copy_name, &name);
         let disk = open_disk(&copy)?;
         let target = if raft::is_format_1(&*disk).map_err(unusable)? {
             open_disk(&built)?
@@ -124,7 +125,7 @@ fn restore_in(
 }
 
 /// Gives files to the owner of the data directory, if root is restoring them. The node runs as that user.
-fn take_owner(path: &Path, directory: &fs::Metadata) -> io::Result<()> {
+pub(crate) fn take_owner(path: &Path, directory: &fs::Metadata) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() || directory.uid() == 0 {
         return Ok(());
     }
@@ -134,8 +135,15 @@ fn take_owner(path: &Path, directory: &fs::Metadata) -> io::Result<()> {
     lchown(path, Some(directory.uid()), Some(directory.gid()))
 }
 
+/// What a copy does with the databases' table files, which are large and never change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tables {
+    Copy,
+    Link,
+}
+
 /// Copies a node's files. Fails if the node is running, and keeps it from starting meanwhile.
-fn copy_node(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy_node(from: &Path, to: &Path, tables: Tables) -> Result<()> {
     // A copy of a directory may lack the lock file, which is empty.
     let lock = File::open(from.join("log/LOCK"));
     if lock.as_ref().is_ok_and(|lock| {
@@ -147,19 +155,21 @@ fn copy_node(from: &Path, to: &Path) -> Result<()> {
         ));
     }
     fs::create_dir_all(to).map_err(cannot("create", to))?;
-    NODE_FILES
-        .iter()
-        .try_for_each(|name| copy_all(&from.join(name), &to.join(name)).map_err(cannot("copy", &from.join(name))))
+    NODE_FILES.iter().filter(|name| tables == Tables::Copy || from.join(name).exists()).try_for_each(|name| {
+        copy_all(&from.join(name), &to.join(name), tables).map_err(cannot("copy", &from.join(name)))
+    })
 }
 
-fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_all(from: &Path, to: &Path, tables: Tables) -> io::Result<()> {
     if from.is_dir() {
         fs::create_dir(to)?;
         let names = fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
         // Closing any descriptor of a lock file would release the lock.
         for name in names.iter().filter(|name| *name != "LOCK") {
-            copy_all(&from.join(name), &to.join(name))?;
+            copy_all(&from.join(name), &to.join(name), tables)?;
         }
+    } else if tables == Tables::Link && from.extension().is_some_and(|extension| extension == "sst") {
+        return std::os::unix::fs::symlink(std::path::absolute(from)?, to);
     } else {
         // The copy must be writable, whatever the permissions of the source are.
         io::copy(&mut File::open(from)?, &mut File::create(to)?)?;

@@ -8,8 +8,8 @@
 use std::any::Any;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
 use tokio::sync::watch;
@@ -28,17 +28,20 @@ pub enum Failure {
 }
 
 /// Supervises the components of one node. Clones share their state.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Supervisor {
     /// The first failure. Later ones are ignored.
     failure: watch::Sender<Option<Failure>>,
     /// Whether the node is shutting down, so that components may end.
     shutting_down: Arc<AtomicBool>,
+    on_fatal: Arc<OnceLock<FatalHandler>>,
 }
+
+type FatalHandler = Box<dyn Fn(&str) + Send + Sync>;
 
 impl Default for Supervisor {
     fn default() -> Self {
-        Self { failure: watch::Sender::new(None), shutting_down: Arc::default() }
+        Self { failure: watch::Sender::new(None), shutting_down: Arc::default(), on_fatal: Arc::default() }
     }
 }
 
@@ -103,6 +106,11 @@ impl Supervisor {
         self.shutting_down.store(true, Ordering::Release);
     }
 
+    /// Sets what happens at a fatal error, before the node's owner learns of it. Only the first call has an effect.
+    pub fn on_fatal(&self, handler: impl Fn(&str) + Send + Sync + 'static) {
+        drop(self.on_fatal.set(Box::new(handler)));
+    }
+
     /// Reports a fatal error, which stops the node.
     pub fn raise(&self, reason: String) {
         self.fail(Failure::Fatal(reason));
@@ -114,6 +122,9 @@ impl Supervisor {
                 return false;
             }
             tracing::error!(reason = %failure, "the node must stop");
+            if let (Failure::Fatal(reason), Some(handler)) = (&failure, self.on_fatal.get()) {
+                handler(reason);
+            }
             *current = Some(failure);
             true
         });

@@ -146,11 +146,11 @@ impl LogStore {
         Ok(Self { shared, queue, _thread: Arc::new(thread) })
     }
 
-    /// Returns the node that owns the log, and assigns an unowned log to `node`. The assignment becomes durable with
-    /// the next sync.
+    /// Returns the node that owns the log, and assigns an unowned or empty log to `node`. The assignment becomes
+    /// durable with the next sync.
     pub fn owner(&self, node: NodeId) -> io::Result<NodeId> {
         let (engine, key) = (&self.shared.engine, meta_key(self.shared.partition, KEY_OWNER));
-        if let Some(bytes) = engine.get(META, &key)? {
+        if let Some(bytes) = engine.get(META, &key)?.filter(|_| !self.is_empty()) {
             return Ok(NodeId(codec::decode::<StoredOwner>(&strip_checksum(&bytes)?).map_err(corrupt)?.node));
         }
         let mut batch = Batch::default();

@@ -1,4 +1,4 @@
-//! Reads and begins a log while no node runs on its disk.
+//! Reads, checks and begins a log while no node runs on its disk.
 
 use std::io;
 use std::ops::Bound;
@@ -8,7 +8,9 @@ use campanile_model::{Entry, Level, Partition, codec};
 use campanile_store::engine::{Batch, Disk, Engine, Purpose};
 use campanile_store::format_1;
 
-use super::{ENTRIES, KEY_PURGED, KEY_VOTE, META, add_checksum, corrupt, entry_key, meta_key};
+use super::{
+    ENTRIES, KEY_PURGED, KEY_VOTE, META, add_checksum, corrupt, decode_row, entry_key, meta_key, strip_checksum,
+};
 use crate::encoding::{self, StoredLogId, StoredVote};
 use crate::types::LogId;
 
@@ -31,6 +33,48 @@ impl StoppedLog {
     pub fn open(disk: &dyn Disk) -> io::Result<Self> {
         let engine = open(disk)?;
         Ok(Self { is_format_1: is_format_1(&*engine)?, engine })
+    }
+
+    fn meta<T: codec::Versioned>(&self, partition: Partition, name: &[u8]) -> io::Result<Option<T>> {
+        let Some(bytes) = self.engine.get(META, &meta_key(partition, name))? else { return Ok(None) };
+        codec::decode(&strip_checksum(&bytes)?).map(Some).map_err(corrupt)
+    }
+
+    pub fn purged_index(&self, partition: Partition) -> io::Result<u64> {
+        Ok(self.meta::<StoredLogId>(partition, KEY_PURGED)?.map_or(0, |purged| purged.index))
+    }
+
+    /// Reads the vote and every entry, and returns the last index.
+    pub fn verify(&self, partition: Partition) -> io::Result<u64> {
+        self.engine.verify(&[ENTRIES, META])?;
+        self.meta::<StoredVote>(partition, KEY_VOTE)?;
+        let mut last = self.purged_index(partition)?;
+        for row in self.engine.scan(ENTRIES, Bound::Unbounded, Bound::Unbounded, false) {
+            let (key, record) = row?;
+            last = last.max(decode_row(partition, &key, record)?.log_id.index);
+        }
+        Ok(last)
+    }
+
+    /// Fits the log to a state that has applied the committed entry `applied`. If the log lacks that entry, each of its
+    /// own is either in that state or was never committed.
+    pub fn continue_from(&self, partition: Partition, applied: LogId) -> io::Result<()> {
+        let key = entry_key(partition, applied.index);
+        let own = self.engine.get(ENTRIES, &key)?.map(|record| decode_row(partition, &key, record)).transpose()?;
+        if own.is_some_and(|own| own.log_id == applied) || self.purged_index(partition)? == applied.index {
+            return Ok(());
+        }
+        let applied = StoredLogId::from(applied);
+        let mut batch = Batch::default();
+        batch.delete_range(ENTRIES, entry_key(partition, 0).to_vec(), entry_key(partition, u64::MAX).to_vec());
+        batch.put(META, meta_key(partition, KEY_PURGED), add_checksum(codec::encode(&applied, Level::BASELINE)));
+        // A log is never ahead of its vote.
+        if self.meta::<StoredVote>(partition, KEY_VOTE)?.is_none_or(|vote| vote.term < applied.term) {
+            let vote = StoredVote { term: applied.term, node: 0, committed: false };
+            batch.put(META, meta_key(partition, KEY_VOTE), add_checksum(codec::encode(&vote, Level::BASELINE)));
+        }
+        self.engine.write(batch)?;
+        self.engine.flush()
     }
 
     /// Returns the entries from an index on, each with its index. Raft's own entries are `None`.

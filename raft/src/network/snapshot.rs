@@ -11,12 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use campanile_model::{Level, codec};
 use campanile_seam::{self as seam, clock, knob};
-use campanile_store::{Manifest, Store};
+use campanile_store::engine::Disk;
+use campanile_store::{IncomingSnapshot, Manifest, ReceivedSnapshot, Store, StoreResult};
 use futures::{Stream, stream};
 use http_body_util::{BodyExt, Limited};
 use tokio::sync::Semaphore;
 
-use super::channel::{CallError, Channel};
+use super::channel::{Body, CallError, Channel};
 use super::stream::{self as frames, FrameReader};
 use super::wire::{self, PeerSnapshotResponse, SnapshotChunk, SnapshotHead};
 use crate::encoding::StoredVote;
@@ -26,8 +27,10 @@ use crate::types::Vote;
 const CHUNK_BYTES: usize = 1 << 20;
 /// How long the other side may be idle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the receiver may take to make the snapshot durable, switch to it, and respond.
+/// How long the receiver may take to make the snapshot durable, switch to it, and respond. Reading its rows adds
+/// [`VERIFY_TIMEOUT`] for each chunk.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
+const VERIFY_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Sends this node's state, and returns the receiver's vote once it is installed. The state may be newer than openraft
 /// assumes; replication then continues from there.
@@ -56,6 +59,7 @@ pub async fn send_snapshot(channel: &Channel, vote: Vote, snapshot: Snapshot) ->
 }
 
 /// How much of a snapshot has been sent.
+#[derive(Default)]
 struct Progress {
     chunks: AtomicU64,
     total: u64,
@@ -67,7 +71,8 @@ impl Progress {
         let mut seen = self.chunks.load(Ordering::Relaxed);
         let mut moved = clock::instant();
         loop {
-            let timeout = if seen >= self.total { INSTALL_TIMEOUT } else { IDLE_TIMEOUT };
+            let timeout =
+                if seen >= self.total { INSTALL_TIMEOUT + VERIFY_TIMEOUT * self.total as u32 } else { IDLE_TIMEOUT };
             let left = timeout.saturating_sub(campanile_seam::clock::instant().saturating_duration_since(moved));
             if left.is_zero() {
                 return timeout;
@@ -147,18 +152,28 @@ pub async fn receive_snapshot(
     raft: &Raft,
     store: &Store,
     one_at_a_time: &Semaphore,
-    mut frames: FrameReader,
+    frames: FrameReader,
 ) -> io::Result<Vote> {
     // The disk has space for one incoming snapshot, and openraft installs one at a time.
     let Ok(_permit) = one_at_a_time.try_acquire() else {
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another snapshot is being received"));
     };
+    let store = store.clone();
+    let (vote, received) = receive_files(frames, move |manifest| store.receive_snapshot(manifest)).await?;
+    let snapshot = state_machine::received_snapshot(received)?;
+    let response = raft.install_full_snapshot(vote, snapshot).await;
+    response.map(|response| response.vote).map_err(|error| io::Error::other(error.to_string()))
+}
+
+/// Writes the files of a snapshot where `begin` says, and checks them. Also returns the sender's vote.
+async fn receive_files(
+    mut frames: FrameReader,
+    begin: impl FnOnce(Manifest) -> StoreResult<IncomingSnapshot> + Send + 'static,
+) -> io::Result<(Vote, ReceivedSnapshot)> {
     let head = frames.next_within(IDLE_TIMEOUT).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     let head: SnapshotHead = codec::decode(&head).map_err(io::Error::other)?;
     let manifest: Manifest = codec::decode(&head.manifest).map_err(io::Error::other)?;
-    let store = store.clone();
-    let mut receiving =
-        seam::run_blocking(move || store.receive_snapshot(manifest)).await?.map_err(io::Error::other)?;
+    let mut receiving = seam::run_blocking(move || begin(manifest)).await?.map_err(io::Error::other)?;
     while let Some(frame) = frames.next_within(IDLE_TIMEOUT).await? {
         let chunk: SnapshotChunk = codec::decode(&frame).map_err(io::Error::other)?;
         receiving = seam::run_blocking(move || {
@@ -168,7 +183,24 @@ pub async fn receive_snapshot(
         .map_err(io::Error::other)?;
     }
     let received = seam::run_blocking(move || receiving.finish()).await?.map_err(io::Error::other)?;
-    let snapshot = state_machine::received_snapshot(received)?;
-    let response = raft.install_full_snapshot(head.vote.into(), snapshot).await;
-    response.map(|response| response.vote).map_err(|error| io::Error::other(error.to_string()))
+    Ok((head.vote.into(), received))
+}
+
+/// Copies a peer's state, at index `at_least` or later, onto a disk whose own state is not open.
+pub async fn fetch_snapshot(channel: &Channel, disk: Arc<dyn Disk>, at_least: u64) -> io::Result<ReceivedSnapshot> {
+    let request = codec::encode(&wire::AppliedRequest { index: at_least }, channel.level());
+    // The peer reads its whole state before it responds. The connection's pings notice if it is gone.
+    let response = channel.send(wire::FETCH_SNAPSHOT, frames::body(stream::iter([Ok(request.into())]))).await;
+    let frames = FrameReader::new(response.map_err(io::Error::other)?.into_body());
+    Ok(receive_files(frames, move |manifest| Store::receive_replacement(disk, manifest)).await?.1)
+}
+
+/// Returns the response to [`fetch_snapshot`].
+pub async fn serve_snapshot(store: Store, vote: Vote, at_least: u64, level: Level) -> io::Result<Body> {
+    let applied = store.view().index();
+    if applied < at_least.max(1) {
+        return Err(io::Error::other(format!("its state ends at entry {applied}, and must reach entry {at_least}")));
+    }
+    let snapshot = seam::run_blocking(move || store.snapshot(applied)).await?.map_err(io::Error::other)?;
+    Ok(frames::body(outgoing(vote, snapshot, level, Arc::default())))
 }

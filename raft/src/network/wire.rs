@@ -63,12 +63,30 @@ pub const LOAD: Call = call("/peer/load", SMALL, PROPOSAL);
 /// Waits briefly until the node has applied an entry. Made only from level 16.
 pub const APPLIED: Call = call("/peer/applied", SMALL, SMALL);
 
+/// Asks for a snapshot that includes an [`AppliedRequest`]'s entry. The response is a stream like the request of
+/// [`SNAPSHOT`]. Older builds refuse this call.
+pub const FETCH_SNAPSHOT: Call = call("/peer/fetch-snapshot", SMALL, 0);
+
 /// The calls whose time is that of the link.
 pub const ANSWERED_AT_ONCE: [Call; 3] = [HEARTBEAT, HELLO, SELF_CHECK];
 
-pub const CALLS: [Call; 15] = [
-    VOTE, PRE_VOTE, TRANSFER, APPEND, SNAPSHOT, PROPOSE, READ_INDEX, HEARTBEAT, MEMBERS, HELLO, BOOTSTRAP, SELF_CHECK,
-    RUN_QUERY, LOAD, APPLIED,
+pub const CALLS: [Call; 16] = [
+    VOTE,
+    PRE_VOTE,
+    TRANSFER,
+    APPEND,
+    SNAPSHOT,
+    PROPOSE,
+    READ_INDEX,
+    HEARTBEAT,
+    MEMBERS,
+    HELLO,
+    BOOTSTRAP,
+    SELF_CHECK,
+    RUN_QUERY,
+    LOAD,
+    APPLIED,
+    FETCH_SNAPSHOT,
 ];
 
 /// Implements `Versioned` for messages. The names key the format fixtures, and must not change.

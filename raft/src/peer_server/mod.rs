@@ -316,6 +316,12 @@ impl Server {
                 node.reads.wait_applied(index, crate::proposer::MAX_APPLY_WAIT).await;
                 encoded(&wire::AppliedResponse, level)
             }
+            path if path == wire::FETCH_SNAPSHOT.path => {
+                let wire::AppliedRequest { index } = decoded(&body)?;
+                let vote = node.raft.metrics().borrow_watched().vote;
+                let served = crate::network::snapshot::serve_snapshot(node.store.clone(), vote, index, level).await;
+                served.map_err(|error| PeerError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?
+            }
             // `admit` lets no other call in.
             _ => encoded(&node.bootstrap.hello(), level),
         })

@@ -403,6 +403,7 @@ fn is_modelled(fault: &Fault) -> bool {
             | Fault::Panic { .. }
             | Fault::LoseNode { .. }
             | Fault::BitFlip { .. }
+            | Fault::RepairState { .. }
             | Fault::WipeDisk { .. }
             | Fault::AddNode
             | Fault::RemoveNode { .. }

@@ -204,6 +204,10 @@ pub enum Fault {
     BitFlip {
         node: NodeSelector,
     },
+    /// The node loses power. When the fault ends, it restarts and replaces its state with a peer's.
+    RepairState {
+        node: NodeSelector,
+    },
     /// The disk is lost, and a node with a new id replaces the old one.
     WipeDisk {
         node: NodeSelector,
@@ -300,6 +304,7 @@ impl Fault {
             Self::DiskErrors { .. } => "disk_errors",
             Self::DiskFull { .. } => "disk_full",
             Self::BitFlip { .. } => "bit_flip",
+            Self::RepairState { .. } => "repair_state",
             Self::WipeDisk { .. } => "wipe_disk",
             Self::ClockJump { .. } => "clock_jump",
             Self::ClockDrift { .. } => "clock_drift",

@@ -309,7 +309,9 @@ fn target_node(fault: &Kind) -> Option<NodeId> {
         Kind::Terminate { node } | Kind::LoseNode { node } | Kind::SlowDisk { node, .. } | Kind::FailSync { node } => {
             node
         }
-        Kind::DiskErrors { node } | Kind::DiskFull { node } | Kind::BitFlip { node } => node,
+        Kind::DiskErrors { node } | Kind::DiskFull { node } | Kind::BitFlip { node } | Kind::RepairState { node } => {
+            node
+        }
         Kind::WipeDisk { node } | Kind::ClockJump { node, .. } | Kind::ClockDrift { node, .. } => node,
         Kind::Panic { node, .. } | Kind::ClockFreeze { node } | Kind::RemoveNode { node } => node,
         _ => return None,

@@ -69,6 +69,12 @@ pub const KINDS: &[Kind] = &[
     kind("disk", "disk_errors", &["node"], "every write fails"),
     kind("disk", "disk_full", &["node"], "no space is left"),
     kind("disk", "bit_flip", &["node"], "a bit on the disk flips; the node detects it at its next start at the latest"),
+    kind(
+        "disk",
+        "repair_state",
+        &["node"],
+        "the node loses power, and then replaces its state with a peer's, as after `data repair`; a peer must be up by then",
+    ),
     kind("disk", "wipe_disk", &["node"], "the disk is lost; a node with a new id replaces the old one"),
     kind("clock", "clock_jump", &["node", "by_ms"], "the wall clock jumps by `by_ms`, and back when the fault ends"),
     kind("clock", "clock_drift", &["node", "ppm"], "the node's clocks run fast or slow by `ppm` parts per million"),
@@ -236,6 +242,7 @@ mod tests {
             Fault::DiskErrors { node },
             Fault::DiskFull { node },
             Fault::BitFlip { node },
+            Fault::RepairState { node },
             Fault::WipeDisk { node },
             Fault::ClockJump { node, by_ms: 1 },
             Fault::ClockDrift { node, ppm: 1 },
@@ -261,7 +268,10 @@ mod tests {
                 Fault::RestartStorm { .. } | Fault::Pause { .. } => {}
                 Fault::Panic { .. } => {}
                 Fault::Terminate { .. } | Fault::LoseNode { .. } | Fault::SlowDisk { .. } | Fault::FailSync { .. } => {}
-                Fault::DiskErrors { .. } | Fault::DiskFull { .. } | Fault::BitFlip { .. } => {}
+                Fault::DiskErrors { .. }
+                | Fault::DiskFull { .. }
+                | Fault::BitFlip { .. }
+                | Fault::RepairState { .. } => {}
                 Fault::WipeDisk { .. } | Fault::ClockJump { .. } | Fault::ClockDrift { .. } => {}
                 Fault::ClockFreeze { .. } | Fault::AddNode | Fault::RemoveNode { .. } => {}
                 Fault::TransferLeader | Fault::ReceiverHangs | Fault::ReceiverAnswers { .. } => {}

@@ -61,6 +61,12 @@ pub trait Read: Send + Sync {
 
     /// Scans the rows between `lower` and `upper` in ascending key order, or descending if `reverse`.
     fn scan<'a>(&'a self, family: Family, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Rows<'a>;
+
+    /// Reads all that is stored of these families, so that every checksum is compared. Blocks.
+    fn verify(&self, families: &[Family]) -> io::Result<()> {
+        let mut rows = families.iter().flat_map(|family| self.scan(*family, Bound::Unbounded, Bound::Unbounded, false));
+        rows.try_for_each(|row| row.map(drop))
+    }
 }
 
 /// A change to one database, atomic across families.

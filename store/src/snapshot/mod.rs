@@ -148,7 +148,19 @@ impl Snapshots {
     /// Starts receiving the snapshot that a peer's manifest describes.
     pub fn receive(&self, manifest: Manifest) -> StoreResult<IncomingSnapshot> {
         let (generation, directory) = self.new_directory(STATE_DIR);
-        IncomingSnapshot::begin(self.disk.clone(), generation, directory, manifest)
+        IncomingSnapshot::begin(self.disk.clone(), &self.families, generation, directory, manifest)
+    }
+
+    /// Like [`Self::receive`], while no state is open. See [`ReceivedSnapshot::replace_state`].
+    pub fn receive_replacement(
+        disk: Arc<dyn Disk>,
+        families: &[Family],
+        manifest: Manifest,
+    ) -> StoreResult<IncomingSnapshot> {
+        let used =
+            disk.list_dirs(STATE_DIR)?.iter().filter_map(|name| name.parse().ok()).fold(FIRST_GENERATION, u64::max);
+        let directory = Directory::temporary(disk.clone(), generation_name(used + 1));
+        IncomingSnapshot::begin(disk, families, used + 1, directory, manifest)
     }
 
     /// Makes the received state the current one. The previous state stays open while its [`Generation`] is held.
@@ -156,8 +168,7 @@ impl Snapshots {
     /// Replacing the pointer file is the commit point: a restart finds the old state before it, and the new state after
     /// it.
     pub fn install(&self, received: ReceivedSnapshot) -> StoreResult<Arc<Generation>> {
-        let ReceivedSnapshot { generation, directory, .. } = received;
-        let engine = self.disk.open(directory.name(), Purpose::State, &self.families)?;
+        let ReceivedSnapshot { generation, directory, engine, .. } = received;
         // Held to the end, so that the pointer file and the in-memory state change together.
         let mut inner = self.inner();
         // A failed write of the pointer may still have reached the disk, so keep both directories that it could name.

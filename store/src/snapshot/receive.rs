@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use super::directory::Directory;
 use super::manifest::Manifest;
-use crate::engine::Disk;
+use crate::engine::{Disk, Engine, Family, Purpose};
 use crate::{StoreError, StoreResult};
 
 /// A snapshot transfer in progress.
 pub struct IncomingSnapshot {
     disk: Arc<dyn Disk>,
+    families: Vec<Family>,
     generation: u64,
     directory: Directory,
     manifest: Manifest,
@@ -28,6 +29,7 @@ impl IncomingSnapshot {
     /// Starts a transfer into `directory`, which will become the database of `generation`.
     pub(super) fn begin(
         disk: Arc<dyn Disk>,
+        families: &[Family],
         generation: u64,
         directory: Directory,
         manifest: Manifest,
@@ -45,7 +47,7 @@ impl IncomingSnapshot {
             disk.append(&format!("{}/{}", directory.name(), file.name), &[])?;
         }
         let progress = vec![FileProgress::default(); manifest.files.len()];
-        Ok(IncomingSnapshot { disk, generation, directory, manifest, progress })
+        Ok(IncomingSnapshot { disk, families: families.to_vec(), generation, directory, manifest, progress })
     }
 
     pub fn manifest(&self) -> &Manifest {
@@ -79,7 +81,7 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Verifies the size and checksum of every file, and makes the files durable.
+    /// Verifies the size and checksum of every file, makes the files durable, and reads every row in them.
     pub fn finish(self) -> StoreResult<ReceivedSnapshot> {
         for (expected, progress) in self.manifest.files.iter().zip(self.progress) {
             if progress.bytes != expected.bytes {
@@ -95,18 +97,36 @@ impl IncomingSnapshot {
             }
         }
         self.disk.sync_dir(self.directory.name())?;
-        Ok(ReceivedSnapshot { generation: self.generation, directory: self.directory, manifest: self.manifest })
+        // An earlier release sends its files without reading them.
+        let opened = self.disk.open(self.directory.name(), Purpose::State, &self.families);
+        let engine = opened.and_then(|engine| engine.verify(&self.families).map(|()| engine)).map_err(|error| {
+            match error.kind() {
+                std::io::ErrorKind::InvalidData => {
+                    StoreError::SnapshotRejected(format!("the sender's state is damaged: {error}"))
+                }
+                _ => error.into(),
+            }
+        })?;
+        Ok(ReceivedSnapshot { engine, generation: self.generation, directory: self.directory, manifest: self.manifest })
     }
 }
 
 /// A snapshot that is complete, verified and durable, and ready to be installed.
 pub struct ReceivedSnapshot {
+    // Fields are dropped in order, so the engine closes before its directory is removed.
+    pub(super) engine: Arc<dyn Engine>,
     pub(super) generation: u64,
     pub(super) directory: Directory,
     manifest: Manifest,
 }
 
 impl ReceivedSnapshot {
+    /// Makes this the state that the disk opens next, which removes the old one. No state may be open.
+    pub fn replace_state(self, disk: &dyn Disk) -> StoreResult<()> {
+        self.directory.keep();
+        Ok(disk.write_file(super::POINTER_FILE, super::pointer_content(self.generation).as_bytes())?)
+    }
+
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }

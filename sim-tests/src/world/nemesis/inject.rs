@@ -163,6 +163,13 @@ impl Nemesis {
                 self.cluster.hosts[&node].disk.flip_bit(random);
                 active.down.push(node);
             }
+            Fault::RepairState { node } => {
+                let node = select(self, *node)?;
+                self.cluster.power_cut(node);
+                // A disk that fails takes no request, and its node only restarts.
+                drop(campanile_raft::damage::request_repair(&*self.cluster.hosts[&node].disk.attach()));
+                active.down.push(node);
+            }
             Fault::WipeDisk { node } | Fault::RemoveNode { node } => {
                 let node = select(self, *node)?;
                 self.replace(node, planned.fault.name() == "wipe_disk");

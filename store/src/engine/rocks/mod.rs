@@ -205,6 +205,10 @@ fn to_io_error(name: &str, error: rocksdb::Error) -> io::Error {
     let hint = if is_locked { "the directory is locked: another node uses it. " } else { "" };
     let kind = match error.kind() {
         ErrorKind::Corruption => io::ErrorKind::InvalidData,
+        // A bad sector that the drive itself reports.
+        ErrorKind::IOError if text.contains("pread") && text.contains("Input/output error") => {
+            io::ErrorKind::InvalidData
+        }
         ErrorKind::InvalidArgument => io::ErrorKind::InvalidInput,
         ErrorKind::NotFound => io::ErrorKind::NotFound,
         ErrorKind::Busy | ErrorKind::TryAgain => io::ErrorKind::WouldBlock,
@@ -336,6 +340,18 @@ impl Read for RocksEngine {
 
     fn scan<'a>(&'a self, family: Family, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Rows<'a> {
         self.database.scan(family, lower, upper, reverse, read_options())
+    }
+
+    fn verify(&self, families: &[Family]) -> io::Result<()> {
+        families.iter().try_for_each(|family| {
+            let mut options = read_options();
+            options.fill_cache(false);
+            #[expect(deprecated, reason = "nothing else reads the blocks in a deleted range, as a compaction will")]
+            options.set_ignore_range_deletions(true);
+            self.database
+                .scan(*family, Bound::Unbounded, Bound::Unbounded, false, options)
+                .try_for_each(|row| row.map(drop))
+        })
     }
 }
 
